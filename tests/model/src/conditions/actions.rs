@@ -4,9 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use testkit::cluster::{A, B, Cluster, HOSTS, NAMES};
-use testkit::error::{Result, TestError, failed};
+use testkit::error::{Result, ensure, unexpected};
 use testkit::guest::{Condition, Record};
-use testkit::scratch::system;
+use testkit::scratch::{entries, system};
 
 use crate::conditions::subject::Subject;
 use crate::conditions::table::{Action, Fate, State, Transfer};
@@ -15,16 +15,14 @@ const GROWN_LEN: u64 = 4 << 20;
 
 fn backups(cluster: &Cluster, subject: &Subject) -> PathBuf {
     cluster
-        .dir()
+        .dir
         .join(format!("xfs/backups-{}", subject.resource))
 }
 
 /// The arguments of `twinadm` on `kvm-a`; a host-wide action ignores `subject`.
 pub(crate) fn command(cluster: &Cluster, action: Action, subject: &Subject) -> Option<String> {
     let (name, resource) = (&subject.guest.name, &subject.resource);
-    let pools = HOSTS
-        .map(|host| format!("--pool {}:{}", NAMES[host], cluster.pool(host).display()))
-        .join(" ");
+    let pools = cluster.pool_flags();
     Some(match action {
         Action::Start => format!("start {name}"),
         Action::Stop => format!("stop {name}"),
@@ -74,41 +72,29 @@ pub(crate) fn check_product(
     subject: &Subject,
     fate: Fate,
 ) -> Result<()> {
-    let require =
-        |holds: bool, what: String| holds.then_some(()).ok_or(TestError::Unexpected(what));
     let check_copy = |copy: &Path| {
-        let (record, before) = (
-            Record::read(copy).map_err(failed("reading a copy"))?,
-            subject.before,
-        );
+        let (record, before) = (Record::read(copy)?, subject.before);
         let is_current = record.boots == before.boots && record.writes >= before.writes;
-        require(
+        ensure(
             is_current,
             format!("{} has {record:?}, after {before:?}", copy.display()),
         )
     };
     // In the process, if there is one, and in the definition.
     let check_source = |index: usize, wanted: &str| {
-        [&[][..], &["--inactive"]]
-            .into_iter()
-            .try_for_each(|options| {
-                let all = sources(cluster, subject, options)?;
-                let has_it = all.iter().skip(index).any(|it| it == wanted);
-                require(
-                    has_it,
-                    format!("its disks {options:?} are {all:?}, without {wanted}"),
-                )
-            })
+        for options in [&[][..], &["--inactive"]] {
+            let all = sources(cluster, subject, options)?;
+            let has_it = all.iter().skip(index).any(|source| source == wanted);
+            ensure(has_it, format!("no {wanted} in {all:?} ({options:?})"))?;
+        }
+        Ok(())
     };
     let resource = &subject.resource;
     match action {
         Action::Backup(_) => {
-            let (image, raw) = (
-                find(&backups(cluster, subject), ".qcow2")?,
-                cluster.dir().join("restored"),
-            );
-            system("qemu-img convert -O raw", &[&image, &raw])
-                .map_err(failed("reading the backup"))?;
+            let image = find(&backups(cluster, subject), ".qcow2")?;
+            let raw = cluster.dir.join("restored");
+            system("qemu-img convert -O raw", &[&image, &raw])?;
             check_copy(&raw)
         }
         Action::Snapshot => HOSTS.into_iter().try_for_each(|host| {
@@ -118,17 +104,15 @@ pub(crate) fn check_product(
             )?)
         }),
         Action::Resize if fate.state == State::Off => {
-            let len = fs::metadata(cluster.replica(B, resource))
-                .map_err(failed("reading a replica"))?
-                .len();
-            require(len == GROWN_LEN, format!("its replica has {len} bytes"))
+            let len = fs::metadata(cluster.replica(B, resource))?.len();
+            ensure(len == GROWN_LEN, format!("its replica has {len} bytes"))
         }
         Action::Resize => {
             let info = cluster
                 .libvirt(A)?
                 .run(&["domblkinfo", &subject.guest.name, "vda"])?;
             let capacity = info.split_whitespace().nth(1);
-            require(
+            ensure(
                 capacity == Some(&GROWN_LEN.to_string()),
                 format!("its disk has {capacity:?} bytes"),
             )
@@ -141,9 +125,9 @@ pub(crate) fn check_product(
             subject.migrate_to(cluster, A)?;
             subject.migrate_to(cluster, B)?;
             let found = subject.fate(cluster)?;
-            require(
+            ensure(
                 found == fate,
-                format!("after a resize and two more moves: {found}"),
+                format!("after a resize and two more moves: {found:?}"),
             )
         }
         Action::Attach => check_source(1, &format!("{resource}/1")),
@@ -153,7 +137,7 @@ pub(crate) fn check_product(
         Action::Protect => check_source(0, resource),
         Action::Release => {
             let disk = &subject.guest.disk;
-            require(
+            ensure(
                 disk.starts_with(cluster.pool(A)),
                 format!("its disk is {}", disk.display()),
             )?;
@@ -176,13 +160,7 @@ fn sources(cluster: &Cluster, subject: &Subject, options: &[&str]) -> Result<Vec
 
 /// A file in `dir` whose name ends with `end`.
 fn find(dir: &Path, end: &str) -> Result<PathBuf> {
-    let entries = fs::read_dir(dir)
-        .map_err(failed("listing a directory"))?
-        .flatten();
-    let all = Vec::from_iter(entries.map(|it| it.file_name().to_string_lossy().into_owned()));
-    let found = all
-        .iter()
-        .find(|it| it.ends_with(end))
-        .map(|it| dir.join(it));
-    found.ok_or_else(|| TestError::Unexpected(format!("no *{end} among {all:?}")))
+    let all = entries(dir)?;
+    let found = all.keys().find(|name| name.ends_with(end));
+    Ok(dir.join(found.ok_or(unexpected(format!("no *{end} among {all:?}")))?))
 }

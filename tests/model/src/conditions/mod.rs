@@ -26,7 +26,7 @@ use testkit::guest::Condition;
 use testkit::{parallel, process};
 
 use plan::{Filter, Row};
-use trial::Verdict;
+use trial::Verdicts;
 
 /// For anything that must happen. It only ends a run that has failed, so it allows for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -94,36 +94,33 @@ pub fn run(options: &Options) -> bool {
     passed == cells
 }
 
-fn count_passed(verdicts: &[Verdict]) -> usize {
-    verdicts.iter().filter(|it| it.has_passed()).count()
+fn count_passed(verdicts: &Verdicts) -> usize {
+    verdicts.values().filter(|it| it.has_passed()).count()
 }
 
 fn version(program: &str) -> String {
-    let output = Command::new(program).arg("--version").output();
-    let text =
-        String::from_utf8(output.map(|it| it.stdout).unwrap_or_default()).unwrap_or_default();
+    let text = process::output(Command::new(program).arg("--version"), "").unwrap_or_default();
     text.lines().next().unwrap_or(program).to_owned()
 }
 
 /// Cells that share a command have its output after the last of them.
-fn print_failures(action: &str, verdicts: &[Verdict]) {
-    let failed = Vec::from_iter(verdicts.iter().filter(|it| !it.has_passed()));
-    for group in failed.chunk_by(|one, other| one.output == other.output) {
-        for verdict in group {
+fn print_failures(action: &str, verdicts: &Verdicts) {
+    let failed = Vec::from_iter(verdicts.iter().filter(|(_, verdict)| !verdict.has_passed()));
+    for group in failed.chunk_by(|(_, one), (_, other)| one.output == other.output) {
+        for (condition, verdict) in group {
             println!(
                 "FAILED: cargo xtask conditions {action} {}",
-                verdict.condition.name()
+                condition.name()
             );
             verdict.faults.iter().for_each(|it| println!("  - {it}"));
         }
-        group[0]
-            .output
-            .lines()
-            .for_each(|it| println!("    | {it}"));
+        for line in group[0].1.output.lines() {
+            println!("    | {line}");
+        }
     }
 }
 
-fn print_table(done: &[(&Row, Vec<Verdict>)]) {
+fn print_table(done: &[(&Row, Verdicts)]) {
     let print = |head: &str, cell: &dyn Fn(Condition) -> &'static str| {
         let cells =
             Condition::ALL.map(|it| format!("{:<1$}", cell(it), it.name().len().max("FAIL".len())));
@@ -131,14 +128,14 @@ fn print_table(done: &[(&Row, Vec<Verdict>)]) {
     };
     print("", &Condition::name);
     for (row, verdicts) in done {
-        print(row.action.name(), &|condition| match verdicts
-            .iter()
-            .find(|it| it.condition == condition)
-        {
-            Some(verdict) if verdict.has_passed() => "ok",
-            Some(_) => "FAIL",
-            None => "-",
-        });
+        print(
+            row.action.name(),
+            &|condition| match verdicts.get(&condition) {
+                Some(verdict) if verdict.has_passed() => "ok",
+                Some(_) => "FAIL",
+                None => "-",
+            },
+        );
     }
 }
 

@@ -70,7 +70,7 @@ pub(crate) fn sample(mut rows: Vec<Row>, size: usize, seed: u64) -> Vec<Row> {
 
 fn thin_out<T>(items: &mut Vec<T>, len: usize, random: &mut Random) {
     while items.len() > len {
-        items.remove(usize::try_from(random.below(items.len() as u64)).unwrap_or(0));
+        items.remove(random.index(items.len()));
     }
 }
 

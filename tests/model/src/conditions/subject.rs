@@ -1,12 +1,12 @@
 //! The guest of one cell: how it is set up, what holds it in its condition, and what has become of it.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use testkit::clock::now;
-use testkit::cluster::{A, B, Cluster, HOSTS, NAMES, resource_table};
-use testkit::error::{Result, TestError, failed};
+use testkit::cluster::{A, B, Cluster, HOSTS, NAMES, resource_table, sparse_file};
+use testkit::error::{Result, ensure, unexpected};
 use testkit::guest::{Condition, Guest, Key, Manner, Record, SlowExit};
 use testkit::wait::wait_until;
 
@@ -62,9 +62,10 @@ impl Subject {
         };
         let guest = Guest::new(&name, &disk, cluster.dir())?;
         let file_disk = |target| {
-            make_disk(&own_disk)?;
+            sparse_file(&own_disk, DISK_LEN)?;
+            Manner::Idle.install(&own_disk)?;
             let source = format!("<source file='{}'/>", own_disk.display());
-            Ok::<_, TestError>(format!(
+            Result::<_>::Ok(format!(
                 "<disk type='file'>{source}<target dev='{target}'/></disk>"
             ))
         };
@@ -76,21 +77,15 @@ impl Subject {
                 + &format!("[resource.{resource}.guest]\ndomain = \"{name}\"\n")
                 + &guest_table(action, condition, &target_definition(cluster, &name));
             for host in HOSTS {
-                fs::write(cluster.definition(host, &resource), &text)
-                    .map_err(failed("writing a resource"))?;
-                let replica = cluster.replica(host, &resource);
-                File::create(&replica)
-                    .and_then(|it| it.set_len(DISK_LEN))
-                    .map_err(failed("making a replica"))?;
+                fs::write(cluster.definition(host, &resource), &text)?;
+                sparse_file(&disks[host], DISK_LEN)?;
             }
             for host in HOSTS {
                 cluster.run_line(host, &format!("create-md {resource}"))?;
             }
             for host in HOSTS {
                 // On both, since a new resource with blank replicas is not synced.
-                Manner::Idle
-                    .install(&cluster.replica(host, &resource))
-                    .map_err(failed("writing a boot sector"))?;
+                Manner::Idle.install(&disks[host])?;
                 let mut disks = cluster.run_line(host, &format!("guest xml {resource}"))?;
                 if action == Action::Protect {
                     disks += &file_disk("vdb")?;
@@ -134,18 +129,8 @@ impl Subject {
         self.process = libvirt.process(&self.guest.name);
         self.before = self.guest.record()?;
         if self.action.transfer() == Some(Transfer::Live) {
-            let [here, there] = HOSTS.map(|host| {
-                cluster
-                    .export_socket(host, &self.resource)
-                    .display()
-                    .to_string()
-            });
             let definition = libvirt.run(&["dumpxml", "--migratable", &self.guest.name])?;
-            let written = fs::write(
-                target_definition(cluster, &self.guest.name),
-                definition.replace(&here, &there),
-            );
-            written.map_err(failed("writing a definition"))?;
+            self.aim_migration(cluster, &definition, B)?;
         }
         if self.condition == Condition::Disconnected {
             return Ok(());
@@ -167,11 +152,7 @@ impl Subject {
         let needs_to_run = self.action == Action::Start
             || self.action.shuts_down()
             || self.action.transfer().is_some();
-        let has_exited = || {
-            cluster
-                .libvirt(A)
-                .is_ok_and(|it| it.process(&self.guest.name).is_none())
-        };
+        let has_exited = || cluster.guest_process(A, &self.guest.name).is_none();
         self.obstacle_end = self.obstacle_end.or_else(|| {
             let time = match self.condition {
                 Condition::Exiting => OBSTACLE_TIME,
@@ -239,20 +220,9 @@ impl Subject {
 
     /// What has become of the guest, by its own record and by libvirt.
     pub(crate) fn fate(&self, cluster: &Cluster) -> Result<Fate> {
-        let unexpected = TestError::Unexpected;
-        let host = self
-            .host(cluster)
-            .ok_or_else(|| unexpected("no host serves its volume".to_owned()))?;
-        if let Some(other) = cluster
-            .guest_hosts(&self.guest.name)
-            .into_iter()
-            .find(|it| *it != host)
-        {
-            return Err(unexpected(format!(
-                "it has a process on {}, which does not serve it",
-                NAMES[other]
-            )));
-        }
+        let host = self.host(cluster).ok_or(unexpected("no host serves it"))?;
+        let stray = cluster.guest_process(A + B - host, &self.guest.name);
+        ensure(stray.is_none(), "it has a process on the other host")?;
         let state = match self.guest.state(cluster.libvirt(host)?)?.as_str() {
             // The reason does not survive a migration.
             "paused (user)" | "paused (migrating)" => State::Paused,
@@ -292,11 +262,7 @@ impl Subject {
             State::Crashed | State::Off => return Ok(()),
         }
         let record = self.guest.tell(libvirt, Key::Manner(Manner::Idle))?;
-        if record.boots != before.boots {
-            return Err(TestError::Unexpected(
-                "it has booted when it was to write".to_owned(),
-            ));
-        }
+        ensure(record.boots == before.boots, "it has booted unasked")?;
         let has_it = |host| {
             Record::read(&cluster.replica(host, &self.resource)).is_ok_and(|it| it == record)
         };
@@ -307,18 +273,21 @@ impl Subject {
 
     /// Moves the guest live to `host` from the other one.
     pub(crate) fn migrate_to(&self, cluster: &Cluster, host: usize) -> Result<()> {
-        let socket = |host| {
-            cluster
-                .export_socket(host, &self.resource)
-                .display()
-                .to_string()
-        };
-        let file = target_definition(cluster, &self.guest.name);
-        let rewritten = fs::read_to_string(&file)
-            .and_then(|xml| fs::write(&file, xml.replace(&socket(A + B - host), &socket(host))));
-        rewritten.map_err(failed("writing the target's definition"))?;
+        let definition = fs::read_to_string(target_definition(cluster, &self.guest.name))?;
+        self.aim_migration(cluster, &definition, host)?;
         let line = format!("move {} {}", self.resource, NAMES[host]);
         cluster.run_line(host, &line).map(drop)
+    }
+
+    /// Writes the definition for a migration to `host`, given that of the other one.
+    fn aim_migration(&self, cluster: &Cluster, definition: &str, host: usize) -> Result<()> {
+        let [from, to] =
+            [A + B - host, host].map(|host| cluster.export_socket(host, &self.resource));
+        let definition = definition.replace(&*from.to_string_lossy(), &to.to_string_lossy());
+        Ok(fs::write(
+            target_definition(cluster, &self.guest.name),
+            definition,
+        )?)
     }
 
     /// The guest's writes go to this file from now on.
@@ -329,13 +298,7 @@ impl Subject {
 
 /// Two nodes on one machine have different paths, unlike two hosts. So a migration is given the target's definition.
 fn target_definition(cluster: &Cluster, name: &str) -> PathBuf {
-    cluster.dir().join(format!("{name}-target.xml"))
-}
-
-fn make_disk(path: &Path) -> Result<()> {
-    let made = File::create(path).and_then(|it| it.set_len(DISK_LEN));
-    made.and_then(|()| Manner::Idle.install(path))
-        .map_err(failed("making a disk"))
+    cluster.dir.join(format!("{name}-target.xml"))
 }
 
 /// What `guest protect` writes, with a short shutdown time, and without `migrate-to` if the guest is to reboot.

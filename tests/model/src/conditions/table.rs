@@ -3,9 +3,7 @@
 //! This is written from the manual, and shares nothing with the daemon's table: that says how a guest is treated, and
 //! this one what comes of it.
 
-use std::fmt;
-
-use testkit::cluster::{A, B, NAMES};
+use testkit::cluster::{A, B};
 use testkit::guest::Condition;
 
 /// How a guest gets to the other host.
@@ -156,27 +154,6 @@ impl Fate {
             state: State::Running,
             host,
         }
-    }
-}
-
-impl fmt::Display for Fate {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(match self.ending {
-            Ending::None => "memory kept",
-            Ending::Clean => "shut down",
-            Ending::Killed => "killed",
-        })?;
-        match self.boots {
-            0 => {}
-            1 => out.write_str(", booted")?,
-            count => write!(out, ", booted {count} times")?,
-        }
-        write!(
-            out,
-            ", {} on {}",
-            format!("{:?}", self.state).to_lowercase(),
-            NAMES[self.host]
-        )
     }
 }
 

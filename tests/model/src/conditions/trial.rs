@@ -3,13 +3,15 @@
 //! An action on one guest takes the guests in turn. An action on the host meets all of them at once, as it does on a real
 //! host.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::iter::repeat;
 use std::path::Path;
 use std::time::Duration;
 
 use testkit::clock::{now, pause};
-use testkit::cluster::{A, B, Cluster, HOSTS};
-use testkit::error::{Result, failed};
+use testkit::cluster::{A, B, Cluster};
+use testkit::error::{Result, ensure};
 use testkit::guest::Condition;
 use testkit::process::Background;
 use testkit::wait::holds_within;
@@ -27,17 +29,28 @@ const TIME_PER_GUEST: Duration = Duration::from_secs(20);
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// The result of one cell.
+#[derive(Clone, Default)]
 pub(crate) struct Verdict {
-    pub(crate) condition: Condition,
     pub(crate) faults: Vec<String>,
     /// What the action's command printed.
     pub(crate) output: String,
     history: String,
 }
 
+type Cell = (Subject, Verdict);
+
 impl Verdict {
+    fn read_history(&mut self, cluster: &Cluster, subject: &Subject) {
+        let history = cluster.run_line(A, &format!("history {} --last 100", subject.resource));
+        self.history = self.note(history).unwrap_or_default();
+    }
+
     pub(crate) fn has_passed(&self) -> bool {
         self.faults.is_empty()
+    }
+
+    fn require(&mut self, holds: bool, otherwise: impl Into<String>) {
+        self.note(ensure(holds, otherwise));
     }
 
     fn note<T>(&mut self, result: Result<T>) -> Option<T> {
@@ -47,19 +60,14 @@ impl Verdict {
     }
 }
 
-struct Cell {
-    subject: Subject,
-    verdict: Verdict,
-}
+pub(crate) type Verdicts = BTreeMap<Condition, Verdict>;
 
 /// Returns a verdict for each condition of the row. After a failure, the logs are in a directory in `reports`.
-pub(crate) fn run(row: &Row, programs: &Path, reports: Option<&Path>) -> Vec<Verdict> {
+pub(crate) fn run(row: &Row, programs: &Path, reports: Option<&Path>) -> Verdicts {
     let all_fail = |error: &dyn fmt::Display| {
-        let failed = |condition: &Condition| Verdict {
-            faults: vec![format!("not run: {error}")],
-            ..new_verdict(*condition)
-        };
-        Vec::from_iter(row.conditions.iter().map(failed))
+        let mut verdict = Verdict::default();
+        verdict.faults.push(format!("not run: {error}"));
+        Verdicts::from_iter(row.conditions.iter().copied().zip(repeat(verdict)))
     };
     let has_snapshots = row.action != Action::Backup(Source::Qemu);
     // No lease may end because the machine is busy.
@@ -69,7 +77,7 @@ pub(crate) fn run(row: &Row, programs: &Path, reports: Option<&Path>) -> Vec<Ver
     };
     let mut verdicts = play_row(&mut cluster, row).unwrap_or_else(|error| all_fail(&error));
     if let Some(reports) = reports
-        && let Some(verdict) = verdicts.iter_mut().find(|it| !it.has_passed())
+        && let Some(verdict) = verdicts.values_mut().find(|it| !it.has_passed())
     {
         let dir = reports.join(row.action.name());
         for host in cluster.hosts_on() {
@@ -81,17 +89,9 @@ pub(crate) fn run(row: &Row, programs: &Path, reports: Option<&Path>) -> Vec<Ver
     verdicts
 }
 
-fn new_verdict(condition: Condition) -> Verdict {
-    Verdict {
-        condition,
-        faults: Vec::new(),
-        output: String::new(),
-        history: String::new(),
-    }
-}
-
-fn play_row(cluster: &mut Cluster, row: &Row) -> Result<Vec<Verdict>> {
-    let mut cells = set_up(cluster, row)?;
+fn play_row(cluster: &mut Cluster, row: &Row) -> Result<Verdicts> {
+    let subjects = set_up(cluster, row)?.into_iter();
+    let mut cells = Vec::from_iter(subjects.zip(repeat(Verdict::default())));
     let round_len = if row.action.is_host_wide() {
         cells.len()
     } else {
@@ -99,22 +99,23 @@ fn play_row(cluster: &mut Cluster, row: &Row) -> Result<Vec<Verdict>> {
     };
     for round in cells.chunks_mut(round_len) {
         if let Err(error) = play(cluster, row.action, round) {
-            for cell in round {
-                cell.verdict.faults.push(error.to_string());
-                drop(cell.subject.release(cluster));
+            for (subject, verdict) in round {
+                verdict.faults.push(error.to_string());
+                drop(subject.release(cluster));
             }
         }
     }
     pause(SETTLE_TIME);
-    cells
-        .iter_mut()
-        .for_each(|cell| judge(cluster, row.action, cell));
-    cluster.check()?;
-    Ok(cells.into_iter().map(|it| it.verdict).collect())
+    let mut verdicts = Verdicts::new();
+    for (subject, mut verdict) in cells {
+        judge(cluster, row.action, &subject, &mut verdict);
+        verdicts.insert(subject.condition, verdict);
+    }
+    cluster.check().map(|()| verdicts)
 }
 
 /// Boots the guests on `kvm-a`.
-fn set_up(cluster: &mut Cluster, row: &Row) -> Result<Vec<Cell>> {
+fn set_up(cluster: &mut Cluster, row: &Row) -> Result<Vec<Subject>> {
     cluster.make_keys()?;
     cluster.install_libvirts()?;
     let mut cells = Vec::new();
@@ -125,48 +126,39 @@ fn set_up(cluster: &mut Cluster, row: &Row) -> Result<Vec<Cell>> {
         } else {
             index + 1
         };
-        let subject = Subject::define(cluster, row.action, condition, priority)?;
-        cells.push(Cell {
-            subject,
-            verdict: new_verdict(condition),
-        });
+        cells.push(Subject::define(cluster, row.action, condition, priority)?);
     }
     cluster.start_nodes()?;
-    if cells.iter().any(|it| it.subject.is_managed) {
-        HOSTS
-            .into_iter()
-            .try_for_each(|host| cluster.run_line(host, "up all").map(drop))?;
+    if cells.iter().any(|cell| cell.is_managed) {
+        cluster.run_line(A, "up all")?;
+        cluster.run_line(B, "up all")?;
         cluster.run_line(A, "primary all")?;
     }
-    let await_ready = || {
-        cells
-            .iter()
-            .try_for_each(|it| it.subject.await_ready(cluster))
-    };
+    let await_ready = || cells.iter().try_for_each(|cell| cell.await_ready(cluster));
     await_ready()?;
     if row.conditions.contains(&Condition::Disconnected) {
         cluster.run_line(A, "reexec")?;
         await_ready()?;
     }
     // libvirt answers few questions while a process exits, so that guest enters its condition last.
-    cells.sort_by_key(|it| it.subject.condition == Condition::Exiting);
+    cells.sort_by_key(|cell| cell.condition == Condition::Exiting);
     Ok(cells)
 }
 
 /// Puts these guests into their conditions, carries out the action once, and waits for its effects.
 fn play(cluster: &mut Cluster, action: Action, round: &mut [Cell]) -> Result<()> {
-    round
-        .iter_mut()
-        .try_for_each(|it| it.subject.enter(cluster))?;
-    if let Some(line) = actions::command(cluster, action, &round[0].subject) {
+    for (subject, _) in round.iter_mut() {
+        subject.enter(cluster)?;
+    }
+    if let Some(line) = actions::command(cluster, action, &round[0].0) {
         run_command(cluster, action, &line, round)?;
     }
     match action {
-        Action::Failback(_) => await_failback(cluster, action, &mut round[0].subject)?,
+        Action::Failback(_) => await_failback(cluster, action, &mut round[0].0)?,
         Action::HostReboot(_) => {
-            round
-                .iter_mut()
-                .for_each(|cell| read_history(cluster, A, cell));
+            for (subject, verdict) in round.iter_mut() {
+                verdict.read_history(cluster, subject);
+            }
             cluster.note("kvm-a: SIGTERM");
             cluster.stop(A, TIMEOUT)?;
             cluster.crash(A);
@@ -174,11 +166,11 @@ fn play(cluster: &mut Cluster, action: Action, round: &mut [Cell]) -> Result<()>
         Action::Failover => cluster.crash(A),
         _ => {}
     }
-    round
-        .iter_mut()
-        .try_for_each(|it| it.subject.release(cluster))?;
+    for (subject, _) in round.iter_mut() {
+        subject.release(cluster)?;
+    }
     let begun = now();
-    for Cell { subject, verdict } in round {
+    for (subject, verdict) in round {
         let expected = table::fate(action, subject.condition);
         // After a failed command, the fate is only evidence.
         let limit = if verdict.has_passed() {
@@ -197,10 +189,10 @@ fn run_command(cluster: &Cluster, action: Action, line: &str, round: &mut [Cell]
     cluster.note(format!("kvm-a$ {line}"));
     let command = cluster.twinadm(A, &Vec::from_iter(line.split(' ')));
     let started = Background::start(command, cluster.dir(), true);
-    let (mut command, begun) = (started.map_err(failed("starting twinadm"))?, now());
+    let (mut command, begun) = (started?, now());
     let limit = round.iter().fold(TIMEOUT, |sum, _| sum + TIME_PER_GUEST);
     while command.exit_code().is_none() && begun.elapsed() < limit {
-        for Cell { subject, .. } in round.iter_mut() {
+        for (subject, _) in round.iter_mut() {
             let (name, resource) = (subject.guest.name.clone(), subject.resource.clone());
             subject.attend(cluster, || match action {
                 Action::Failback(_) => false,
@@ -214,35 +206,21 @@ fn run_command(cluster: &Cluster, action: Action, line: &str, round: &mut [Cell]
         pause(ATTEND_INTERVAL);
     }
     let (code, took) = (command.exit_code(), begun.elapsed());
-    let output = command.output().map_err(failed("reading twinadm"))?;
+    let output = command.output()?;
     cluster.note(format!("{output}exit code: {code:?}"));
     let is_alone = round.len() == 1;
-    for Cell { subject, verdict } in round {
+    for (subject, verdict) in round {
         let wanted = table::exit_code(action, subject.condition);
         verdict.output.clone_from(&output);
-        match code {
-            Some(code) if code == wanted => {}
-            Some(code) => verdict
-                .faults
-                .push(format!("`{line}` exits with {code}, not {wanted}")),
-            None => verdict
-                .faults
-                .push(format!("`{line}` has not ended after {} s", took.as_secs())),
-        }
-        if is_alone && action.shuts_down() && took >= SHUTDOWN_TIME {
-            verdict
-                .faults
-                .push("the command has waited for all of the shutdown time".to_owned());
-        }
+        let otherwise = format!("`{line}` has the exit code {code:?} after {took:?}, not {wanted}");
+        verdict.require(code == Some(wanted), otherwise);
+        let has_waited = is_alone && action.shuts_down() && took >= SHUTDOWN_TIME;
+        verdict.require(!has_waited, "the command has used up the shutdown time");
         if code == Some(0) {
             let ends_process = action.shuts_down() || action.transfer() == Some(Transfer::Live);
-            if ends_process
-                && !matches!(action, Action::Failback(_))
-                && subject.has_first_process(cluster)
-            {
-                verdict
-                    .faults
-                    .push("the command has ended, but the guest's process has not".to_owned());
+            if ends_process && !matches!(action, Action::Failback(_)) {
+                let is_left = subject.has_first_process(cluster);
+                verdict.require(!is_left, "the guest's process has outlived the command");
             }
             actions::follow_disk(cluster, action, subject)?;
         }
@@ -280,27 +258,16 @@ fn is_handing_over(cluster: &Cluster, resource: &str) -> bool {
     state == "incoming" || state == "waiting-for-disk" || state == "starting"
 }
 
-fn read_history(cluster: &Cluster, host: usize, Cell { subject, verdict }: &mut Cell) {
-    let history = cluster.run_line(host, &format!("history {} --last 100", subject.resource));
-    let history = verdict.note(history).unwrap_or_default();
-    verdict.history += &history;
-}
-
-fn judge(cluster: &Cluster, action: Action, cell: &mut Cell) {
+fn judge(cluster: &Cluster, action: Action, subject: &Subject, verdict: &mut Verdict) {
     // The host that has killed a guest must know it.
-    if cell.subject.is_managed && cluster.libvirt(A).is_ok() {
-        read_history(cluster, A, cell);
+    if subject.is_managed && cluster.libvirt(A).is_ok() {
+        verdict.read_history(cluster, subject);
     }
-    let Cell { subject, verdict } = cell;
     let expected = table::fate(action, subject.condition);
     let Some(fate) = verdict.note(subject.fate(cluster)) else {
         return;
     };
-    if fate != expected {
-        verdict
-            .faults
-            .push(format!("expected: {expected}; found: {fate}"));
-    }
+    verdict.require(fate == expected, format!("{fate:?}, not {expected:?}"));
     if action != Action::Failover {
         let is_killed = fate.ending == Ending::Killed;
         // The result of a drain is in the history of each guest, with the kills of the others.

@@ -11,14 +11,11 @@
 //! | `model` | pure: the verbs, their effect, and the comparison with an observation |
 //! | `schedule` | pure: what each round does |
 //! | `lab` | on a real cluster: runs verbs, breaks hosts, observes |
-//! | `race` | overlaps verbs and a fault |
 //! | `session` | the rounds of one cluster, and their checks |
 //! | `tally` | what a run has covered |
 
-mod error;
 mod lab;
 mod model;
-mod race;
 mod schedule;
 mod session;
 mod tally;
@@ -31,8 +28,8 @@ use std::time::Duration;
 use clap::ValueEnum;
 use clap::builder::RangedU64ValueParser;
 use testkit::clock::{fresh_seed, now};
+use testkit::cluster::HOSTS;
 
-use lab::Lab;
 use model::{KINDS, Kind};
 use schedule::{Deck, Scenario};
 use session::Session;
@@ -171,11 +168,11 @@ fn run_cluster(
     tally: &mut Tally,
 ) -> Option<String> {
     let (first, deck) = (rounds.start, options.deck());
-    let mut lab = match Lab::start(&options.programs, !options.no_guest) {
-        Ok(lab) => lab,
+    let mut cluster = match lab::start(&options.programs, !options.no_guest) {
+        Ok(cluster) => cluster,
         Err(error) => return Some(format!("cannot start a cluster: {error}")),
     };
-    let mut session = Session::new(&mut lab, tally);
+    let mut session = Session::new(&mut cluster, tally);
     let mut last = first;
     let mut wanted = rounds.take_while(|_| !stop.load(Ordering::Relaxed));
     let result = wanted.try_for_each(|round| {
@@ -186,19 +183,24 @@ fn run_cluster(
     });
     let result = result.and_then(|()| session.finish());
     if options.verbose {
-        print!("{}", lab.cluster.transcript());
+        print!("{}", cluster.transcript());
     }
     let error = result.err()?;
+    for host in HOSTS {
+        drop(lab::commands::attempt(&cluster, host, "status"));
+    }
+    let transcript = cluster.transcript().clone();
+    let round = &transcript[transcript.rfind(&format!("round {last}: ")).unwrap_or(0)..];
     let count = last + 1 - first;
     let mut report = format!(
-        "{}FAILED: seed {seed}, round {last}: {error}\n  \
+        "{round}{}\nFAILED: seed {seed}, round {last}: {error}\n  \
          again: cargo xtask verbs --seed {seed} --from {first} --rounds {count} --per-cluster {count}{}",
-        lab.diagnosis(),
+        cluster.logs(),
         options.deck_words()
     );
     if let Some(dir) = &options.reports {
         let dir = dir.join(format!("{seed}-{last}"));
-        report += &format!("\n  {}", lab.cluster.save(&dir));
+        report += &format!("\n  {}", cluster.save(&dir));
     }
     Some(report)
 }

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use clap::ValueEnum;
 use testkit::Random;
 
 use crate::verbs::model::{Action, KINDS, Kind, Verb, World};
@@ -30,7 +31,7 @@ pub(crate) enum Round {
 }
 
 /// The kinds of round other than a pair of verbs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Scenario {
     HalfWritten,
     DamagedBackup,
@@ -79,7 +80,7 @@ pub(crate) enum Moment {
     FirstWrite,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Fault {
     KillCommand,
     InterruptCommand,
@@ -98,29 +99,20 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        Self::value_variants().iter().copied()
+    }
+
     pub(crate) fn wipes(self) -> bool {
         matches!(self, Self::LoseRootDisk | Self::ReplaceHost)
     }
 }
 
-pub(crate) const FAULTS: [Fault; 10] = [
-    Fault::KillCommand,
-    Fault::InterruptCommand,
-    Fault::HangUp,
-    Fault::KillDaemon,
-    Fault::RestartDaemon,
-    Fault::StallDaemon,
-    Fault::CrashHost,
-    Fault::CrashBoth,
-    Fault::LoseRootDisk,
-    Fault::ReplaceHost,
-];
-
 /// The ordered pairs of verbs that a run draws from.
 pub(crate) struct Deck {
     pairs: Vec<[Kind; 2]>,
     has_scenarios: bool,
-    has_guest: bool,
+    pub(crate) has_guest: bool,
     /// Unless this is empty, each round is one of these.
     only: Vec<Scenario>,
 }
@@ -230,7 +222,7 @@ impl Dice {
             moment,
             suspends: self.one_in(3),
             fault: self
-                .pick(FAULTS.into_iter().filter(is_survivable))
+                .pick(Fault::all().filter(is_survivable))
                 .filter(|_| self.one_in(3)),
             fault_moment: if self.one_in(2) {
                 Moment::Percent(0)
@@ -276,11 +268,11 @@ impl Dice {
             Round::DamagedBlock(Kind::Backup),
             Round::DamagedBlock(Kind::Restore),
             Round::WrongFile,
-            half_written(Kind::Rollback, self.pick(FAULTS), self.one_in(2)),
+            half_written(Kind::Rollback, self.pick(Fault::all()), self.one_in(2)),
             Round::Alone(Kind::Restore),
             Round::DamagedBackup(Kind::Backup),
             Round::DamagedBlock(Kind::Rollback),
-            half_written(Kind::Restore, self.pick(FAULTS), self.one_in(2)),
+            half_written(Kind::Restore, self.pick(Fault::all()), self.one_in(2)),
             Round::DamagedBlock(Kind::SnapshotCreate),
             Round::DamagedBackup(Kind::Restore),
             Round::Alone(Kind::Backup),
@@ -371,11 +363,7 @@ impl Dice {
             Kind::Move => Verb::Move { to: host },
             Kind::Create => {
                 let blocks = 272 + usize::from(unique % 2 == 0);
-                return Some(Action {
-                    host,
-                    resource: new,
-                    verb: Verb::Create { blocks },
-                });
+                return Some(Action::new(host, &new, Verb::Create { blocks }));
             }
             Kind::Remove => Verb::Remove,
             Kind::ReplaceDisk => Verb::ReplaceDisk,
@@ -395,19 +383,13 @@ impl Dice {
                 node: self.below(2),
             },
         };
-        Some(Action {
-            host,
-            resource: subject.to_owned(),
-            verb,
-        })
+        Some(Action::new(host, subject, verb))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-
-    use clap::ValueEnum;
 
     use super::*;
     use crate::verbs::tally::LONG_RUN;

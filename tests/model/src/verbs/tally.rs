@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use testkit::guest::Condition;
 
 use crate::verbs::model::{KINDS, Kind};
-use crate::verbs::schedule::{FAULTS, Fault, Scenario};
+use crate::verbs::schedule::{Fault, Scenario};
 
 /// A run of this many rounds must cover everything.
 pub(crate) const LONG_RUN: usize = 2000;
@@ -58,6 +58,15 @@ fn meetings() -> impl Iterator<Item = Event> {
         .flat_map(|kind| Condition::ALL.map(|it| Event::Met(kind, it)))
 }
 
+/// The faults, scenarios and recoveries that a long run must have.
+fn incidents() -> impl Iterator<Item = Event> {
+    let scenarios = Scenario::value_variants().iter().copied();
+    Fault::all()
+        .map(Event::Fault)
+        .chain(scenarios.map(Event::Scenario))
+        .chain([Event::AdviceFollowed, Event::LockLearned])
+}
+
 impl Tally {
     pub(crate) fn note(&mut self, event: Event) {
         *self.0.entry(event).or_default() += 1;
@@ -77,14 +86,8 @@ impl Tally {
     pub(crate) fn gaps(&self) -> Vec<String> {
         let wanted = overlaps()
             .chain(KINDS.iter().copied().map(Event::SucceededInRace))
-            .chain(FAULTS.map(Event::Fault))
-            .chain(
-                Scenario::value_variants()
-                    .iter()
-                    .map(|&it| Event::Scenario(it)),
-            )
             .chain(meetings())
-            .chain([Event::AdviceFollowed, Event::LockLearned]);
+            .chain(incidents());
         let missing =
             wanted.filter(|&it| self.count(Event::Round) >= LONG_RUN && self.count(it) == 0);
         missing.map(|it| format!("{it:?}")).collect()
@@ -106,22 +109,9 @@ impl fmt::Display for Tally {
             }
             writeln!(f)?;
         }
-        let faults = FAULTS.map(|it| format!("{it:?} {}", self.count(Event::Fault(it))));
-        writeln!(f, "faults: {}", faults.join(", "))?;
-        let scenarios = Scenario::value_variants().iter();
-        let scenarios = scenarios.map(|&it| format!("{it:?} {}", self.count(Event::Scenario(it))));
-        writeln!(f, "scenarios: {}", Vec::from_iter(scenarios).join(", "))?;
-        writeln!(f, "advice followed: {}", self.count(Event::AdviceFollowed))?;
-        writeln!(
-            f,
-            "locks kept by a returned host: {}",
-            self.count(Event::LockLearned)
-        )?;
-        writeln!(
-            f,
-            "leases lost without a fault: {}",
-            self.count(Event::LeaseLost)
-        )?;
+        for event in incidents().chain([Event::LeaseLost]) {
+            writeln!(f, "{event:?}: {}", self.count(event))?;
+        }
         let met = meetings().filter(|&it| self.count(it) > 0).count();
         writeln!(
             f,

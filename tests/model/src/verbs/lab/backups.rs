@@ -5,10 +5,11 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use testkit::cluster::A;
+use testkit::cluster::{A, Cluster};
+use testkit::error::{Result, ensure, unexpected};
+use testkit::scratch::entries;
 
-use super::{Lab, entries, file_name, items, system};
-use crate::verbs::error::{Error, Result};
+use super::{commands, items, system};
 use crate::verbs::model::{BLOCK_LEN, Image, Images, SeenBackups};
 use crate::verbs::schedule::Dice;
 
@@ -64,69 +65,55 @@ fn read_backup(dir: &Path, number: u64) -> Option<Images> {
     items(&manifest["volumes"]).map(read).collect()
 }
 
-impl Lab {
-    pub(crate) fn backup_dir(&self, name: &str) -> PathBuf {
-        self.cluster.dir.join("backups").join(name)
-    }
+pub(crate) fn backup_dir(cluster: &Cluster, name: &str) -> PathBuf {
+    cluster.dir.join("backups").join(name)
+}
 
-    pub(super) fn read_backups(&self, dir: &Path) -> Result<SeenBackups> {
-        let report = self.query(A, &format!("backup verify {}", dir.display()))?;
-        let has_manifest = entries(dir)?
-            .iter()
-            .map(|it| file_name(it))
-            .any(|it| it.starts_with("backup-") && it.ends_with(".json"));
-        if has_manifest && !report["good"].is_array() {
-            return Err(Error::Unreadable(format!(
-                "the answer of `backup verify`: {report}"
-            )));
-        }
-        let read = |number| match read_backup(dir, number) {
-            Some(images) => Ok((number, images)),
-            None => Err(Error::Unreadable(format!(
-                "backup {number}, which verifies"
-            ))),
-        };
-        Ok(SeenBackups {
-            good: items(&report["good"])
-                .filter_map(Value::as_u64)
-                .map(read)
-                .collect::<Result<_>>()?,
-            is_damaged: items(&report["damaged"]).count() > 0,
-        })
+pub(super) fn read_backups(cluster: &Cluster, dir: &Path) -> Result<SeenBackups> {
+    let report = commands::query(cluster, A, &format!("backup verify {}", dir.display()))?;
+    let is_manifest = |name: &String| name.starts_with("backup-") && name.ends_with(".json");
+    let is_understood = report["good"].is_array() || !entries(dir)?.keys().any(is_manifest);
+    ensure(is_understood, format!("`backup verify` answers {report}"))?;
+    let mut seen = SeenBackups::default();
+    for number in items(&report["good"]).filter_map(Value::as_u64) {
+        let unreadable = unexpected(format!("backup {number} verifies, but cannot be read"));
+        let images = read_backup(dir, number).ok_or(unreadable)?;
+        seen.good.insert(number, images);
     }
+    seen.is_damaged = items(&report["damaged"]).count() > 0;
+    Ok(seen)
+}
 
-    /// Damages a file of this backup, and returns the numbers of those that are still good.
-    pub(crate) fn damage_backup(
-        &self,
-        name: &str,
-        number: u64,
-        dice: &mut Dice,
-    ) -> Result<Vec<u64>> {
-        let dir = self.backup_dir(name);
-        let ending = dice
-            .pick(["json", "vol0.digests", "vol0.qcow2", "vol0.qcow2"])
-            .unwrap_or_default();
-        let path = dir.join(format!("backup-{number:06}.{ending}"));
-        let (bytes, file) = (fs::read(&path)?, File::options().write(true).open(&path)?);
-        match dice
-            .pick(Image::decode(&bytes).written())
-            .filter(|_| !dice.one_in(4))
-        {
-            Some(block) => {
-                self.cluster
-                    .note(format!("block {block} of {} rots", path.display()));
-                file.write_all_at(b"rot", (block * BLOCK_LEN + 100) as u64)?;
-            }
-            None => {
-                self.cluster.note(format!("{} is cut off", path.display()));
-                file.set_len(dice.below(bytes.len().max(1)) as u64)?;
-            }
+/// Damages a file of this backup, and returns the numbers of those that are still good.
+pub(crate) fn damage_backup(
+    cluster: &Cluster,
+    name: &str,
+    number: u64,
+    dice: &mut Dice,
+) -> Result<Vec<u64>> {
+    let dir = backup_dir(cluster, name);
+    let ending = dice
+        .pick(["json", "vol0.digests", "vol0.qcow2", "vol0.qcow2"])
+        .unwrap_or_default();
+    let path = dir.join(format!("backup-{number:06}.{ending}"));
+    let (bytes, file) = (fs::read(&path)?, File::options().write(true).open(&path)?);
+    match dice
+        .pick(Image::decode(&bytes).written())
+        .filter(|_| !dice.one_in(4))
+    {
+        Some(block) => {
+            cluster.note(format!("block {block} of {} rots", path.display()));
+            file.write_all_at(b"rot", (block * BLOCK_LEN + 100) as u64)?;
         }
-        // A verify of the directory itself would warn the next verb.
-        let copy = self.cluster.dir.join("copy");
-        system("cp -a", &[&dir, &copy])?;
-        let good = self.read_backups(&copy)?.good.into_keys().collect();
-        fs::remove_dir_all(copy)?;
-        Ok(good)
+        None => {
+            cluster.note(format!("{} is cut off", path.display()));
+            file.set_len(dice.below(bytes.len().max(1)) as u64)?;
+        }
     }
+    // A verify of the directory itself would warn the next verb.
+    let copy = cluster.dir.join("copy");
+    system("cp -a", &[&dir, &copy])?;
+    let good = read_backups(cluster, &copy)?.good.into_keys().collect();
+    fs::remove_dir_all(copy)?;
+    Ok(good)
 }

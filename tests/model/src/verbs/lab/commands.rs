@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use testkit::clock::{now, pause};
-use testkit::cluster::{HOSTS, NAMES};
+use testkit::cluster::{Cluster, NAMES};
+use testkit::error::{Result, ensure, unexpected};
 use testkit::nbd::{Nbd, NbdError};
 use testkit::process::{Background, kill_tree, signal};
-use testkit::wait::holds_within;
+use testkit::wait::wait_until;
 
-use super::{Lab, TIMEOUT};
-use crate::verbs::error::{Error, Result};
-use crate::verbs::model::{Action, BLOCK_LEN, Kind, Stamp, Verb, block_bytes};
+use super::{Status, TIMEOUT, backups, files};
+use crate::verbs::model::{Action, BLOCK_LEN, Stamp, Verb, block_bytes};
 
 /// The pauses before the attempts of a command that must succeed. On a busy machine, a lease can expire at any time.
 pub(crate) const RETRY_PAUSES_MS: [u64; 6] = [0, 200, 1000, 3000, 6000, 12_000];
@@ -30,7 +30,7 @@ pub(crate) struct Running {
 
 enum Work {
     Command(Background),
-    Client(Option<JoinHandle<std::result::Result<(), NbdError>>>),
+    Client(Option<JoinHandle<Result<(), NbdError>>>),
 }
 
 impl Running {
@@ -61,9 +61,8 @@ impl Running {
 
     /// Waits for the end; returns whether it succeeded, and its output.
     fn wait(&mut self) -> Result<(bool, String)> {
-        if !holds_within(TIMEOUT, || self.has_ended()) {
-            return Err(Error::Hangs(self.line.clone()));
-        }
+        let what = format!("`{}` ends", self.line);
+        wait_until(&what, TIMEOUT, || self.has_ended())?;
         Ok(match &mut self.work {
             Work::Command(command) => (command.exit_code() == Some(0), command.output()?),
             Work::Client(thread) => match thread.take().map(JoinHandle::join) {
@@ -74,216 +73,191 @@ impl Running {
     }
 }
 
-impl Lab {
-    /// Starts `command` with its standard output in a file, and its errors too if they are wanted.
-    fn spawn(
-        &self,
-        host: usize,
-        line: &str,
-        command: Command,
-        with_errors: bool,
-    ) -> io::Result<Running> {
-        Ok(Running {
-            host,
-            begun: now(),
-            line: line.to_owned(),
-            work: Work::Command(Background::start(command, &self.cluster.dir, with_errors)?),
-        })
-    }
+/// Starts `command` with its standard output in a file, and its errors too if they are wanted.
+fn spawn(
+    cluster: &Cluster,
+    host: usize,
+    line: &str,
+    command: Command,
+    with_errors: bool,
+) -> io::Result<Running> {
+    Ok(Running {
+        host,
+        begun: now(),
+        line: line.to_owned(),
+        work: Work::Command(Background::start(command, &cluster.dir, with_errors)?),
+    })
+}
 
-    fn twinadm(&self, host: usize, line: &str) -> Command {
-        let words = Vec::from_iter(line.split_whitespace());
-        let command = self.cluster.twinadm(host, &words);
-        if !line.starts_with("node drain") {
-            return command;
-        }
-        // It names its node itself, and refuses another one in `--node`.
-        let mut anywhere = Command::new(command.get_program());
-        anywhere.arg("--config").arg(self.cluster.config_dir(host));
-        anywhere.arg("--run-dir").arg(self.cluster.run_dir(host));
-        anywhere.args(words);
-        anywhere
+fn twinadm(cluster: &Cluster, host: usize, line: &str) -> Command {
+    let words = Vec::from_iter(line.split_whitespace());
+    let command = cluster.twinadm(host, &words);
+    if !line.starts_with("node drain") {
+        return command;
     }
+    // It names its node itself, and refuses another one in `--node`.
+    let mut anywhere = Command::new(command.get_program());
+    anywhere.arg("--config").arg(cluster.config_dir(host));
+    anywhere.arg("--run-dir").arg(cluster.run_dir(host));
+    anywhere.args(words);
+    anywhere
+}
 
-    /// Waits for the end, and returns whether it has succeeded.
-    pub(crate) fn end(&self, running: Running) -> Result<bool> {
-        Ok(self.end_with_output(running)?.0)
-    }
+/// Waits for the end; returns whether it has succeeded, and its output.
+pub(crate) fn end(cluster: &Cluster, mut running: Running) -> Result<(bool, String)> {
+    let (succeeded, output) = running.wait()?;
+    let (node, line) = (NAMES[running.host], &running.line);
+    let result = if succeeded { "ok" } else { "failed" };
+    let without_progress = String::from_iter(
+        output
+            .split_inclusive('\n')
+            .filter(|it| !it.starts_with('[')),
+    );
+    cluster.note(format!("{node}$ {line} -> {result}\n{without_progress}"));
+    ensure(!output.contains("panicked at"), format!("`{line}` panics"))?;
+    Ok((succeeded, output))
+}
 
-    fn end_with_output(&self, mut running: Running) -> Result<(bool, String)> {
-        let (succeeded, output) = running.wait()?;
-        let (node, line) = (NAMES[running.host], &running.line);
-        let result = if succeeded { "ok" } else { "failed" };
-        let without_progress = String::from_iter(
-            output
-                .split_inclusive('\n')
-                .filter(|it| !it.starts_with('[')),
-        );
-        self.cluster
-            .note(format!("{node}$ {line} -> {result}\n{without_progress}"));
-        match output.contains("panicked at") {
-            true => Err(Error::Unreadable(format!("the panic of `{line}`"))),
-            false => Ok((succeeded, output)),
-        }
-    }
+/// Runs twinadm with these words.
+pub(crate) fn attempt(cluster: &Cluster, host: usize, line: &str) -> Result<bool> {
+    let running = spawn(cluster, host, line, twinadm(cluster, host, line), true)?;
+    Ok(end(cluster, running)?.0)
+}
 
-    /// Runs twinadm with these words.
-    pub(crate) fn attempt(&self, host: usize, line: &str) -> Result<bool> {
-        self.end(self.spawn(host, line, self.twinadm(host, line), true)?)
-    }
-
-    /// Repeats `attempt` until it succeeds.
-    pub(crate) fn retry(what: &str, mut attempt: impl FnMut() -> Result<bool>) -> Result<()> {
-        for millis in RETRY_PAUSES_MS {
-            pause(Duration::from_millis(millis));
-            if attempt()? {
-                return Ok(());
-            }
-        }
-        Err(Error::Refused(what.to_owned()))
-    }
-
-    pub(crate) fn insist(&self, host: usize, line: &str) -> Result<()> {
-        Self::retry(line, || self.attempt(host, line))
-    }
-
-    /// Pastes a line into a shell, and returns what it prints.
-    pub(crate) fn paste(&self, host: usize, line: &str) -> Result<String> {
-        let running = self.spawn(host, line, self.cluster.shell(host, line), true)?;
-        Ok(self.end_with_output(running)?.1)
-    }
-
-    /// The JSON that a command prints, whatever its exit code; `null` if there is none.
-    pub(super) fn query(&self, host: usize, line: &str) -> Result<Value> {
-        let command = self.twinadm(host, &format!("-o json {line}"));
-        let (_, output) = self.spawn(host, line, command, false)?.wait()?;
-        Ok(serde_json::from_str(&output).unwrap_or_default())
-    }
-
-    /// Does what an administrator does before typing the command. This never overlaps with a verb.
-    pub(crate) fn prepare(&self, action: &Action) -> Result<()> {
-        match action.verb {
-            Verb::Apply { priority, .. } => {
-                self.set_priority(action.host, &action.resource, priority)
-            }
-            _ => Ok(()),
+/// Repeats `attempt` until it succeeds.
+pub(crate) fn retry(what: &str, mut attempt: impl FnMut() -> Result<bool>) -> Result<()> {
+    for millis in RETRY_PAUSES_MS {
+        pause(Duration::from_millis(millis));
+        if attempt()? {
+            return Ok(());
         }
     }
+    Err(unexpected(format!("`{what}` keeps failing undisturbed")))
+}
 
-    pub(crate) fn begin(&self, action: &Action) -> Result<Running> {
-        let Action {
-            host,
-            resource,
-            verb,
-        } = action;
-        let size = |blocks| format!("--size {}KiB", blocks * (BLOCK_LEN >> 10));
-        let flag = |is_set: &bool, flag| if *is_set { flag } else { "" };
-        let dir = self.backup_dir(resource);
-        let dir = dir.display();
-        let line = match verb {
-            Verb::Write { volume, blocks } => {
-                return Ok(self.begin_write(action, *volume, blocks.clone()));
-            }
-            Verb::Resize { volume, blocks } => {
-                format!("resize {resource}/{volume} {} --extend", size(blocks))
-            }
-            Verb::VolumeAdd { volume, blocks, .. } => {
-                format!("volume add {resource}/{volume} {}", size(blocks))
-            }
-            Verb::VolumeDel { volume } => format!("volume del {resource}/{volume} --yes"),
-            Verb::SnapshotCreate { name } => format!("snapshot create {resource} {name}"),
-            Verb::SnapshotRemove { name } => format!("snapshot remove {resource} {name}"),
-            Verb::Rollback { name, .. } => {
-                format!("snapshot rollback {resource} {name} --yes-lose={resource}")
-            }
-            Verb::Clone { name, new, .. } => format!("snapshot clone {resource} {name} {new}"),
-            Verb::Backup { full, keep } => {
-                let keep = keep.map(|it| format!(" --keep {it}")).unwrap_or_default();
-                format!(
-                    "backup {resource} --to {dir}{keep}{}",
-                    flag(full, " --full")
-                )
-            }
-            Verb::Prune { keep } => format!("backup prune {dir} --keep {keep}"),
-            Verb::Restore { number, .. } => {
-                format!("restore {dir} --into {resource} --at {number} --yes-lose={resource}")
-            }
-            Verb::Apply { force, .. } => format!("apply {resource}{}", flag(force, " --force")),
-            Verb::Move { to } => format!("move {resource} {}", NAMES[*to]),
-            Verb::Create { blocks } => {
-                let [a, b] = HOSTS
-                    .map(|it| format!("--pool {}:{}", NAMES[it], self.cluster.pool(it).display()));
-                format!("create {resource} {} {a} {b}", size(blocks))
-            }
-            Verb::Remove => {
-                if let Some(primary) = self.status().primary(resource) {
-                    self.attempt(primary, &format!("secondary {resource}"))?;
-                }
-                format!("remove {resource} --yes")
-            }
-            Verb::ReplaceDisk => {
-                let disk = self.disk(*host, resource, 0);
-                let (node, disk) = (NAMES[*host], disk.display());
-                format!("replace-disk {resource}/0 {node}:{disk} --yes --yes-overwrite={disk}")
-            }
-            Verb::Set { seconds } => format!("set {resource}.hold-down {seconds}s"),
-            Verb::Start => format!("start {resource}"),
-            Verb::Stop { force } => format!("stop {resource}{}", flag(force, " --force")),
-            Verb::Drain { node } => format!("node drain {}", NAMES[*node]),
-            Verb::ClusterStop => "cluster stop --within 40s".to_owned(),
-            // It would wait much longer for a host that is down.
-            Verb::NodeReplace { node } => format!("node replace {} --timeout 40s", NAMES[*node]),
-        };
-        Ok(self.spawn(*host, &line, self.twinadm(*host, &line), true)?)
-    }
+pub(crate) fn insist(cluster: &Cluster, host: usize, line: &str) -> Result<()> {
+    retry(line, || attempt(cluster, host, line))
+}
 
-    fn begin_write(&self, action: &Action, volume: u64, blocks: Vec<(usize, Stamp)>) -> Running {
-        let socket = self.cluster.export_socket(action.host, &action.resource);
-        let export = format!("{}/{volume}", action.resource);
-        let line = format!("(write to {export}: {blocks:?})");
-        let client = thread::spawn(move || {
-            let mut nbd = Nbd::attach(&socket, &export, TIMEOUT)?;
-            for (block, stamp) in blocks {
-                nbd.write((block * BLOCK_LEN) as u64, &block_bytes(stamp))?;
-            }
-            nbd.flush()?;
-            nbd.leave()
-        });
-        Running {
-            host: action.host,
-            begun: now(),
-            line,
-            work: Work::Client(Some(client)),
+/// Pastes a line into a shell, and returns what it prints.
+pub(crate) fn paste(cluster: &Cluster, host: usize, line: &str) -> Result<String> {
+    let running = spawn(cluster, host, line, cluster.shell(host, line), true)?;
+    Ok(end(cluster, running)?.1)
+}
+
+/// The JSON that a command prints, whatever its exit code; `null` if there is none.
+pub(super) fn query(cluster: &Cluster, host: usize, line: &str) -> Result<Value> {
+    let command = twinadm(cluster, host, &format!("-o json {line}"));
+    let (_, output) = spawn(cluster, host, line, command, false)?.wait()?;
+    Ok(serde_json::from_str(&output).unwrap_or_default())
+}
+
+/// Does what an administrator does before typing the command. This never overlaps with a verb.
+pub(crate) fn prepare(cluster: &Cluster, action: &Action) -> Result<()> {
+    match action.verb {
+        Verb::Apply { priority, .. } => {
+            files::set_priority(cluster, action.host, &action.resource, priority)
         }
+        _ => Ok(()),
     }
+}
 
-    /// Runs an action undisturbed, on a host where it can work.
-    pub(crate) fn perform(&self, action: &Action) -> Result<bool> {
-        let (mut action, begun) = (action.clone(), now());
-        if action.kind().needs_primary() {
-            action.host = self
-                .status()
-                .primary(&action.resource)
-                .unwrap_or(action.host);
+pub(crate) fn begin(cluster: &Cluster, action: &Action) -> Result<Running> {
+    let Action {
+        host,
+        resource,
+        verb,
+    } = action;
+    let size = |blocks| format!("--size {}KiB", blocks * (BLOCK_LEN >> 10));
+    let flag = |is_set: &bool, flag| if *is_set { flag } else { "" };
+    let dir = backups::backup_dir(cluster, resource);
+    let dir = dir.display();
+    let line = match verb {
+        Verb::Write { volume, blocks } => {
+            return Ok(begin_write(cluster, action, *volume, blocks.clone()));
         }
-        self.prepare(&action)?;
-        let succeeded = self.end(self.begin(&action)?)?;
-        if succeeded {
-            self.durations
-                .borrow_mut()
-                .insert(action.kind(), begun.elapsed());
+        Verb::Resize { volume, blocks } => {
+            format!("resize {resource}/{volume} {} --extend", size(blocks))
         }
-        Ok(succeeded)
-    }
+        Verb::VolumeAdd { volume, blocks, .. } => {
+            format!("volume add {resource}/{volume} {}", size(blocks))
+        }
+        Verb::VolumeDel { volume } => format!("volume del {resource}/{volume} --yes"),
+        Verb::SnapshotCreate { name } => format!("snapshot create {resource} {name}"),
+        Verb::SnapshotRemove { name } => format!("snapshot remove {resource} {name}"),
+        Verb::Rollback { name, .. } => {
+            format!("snapshot rollback {resource} {name} --yes-lose={resource}")
+        }
+        Verb::Clone { name, new, .. } => format!("snapshot clone {resource} {name} {new}"),
+        Verb::Backup { full, keep } => {
+            let keep = keep.map(|it| format!(" --keep {it}")).unwrap_or_default();
+            format!(
+                "backup {resource} --to {dir}{keep}{}",
+                flag(full, " --full")
+            )
+        }
+        Verb::Prune { keep } => format!("backup prune {dir} --keep {keep}"),
+        Verb::Restore { number, .. } => {
+            format!("restore {dir} --into {resource} --at {number} --yes-lose={resource}")
+        }
+        Verb::Apply { force, .. } => format!("apply {resource}{}", flag(force, " --force")),
+        Verb::Move { to } => format!("move {resource} {}", NAMES[*to]),
+        Verb::Create { blocks } => {
+            format!(
+                "create {resource} {} {}",
+                size(blocks),
+                cluster.pool_flags()
+            )
+        }
+        Verb::Remove => {
+            if let Some(primary) = Status::of(cluster).primary(resource) {
+                attempt(cluster, primary, &format!("secondary {resource}"))?;
+            }
+            format!("remove {resource} --yes")
+        }
+        Verb::ReplaceDisk => {
+            let disk = files::disk(cluster, *host, resource, 0);
+            let (node, disk) = (NAMES[*host], disk.display());
+            format!("replace-disk {resource}/0 {node}:{disk} --yes --yes-overwrite={disk}")
+        }
+        Verb::Set { seconds } => format!("set {resource}.hold-down {seconds}s"),
+        Verb::Start => format!("start {resource}"),
+        Verb::Stop { force } => format!("stop {resource}{}", flag(force, " --force")),
+        Verb::Drain { node } => format!("node drain {}", NAMES[*node]),
+        Verb::ClusterStop => "cluster stop --within 40s".to_owned(),
+        // It would wait much longer for a host that is down.
+        Verb::NodeReplace { node } => format!("node replace {} --timeout 40s", NAMES[*node]),
+    };
+    Ok(spawn(
+        cluster,
+        *host,
+        &line,
+        twinadm(cluster, *host, &line),
+        true,
+    )?)
+}
 
-    /// How long a verb takes on this machine. One that has not run alone yet is taken for an average one.
-    pub(crate) fn usual_duration(&self, kind: Kind) -> Duration {
-        let all = self.durations.borrow();
-        let average = || {
-            all.values()
-                .sum::<Duration>()
-                .div_f64(all.len().max(1) as f64)
-        };
-        all.get(&kind).copied().unwrap_or_else(average)
+fn begin_write(
+    cluster: &Cluster,
+    action: &Action,
+    volume: u64,
+    blocks: Vec<(usize, Stamp)>,
+) -> Running {
+    let socket = cluster.export_socket(action.host, &action.resource);
+    let export = format!("{}/{volume}", action.resource);
+    let line = format!("(write to {export}: {blocks:?})");
+    let client = thread::spawn(move || {
+        let mut nbd = Nbd::attach(&socket, &export, TIMEOUT)?;
+        for (block, stamp) in blocks {
+            nbd.write((block * BLOCK_LEN) as u64, &block_bytes(stamp))?;
+        }
+        nbd.flush()?;
+        nbd.leave()
+    });
+    Running {
+        host: action.host,
+        begun: now(),
+        line,
+        work: Work::Client(Some(client)),
     }
 }

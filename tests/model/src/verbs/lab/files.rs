@@ -5,10 +5,11 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use serde_json::Value;
-use testkit::cluster::{A, HOSTS, NAMES, resource_table};
+use testkit::cluster::{A, Cluster, HOSTS, NAMES, resource_table};
+use testkit::error::{Result, unexpected};
+use testkit::scratch::entries;
 
-use super::{Lab, entries, file_name, items};
-use crate::verbs::error::{Error, Result};
+use super::{commands, items};
 use crate::verbs::model::{BLOCK_LEN, SeenFile, Settings, World};
 
 fn blocks_of(size: &str) -> Option<usize> {
@@ -31,171 +32,177 @@ fn parse(text: &str, name: &str) -> Option<SeenFile> {
     })
 }
 
-impl Lab {
-    /// Where `create` and `volume add` put a disk.
-    pub(crate) fn disk(&self, host: usize, name: &str, volume: u64) -> PathBuf {
-        self.cluster.pool(host).join(match volume {
-            0 => format!("{name}.img"),
-            _ => format!("{name}.{volume}.img"),
-        })
-    }
+/// Where `create` and `volume add` put a disk.
+pub(crate) fn disk(cluster: &Cluster, host: usize, name: &str, volume: u64) -> PathBuf {
+    cluster.pool(host).join(match volume {
+        0 => format!("{name}.img"),
+        _ => format!("{name}.{volume}.img"),
+    })
+}
 
-    /// The resources that have a file on this host.
-    pub(super) fn configured(&self, host: usize) -> Result<Vec<String>> {
-        let all = entries(&self.cluster.config_dir(host).join("resources.d"))?;
-        Ok(all
-            .iter()
-            .filter_map(|it| file_name(it).strip_suffix(".toml").map(str::to_owned))
-            .collect())
-    }
+/// The resources that have a file on this host.
+pub(super) fn configured(cluster: &Cluster, host: usize) -> Result<Vec<String>> {
+    let all = entries(&cluster.config_dir(host).join("resources.d"))?;
+    let names = all.keys().filter_map(|file| file.strip_suffix(".toml"));
+    Ok(names.map(str::to_owned).collect())
+}
 
-    pub(super) fn read_file(&self, host: usize, name: &str) -> Result<SeenFile> {
-        let text = fs::read_to_string(self.cluster.definition(host, name))?;
-        parse(&text, name)
-            .ok_or_else(|| Error::Unreadable(format!("this file of {}:\n{text}", NAMES[host])))
-    }
-
-    /// The number that a new volume must have. A `layout` keeps the numbers of removed ones.
-    pub(crate) fn next_volume(&self, name: &str) -> u64 {
-        let file = self.read_file(A, name).unwrap_or_default();
-        let layout = file.layout.unwrap_or_default();
-        let placed = layout
-            .split(' ')
-            .filter_map(|it| it.split_once('@')?.0.parse().ok());
-        file.blocks
-            .into_keys()
-            .chain(placed)
-            .max()
-            .map_or(0, |it| it + 1)
-    }
-
-    pub(crate) fn write_file(&self, host: usize, name: &str, text: &str) -> Result<()> {
-        let draft = self.cluster.dir.join("draft");
-        fs::write(&draft, text)?;
-        Ok(fs::rename(draft, self.cluster.definition(host, name))?)
-    }
-
-    pub(super) fn set_priority(&self, host: usize, name: &str, priority: u64) -> Result<()> {
-        // A concurrent `remove` may have won.
-        let Ok(text) = fs::read_to_string(self.cluster.definition(host, name)) else {
-            return Ok(());
-        };
-        self.cluster.note(format!(
-            "{}: {name}.toml gets priority = {priority}",
+pub(super) fn read_file(cluster: &Cluster, host: usize, name: &str) -> Result<SeenFile> {
+    let text = fs::read_to_string(cluster.definition(host, name))?;
+    parse(&text, name).ok_or_else(|| {
+        unexpected(format!(
+            "cannot parse this file of {}:\n{text}",
             NAMES[host]
-        ));
-        let text = String::from_iter(
-            text.split_inclusive('\n')
-                .filter(|it| !it.starts_with("priority")),
-        );
-        let header = format!("[resource.{name}]\n");
-        self.write_file(
+        ))
+    })
+}
+
+/// The number that a new volume must have. A `layout` keeps the numbers of removed ones.
+pub(crate) fn next_volume(cluster: &Cluster, name: &str) -> u64 {
+    let file = read_file(cluster, A, name).unwrap_or_default();
+    let layout = file.layout.unwrap_or_default();
+    let placed = layout
+        .split(' ')
+        .filter_map(|it| it.split_once('@')?.0.parse().ok());
+    file.blocks
+        .into_keys()
+        .chain(placed)
+        .max()
+        .map_or(0, |it| it + 1)
+}
+
+pub(crate) fn write_file(cluster: &Cluster, host: usize, name: &str, text: &str) -> Result<()> {
+    let draft = cluster.dir.join("draft");
+    fs::write(&draft, text)?;
+    Ok(fs::rename(draft, cluster.definition(host, name))?)
+}
+
+pub(super) fn set_priority(
+    cluster: &Cluster,
+    host: usize,
+    name: &str,
+    priority: u64,
+) -> Result<()> {
+    // A concurrent `remove` may have won.
+    let Ok(text) = fs::read_to_string(cluster.definition(host, name)) else {
+        return Ok(());
+    };
+    cluster.note(format!(
+        "{}: {name}.toml gets priority = {priority}",
+        NAMES[host]
+    ));
+    let text = String::from_iter(
+        text.split_inclusive('\n')
+            .filter(|it| !it.starts_with("priority")),
+    );
+    let header = format!("[resource.{name}]\n");
+    write_file(
+        cluster,
+        host,
+        name,
+        &text.replace(&header, &format!("{header}priority = {priority}\n")),
+    )
+}
+
+/// Deletes the last volume from both files. Returns `false` if they have a `layout`, which forbids such edits.
+pub(crate) fn cut_last_volume(cluster: &Cluster, name: &str, number: u64) -> Result<bool> {
+    for host in HOSTS {
+        let file = read_file(cluster, host, name)?;
+        if file.layout.is_some() {
+            return Ok(false);
+        }
+        let text = fs::read_to_string(cluster.definition(host, name))?;
+        if let Some((before, last)) = text.rsplit_once("[[")
+            && file.blocks.keys().max() == Some(&number)
+        {
+            cluster.note(format!(
+                "{}: {name}.toml loses volume {number}",
+                NAMES[host]
+            ));
+            let after = last.find("\n[").map_or("", |at| &last[at..]);
+            write_file(cluster, host, name, &format!("{before}{after}"))?;
+        }
+    }
+    Ok(true)
+}
+
+/// Makes or extends the disks that the host's files name.
+pub(super) fn provide_disks(cluster: &Cluster, host: usize) -> Result<()> {
+    for name in configured(cluster, host)? {
+        for (volume, blocks) in read_file(cluster, host, &name)?.blocks {
+            let disk = File::options()
+                .create(true)
+                .append(true)
+                .open(disk(cluster, host, &name, volume))?;
+            disk.set_len(disk.metadata()?.len().max((blocks * BLOCK_LEN) as u64))?;
+        }
+    }
+    Ok(())
+}
+
+/// By hand, since `create` has no option for checksums.
+pub(crate) fn create_with_checksums(cluster: &Cluster, name: &str, blocks: usize) -> Result<()> {
+    let disks = HOSTS.map(|host| disk(cluster, host, name, 0));
+    let metas = disks.each_ref().map(|it| it.with_extension("img.md"));
+    let volume = format!(
+        "size = \"{}B\"\nintegrity = \"crc32c\"\n",
+        blocks * BLOCK_LEN
+    );
+    for host in HOSTS {
+        write_file(
+            cluster,
             host,
             name,
-            &text.replace(&header, &format!("{header}priority = {priority}\n")),
-        )
+            &resource_table(name, "", &volume, &disks, &metas),
+        )?;
+        provide_disks(cluster, host)?;
+        for verb in ["adjust", "create-md", "up"] {
+            commands::insist(cluster, host, &format!("{verb} {name}"))?;
+        }
     }
+    commands::insist(cluster, A, &format!("primary {name}"))
+}
 
-    /// Deletes the last volume from both files. Returns `false` if they have a `layout`, which forbids such edits.
-    pub(crate) fn cut_last_volume(&self, name: &str, number: u64) -> Result<bool> {
-        for host in HOSTS {
-            let file = self.read_file(host, name)?;
-            if file.layout.is_some() {
-                return Ok(false);
-            }
-            let text = fs::read_to_string(self.cluster.definition(host, name))?;
-            if let Some((before, last)) = text.rsplit_once("[[")
-                && file.blocks.keys().max() == Some(&number)
-            {
-                self.cluster.note(format!(
-                    "{}: {name}.toml loses volume {number}",
-                    NAMES[host]
-                ));
-                let after = last.find("\n[").map_or("", |at| &last[at..]);
-                self.write_file(host, name, &format!("{before}{after}"))?;
+/// Changes a block of volume 0 behind the daemon's back.
+pub(crate) fn damage_block(cluster: &Cluster, host: usize, name: &str, block: usize) -> Result<()> {
+    cluster.note(format!("block {block} of {name}/0 rots on {}", NAMES[host]));
+    let disk = File::options()
+        .write(true)
+        .open(disk(cluster, host, name, 0))?;
+    disk.write_all_at(b"rot", (block * BLOCK_LEN + 100) as u64)?;
+    Ok(disk.sync_all()?)
+}
+
+/// Deletes the disks that `remove` and `volume del` leave to the administrator.
+pub(crate) fn delete_unused_disks(cluster: &Cluster, world: &World) -> Result<()> {
+    for host in HOSTS {
+        for (file, path) in entries(&cluster.pool(host))? {
+            let parts = Vec::from_iter(file.split('.'));
+            let is_unused = world
+                .resources
+                .get(parts[0])
+                .is_none_or(|resource| match parts[1..] {
+                    [volume, "img"] => volume
+                        .parse()
+                        .is_ok_and(|it| !resource.volumes.contains_key(&it)),
+                    _ => false,
+                });
+            if is_unused && parts.contains(&"img") {
+                fs::remove_file(path)?;
             }
         }
-        Ok(true)
     }
+    Ok(())
+}
 
-    /// Makes or extends the disks that the host's files name.
-    pub(super) fn provide_disks(&self, host: usize) -> Result<()> {
-        for name in self.configured(host)? {
-            for (volume, blocks) in self.read_file(host, &name)?.blocks {
-                let disk = File::options()
-                    .create(true)
-                    .append(true)
-                    .open(self.disk(host, &name, volume))?;
-                disk.set_len(disk.metadata()?.len().max((blocks * BLOCK_LEN) as u64))?;
+/// Deletes the images of a resource that no host knows.
+pub(crate) fn delete_disks_of(cluster: &Cluster, name: &str) -> Result<()> {
+    for host in HOSTS {
+        for (file, path) in entries(&cluster.pool(host))? {
+            if file.starts_with(&format!("{name}.img")) {
+                fs::remove_file(path)?;
             }
         }
-        Ok(())
     }
-
-    /// By hand, since `create` has no option for checksums.
-    pub(crate) fn create_with_checksums(&self, name: &str, blocks: usize) -> Result<()> {
-        let disks = HOSTS.map(|host| self.disk(host, name, 0));
-        let metas = disks.each_ref().map(|it| it.with_extension("img.md"));
-        let volume = format!(
-            "size = \"{}B\"\nintegrity = \"crc32c\"\n",
-            blocks * BLOCK_LEN
-        );
-        for host in HOSTS {
-            self.write_file(
-                host,
-                name,
-                &resource_table(name, "", &volume, &disks, &metas),
-            )?;
-            self.provide_disks(host)?;
-            for verb in ["adjust", "create-md", "up"] {
-                self.insist(host, &format!("{verb} {name}"))?;
-            }
-        }
-        self.insist(A, &format!("primary {name}"))
-    }
-
-    /// Changes a block of volume 0 behind the daemon's back.
-    pub(crate) fn damage_block(&self, host: usize, name: &str, block: usize) -> Result<()> {
-        self.cluster
-            .note(format!("block {block} of {name}/0 rots on {}", NAMES[host]));
-        let disk = File::options().write(true).open(self.disk(host, name, 0))?;
-        disk.write_all_at(b"rot", (block * BLOCK_LEN + 100) as u64)?;
-        Ok(disk.sync_all()?)
-    }
-
-    /// Deletes the disks that `remove` and `volume del` leave to the administrator.
-    pub(crate) fn delete_unused_disks(&self, world: &World) -> Result<()> {
-        for host in HOSTS {
-            for path in entries(&self.cluster.pool(host))? {
-                let file = file_name(&path);
-                let parts = Vec::from_iter(file.split('.'));
-                let is_unused =
-                    world
-                        .resources
-                        .get(parts[0])
-                        .is_none_or(|resource| match parts[1..] {
-                            [volume, "img"] => volume
-                                .parse()
-                                .is_ok_and(|it| !resource.volumes.contains_key(&it)),
-                            _ => false,
-                        });
-                if is_unused && parts.contains(&"img") {
-                    fs::remove_file(path)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Deletes the images of a resource that no host knows.
-    pub(crate) fn delete_disks_of(&self, name: &str) -> Result<()> {
-        for host in HOSTS {
-            for path in entries(&self.cluster.pool(host))? {
-                if file_name(&path).starts_with(&format!("{name}.img")) {
-                    fs::remove_file(path)?;
-                }
-            }
-        }
-        Ok(())
-    }
+    Ok(())
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use testkit::clock::pause;
 use testkit::cluster::{A, Cluster, HOSTS, NAMES};
+use testkit::error::{Result, ensure, unexpected};
 use testkit::guest::{Condition, Guest, Key, Manner};
 use testkit::libvirt::{Libvirt, Watcher};
-use testkit::wait::holds_within;
+use testkit::wait::wait_until;
 
-use super::{Lab, Status};
-use crate::verbs::error::{Error, Result};
-use crate::verbs::model::{Activity, Counters, SeenGuest};
+use super::{Status, commands, files};
+use crate::verbs::model::{Activity, SeenGuest};
 
 pub(crate) const DOMAIN: &str = "web";
 /// A deaf guest takes all of this time. Any other one must manage with it, also on a busy machine.
@@ -44,8 +44,7 @@ pub(crate) struct RealGuest {
 }
 
 impl RealGuest {
-    pub(super) fn new(cluster: &mut Cluster) -> Result<Self> {
-        cluster.install_libvirts()?;
+    pub(crate) fn new(cluster: &Cluster) -> Result<Self> {
         Ok(Self {
             watcher: Watcher::start(cluster, DOMAIN),
             guest: Guest::new(DOMAIN, &cluster.disk(A), &cluster.dir)?,
@@ -56,10 +55,7 @@ impl RealGuest {
 
     /// Fails if it has ever run on both hosts.
     pub(crate) fn check(&self) -> Result<()> {
-        match self.watcher.has_run_twice() {
-            true => Err(Error::RunsTwice),
-            false => Ok(()),
-        }
+        ensure(!self.watcher.has_run_twice(), "the guest has run twice")
     }
 
     /// Puts it into `condition` under `libvirt`, where it runs. An I/O error or a slow exit lasts for `duration`.
@@ -90,13 +86,13 @@ impl RealGuest {
                 drop((hold, guest.repair_disk()));
             }));
         }
-        Ok(result?)
+        result
     }
 
     /// What it does under `libvirt`. To count as running, it has to write to its disk when it is told to.
     fn activity(&mut self, libvirt: &Libvirt) -> Result<Activity> {
         let (process, state) = (libvirt.process(DOMAIN), self.guest.state(libvirt)?);
-        let unsettled = |what: &str| Err(Error::Unhealthy(format!("the guest {what}")));
+        let unsettled = |what: &str| Err(unexpected(format!("the guest {what}")));
         match state.split_once(' ').unwrap_or_default() {
             ("running", _) => {}
             ("paused", "(user)" | "(migrating)") => return Ok(Activity::Paused),
@@ -107,11 +103,9 @@ impl RealGuest {
         if self.answered != process {
             let before = self.guest.record()?.keys;
             self.guest.press(libvirt, Key::Write)?;
-            if !holds_within(KEY_TIMEOUT, || {
+            wait_until("the guest writes to its disk", KEY_TIMEOUT, || {
                 self.guest.record().is_ok_and(|it| it.keys != before)
-            }) {
-                return unsettled("does not write to its disk");
-            }
+            })?;
             self.answered = process;
         }
         match self.guest.record()?.is_shutting_down {
@@ -119,80 +113,72 @@ impl RealGuest {
             false => Ok(Activity::Running),
         }
     }
-}
-
-impl Lab {
-    /// Makes it the managed guest of a resource that has its boot sector, and starts it.
-    pub(crate) fn protect_guest(&self, name: &str) -> Result<()> {
-        let Some(RealGuest { guest, .. }) = &self.guest else {
-            return Ok(());
-        };
-        for host in HOSTS {
-            let libvirt = self.cluster.libvirt(host)?;
-            guest.define(libvirt, &self.cluster.run(host, &["guest", "xml", name])?)?;
-            let definition = libvirt.run(&["dumpxml", "--migratable", DOMAIN])?;
-            fs::write(
-                self.cluster.dir.join(format!("{}.xml", NAMES[host])),
-                definition,
-            )?;
-        }
-        // The model writes to blocks that the guest does not use, also while that runs.
-        self.insist(A, &format!("set {name}.shareable=true --restart"))?;
-        let keys = [
-            ("domain", DOMAIN),
-            ("on-demote", ON_DEMOTE),
-            ("replicate-state", "true"),
-        ];
-        let keys = keys.map(|(key, value)| format!("{name}.guest.{key}={value}"));
-        self.insist(A, &format!("set {}", keys.join(" ")))?;
-        self.insist(A, &format!("start {name}"))
-    }
-
-    pub(crate) fn set_migration(&self, name: &str, migrates: bool) -> Result<()> {
-        let [to, options] = ["to", "options"].map(|it| format!("{name}.guest.migrate-{it}"));
-        let dir = self.cluster.dir.display();
-        let line = match migrates {
-            // The nodes of one machine have different paths, unlike two hosts.
-            true => format!("set {to}=peer {options}=--xml={dir}/{{node}}.xml"),
-            false => format!("set --unset {to} --unset {options}"),
-        };
-        self.insist(A, &line)
-    }
 
     /// The guest of the resource `name`, once nothing is under way.
-    pub(crate) fn observe_guest(&mut self, status: &Status, name: &str) -> Result<SeenGuest> {
+    pub(crate) fn observe(
+        &mut self,
+        cluster: &Cluster,
+        status: &Status,
+        name: &str,
+    ) -> Result<SeenGuest> {
         let primary = status.primary(name).unwrap_or(A);
-        let (disk, shown) = (self.disk(primary, name, 0), status.workload(primary, name));
+        let (disk, shown) = (
+            files::disk(cluster, primary, name, 0),
+            status.workload(primary, name),
+        );
         let state = shown["state"].as_str().unwrap_or("unknown");
-        let unsettled = || Error::Unhealthy(format!("the guest is {state}: {}", shown["why"]));
         let is_settled = !PASSING.iter().any(|it| state.starts_with(it));
-        let real = self
-            .guest
-            .as_mut()
-            .filter(|_| is_settled)
-            .ok_or_else(unsettled)?;
-        real.guest.disk = disk;
-        let (host, activity) = match self.cluster.guest_hosts(DOMAIN)[..] {
+        ensure(
+            is_settled,
+            format!("the guest is {state}: {}", shown["why"]),
+        )?;
+        self.guest.disk = disk;
+        let (host, activity) = match cluster.guest_hosts(DOMAIN)[..] {
             [] => (None, Activity::Off),
-            [host] => (Some(host), real.activity(self.cluster.libvirt(host)?)?),
-            _ => return Err(Error::Unhealthy("the guest has two processes".to_owned())),
+            [host] => (Some(host), self.activity(cluster.libvirt(host)?)?),
+            _ => return Err(unexpected("the guest has two processes")),
         };
-        if (activity == Activity::Running) != (state == "running") {
-            return Err(Error::Unhealthy(format!(
-                "the guest is {activity:?}, and shown as {state}"
-            )));
-        }
-        let record = real.guest.record()?;
+        let agrees = (activity == Activity::Running) == (state == "running");
+        ensure(agrees, format!("the guest is {activity:?}, not {state}"))?;
         // A host that is down has no opinion.
         let asked = HOSTS.map(|it| if status.answers(it) { it } else { primary });
         Ok(SeenGuest {
             activity,
             host,
             is_stopped: asked.map(|it| status.workload(it, name)["stopped"] == true),
-            counters: Counters {
-                boots: record.boots,
-                shutdowns: record.shutdowns,
-            },
+            counters: self.guest.record()?,
         })
     }
+
+    /// Makes it the managed guest of a resource that has its boot sector, and starts it.
+    pub(crate) fn protect(&self, cluster: &Cluster, name: &str) -> Result<()> {
+        for host in HOSTS {
+            let libvirt = cluster.libvirt(host)?;
+            self.guest
+                .define(libvirt, &cluster.run(host, &["guest", "xml", name])?)?;
+            let definition = libvirt.run(&["dumpxml", "--migratable", DOMAIN])?;
+            fs::write(cluster.dir.join(format!("{}.xml", NAMES[host])), definition)?;
+        }
+        // The model writes to blocks that the guest does not use, also while that runs.
+        commands::insist(cluster, A, &format!("set {name}.shareable=true --restart"))?;
+        let keys = [
+            ("domain", DOMAIN),
+            ("on-demote", ON_DEMOTE),
+            ("replicate-state", "true"),
+        ];
+        let keys = keys.map(|(key, value)| format!("{name}.guest.{key}={value}"));
+        commands::insist(cluster, A, &format!("set {}", keys.join(" ")))?;
+        commands::insist(cluster, A, &format!("start {name}"))
+    }
+}
+
+pub(crate) fn set_migration(cluster: &Cluster, name: &str, migrates: bool) -> Result<()> {
+    let [to, options] = ["to", "options"].map(|it| format!("{name}.guest.migrate-{it}"));
+    let dir = cluster.dir.display();
+    let line = match migrates {
+        // The nodes of one machine have different paths, unlike two hosts.
+        true => format!("set {to}=peer {options}=--xml={dir}/{{node}}.xml"),
+        false => format!("set --unset {to} --unset {options}"),
+    };
+    commands::insist(cluster, A, &line)
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use testkit::advice::steps;
-use testkit::cluster::{HOSTS, NAMES};
+use testkit::cluster::{Cluster, HOSTS, NAMES};
+use testkit::error::{Result, ensure, unexpected};
 
-use super::{Lab, items};
-use crate::verbs::error::{Error, Result};
+use super::items;
 use crate::verbs::model::{Holds, SeenPlacement};
 
 /// The problems that say that an operation has not ended.
@@ -16,14 +16,16 @@ const UNFINISHED: [&str; 4] = ["W0185", "W0311", "W0323", "W0324"];
 /// The status of each host; `null` if it does not answer.
 pub(crate) struct Status([Value; 2]);
 
-impl Lab {
-    pub(crate) fn status(&self) -> Status {
-        let ask = |host| self.cluster.ask_json(host, &json!({ "verb": "status" }));
-        Status(HOSTS.map(|host| ask(host).unwrap_or_default()))
-    }
-}
-
 impl Status {
+    pub(crate) fn of(cluster: &Cluster) -> Self {
+        Self(HOSTS.map(|host| cluster.ask_about(host, "status", None).unwrap_or_default()))
+    }
+
+    /// Whether the host reports a problem of a node with this id.
+    fn has_problem(&self, host: usize, id: &str) -> bool {
+        items(&self.0[host]["cluster"]["node_problems"]).any(|problem| problem["id"] == id)
+    }
+
     pub(crate) fn answers(&self, host: usize) -> bool {
         self.0[host]["resources"].is_array()
     }
@@ -54,8 +56,7 @@ impl Status {
 
     /// Whether a file was edited on both hosts.
     pub(crate) fn has_edit_conflict(&self) -> bool {
-        let mut problems = (self.0.iter()).flat_map(|it| items(&it["cluster"]["node_problems"]));
-        problems.any(|it| it["id"] == "W0280")
+        HOSTS.iter().any(|&host| self.has_problem(host, "W0280"))
     }
 
     /// Whether the host says that it or its peer keeps state only in memory.
@@ -75,10 +76,9 @@ impl Status {
 
     /// A host that takes part in a cluster stop.
     pub(crate) fn stopped_host(&self) -> Option<usize> {
-        let problems = |host: usize| items(&self.0[host]["cluster"]["node_problems"]);
         HOSTS
             .into_iter()
-            .find(|&host| problems(host).any(|it| it["id"] == "W0328"))
+            .find(|&host| self.has_problem(host, "W0328"))
     }
 
     pub(crate) fn placement(&self) -> SeenPlacement {
@@ -159,15 +159,11 @@ impl Status {
     }
 
     pub(crate) fn check_health(&self) -> Result<()> {
-        let why = if !self.is_connected() {
-            "a node is away".to_owned()
-        } else if let Some(problem) = HOSTS.iter().find_map(|&host| self.unfinished(host).next()) {
-            problem["what"].to_string()
-        } else if let Some(name) = self.names().iter().find(|it| !self.is_in_sync(it)) {
-            format!("{name} is not served from two current replicas")
-        } else {
-            return Ok(());
-        };
-        Err(Error::Unhealthy(why))
+        ensure(self.is_connected(), "a node is away")?;
+        if let Some(problem) = HOSTS.iter().find_map(|&host| self.unfinished(host).next()) {
+            return Err(unexpected(problem["what"].to_string()));
+        }
+        let check = |name| ensure(self.is_in_sync(name), format!("{name} is not in sync"));
+        self.names().into_iter().try_for_each(check)
     }
 }

@@ -1,8 +1,6 @@
 //! Collects what has happened to the hosts: the faults that the test causes, and the leases that a busy machine costs.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
 
 use testkit::cluster::{Cluster, HOSTS};
 
@@ -18,7 +16,7 @@ pub(crate) struct Upsets {
     caused: BTreeSet<(usize, Upset)>,
     expired: BTreeSet<usize>,
     /// How far each log was read.
-    offsets: [u64; 2],
+    offsets: [usize; 2],
 }
 
 impl Upsets {
@@ -29,7 +27,9 @@ impl Upsets {
     /// All since [`Self::clear`].
     pub(crate) fn all(&mut self, cluster: &Cluster) -> BTreeSet<(usize, Upset)> {
         for host in HOSTS {
-            let text = self.read_lines(cluster, host).unwrap_or_default();
+            let log = cluster.log_text(host);
+            let end = log.rfind('\n').unwrap_or(0);
+            let text = &log[std::mem::replace(&mut self.offsets[host], end)..end];
             if OWN_LEASE.iter().any(|it| text.contains(it)) {
                 self.expired.insert(host);
             }
@@ -47,14 +47,5 @@ impl Upsets {
         self.caused.clear();
         self.expired.clear();
         is_unprovoked
-    }
-
-    fn read_lines(&mut self, cluster: &Cluster, host: usize) -> Option<String> {
-        let (mut log, mut bytes) = (File::open(cluster.log(host)).ok()?, Vec::new());
-        log.seek(SeekFrom::Start(self.offsets[host])).ok()?;
-        log.read_to_end(&mut bytes).ok()?;
-        let len = bytes.iter().rposition(|&it| it == b'\n')? + 1;
-        self.offsets[host] += len as u64;
-        Some(String::from_utf8_lossy(&bytes[..len]).into_owned())
     }
 }

@@ -88,3 +88,18 @@ pub(crate) struct Outcome {
     pub(crate) action: Action,
     pub(crate) succeeded: bool,
 }
+
+impl Action {
+    pub(crate) fn new(host: usize, resource: &str, verb: Verb) -> Self {
+        Self {
+            host,
+            resource: resource.to_owned(),
+            verb,
+        }
+    }
+
+    pub(crate) fn ended(&self, succeeded: bool) -> Outcome {
+        let action = self.clone();
+        Outcome { action, succeeded }
+    }
+}

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use testkit::cluster::NAMES;
+use testkit::error::{Result, TestError};
 
 use super::{Backup, Content, Directory, Image, Resource, Settings, World};
 
@@ -40,34 +41,20 @@ pub(crate) struct SeenBackups {
     pub(crate) is_damaged: bool,
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("{place}: found {found}, but the model has {expected}")]
-pub(crate) struct Difference {
-    place: String,
-    found: String,
-    expected: String,
+/// The only [`TestError::Violation`] of this test: the cluster is not as the model has it.
+pub(crate) fn difference(place: &str, found: impl Debug, expected: impl Debug) -> TestError {
+    let text = format!("{place}: found {found:?}, but the model has {expected:?}");
+    TestError::Violation(text)
 }
 
-pub(super) type Compared<T = ()> = Result<T, Difference>;
-
-impl Difference {
-    pub(crate) fn new(place: &str, found: impl Debug, expected: impl Debug) -> Self {
-        Self {
-            place: place.to_owned(),
-            found: format!("{found:?}"),
-            expected: format!("{expected:?}"),
-        }
-    }
-}
-
-pub(super) fn same<T: Debug + PartialEq>(place: &str, found: T, expected: T) -> Compared {
+pub(crate) fn same<T: Debug + PartialEq>(place: &str, found: T, expected: T) -> Result<()> {
     match found == expected {
         true => Ok(()),
-        false => Err(Difference::new(place, found, expected)),
+        false => Err(difference(place, found, expected)),
     }
 }
 
-fn same_image(place: &str, found: &Image, expected: &Image) -> Compared {
+fn same_image(place: &str, found: &Image, expected: &Image) -> Result<()> {
     same(
         &format!("{place}, blocks"),
         found.blocks(),
@@ -79,7 +66,7 @@ fn same_image(place: &str, found: &Image, expected: &Image) -> Compared {
     }
 }
 
-fn same_content(place: &str, found: &Images, expected: &Content) -> Compared {
+fn same_content(place: &str, found: &Images, expected: &Content) -> Result<()> {
     same(
         &format!("{place}, volumes"),
         Vec::from_iter(found.keys()),
@@ -95,7 +82,7 @@ fn same_content(place: &str, found: &Images, expected: &Content) -> Compared {
 }
 
 /// Checks that a volume which a client could read is that of one of `worlds`, and so not half written.
-pub(crate) fn check_served(worlds: &[World], name: &str, number: u64, found: &Image) -> Compared {
+pub(crate) fn check_served(worlds: &[World], name: &str, number: u64, found: &Image) -> Result<()> {
     // A clone is empty before the copy begins.
     let is_new = worlds.iter().any(|it| !it.resources.contains_key(name));
     if is_new && found.written().is_empty() {
@@ -106,12 +93,12 @@ pub(crate) fn check_served(worlds: &[World], name: &str, number: u64, found: &Im
         .iter()
         .filter_map(|it| it.resources.get(name)?.volumes.get(&number));
     let compared = volumes.map(|it| same_image(&place, found, &it.image));
-    compared.fold(Err(Difference::new(&place, "a volume", "none")), Result::or)
+    compared.fold(Err(difference(&place, "a volume", "none")), Result::or)
 }
 
 impl World {
     /// Checks that this world explains `seen`. The result has what was left open decided as it was seen.
-    pub(crate) fn confirmed(&self, seen: &Observation) -> Compared<Self> {
+    pub(crate) fn confirmed(&self, seen: &Observation) -> Result<Self> {
         let mut world = self.clone();
         same(
             "resources",
@@ -137,7 +124,7 @@ impl World {
 }
 
 impl Resource {
-    fn confirm(&mut self, name: &str, seen: &SeenResource) -> Compared {
+    fn confirm(&mut self, name: &str, seen: &SeenResource) -> Result<()> {
         same_content(&format!("{name} as served"), &seen.served, &self.volumes)?;
         if std::mem::take(&mut self.is_new_clone) {
             self.settings = seen.files[0].settings.clone();
@@ -188,7 +175,7 @@ impl Resource {
 }
 
 impl Directory {
-    fn confirm(&mut self, name: &str, seen: &SeenBackups) -> Compared {
+    fn confirm(&mut self, name: &str, seen: &SeenBackups) -> Result<()> {
         if seen.is_damaged {
             same(
                 &format!("a backup of {name} is damaged"),
@@ -199,7 +186,7 @@ impl Directory {
         self.is_damaged = seen.is_damaged;
         let expected = Vec::from_iter(self.backups.iter().map(|it| (it.number, it.required)));
         let place = format!("good backups of {name} (number, required)");
-        let other_backups = || Difference::new(&place, seen.good.keys(), &expected);
+        let other_backups = || difference(&place, seen.good.keys(), &expected);
         // From the newest, since a new backup is known only by its position.
         let mut good = seen.good.iter().rev().peekable();
         let newest_known = self.backups.iter().filter_map(|it| it.number).max();

@@ -3,7 +3,10 @@
 //!
 //! For example, a paused guest must be resumed and shut down by `stop`, but must still be paused after a live move.
 
-use super::compare::{Compared, Difference, same};
+use testkit::error::Result;
+use testkit::guest::Record;
+
+use super::compare::{difference, same};
 
 /// What the guest does, as far as a user can tell. So a guest whose disk is disconnected just runs, and one that is
 /// slow to exit is off.
@@ -35,13 +38,6 @@ pub(crate) struct Guest {
     may_be_restored: bool,
 }
 
-/// What the guest counts on its own disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counters {
-    pub(crate) boots: u32,
-    pub(crate) shutdowns: u32,
-}
-
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SeenGuest {
     pub(crate) activity: Activity,
@@ -49,13 +45,13 @@ pub(crate) struct SeenGuest {
     pub(crate) host: Option<usize>,
     /// As each host reports it.
     pub(crate) is_stopped: [bool; 2],
-    pub(crate) counters: Counters,
+    pub(crate) counters: Record,
 }
 
 impl SeenGuest {
     /// How many of its boots have ended without a shutdown.
     fn kills(&self) -> i64 {
-        let Counters { boots, shutdowns } = self.counters;
+        let (boots, shutdowns) = (self.counters.boots, self.counters.shutdowns);
         i64::from(boots) - i64::from(shutdowns) - i64::from(self.activity != Activity::Off)
     }
 }
@@ -178,7 +174,7 @@ impl Guest {
     }
 
     /// Checks that this explains the step from `before` to `seen`, and returns the guest from which the next one begins.
-    pub(super) fn confirmed(&self, before: &SeenGuest, seen: &SeenGuest) -> Compared<Self> {
+    pub(super) fn confirmed(&self, before: &SeenGuest, seen: &SeenGuest) -> Result<Self> {
         let looks = match self.activity {
             Activity::Deaf => Activity::Running,
             other => other,
@@ -193,7 +189,7 @@ impl Guest {
         if self.may_be_restored {
             // Its counters are those of another time.
         } else if new.boots < old.boots || new.shutdowns < old.shutdowns {
-            return Err(Difference::new("the guest's disk", new, old));
+            return Err(difference("the guest's disk", new, old));
         } else {
             let (has_booted, was_killed) = (new.boots > old.boots, seen.kills() > before.kills());
             // One that is off again may have been killed before it could count its boot.

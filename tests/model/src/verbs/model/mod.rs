@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 
 pub(crate) use action::{Action, KINDS, Kind, Outcome, Verb};
 pub(crate) use compare::{
-    Difference, Images, Observation, SeenBackups, SeenFile, SeenResource, check_served,
+    Images, Observation, SeenBackups, SeenFile, SeenResource, check_served, difference, same,
 };
-pub(crate) use guest::{Activity, Counters, Guest, SeenGuest};
+pub(crate) use guest::{Activity, Guest, SeenGuest};
 pub(crate) use image::{BLOCK_LEN, GUEST, Image, Stamp, block_bytes};
 pub(crate) use placement::{Holds, Placement, SeenPlacement, Upset, placements_after};
 

@@ -4,57 +4,54 @@
 //! runs after the failover. What a host could not store is a problem on both, until there is space again.
 
 use testkit::cluster::{A, HOSTS};
-use testkit::wait::holds_within;
+use testkit::error::Result;
+use testkit::wait::eventually;
 
-use super::guest;
-use super::judge::{DIFFERENCE_TIMEOUT, Judge};
-use crate::verbs::error::Result;
-use crate::verbs::lab::peer;
-use crate::verbs::model::{Action, Difference, Kind};
-use crate::verbs::schedule::Dice;
+use super::judge::DIFFERENCE_TIMEOUT;
+use super::{Session, guest};
+use crate::verbs::lab::{hosts, peer};
+use crate::verbs::model::{Action, Kind, difference};
 
-pub(super) fn play(judge: &mut Judge<'_>, dice: &mut Dice, action: &Action) -> Result<()> {
+pub(super) fn play(session: &mut Session<'_>, action: &Action) -> Result<()> {
     let kind = action.kind();
-    guest::set_running(judge, dice, kind != Kind::Start)?;
-    let primary = judge.lab.status().primary(&action.resource).unwrap_or(A);
-    let full = match kind.needs_guest() && dice.one_in(2) {
+    guest::set_running(session, kind != Kind::Start)?;
+    let primary = session.status().primary(&action.resource).unwrap_or(A);
+    let full = match kind.needs_guest() && session.dice.one_in(2) {
         true => peer(primary),
-        false => dice.below(2),
+        false => session.dice.below(2),
     };
-    judge.lab.fill_state_dir(full)?;
-    let succeeded = judge.attempt(action)?;
-    judge.probe(&judge.lab.status())?;
-    await_problem(judge, "both or neither", |[a, b]| a == b)?;
+    hosts::fill_state_dir(session.cluster, full)?;
+    let succeeded = session.attempt(action)?;
+    session.probe(&session.status())?;
+    await_problem(session, "both or neither", |[a, b]| a == b)?;
     if succeeded && kind.needs_guest() {
-        if dice.one_in(2) {
+        if session.dice.one_in(2) {
             // Only what it has stored counts then.
-            judge.reboot(&[peer(primary)])?;
+            session.reboot(&[peer(primary)])?;
         }
-        judge.lab.crash(primary);
-        judge.settle_placement(peer(primary))?;
-        judge.lab.cluster.boot(primary)?;
+        session.crash(primary);
+        session.settle_placement(peer(primary))?;
+        session.cluster.boot(primary)?;
     }
-    judge.lab.free_state_dir(full)?;
-    judge.settle()?;
-    await_problem(judge, "neither", |it| it == [false; 2])?;
+    hosts::free_state_dir(session.cluster, full)?;
+    session.settle()?;
+    await_problem(session, "neither", |it| it == [false; 2])?;
     match succeeded {
         true => Ok(()),
-        false => judge.insist(action),
+        false => session.insist(action),
     }
 }
 
 /// Waits until `is_right` accepts which hosts report that state is only in memory.
-fn await_problem(judge: &Judge<'_>, expected: &str, is_right: fn([bool; 2]) -> bool) -> Result<()> {
-    let mut found = [false; 2];
-    let has_come = holds_within(DIFFERENCE_TIMEOUT, || {
-        let status = judge.lab.status();
-        found = HOSTS.map(|host| status.has_unsaved_state(host));
-        is_right(found)
-    });
-    match has_come {
-        true => Ok(()),
-        false => {
-            Err(Difference::new("the hosts that report unsaved state", found, expected).into())
-        }
-    }
+fn await_problem(
+    session: &Session<'_>,
+    expected: &str,
+    is_right: fn([bool; 2]) -> bool,
+) -> Result<()> {
+    eventually(DIFFERENCE_TIMEOUT, || {
+        let status = session.status();
+        let found = HOSTS.map(|host| status.has_unsaved_state(host));
+        let error = difference("the hosts that report unsaved state", found, expected);
+        is_right(found).then_some(()).ok_or(error)
+    })
 }

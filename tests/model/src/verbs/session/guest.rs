@@ -3,93 +3,89 @@
 use std::time::Duration;
 
 use testkit::cluster::A;
+use testkit::error::Result;
 use testkit::guest::Condition;
 use testkit::wait::holds_within;
 
-use super::judge::Judge;
-use crate::verbs::error::Result;
-use crate::verbs::lab::TIMEOUT;
+use super::Session;
+use crate::verbs::lab::guest::{RealGuest, set_migration};
+use crate::verbs::lab::{TIMEOUT, commands};
 use crate::verbs::model::{Action, Activity, GUEST, Guest, Upset, Verb};
-use crate::verbs::schedule::Dice;
 
 /// An I/O error or a slow exit lasts up to this long.
 const DURATION_MS_MAX: usize = 4000;
 
 /// Installs the guest in a resource, and starts it.
-pub(super) fn install(judge: &mut Judge<'_>, name: &str) -> Result<()> {
+pub(super) fn install(session: &mut Session<'_>) -> Result<()> {
+    let name = &session.subject.clone();
     let blocks = vec![(0, GUEST)];
-    judge.write(name, Verb::Write { volume: 0, blocks })?;
-    judge.lab.protect_guest(name)?;
-    judge.tracker.set_guest(Guest::new(name));
-    judge.settle()
+    session.write(name, Verb::Write { volume: 0, blocks })?;
+    let real = match &mut session.tracker.real_guest {
+        Some(real) => real,
+        none => none.insert(RealGuest::new(session.cluster)?),
+    };
+    real.protect(session.cluster, name)?;
+    session.tracker.set_guest(Guest::new(name));
+    session.settle()
 }
 
-fn insist(judge: &mut Judge<'_>, guest: &Guest, verb: Verb) -> Result<()> {
-    let (host, resource) = (
-        judge.lab.status().primary(&guest.resource).unwrap_or(A),
-        guest.resource.clone(),
-    );
-    judge.insist(&Action {
-        host,
-        resource,
-        verb,
-    })
+fn insist(session: &mut Session<'_>, guest: &Guest, verb: Verb) -> Result<()> {
+    let host = session.status().primary(&guest.resource).unwrap_or(A);
+    session.insist(&Action::new(host, &guest.resource, verb))
 }
 
 /// Starts the guest, if there is one, whatever condition the last round has left. Then stops it, unless it `runs`.
-pub(super) fn set_running(judge: &mut Judge<'_>, dice: &mut Dice, runs: bool) -> Result<()> {
-    let Some(guest) = judge.tracker.guest().cloned() else {
+pub(super) fn set_running(session: &mut Session<'_>, runs: bool) -> Result<()> {
+    let Some(guest) = session.tracker.guest().cloned() else {
         return Ok(());
     };
     match guest.activity {
         Activity::Running => {}
-        Activity::Deaf => enter(judge, Condition::Running, dice)?,
-        _ => insist(judge, &guest, Verb::Start)?,
+        Activity::Deaf => enter(session, Condition::Running)?,
+        _ => insist(session, &guest, Verb::Start)?,
     }
     match runs {
         true => Ok(()),
-        false => insist(judge, &guest, Verb::Stop { force: false }),
+        false => insist(session, &guest, Verb::Stop { force: false }),
     }
 }
 
 /// Decides whether the guest migrates or reboots when it moves.
-pub(super) fn draw_transfer(judge: &mut Judge<'_>, dice: &mut Dice) -> Result<()> {
-    let Some(mut guest) = judge.tracker.guest().cloned().filter(|_| dice.one_in(2)) else {
+pub(super) fn draw_transfer(session: &mut Session<'_>) -> Result<()> {
+    let Some(mut guest) = session
+        .tracker
+        .guest()
+        .cloned()
+        .filter(|_| session.dice.one_in(2))
+    else {
         return Ok(());
     };
     guest.migrates = !guest.migrates;
-    judge.lab.set_migration(&guest.resource, guest.migrates)?;
-    judge.tracker.set_guest(guest);
+    set_migration(session.cluster, &guest.resource, guest.migrates)?;
+    session.tracker.set_guest(guest);
     Ok(())
 }
 
 /// Ends the condition that the last round has left, and draws the next one. This needs both hosts.
-pub(super) fn draw_condition(judge: &mut Judge<'_>, dice: &mut Dice) -> Result<Option<Condition>> {
-    let (Some(guest), Some(condition)) =
-        (judge.tracker.guest().cloned(), dice.pick(Condition::ALL))
-    else {
+pub(super) fn draw_condition(session: &mut Session<'_>) -> Result<Option<Condition>> {
+    let drawn = session.dice.pick(Condition::ALL);
+    let Some((guest, condition)) = session.tracker.guest().cloned().zip(drawn) else {
         return Ok(None);
     };
-    judge
-        .lab
+    session
         .cluster
         .note(format!("the guest is to be {}", condition.name()));
-    let is_stopped = condition == Condition::Off && dice.one_in(2);
-    match guest.activity {
-        Activity::Running => {}
-        Activity::Deaf => enter(judge, Condition::Running, dice)?,
-        _ if is_stopped => {}
-        _ => insist(judge, &guest, Verb::Start)?,
-    }
-    if is_stopped {
-        insist(judge, &guest, Verb::Stop { force: false })?;
+    let is_stopped = condition == Condition::Off && session.dice.one_in(2);
+    match is_stopped && guest.activity != Activity::Deaf {
+        true => insist(session, &guest, Verb::Stop { force: false })?,
+        false => set_running(session, !is_stopped)?,
     }
     Ok(Some(condition))
 }
 
 /// Comes last before the verbs, since some conditions pass.
-pub(super) fn enter(judge: &mut Judge<'_>, condition: Condition, dice: &mut Dice) -> Result<()> {
-    let Some(mut guest) = judge
+pub(super) fn enter(session: &mut Session<'_>, condition: Condition) -> Result<()> {
+    let Some(mut guest) = session
         .tracker
         .guest()
         .cloned()
@@ -97,21 +93,19 @@ pub(super) fn enter(judge: &mut Judge<'_>, condition: Condition, dice: &mut Dice
     else {
         return Ok(());
     };
-    let (status, duration) = (
-        judge.lab.status(),
-        Duration::from_millis(dice.below(DURATION_MS_MAX) as u64),
-    );
+    let status = session.status();
+    let duration = Duration::from_millis(session.dice.below(DURATION_MS_MAX) as u64);
     let host = status.primary(&guest.resource).unwrap_or(A);
-    let entered = judge
-        .lab
-        .guest
+    let entered = session
+        .tracker
+        .real_guest
         .as_mut()
-        .map(|it| it.enter(judge.lab.cluster.libvirt(host)?, condition, duration));
+        .map(|it| it.enter(session.cluster.libvirt(host)?, condition, duration));
     if let Some(Err(error)) = entered {
         // A busy machine may have cost it its lease meanwhile.
-        return match judge.lab.upsets.all(&judge.lab.cluster).is_empty() {
+        return match session.tracker.upsets.all(session.cluster).is_empty() {
             true => Err(error),
-            false => judge.settle(),
+            false => session.settle(),
         };
     }
     guest.activity = match condition {
@@ -124,12 +118,12 @@ pub(super) fn enter(judge: &mut Judge<'_>, condition: Condition, dice: &mut Dice
         Condition::ShuttingDown => Activity::ShuttingDown,
         Condition::Exiting | Condition::Off => Activity::Off,
     };
-    judge.tracker.set_guest(guest);
+    session.tracker.set_guest(guest);
     if condition == Condition::Disconnected {
-        judge.lab.upsets.note(host, Upset::Restart);
-        judge.lab.insist(host, "reexec")?;
+        session.tracker.upsets.note(host, Upset::Restart);
+        commands::insist(session.cluster, host, "reexec")?;
         let is_as_before =
-            || judge.lab.status().check_health().is_ok() == status.check_health().is_ok();
+            || session.status().check_health().is_ok() == status.check_health().is_ok();
         holds_within(TIMEOUT, is_as_before);
     }
     Ok(())

@@ -5,15 +5,18 @@ use std::time::Duration;
 
 use testkit::advice::steps;
 use testkit::clock::{now, pause};
-use testkit::wait::holds_within;
+use testkit::error::{Result, TestError, ensure};
+use testkit::wait::eventually;
 
-use super::tracker::{Tracker, any};
-use crate::verbs::error::{Error, Result};
-use crate::verbs::lab::{Lab, RealGuest, Status, TIMEOUT};
+use super::Session;
+use super::tracker::any;
+use crate::verbs::lab::commands::retry;
+use crate::verbs::lab::guest::RealGuest;
+use crate::verbs::lab::{Status, TIMEOUT, commands, files, observe};
 use crate::verbs::model::{
-    Action, Holds, Images, Kind, Outcome, Verb, World, check_served, successors,
+    Action, Holds, Images, Kind, Outcome, Upset, Verb, World, check_served, successors,
 };
-use crate::verbs::tally::{Event, Tally};
+use crate::verbs::tally::Event;
 
 /// How long the daemons have to recover alone before the administrator acts; it grows with each intervention.
 const GRACE: Duration = Duration::from_millis(400);
@@ -29,25 +32,34 @@ const REFUSALS: [(&str, &str); 3] = [
 /// How long a cluster that calls itself healthy may differ from the model. Files follow in the background.
 pub(super) const DIFFERENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) struct Judge<'a> {
-    pub(super) lab: &'a mut Lab,
-    pub(super) tally: &'a mut Tally,
-    /// The states that the cluster may be in; never none, and one after [`Self::settle`].
-    pub(super) worlds: Vec<World>,
-    /// The actions since then.
-    recent: Vec<Outcome>,
-    pub(super) tracker: Tracker,
-}
+pub(super) const IMPOSSIBLE: &str = "verbs have succeeded that cannot succeed in any order";
 
-impl<'a> Judge<'a> {
-    pub(super) fn new(lab: &'a mut Lab, tally: &'a mut Tally) -> Self {
-        Self {
-            lab,
-            tally,
-            worlds: vec![World::default()],
-            recent: Vec::new(),
-            tracker: Tracker::default(),
+impl Session<'_> {
+    pub(super) fn status(&self) -> Status {
+        Status::of(self.cluster)
+    }
+
+    /// Crashes a host, and tells the model.
+    pub(super) fn crash(&mut self, host: usize) {
+        self.cluster.crash(host);
+        self.tracker.upsets.note(host, Upset::Failure);
+    }
+
+    /// Runs an action undisturbed, on a host where it can work. The model does not hear of it.
+    pub(super) fn perform(&mut self, action: &Action) -> Result<bool> {
+        let (mut action, begun) = (action.clone(), now());
+        if action.kind().needs_primary() {
+            action.host = self
+                .status()
+                .primary(&action.resource)
+                .unwrap_or(action.host);
         }
+        commands::prepare(self.cluster, &action)?;
+        let (succeeded, _) = commands::end(self.cluster, commands::begin(self.cluster, &action)?)?;
+        if succeeded {
+            self.durations.insert(action.kind(), begun.elapsed());
+        }
+        Ok(succeeded)
     }
 
     pub(super) fn world(&self) -> &World {
@@ -57,9 +69,7 @@ impl<'a> Judge<'a> {
     /// Takes note of concurrent actions.
     pub(super) fn note(&mut self, outcomes: &[Outcome]) -> Result<()> {
         let worlds = successors(&self.worlds, outcomes);
-        if worlds.is_empty() {
-            return Err(Error::Impossible);
-        }
+        ensure(!worlds.is_empty(), IMPOSSIBLE)?;
         self.worlds = worlds;
         self.recent.extend_from_slice(outcomes);
         self.tracker.note(outcomes);
@@ -68,18 +78,15 @@ impl<'a> Judge<'a> {
 
     /// Runs an action that may fail.
     pub(super) fn attempt(&mut self, action: &Action) -> Result<bool> {
-        let succeeded = self.lab.perform(action)?;
-        self.note(&[Outcome {
-            action: action.clone(),
-            succeeded,
-        }])?;
+        let succeeded = self.perform(action)?;
+        self.note(&[action.ended(succeeded)])?;
         Ok(succeeded)
     }
 
     /// Runs an action on the settled cluster. It must succeed, if the model says so.
     pub(super) fn insist(&mut self, action: &Action) -> Result<()> {
-        Lab::retry(&format!("{:?}", action.kind()), || {
-            let next = self.lab.next_volume(&action.resource);
+        retry(&format!("{:?}", action.kind()), || {
+            let next = files::next_volume(self.cluster, &action.resource);
             let is_misnumbered =
                 matches!(action.verb, Verb::VolumeAdd { volume, .. } if volume != next);
             if is_misnumbered
@@ -98,24 +105,17 @@ impl<'a> Judge<'a> {
 
     /// Repeats a write until it is acknowledged, so that it does not matter how far an attempt got.
     pub(super) fn write(&mut self, name: &str, verb: Verb) -> Result<()> {
-        let action = Action {
-            host: 0,
-            resource: name.to_owned(),
-            verb,
-        };
-        Lab::retry("Write", || self.lab.perform(&action))?;
+        let action = Action::new(0, name, verb);
+        retry("Write", || self.perform(&action))?;
         self.tally.note(Event::SucceededAlone(Kind::Write));
-        self.note(&[Outcome {
-            action,
-            succeeded: true,
-        }])
+        self.note(&[action.ended(true)])
     }
 
     /// Reads what is served, which must be right at any time.
     pub(super) fn probe(&self, status: &Status) -> Result<BTreeMap<String, Images>> {
         let mut all = BTreeMap::new();
         for name in status.names() {
-            let served = self.lab.served(status, name);
+            let served = observe::served(self.cluster, status, name);
             for (&number, image) in &served {
                 check_served(&self.worlds, name, number, image)?;
             }
@@ -128,26 +128,29 @@ impl<'a> Judge<'a> {
     pub(super) fn settle(&mut self) -> Result<()> {
         let mut must_release = self.recent.iter().any(|it| it.action.kind().holds());
         if must_release {
-            self.tracker.check_holds(self.lab)?;
+            self.tracker.check_holds(self.cluster)?;
         }
         let (begun, mut quiet_since, mut interventions) = (now(), now(), 0);
         let mut healthy_since = begun;
         loop {
-            self.lab.cluster.check()?;
-            self.lab.guest.iter().try_for_each(RealGuest::check)?;
-            let status = self.lab.status();
+            self.cluster.check()?;
+            self.tracker
+                .real_guest
+                .iter()
+                .try_for_each(RealGuest::check)?;
+            let status = self.status();
             let served = self.probe(&status)?;
             let is_held = status.placement().holds != Holds::default();
             if std::mem::take(&mut must_release)
                 || is_held && self.recent.iter().any(|it| it.action.kind().holds())
             {
-                self.tracker.release(self.lab, &status)?;
+                self.tracker.release(self.cluster, &status)?;
             }
             let Err(error) = self.confirm(&status, served) else {
                 self.recent.clear();
-                return self.lab.delete_unused_disks(self.world());
+                return files::delete_unused_disks(self.cluster, self.world());
             };
-            if !matches!(error, Error::Differs(_)) {
+            if !matches!(error, TestError::Violation(_)) {
                 healthy_since = now();
             }
             if begun.elapsed() > TIMEOUT || healthy_since.elapsed() > DIFFERENCE_TIMEOUT {
@@ -156,7 +159,7 @@ impl<'a> Judge<'a> {
             if !status.is_connected() {
                 quiet_since = now();
             } else if quiet_since.elapsed() > GRACE * (1 << interventions) {
-                self.lab.cluster.note(format!("not yet: {error}"));
+                self.cluster.note(format!("not yet: {error}"));
                 self.intervene(&status, interventions)?;
                 (quiet_since, interventions) = (now(), interventions + 1);
             }
@@ -166,15 +169,15 @@ impl<'a> Judge<'a> {
 
     /// Crashes these hosts, and boots them.
     pub(super) fn reboot(&mut self, hosts: &[usize]) -> Result<()> {
-        hosts.iter().for_each(|&it| self.lab.crash(it));
-        hosts.iter().try_for_each(|&it| self.lab.cluster.boot(it))?;
+        hosts.iter().for_each(|&it| self.crash(it));
+        hosts.iter().try_for_each(|&it| self.cluster.boot(it))?;
         self.settle()
     }
 
     fn confirm(&mut self, status: &Status, served: BTreeMap<String, Images>) -> Result<()> {
         status.check_health()?;
-        let tracker = self.tracker.compare(self.lab, status)?;
-        let seen = self.lab.observe(status, served)?;
+        let placement = self.tracker.compare(self.cluster, status)?;
+        let seen = observe::observe(self.cluster, status, served)?;
         let mut world = any(self.worlds.iter().map(|it| it.confirmed(&seen)))?;
         self.worlds = vec![world.clone()];
         // The manual says to remove what an interruption has left of a snapshot.
@@ -187,38 +190,28 @@ impl<'a> Judge<'a> {
             }
         }
         self.worlds = vec![world];
-        self.accept(tracker);
+        self.tracker.accept(placement, self.tally);
         Ok(())
-    }
-
-    fn accept(&mut self, tracker: Tracker) {
-        self.tracker = tracker;
-        if self.lab.upsets.clear() {
-            self.tally.note(Event::LeaseLost);
-        }
     }
 
     /// Waits until the placement alone is as the model has it, while a host is lost.
     pub(super) fn settle_placement(&mut self, survivor: usize) -> Result<()> {
-        let mut compared = Err(Error::Unhealthy("the peer does not take over".to_owned()));
-        holds_within(TIMEOUT, || {
-            let status = self.lab.status();
-            if status.serves_alone(survivor) {
-                compared = self.tracker.compare(self.lab, &status);
-            }
-            compared.is_ok()
-        });
-        compared.map(|it| self.accept(it))
+        let placement = eventually(TIMEOUT, || {
+            let status = self.status();
+            ensure(status.serves_alone(survivor), "the peer does not take over")?;
+            self.tracker.compare(self.cluster, &status)
+        })?;
+        self.tracker.accept(placement, self.tally);
+        Ok(())
     }
 
     pub(super) fn remove_snapshot(&self, name: &str, label: &str) -> Result<()> {
         let line = format!("snapshot remove {name} {label}");
-        let is_gone = || {
-            self.lab
-                .snapshots(name)
-                .is_ok_and(|it| !it.contains_key(label))
-        };
-        Lab::retry(&line, || Ok(self.lab.attempt(0, &line)? || is_gone()))
+        let is_gone =
+            || observe::snapshots(self.cluster, name).is_ok_and(|it| !it.contains_key(label));
+        retry(&line, || {
+            Ok(commands::attempt(self.cluster, 0, &line)? || is_gone())
+        })
     }
 
     /// Does what the administrator of a cluster does that has not recovered by itself.
@@ -227,11 +220,10 @@ impl<'a> Judge<'a> {
         if !advice.is_empty() {
             self.tally.note(Event::AdviceFollowed);
             for (host, line) in &advice[turn % advice.len()] {
-                let said = self.lab.paste(*host, &confirmed(line, status))?;
+                let said = commands::paste(self.cluster, *host, &confirmed(line, status))?;
                 for (_, start) in REFUSALS.iter().filter(|it| said.contains(it.0)) {
                     for step in steps(&said, *host, start) {
-                        self.lab
-                            .paste(step.node, &confirmed(step.command, status))?;
+                        commands::paste(self.cluster, step.node, &confirmed(step.command, status))?;
                     }
                 }
             }
@@ -242,7 +234,7 @@ impl<'a> Judge<'a> {
             succeeded,
         } in self.recent.clone()
         {
-            let (name, status) = (&action.resource, self.lab.status());
+            let (name, status) = (&action.resource, self.status());
             // With its root disk a host loses the proof that it made these disks, and says to delete them by hand.
             let made = match &action.verb {
                 Verb::Create { .. } => Some(name),
@@ -254,12 +246,12 @@ impl<'a> Judge<'a> {
                 && turn > 0
                 && !status.names().contains(made.as_str())
             {
-                self.lab.delete_disks_of(made)?;
+                files::delete_disks_of(self.cluster, made)?;
             }
             match &mut action.verb {
                 // The command asks for this after the last volume of a resource without a `layout`.
                 Verb::VolumeDel { volume } if status.lacks_volume(name, *volume) => {
-                    if !self.lab.cut_last_volume(name, *volume)? {
+                    if !files::cut_last_volume(self.cluster, name, *volume)? {
                         continue;
                     }
                 }
@@ -275,21 +267,18 @@ impl<'a> Judge<'a> {
                 // The edit is still in the file.
                 Verb::Apply { force, .. } => *force = turn > 0,
                 Verb::Remove | Verb::Move { .. } if status.primary(name).is_none() => {
-                    self.lab
-                        .attempt((action.host + turn) % 2, &format!("primary {name}"))?;
+                    commands::attempt(
+                        self.cluster,
+                        (action.host + turn) % 2,
+                        &format!("primary {name}"),
+                    )?;
                     continue;
                 }
                 _ => continue,
             }
             self.tally.note(Event::Resumed(action.kind()));
-            self.lab.perform(&action)?;
-            self.worlds = successors(
-                &self.worlds,
-                &[Outcome {
-                    action,
-                    succeeded: false,
-                }],
-            );
+            self.perform(&action)?;
+            self.worlds = successors(&self.worlds, &[action.ended(false)]);
         }
         Ok(())
     }

@@ -3,22 +3,24 @@
 mod full_state;
 mod guest;
 mod judge;
+mod race;
 mod tracker;
 mod unstartable;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
-use testkit::cluster::{A, HOSTS, NAMES};
+use testkit::cluster::{A, Cluster, HOSTS, NAMES};
+use testkit::error::{Result, unexpected};
 use testkit::wait::holds_within;
 
-use crate::verbs::error::{Error, Result};
-use crate::verbs::lab::{Lab, peer};
-use crate::verbs::model::{Action, Difference, Kind, Outcome, Resource, Verb};
-use crate::verbs::race::race;
-use crate::verbs::schedule::{Deck, Dice, Disturbance, Fault, Round};
+use crate::verbs::lab::commands::retry;
+use crate::verbs::lab::{backups, commands, files, hosts, peer};
+use crate::verbs::model::{Action, Kind, Outcome, Resource, Verb, World, difference, same};
+use crate::verbs::schedule::{Deck, Dice, Disturbance, Round};
 use crate::verbs::tally::{Event, Tally};
-use judge::Judge;
+use tracker::Tracker;
 
 /// Resources beyond this number are removed, since every round reads all of them.
 const RESOURCES_MAX: usize = 2;
@@ -29,16 +31,29 @@ const VOLUME_NUMBERS_MAX: u64 = 12;
 const RESYNC_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Session<'a> {
-    judge: Judge<'a>,
+    cluster: &'a mut Cluster,
+    tally: &'a mut Tally,
+    /// The states that the cluster may be in; never none, and one after [`Self::settle`].
+    worlds: Vec<World>,
+    /// The actions since then.
+    recent: Vec<Outcome>,
+    tracker: Tracker,
+    /// How long each verb took when it last succeeded without being stopped.
+    durations: BTreeMap<Kind, Duration>,
     dice: Dice,
     /// The resource of the current round.
     subject: String,
 }
 
 impl<'a> Session<'a> {
-    pub(crate) fn new(lab: &'a mut Lab, tally: &'a mut Tally) -> Self {
+    pub(crate) fn new(cluster: &'a mut Cluster, tally: &'a mut Tally) -> Self {
         Self {
-            judge: Judge::new(lab, tally),
+            cluster,
+            tally,
+            worlds: vec![World::default()],
+            recent: Vec::new(),
+            tracker: Tracker::default(),
+            durations: BTreeMap::new(),
             dice: Dice::new(0, 0),
             subject: String::new(),
         }
@@ -47,20 +62,18 @@ impl<'a> Session<'a> {
     pub(crate) fn play(&mut self, deck: &Deck, seed: u64, number: usize) -> Result<()> {
         self.dice = Dice::new(seed, number);
         let round = self.dice.round(deck, seed, number);
-        self.judge
-            .lab
-            .begin_round(format!("round {number}: {round:?}"));
-        let has_guest = self.judge.lab.guest.is_some();
+        self.cluster.note(format!("round {number}: {round:?}"));
+        let has_guest = deck.has_guest;
         let is_about_guest = has_guest && self.dice.is_about_guest(&round);
-        if has_guest && self.judge.tracker.guest().is_none() {
+        if has_guest && self.tracker.guest().is_none() {
             self.choose_subject(true)?;
         }
         self.choose_subject(is_about_guest)?;
         let scenario = round.scenario();
         if !matches!(round, Round::Race(..) | Round::FullState(_))
-            && let Some(condition) = guest::draw_condition(&mut self.judge, &mut self.dice)?
+            && let Some(condition) = guest::draw_condition(self)?
         {
-            guest::enter(&mut self.judge, condition, &mut self.dice)?;
+            guest::enter(self, condition)?;
         }
         match round {
             Round::Race(kinds, how) => self.race(&kinds, how),
@@ -68,37 +81,37 @@ impl<'a> Session<'a> {
             Round::DamagedBlock(kind) => self.with_damaged_block(kind),
             Round::Alone(kind) => self.without_peer(kind),
             Round::WrongFile => self.apply_wrong_file(),
-            Round::Unstartable => unstartable::play(&mut self.judge, &mut self.dice),
+            Round::Unstartable => unstartable::play(self),
             Round::ReusedName => self.reuse_name(),
             Round::FullState(kind) => {
                 let action = self.prepare(kind)?;
-                full_state::play(&mut self.judge, &mut self.dice, &action)
+                full_state::play(self, &action)
             }
         }?;
         if let Some(scenario) = scenario {
-            self.judge.tally.note(Event::Scenario(scenario));
+            self.tally.note(Event::Scenario(scenario));
         }
-        self.judge.tally.note(Event::Round);
+        self.tally.note(Event::Round);
         Ok(())
     }
 
     /// Both daemons must start with the files that the rounds have left.
     pub(crate) fn finish(&mut self) -> Result<()> {
-        self.judge.reboot(&HOSTS)
+        self.reboot(&HOSTS)
     }
 
     fn resource(&self) -> &Resource {
-        &self.judge.world().resources[&self.subject]
+        &self.world().resources[&self.subject]
     }
 
     fn primary(&self) -> usize {
-        self.judge.lab.status().primary(&self.subject).unwrap_or(A)
+        self.status().primary(&self.subject).unwrap_or(A)
     }
 
     /// Chooses the resource with the guest, or one without, and creates it if there is none.
     fn choose_subject(&mut self, with_guest: bool) -> Result<()> {
-        let of_guest = self.judge.tracker.guest().map(|it| &it.resource);
-        let mut names = Vec::from_iter(self.judge.world().resources.keys().cloned());
+        let of_guest = self.tracker.guest().map(|it| &it.resource);
+        let mut names = Vec::from_iter(self.world().resources.keys().cloned());
         names.retain(|it| (Some(it) == of_guest) == with_guest);
         let count_max = RESOURCES_MAX - usize::from(of_guest.is_some());
         while !names.is_empty() {
@@ -109,7 +122,7 @@ impl<'a> Session<'a> {
                 .position(|it| *it == self.subject && !is_surplus);
             let at = kept.filter(|_| !self.dice.one_in(4));
             self.subject = names.remove(at.unwrap_or_else(|| self.dice.below(names.len())));
-            if !is_surplus && self.judge.lab.next_volume(&self.subject) < VOLUME_NUMBERS_MAX {
+            if !is_surplus && files::next_volume(self.cluster, &self.subject) < VOLUME_NUMBERS_MAX {
                 return self.delete_unused_backups();
             }
             self.provide_for(Kind::Remove)?;
@@ -119,42 +132,37 @@ impl<'a> Session<'a> {
         self.subject = action.resource.clone();
         match action.verb {
             Verb::Create { blocks } if self.dice.one_in(2) => {
-                self.judge
-                    .lab
-                    .create_with_checksums(&self.subject, blocks)?;
-                self.judge.note(&[Outcome {
-                    action,
-                    succeeded: true,
-                }])?;
-                self.judge.settle()?;
+                files::create_with_checksums(self.cluster, &self.subject, blocks)?;
+                self.note(&[action.ended(true)])?;
+                self.settle()?;
             }
-            _ => self.judge.insist(&action)?,
+            _ => self.insist(&action)?,
         }
         if with_guest {
             self.scribble()?;
-            guest::install(&mut self.judge, &self.subject)?;
+            guest::install(self)?;
         }
         // The guest does not get these, so that they can be removed.
         (0..self.dice.below(3)).try_for_each(|_| self.run(Kind::VolumeAdd))
     }
 
     fn delete_unused_backups(&mut self) -> Result<()> {
-        let world = &mut self.judge.worlds[0];
+        let world = &mut self.worlds[0];
         for (name, directory) in std::mem::take(&mut world.directories) {
             match world.resources.contains_key(&name) && !directory.is_damaged {
                 true => drop(world.directories.insert(name, directory)),
-                false => fs::remove_dir_all(self.judge.lab.backup_dir(&name))?,
+                false => fs::remove_dir_all(backups::backup_dir(self.cluster, &name))?,
             }
         }
         Ok(())
     }
 
     fn draw(&mut self, kind: Kind) -> Result<Action> {
-        let next_volume = self.judge.lab.next_volume(&self.subject);
+        let next_volume = files::next_volume(self.cluster, &self.subject);
         let action = self
             .dice
-            .action(kind, self.judge.world(), &self.subject, next_volume);
-        let mut action = action.ok_or_else(|| Error::Refused(format!("what {kind:?} needs")))?;
+            .action(kind, self.world(), &self.subject, next_volume);
+        let mut action = action.ok_or_else(|| unexpected(format!("{kind:?} has no object")))?;
         if kind.needs_primary() {
             action.host = self.primary();
         } else if let Verb::Move { to } = &mut action.verb {
@@ -172,20 +180,20 @@ impl<'a> Session<'a> {
         if let Verb::Backup { keep, .. } = &mut action.verb {
             *keep = None;
         }
-        self.judge.insist(&action)
+        self.insist(&action)
     }
 
     /// Changes every volume, so that no two snapshots or backups are equal.
     fn scribble(&mut self) -> Result<()> {
         for (number, volume) in self.resource().volumes.clone() {
             let write = self.dice.scribble(number, &volume.image.writable());
-            self.judge.write(&self.subject, write)?;
+            self.write(&self.subject.clone(), write)?;
         }
         Ok(())
     }
 
     fn backups(&self) -> Vec<u64> {
-        let directory = self.judge.world().directories.get(&self.subject);
+        let directory = self.world().directories.get(&self.subject);
         directory
             .iter()
             .flat_map(|it| &it.backups)
@@ -228,56 +236,36 @@ impl<'a> Session<'a> {
             .iter()
             .any(|it| matches!(it, Kind::Move | Kind::Drain))
         {
-            guest::draw_transfer(&mut self.judge, &mut self.dice)?;
+            guest::draw_transfer(self)?;
         }
         let mut actions: Vec<_> = kinds
             .iter()
             .map(|&it| self.draw(it))
             .collect::<Result<_>>()?;
-        let condition = guest::draw_condition(&mut self.judge, &mut self.dice)?;
+        let condition = guest::draw_condition(self)?;
         self.lose_host_for(&mut actions)?;
         if let Some(condition) = condition {
-            guest::enter(&mut self.judge, condition, &mut self.dice)?;
+            guest::enter(self, condition)?;
             let of_guest = self
-                .judge
                 .tracker
                 .guest()
                 .is_some_and(|it| it.resource == self.subject);
             for &kind in kinds.iter().filter(|it| of_guest || it.holds()) {
-                self.judge.tally.note(Event::Met(kind, condition));
+                self.tally.note(Event::Met(kind, condition));
             }
         }
-        let raced = race(self.judge.lab, &self.judge.worlds[0], &actions, how)?;
-        if let (&[first, second], true) = (kinds, raced.overlapped) {
-            self.judge
-                .tally
-                .note(Event::Overlap(first.min(second), first.max(second)));
-        }
-        self.judge.note(&raced.outcomes)?;
-        if let Some((fault, host)) = raced.fault {
-            self.judge.tally.note(Event::Fault(fault));
-            let is_new = fault.wipes();
-            if is_new {
-                self.judge
-                    .worlds
-                    .iter_mut()
-                    .for_each(|it| it.note_replaced(host));
-            }
-            if (is_new || fault == Fault::CrashHost) && kinds.len() == 1 {
-                self.promote(host)?;
-            }
-        }
-        self.judge.settle()?;
+        let outcomes = race::run(self, &actions, how)?;
+        self.settle()?;
         if kinds.iter().all(|it| it.edits_file()) {
             // The files are equal, so one host shows whether both would start with them.
-            self.judge.reboot(&[peer(self.primary())])?;
+            self.reboot(&[peer(self.primary())])?;
         }
-        for Outcome { action, succeeded } in raced.outcomes {
+        for Outcome { action, succeeded } in outcomes {
             if succeeded {
-                self.judge.tally.note(Event::SucceededInRace(action.kind()));
+                self.tally.note(Event::SucceededInRace(action.kind()));
             } else {
-                self.judge.tally.note(Event::FailedInRace(action.kind()));
-                self.judge.insist(&action)?;
+                self.tally.note(Event::FailedInRace(action.kind()));
+                self.insist(&action)?;
             }
         }
         Ok(())
@@ -298,26 +286,24 @@ impl<'a> Session<'a> {
                 _ => action.host = peer(lost),
             }
         }
-        self.judge.lab.crash(lost);
-        self.judge.settle_placement(peer(lost))?;
-        self.judge.worlds[0].note_replaced(lost);
-        self.judge.lab.swap_machine(lost, self.dice.one_in(2))
+        self.crash(lost);
+        self.settle_placement(peer(lost))?;
+        self.worlds[0].note_replaced(lost);
+        hosts::swap_machine(self.cluster, lost, self.dice.one_in(2))
     }
 
     /// Fails over to a host that has just returned, before anybody ends what was interrupted.
     fn promote(&mut self, host: usize) -> Result<()> {
-        if !holds_within(RESYNC_TIMEOUT, || {
-            self.judge.lab.status().is_in_sync(&self.subject)
-        }) {
+        if !holds_within(RESYNC_TIMEOUT, || self.status().is_in_sync(&self.subject)) {
             return Ok(());
         }
-        self.judge.lab.crash(peer(host));
-        let has_taken_over = self.judge.lab.await_takeover(host);
-        let served = self.judge.probe(&self.judge.lab.status())?;
+        self.crash(peer(host));
+        let has_taken_over = hosts::await_takeover(self.cluster, host);
+        let served = self.probe(&self.status())?;
         if has_taken_over && served.get(&self.subject).is_some_and(|it| it.is_empty()) {
-            self.judge.tally.note(Event::LockLearned);
+            self.tally.note(Event::LockLearned);
         }
-        Ok(self.judge.lab.cluster.boot(peer(host))?)
+        self.cluster.boot(peer(host))
     }
 
     fn with_damaged_backup(&mut self, kind: Kind) -> Result<()> {
@@ -327,19 +313,16 @@ impl<'a> Session<'a> {
             .dice
             .pick(self.backups().into_iter().rev().take(2))
             .unwrap_or_default();
-        let good = self
-            .judge
-            .lab
-            .damage_backup(&self.subject, victim, &mut self.dice)?;
-        let directories = &mut self.judge.worlds[0].directories;
+        let good = backups::damage_backup(self.cluster, &self.subject, victim, &mut self.dice)?;
+        let directories = &mut self.worlds[0].directories;
         directories
             .entry(self.subject.clone())
             .or_default()
             .note_damage(&good);
-        let succeeded = self.judge.attempt(&action)?;
-        self.judge.settle()?;
+        let succeeded = self.attempt(&action)?;
+        self.settle()?;
         if !succeeded {
-            self.judge.insist(&action)?;
+            self.insist(&action)?;
         }
         // By now a verify has seen the damage, so the next backup must be good.
         let before = self.backups().pop();
@@ -350,11 +333,11 @@ impl<'a> Session<'a> {
             },
             ..action
         };
-        Lab::retry("Backup", || self.judge.attempt(&backup))?;
-        self.judge.settle()?;
+        retry("Backup", || self.attempt(&backup))?;
+        self.settle()?;
         match self.backups().pop() {
             newest if newest > before => Ok(()),
-            newest => Err(Difference::new("newest good backup", newest, "a later one").into()),
+            newest => Err(difference("newest good backup", newest, "a later one")),
         }
     }
 
@@ -374,7 +357,7 @@ impl<'a> Session<'a> {
             blocks: vec![(block, stamp)],
         };
         let verify = format!("verify {name} --wait");
-        let has_checksums = self.judge.lab.status().has_checksums(primary, &name);
+        let has_checksums = self.status().has_checksums(primary, &name);
         let victim = if has_checksums {
             self.dice.below(2)
         } else {
@@ -382,33 +365,33 @@ impl<'a> Session<'a> {
         };
         if has_checksums {
             // This fills the map of checksums.
-            self.judge.lab.insist(primary, &verify)?;
+            commands::insist(self.cluster, primary, &verify)?;
         }
-        self.judge.lab.damage_block(victim, &name, block)?;
+        files::damage_block(self.cluster, victim, &name, block)?;
         let overwrites = kind.needs_primary();
         if !has_checksums && (!overwrites || self.dice.one_in(2)) {
             // Nothing else makes the damage known.
-            self.judge.lab.attempt(primary, &verify)?;
+            commands::attempt(self.cluster, primary, &verify)?;
         }
         action.host = victim;
         let is_repaired = if let Verb::SnapshotCreate { name: label } = action.verb.clone() {
             // A copy on disk may have the bad block, as long as nothing takes it for good.
-            let is_taken = self.judge.lab.perform(&action)?;
+            let is_taken = self.perform(&action)?;
             action.verb = Verb::Rollback {
                 name: label.clone(),
                 content: content.clone(),
             };
-            let is_repaired = is_taken && self.judge.attempt(&action)?;
-            self.judge.remove_snapshot(&name, &label)?;
+            let is_repaired = is_taken && self.attempt(&action)?;
+            self.remove_snapshot(&name, &label)?;
             is_repaired
         } else {
-            self.judge.attempt(&action)? && overwrites
+            self.attempt(&action)? && overwrites
         };
         if !is_repaired {
-            self.judge.write(&name, rewrite(image.0[block]))?;
+            self.write(&name, rewrite(image.0[block]))?;
         }
-        self.judge.settle()?;
-        self.judge.lab.insist(self.primary(), &verify)
+        self.settle()?;
+        commands::insist(self.cluster, self.primary(), &verify)
     }
 
     fn without_peer(&mut self, kind: Kind) -> Result<()> {
@@ -416,13 +399,13 @@ impl<'a> Session<'a> {
             host: self.dice.below(2),
             ..self.prepare(kind)?
         };
-        self.judge.lab.crash(peer(action.host));
-        if self.judge.lab.await_takeover(action.host) {
-            Lab::retry(&format!("{kind:?}"), || self.judge.attempt(&action))?;
-            self.judge.probe(&self.judge.lab.status())?;
+        self.crash(peer(action.host));
+        if hosts::await_takeover(self.cluster, action.host) {
+            retry(&format!("{kind:?}"), || self.attempt(&action))?;
+            self.probe(&self.status())?;
         }
-        self.judge.lab.cluster.boot(peer(action.host))?;
-        self.judge.settle()
+        self.cluster.boot(peer(action.host))?;
+        self.settle()
     }
 
     /// The new resource inherits nothing, and its backups neither continue nor prune those of the old one, until the
@@ -435,7 +418,7 @@ impl<'a> Session<'a> {
             resource: self.subject.clone(),
             ..self.draw(Kind::Create)?
         };
-        self.judge.insist(&create)?;
+        self.insist(&create)?;
         self.scribble()?;
         let backup = Action {
             host: self.dice.below(2),
@@ -446,28 +429,28 @@ impl<'a> Session<'a> {
             ..create
         };
         // The model does not hear of this one, so the directory has to stay as it is.
-        self.judge.lab.perform(&backup)?;
-        self.judge.settle()?;
-        let (name, dir) = (&self.subject, self.judge.lab.backup_dir(&self.subject));
+        self.perform(&backup)?;
+        self.settle()?;
+        let (name, dir) = (
+            &self.subject,
+            backups::backup_dir(self.cluster, &self.subject),
+        );
         if self.dice.one_in(2) {
             let adopt = format!("backup {name} --to {} --keep 1 --adopt", dir.display());
-            self.judge.lab.insist(backup.host, &adopt)?;
-            self.judge.note(&[Outcome {
-                action: backup.clone(),
-                succeeded: true,
-            }])?;
-            self.judge.settle()?;
+            commands::insist(self.cluster, backup.host, &adopt)?;
+            self.note(&[backup.ended(true)])?;
+            self.settle()?;
         } else {
-            self.judge.worlds[0].directories.remove(name);
+            self.worlds[0].directories.remove(name);
             fs::remove_dir_all(dir)?;
         }
-        self.judge.insist(&backup)
+        self.insist(&backup)
     }
 
     /// Applies a file from before a volume was added, as one from version control would be.
     fn apply_wrong_file(&mut self) -> Result<()> {
         let (host, name) = (self.dice.below(2), self.subject.clone());
-        let files = HOSTS.map(|it| self.judge.lab.cluster.definition(it, &name));
+        let files = HOSTS.map(|it| self.cluster.definition(it, &name));
         let read = |host: usize| fs::read_to_string(&files[host]);
         let stale = read(host)?;
         self.run(Kind::VolumeAdd)?;
@@ -475,17 +458,12 @@ impl<'a> Session<'a> {
             self.run(Kind::Resize)?;
         }
         let (here, there) = (read(host)?, read(peer(host))?);
-        self.judge
-            .lab
-            .cluster
+        self.cluster
             .note(format!("{} gets its earlier file back", NAMES[host]));
-        self.judge.lab.write_file(host, &name, &stale)?;
-        self.judge.lab.attempt(host, &format!("apply {name}"))?;
-        let found = read(peer(host))?;
-        if found != there {
-            return Err(Difference::new("the peer's file", found, there).into());
-        }
-        self.judge.lab.write_file(host, &name, &here)?;
-        self.judge.settle()
+        files::write_file(self.cluster, host, &name, &stale)?;
+        commands::attempt(self.cluster, host, &format!("apply {name}"))?;
+        same("the peer's file", read(peer(host))?, there)?;
+        files::write_file(self.cluster, host, &name, &here)?;
+        self.settle()
     }
 }

@@ -5,15 +5,19 @@
 
 use std::collections::BTreeSet;
 
-use testkit::cluster::{A, HOSTS, NAMES};
-use testkit::wait::holds_within;
+use testkit::cluster::{A, Cluster, HOSTS, NAMES};
+use testkit::error::{Result, TestError, unexpected};
+use testkit::wait::eventually;
 
-use super::judge::DIFFERENCE_TIMEOUT;
-use crate::verbs::error::{Error, Result};
-use crate::verbs::lab::{DOMAIN, Lab, Status};
+use super::judge::{DIFFERENCE_TIMEOUT, IMPOSSIBLE};
+use crate::verbs::lab::guest::{DOMAIN, RealGuest};
+use crate::verbs::lab::{Status, Upsets, commands};
 use crate::verbs::model::{
-    Action, Difference, Guest, Holds, Outcome, Placement, SeenGuest, placements_after,
+    Action, Guest, Outcome, Placement, SeenGuest, difference, placements_after,
 };
+use crate::verbs::tally::{Event, Tally};
+
+type Confirmed = (Placement, Option<SeenGuest>);
 
 enum Step {
     Concurrent(Vec<Outcome>),
@@ -22,6 +26,9 @@ enum Step {
 
 #[derive(Default)]
 pub(super) struct Tracker {
+    /// `None` until a guest is installed.
+    pub(super) real_guest: Option<RealGuest>,
+    pub(super) upsets: Upsets,
     confirmed: Placement,
     /// `None` for a new guest.
     seen_guest: Option<SeenGuest>,
@@ -47,8 +54,8 @@ impl Tracker {
         self.steps.push(Step::Concurrent(outcomes.to_vec()));
     }
 
-    fn possible(&self, lab: &mut Lab) -> BTreeSet<Placement> {
-        let upsets = lab.upsets.all(&lab.cluster);
+    fn possible(&mut self, cluster: &Cluster) -> BTreeSet<Placement> {
+        let upsets = self.upsets.all(cluster);
         let first = placements_after(&[self.confirmed.clone()].into(), &[], &upsets);
         self.steps.iter().fold(first, |all, step| match step {
             Step::Concurrent(outcomes) => placements_after(&all, outcomes, &upsets),
@@ -59,72 +66,73 @@ impl Tracker {
     }
 
     /// Checks what `node drain` and `cluster stop` have left, before [`Self::release`] ends it.
-    pub(super) fn check_holds(&self, lab: &mut Lab) -> Result<()> {
-        let possible = self.possible(lab);
-        let hosts = lab.cluster.guest_hosts(DOMAIN);
+    pub(super) fn check_holds(&mut self, cluster: &Cluster) -> Result<()> {
+        let possible = self.possible(cluster);
+        let hosts = cluster.guest_hosts(DOMAIN);
         // No waiting helps here, since the power goes off when the command returns.
         if !hosts.is_empty() && possible.iter().all(|it| it.holds.is_cluster_stopped) {
-            return Err(Difference::new("the guest's hosts after the stop", hosts, "none").into());
+            return Err(difference(
+                "the guest's hosts after the stop",
+                hosts,
+                "none",
+            ));
         }
-        let mut result = Ok(());
-        holds_within(DIFFERENCE_TIMEOUT, || {
-            let seen = lab.status().placement();
-            result = any(self.possible(lab).iter().map(|it| it.check(&seen)));
-            result.is_ok()
-        });
-        result
+        eventually(DIFFERENCE_TIMEOUT, || {
+            let seen = Status::of(cluster).placement();
+            any(self.possible(cluster).iter().map(|it| it.check(&seen)))
+        })
     }
 
     /// Ends every standby, and a cluster stop.
-    pub(super) fn release(&mut self, lab: &Lab, status: &Status) -> Result<()> {
-        let Holds {
-            standby,
-            is_cluster_stopped,
-        } = status.placement().holds;
+    pub(super) fn release(&mut self, cluster: &Cluster, status: &Status) -> Result<()> {
+        let holds = status.placement().holds;
         self.steps.push(Step::Release);
-        for host in HOSTS.into_iter().filter(|&it| standby[it]) {
-            lab.attempt(host, &format!("node resume {}", NAMES[host]))?;
+        for host in HOSTS.into_iter().filter(|&it| holds.standby[it]) {
+            commands::attempt(cluster, host, &format!("node resume {}", NAMES[host]))?;
         }
-        if is_cluster_stopped {
-            lab.attempt(status.stopped_host().unwrap_or(A), "cluster start")?;
+        if holds.is_cluster_stopped {
+            commands::attempt(cluster, status.stopped_host().unwrap_or(A), "cluster start")?;
         }
         Ok(())
     }
 
-    /// Compares with a cluster that serves everything. Returns the tracker that goes on from there.
-    pub(super) fn compare(&self, lab: &mut Lab, status: &Status) -> Result<Self> {
+    /// Compares with a cluster that serves everything. The result is for [`Self::accept`].
+    pub(super) fn compare(&mut self, cluster: &Cluster, status: &Status) -> Result<Confirmed> {
         let seen = status.placement();
-        let name = self.guest().map(|it| it.resource.as_str());
+        let name = self.confirmed.guest.as_ref().map(|guest| &guest.resource);
         let name = name.filter(|it| seen.primaries.contains_key(*it));
-        let seen_guest = name.map(|it| lab.observe_guest(status, it)).transpose()?;
-        let hosts = lab.cluster.guest_hosts(DOMAIN);
+        let real = self.real_guest.as_mut().zip(name);
+        let seen_guest = real.map(|(real, name)| real.observe(cluster, status, name));
+        let seen_guest = seen_guest.transpose()?;
+        let hosts = cluster.guest_hosts(DOMAIN);
         if seen_guest.is_none() && !hosts.is_empty() {
-            return Err(Difference::new("the hosts of a removed guest", hosts, "none").into());
+            return Err(difference("the hosts of a removed guest", hosts, "none"));
         }
         let guests = seen_guest.map(|now| [self.seen_guest.unwrap_or(now), now]);
-        let possible = self.possible(lab);
+        let possible = self.possible(cluster);
         let compared = possible
             .iter()
             .map(|it| it.confirmed(&seen, guests.as_ref()));
         let confirmed = any(compared).map_err(|error| match error {
-            Error::Differs(_) if possible.len() > 1 => {
-                Difference::new("the placement", (&seen, guests), &possible).into()
+            TestError::Violation(_) if possible.len() > 1 => {
+                difference("the placement", (&seen, guests), &possible)
             }
             other => other,
         })?;
-        Ok(Self {
-            confirmed,
-            seen_guest,
-            steps: Vec::new(),
-        })
+        Ok((confirmed, seen_guest))
+    }
+
+    /// Goes on from a comparison.
+    pub(super) fn accept(&mut self, confirmed: Confirmed, tally: &mut Tally) {
+        (self.confirmed, self.seen_guest) = confirmed;
+        self.steps.clear();
+        if self.upsets.clear() {
+            tally.note(Event::LeaseLost);
+        }
     }
 }
 
 /// The first success, or else a difference.
-pub(super) fn any<T>(
-    compared: impl Iterator<Item = std::result::Result<T, Difference>>,
-) -> Result<T> {
-    Ok(compared
-        .reduce(std::result::Result::or)
-        .ok_or(Error::Impossible)??)
+pub(super) fn any<T>(compared: impl Iterator<Item = Result<T>>) -> Result<T> {
+    compared.reduce(Result::or).ok_or(unexpected(IMPOSSIBLE))?
 }

@@ -6,21 +6,20 @@ use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
-use testkit::cluster::{A, ARBITRATOR, B, HOSTS};
+use testkit::cluster::{A, ARBITRATOR, B, Cluster, HOSTS};
+use testkit::error::Result;
 
-use super::judge::Judge;
-use crate::verbs::error::Result;
-use crate::verbs::lab::Lab;
-use crate::verbs::model::Difference;
-use crate::verbs::schedule::Dice;
+use super::Session;
+use crate::verbs::lab::commands;
+use crate::verbs::model::same;
 
-pub(super) fn play(judge: &mut Judge<'_>, dice: &mut Dice) -> Result<()> {
+pub(super) fn play(session: &mut Session<'_>) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let taken = format!("\"{}\"", listener.local_addr()?);
     let mut addresses = ["\"\""; 2];
-    addresses[dice.below(2)] = &taken;
+    addresses[session.dice.below(2)] = &taken;
     let on_hosts = format!("kvm-a={},kvm-b={}", addresses[A], addresses[B]);
-    let below_file = judge.lab.cluster.log(ARBITRATOR).join("{node}");
+    let below_file = session.cluster.log(ARBITRATOR).join("{node}");
     // Each key with its value, and the arguments of `set` that undo it.
     let mut cases = vec![
         (
@@ -47,26 +46,20 @@ pub(super) fn play(judge: &mut Judge<'_>, dice: &mut Dice) -> Result<()> {
             "quorum.watchdog off",
         ));
     }
-    let (key, value, undo) = cases.swap_remove(dice.below(cases.len()));
-    let (host, before) = (dice.below(2), cluster_files(judge.lab)?);
-    if judge.lab.attempt(host, &format!("set {key} {value}"))? {
-        judge.reboot(&HOSTS)?;
-        judge.lab.insist(host, &format!("set {undo}"))?;
-        return judge.reboot(&HOSTS);
+    let (key, value, undo) = cases.swap_remove(session.dice.below(cases.len()));
+    let (host, before) = (session.dice.below(2), cluster_files(session.cluster)?);
+    if commands::attempt(session.cluster, host, &format!("set {key} {value}"))? {
+        session.reboot(&HOSTS)?;
+        commands::insist(session.cluster, host, &format!("set {undo}"))?;
+        return session.reboot(&HOSTS);
     }
-    judge.settle()?;
-    match cluster_files(judge.lab)? {
-        after if after == before => Ok(()),
-        after => Err(Difference::new("twinblk.toml after a refused `set`", after, before).into()),
-    }
+    session.settle()?;
+    let after = cluster_files(session.cluster)?;
+    same("twinblk.toml after a refused `set`", after, before)
 }
 
-fn cluster_files(lab: &Lab) -> Result<Vec<String>> {
-    let read = |node| {
-        Ok(fs::read_to_string(
-            lab.cluster.config_dir(node).join("twinblk.toml"),
-        )?)
-    };
+fn cluster_files(cluster: &Cluster) -> std::io::Result<Vec<String>> {
+    let read = |node| fs::read_to_string(cluster.config_dir(node).join("twinblk.toml"));
     [A, B, ARBITRATOR].into_iter().map(read).collect()
 }
 

@@ -7,7 +7,9 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::compare::{Compared, same};
+use testkit::error::Result;
+
+use super::compare::same;
 use super::guest::{Activity, Guest, SeenGuest};
 use super::{Action, Outcome, Verb};
 
@@ -212,7 +214,7 @@ impl Placement {
     }
 
     /// Checks everything but the guest. Resources that nobody serves are left out.
-    pub(crate) fn check(&self, seen: &SeenPlacement) -> Compared {
+    pub(crate) fn check(&self, seen: &SeenPlacement) -> Result<()> {
         same("standby and cluster stop", seen.holds, self.holds)?;
         seen.primaries.iter().try_for_each(|(name, host)| {
             let expected = self.primaries.get(name).unwrap_or(host);
@@ -226,7 +228,7 @@ impl Placement {
         &self,
         seen: &SeenPlacement,
         guests: Option<&[SeenGuest; 2]>,
-    ) -> Compared<Self> {
+    ) -> Result<Self> {
         self.check(seen)?;
         same("there is a guest", guests.is_some(), self.guest.is_some())?;
         let guest = self

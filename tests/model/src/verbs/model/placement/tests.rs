@@ -1,7 +1,8 @@
 use testkit::cluster::{A, B};
+use testkit::guest::Record;
 
 use super::*;
-use crate::verbs::model::{Content, Counters};
+use crate::verbs::model::Content;
 
 use Activity::{Crashed, Deaf, Off, Paused, Running, Suspended};
 
@@ -13,7 +14,11 @@ fn seen(activity: Activity, host: usize, boots: u32, shutdowns: u32) -> SeenGues
         activity,
         host: Some(host).filter(|_| activity != Off),
         is_stopped: [false; 2],
-        counters: Counters { boots, shutdowns },
+        counters: Record {
+            boots,
+            shutdowns,
+            ..Record::default()
+        },
     }
 }
 
