@@ -12,7 +12,8 @@ use test_common::files::{edit, write_with_mode};
 use testkit::writer::Writer;
 use twinblk_control::controller::restart::RESTART_GRANT;
 
-use crate::guests::{Hosts, LIMIT};
+use crate::guests::LIMIT;
+use crate::guests::plain::run_plain;
 use crate::storage::compression::{log_lines, wait_compression};
 use crate::support::cgroups::Hierarchy;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
@@ -83,7 +84,7 @@ fn finish_upgrade(cluster: &mut Cluster, primary: usize) {
 
 /// A cluster whose nodes each have their own files, and store their mails in `bin/mail`.
 fn released_cluster(released: &Path) -> Cluster {
-    let mut cluster = Cluster::new(&setup());
+    let mut cluster = setup().prepare();
     install_everywhere(&mut cluster, released);
     let bin = cluster.dir.join("bin");
     fs::create_dir_all(bin.join("mail")).unwrap();
@@ -100,7 +101,7 @@ fn released_cluster(released: &Path) -> Cluster {
             fs::copy(cluster.resource_file(), resource_file(&cluster, node)).unwrap();
         }
     }
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     cluster
 }
 
@@ -293,51 +294,48 @@ fn a_guest_works_with(new: &[usize]) {
     let Some(released) = released_dir() else {
         return;
     };
-    let Some(mut hosts) = Hosts::plain(&setup(), Hierarchy::None) else {
+    let Some(mut hosts) = setup().plain(Hierarchy::None) else {
         return;
     };
-    install_everywhere(&mut hosts.cluster, &released);
-    let mut hosts = hosts.run_plain("");
+    install_everywhere(&mut hosts, &released);
+    let mut hosts = run_plain(hosts, "");
     let first = hosts.process(A);
-    upgrade(&mut hosts.cluster, new, A);
+    upgrade(&mut hosts, new, A);
     assert_eq!(hosts.process(A), first);
 
     let mut boots = 1;
-    let mut wait_booted = |hosts: &Hosts, node| {
+    let mut wait_booted = |hosts: &Cluster, node| {
         boots += 1;
         hosts.wait_guest(node, "running");
         hosts.wait_boots(node, boots);
     };
     for (from, to) in [(A, B), (B, A)] {
-        hosts.cluster.adm(to, &["stop", RES, "--force"]).ok();
+        hosts.adm(to, &["stop", RES, "--force"]).ok();
         hosts.lose(from);
-        wait_takeover(&hosts.cluster, to);
-        let status = hosts.cluster.ask_status(to).unwrap();
+        wait_takeover(&hosts, to);
+        let status = hosts.ask_status(to).unwrap();
         assert_eq!(status["workloads"][0]["stopped"], true);
-        hosts.cluster.rejoin(from);
+        hosts.rejoin(from);
         assert_eq!([hosts.process(A), hosts.process(B)], [None; 2]);
 
-        hosts.cluster.adm(from, &["start", RES]).ok();
+        hosts.adm(from, &["start", RES]).ok();
         wait_booted(&hosts, to);
         hosts.lose(to);
         wait_booted(&hosts, from);
-        hosts.cluster.rejoin(to);
+        hosts.rejoin(to);
 
-        hosts.cluster.adm(to, &["move", RES, NAMES[to]]).ok();
+        hosts.adm(to, &["move", RES, NAMES[to]]).ok();
         wait_booted(&hosts, to);
-        hosts.cluster.wait_both_up_to_date(to);
+        hosts.wait_both_up_to_date(to);
     }
 
     let last = hosts.process(A);
     for node in [A, B] {
         wait_until("the resource is healthy", LIMIT, || {
-            hosts
-                .cluster
-                .query(node)
-                .is_some_and(|it| it["problem"].is_null())
+            hosts.query(node).is_some_and(|it| it["problem"].is_null())
         });
     }
-    finish_upgrade(&mut hosts.cluster, A);
+    finish_upgrade(&mut hosts, A);
     hosts.wait_guest(A, "running");
     assert_eq!(hosts.process(A), last);
 }

@@ -49,13 +49,13 @@ fn join_by_stdin(cluster: &Cluster, node: usize, token: &str) -> Ran {
 
 #[test]
 fn a_token_outlives_a_refusal_by_a_daemon_that_does_not_know_its_node_yet() {
-    let mut cluster = Cluster::new(&setup());
+    let mut cluster = setup().prepare();
     cluster.has_keys = true;
     let tokens = cluster.with_state(A, &["init", "lab"]).ok();
     let join = ["join", tokens.lines().last().unwrap()];
     let file = cluster.config_file();
     test_common::files::edit(&file, |text| text.replace("[node.arb]", "[node.nas]"));
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.wait_status(A, "it has read its files", |_| true);
     test_common::files::edit(&file, |text| text.replace("[node.nas]", "[node.arb]"));
     cluster.with_state(ARBITRATOR, &join).exits(4);
@@ -68,7 +68,7 @@ fn a_token_outlives_a_refusal_by_a_daemon_that_does_not_know_its_node_yet() {
 /// or a readable file, and no key removed while a daemon uses it.
 #[test]
 fn a_cluster_gets_its_keys_by_tokens_and_fails_over_within_tls() {
-    let mut cluster = Cluster::new(&setup());
+    let mut cluster = setup().prepare();
     // This test makes the keys itself.
     cluster.has_keys = true;
     let refused = cluster.daemon(A).stderr(Stdio::piped()).output().unwrap();
@@ -93,7 +93,7 @@ fn a_cluster_gets_its_keys_by_tokens_and_fails_over_within_tls() {
     cluster
         .with_state(B, &["join", &tokens[0], "--timeout", "0"])
         .exits(6);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     let another = cluster.with_state(B, &["join", &tokens[1]]).exits(4);
     assert_contains!(another, "for another node");
     cluster.with_state(B, &["join", &tokens[0]]).ok();
@@ -219,11 +219,12 @@ fn a_secret_is_recognised_in_every_form() {
 
 #[test]
 fn no_key_is_in_what_nodes_log_or_print() {
-    let cluster = Cluster::serving(&Setup {
+    let setup = Setup {
         // The file ends with the table of NBD, so that another one may follow.
         nbd: "[log]\nlevel = \"debug\"\n",
         ..setup()
-    });
+    };
+    let cluster = setup.serving();
     let bundle = cluster.dir.join("bundle.tar");
     let words = ["support-bundle", bundle.to_str().unwrap()];
     cluster.adm(A, &words).ok();
@@ -254,7 +255,7 @@ fn no_key_is_in_what_nodes_log_or_print() {
 /// waiting for it, so its old keys are worth nothing, until it joins with a token.
 #[test]
 fn all_keys_are_replaced_while_the_cluster_serves() {
-    let mut cluster = Cluster::serving(&setup());
+    let mut cluster = setup().serving();
     let mut nbd = cluster.attach(A);
     // `None` while the files are being exchanged.
     let secret = |cluster: &Cluster, node| {
@@ -315,7 +316,7 @@ fn all_keys_are_replaced_while_the_cluster_serves() {
         assert_eq!(uses_only(&cluster, node, newest.secret), Some(()));
     }
     nbd.write(8192, &[3; 4096]).unwrap();
-    cluster.start(ARBITRATOR);
+    cluster.start(ARBITRATOR).unwrap();
     wait_for("the old keys are refused", PATIENCE, || {
         let status = cluster_status(&cluster, A)?;
         let why = status["tls_mismatch"].as_str()?;
@@ -339,7 +340,7 @@ fn all_keys_are_replaced_while_the_cluster_serves() {
 /// One node runs without TLS, the others with it: both sides report that, and exchange no data.
 #[test]
 fn a_node_whose_tls_is_set_otherwise_is_told_of_and_not_heard() {
-    let mut cluster = Cluster::new(&setup());
+    let mut cluster = setup().prepare();
     cluster.adm_on_both(&["create-md", RES]);
     cluster.start_all(&[A, ARBITRATOR]);
     wait_for("the arbitrator is seen", PATIENCE, || {
@@ -348,7 +349,7 @@ fn a_node_whose_tls_is_set_otherwise_is_told_of_and_not_heard() {
     });
     let config = cluster.config_file();
     edit(&config, |text| text.replace("\"required\"", "\"off\""));
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.adm_on_both(&["up", RES]);
     for (node, word) in [
         (A, "kvm-b has [net] tls = \"off\""),
@@ -361,7 +362,7 @@ fn a_node_whose_tls_is_set_otherwise_is_told_of_and_not_heard() {
                 .contains(word)
                 .then_some(())
         });
-        assert!(cluster.logs().contains(word), "{}", cluster.logs());
+        assert!(cluster.logs().contains(word));
         let status = cluster.status(node).unwrap();
         assert_ne!(status["peers"][0]["connection"], "Connected");
     }

@@ -96,7 +96,7 @@ fn wait_logged(cluster: &Cluster, words: &str) {
 
 #[test]
 fn every_acknowledged_request_is_there_after_a_failover() {
-    let mut cluster = Cluster::serving(&setup());
+    let mut cluster = setup().serving();
     let access = |path: PathBuf| {
         fs::metadata(path)
             .map(|it| (it.mode(), it.uid(), it.gid()))
@@ -148,7 +148,7 @@ fn every_acknowledged_request_is_there_after_a_failover() {
 #[test]
 fn a_guest_that_changes_its_memory_during_writes_leaves_equal_replicas() {
     const LEN: usize = 250 << 10;
-    let cluster = Cluster::serving(&setup().tls("required"));
+    let cluster = setup().tls("required").serving();
     let mut driver = attach(&socket(&cluster, A));
     let mut fresh = (1..=255).cycle().map(|byte| vec![byte; LEN]);
     for nr in 0..16 {
@@ -167,7 +167,7 @@ fn a_guest_that_changes_its_memory_during_writes_leaves_equal_replicas() {
 
 #[test]
 fn the_driver_of_libblkio_writes_and_reads() {
-    let cluster = Cluster::serving(&setup());
+    let cluster = setup().serving();
     let path = socket(&cluster, A);
     // Version 1, event indices, several queues, zeroes, flush.
     let features = 1 << 32 | 1 << 29 | 1 << 12 | 1 << 14 | 1 << 9;
@@ -231,7 +231,7 @@ fn the_driver_of_libblkio_writes_and_reads() {
 
 #[test]
 fn a_node_that_does_not_serve_refuses_a_new_guest_and_lets_a_running_one_wait() {
-    let cluster = Cluster::serving(&setup());
+    let cluster = setup().serving();
     attach(&socket(&cluster, B)).capacity().unwrap_err();
     wait_logged(&cluster, "is refused: vm-web is not Primary on this node");
 
@@ -246,7 +246,7 @@ fn a_node_that_does_not_serve_refuses_a_new_guest_and_lets_a_running_one_wait() 
 
 #[test]
 fn a_primary_without_a_lease_answers_nothing_and_gives_no_error() {
-    let mut cluster = Cluster::serving(&setup());
+    let mut cluster = setup().serving();
     let mut driver = attach(&socket(&cluster, A));
     done(&mut driver, Command::Write(0, &[1; 4096]));
     cluster.kill(ARBITRATOR);
@@ -256,7 +256,7 @@ fn a_primary_without_a_lease_answers_nothing_and_gives_no_error() {
     driver.submit(0, 1, Command::Read(0, 4096));
     hold_for(WATCH, || assert_eq!(driver.answer(0), None));
 
-    cluster.start(ARBITRATOR);
+    cluster.start(ARBITRATOR).unwrap();
     // The node may have stepped down meanwhile, and closed the connection.
     reconnect_in_place(&mut driver, &cluster);
     let mut answers = [0, 1].map(|_| answer(&mut driver, 0));
@@ -278,7 +278,7 @@ fn reconnect_in_place(driver: &mut Driver, cluster: &Cluster) {
 
 #[test]
 fn requests_in_flight_are_answered_exactly_once_by_the_next_daemon() {
-    let mut cluster = Cluster::serving(&setup());
+    let mut cluster = setup().serving();
     serve_alone(&mut cluster);
     let mut driver = attach(&socket(&cluster, A));
     done(&mut driver, Command::Flush);
@@ -292,7 +292,7 @@ fn requests_in_flight_are_answered_exactly_once_by_the_next_daemon() {
 
     cluster.kill(A);
     assert_eq!(driver.answer(0), None);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     reconnect(&mut driver, &socket(&cluster, A));
     let mut answers: Vec<_> = (1..SLOTS)
         .map(|_| answer(&mut driver, 0))
@@ -313,7 +313,7 @@ fn requests_in_flight_are_answered_exactly_once_by_the_next_daemon() {
 fn the_unread_writes_of_a_departed_nbd_client_do_not_land_on_those_of_a_new_guest() {
     /// More than the daemon reads from one connection before it has answered any.
     const WRITES: u64 = 150;
-    let mut cluster = Cluster::serving(&setup());
+    let mut cluster = setup().serving();
     let mut departing = cluster.attach(A);
     cluster.adm(A, &["suspend-io", RES]).ok();
     for nr in 0..WRITES {
@@ -337,9 +337,9 @@ fn the_unread_writes_of_a_departed_nbd_client_do_not_land_on_those_of_a_new_gues
 
 #[test]
 fn each_volume_has_its_socket_and_only_its_own_blocks() {
-    let mut cluster = Cluster::new(&setup());
+    let mut cluster = setup().prepare();
     crate::storage::two_volumes::add_log(&cluster);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let paths = [
         socket(&cluster, A),
         socket(&cluster, A).with_extension("1.sock"),
@@ -376,7 +376,7 @@ fn each_volume_has_its_socket_and_only_its_own_blocks() {
 
 #[test]
 fn a_client_that_breaks_the_rules_costs_only_its_own_device() {
-    let cluster = Cluster::serving(&setup());
+    let cluster = setup().serving();
     let path = socket(&cluster, A);
     let mut good = attach(&path);
     let half = attach(&path);
@@ -438,11 +438,11 @@ impl Drop for Qemu {
 #[test]
 fn neither_a_second_guest_nor_a_stale_one_gets_the_volume() {
     require!(have(&["qemu-system-x86_64"]));
-    let mut cluster = Cluster::new(&setup());
+    let mut cluster = setup().prepare();
     [A, B]
         .into_iter()
         .for_each(|node| write_boot_sector(&cluster.disk(node), BOOT));
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let counters = |cluster: &Cluster| cluster.attach(A).read(512, 8).unwrap();
     let _first = Qemu::start(&socket(&cluster, A));
     wait_for("the guest writes", LIMIT, || {
@@ -461,7 +461,7 @@ fn neither_a_second_guest_nor_a_stale_one_gets_the_volume() {
 
     cluster.kill(A);
     cluster.wait_primary(B);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.wait_both_up_to_date(B);
     let before = cluster.attach(B).read(512, 8).unwrap();
     wait_for("the volume is back", LIMIT, || {

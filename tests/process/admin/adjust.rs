@@ -35,7 +35,7 @@ pub(crate) fn write_resource(cluster: &Cluster, name: &str) {
 /// of another one keeps its connection.
 #[test]
 fn a_resource_comes_and_goes_without_a_restart() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let limit = Duration::from_secs(10);
     let mut guest = Nbd::attach(&cluster.nbd_socket(A), RES, limit).unwrap();
     guest.write(0, &[1; 4096]).unwrap();
@@ -72,7 +72,7 @@ fn a_resource_comes_and_goes_without_a_restart() {
     });
     assert_eq!(mail.read(8192, 4096).unwrap(), [2; 4096]);
     drop(mail);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.adm(A, &["wait-sync", NEW]).ok();
     // Removed from the files, it is kept while it is up, and forgotten afterwards.
     fs::remove_file(file_of(&cluster, NEW)).unwrap();
@@ -89,7 +89,7 @@ fn a_resource_comes_and_goes_without_a_restart() {
 #[test]
 fn up_takes_a_new_resource_from_its_file_and_nothing_else() {
     const OTHER: &str = "vm-db";
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     write_resource(&cluster, NEW);
     write_resource(&cluster, OTHER);
     for node in [A, B] {
@@ -112,7 +112,7 @@ fn up_takes_a_new_resource_from_its_file_and_nothing_else() {
 /// Keys that may change while a resource is up change at once; the others change after it was down.
 #[test]
 fn keys_change_live_or_wait_until_the_resource_is_down() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let path = file_of(&cluster, RES);
     let old = fs::read_to_string(&path).unwrap();
     let head = format!("[resource.{RES}]\n");
@@ -151,7 +151,7 @@ fn keys_change_live_or_wait_until_the_resource_is_down() {
 /// Files with a mistake change nothing, and the mistake is named.
 #[test]
 fn files_with_a_mistake_change_nothing() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     write_resource(&cluster, NEW);
     let path = file_of(&cluster, NEW);
     edit(&path, |text| text.replace("id = 0", "id = 0\nsausage = 1"));
@@ -167,7 +167,7 @@ fn files_with_a_mistake_change_nothing() {
 /// Both `twinadm` and the daemon that relays its request would give up after five seconds.
 #[test]
 fn a_slow_node_is_awaited_once_the_timeouts_are_scaled() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     cluster.adm(A, &["set", "cluster.timeout-scale", "10"]).ok();
     cluster.signal(ARBITRATOR, Signal::SIGSTOP);
     std::thread::scope(|scope| {

@@ -38,7 +38,7 @@ fn wait_same(cluster: &Cluster, node: usize, name: &str) {
 }
 
 fn with_own_directories(setup: &Setup) -> Cluster {
-    let cluster = Cluster::new(setup);
+    let cluster = setup.prepare();
     let common = cluster.dir.join("etc");
     for node in [A, B, ARBITRATOR] {
         fs::create_dir_all(path(&cluster, node, "resources.d")).unwrap();
@@ -53,7 +53,7 @@ fn with_own_directories(setup: &Setup) -> Cluster {
 #[ignore = "waits for a lock for 30 s: cargo xtask test holds_the_files_of_the_peer --ignored"]
 fn set_changes_nothing_while_a_script_holds_the_files_of_the_peer() {
     let mut cluster = with_own_directories(&Setup::default());
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let directory = fs::File::open(path(&cluster, B, "")).unwrap();
     let script = Flock::lock(directory, FlockArg::LockExclusive).unwrap();
     let (before, set) = (text(&cluster, A, WEB), ["set", "vm-web.priority", "7"]);
@@ -112,7 +112,7 @@ fn an_apply_whose_daemon_is_killed_at_any_step_is_finished_by_the_same_command()
 fn files_reach_every_node_and_no_edit_is_overwritten() {
     let mut cluster = with_own_directories(&Setup::default());
     let common = cluster.dir.join("etc");
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let mut guest = cluster.attach(A);
     assert_eq!(cluster.adm(A, &["apply", "-n"]).ok(), "");
 
@@ -191,7 +191,7 @@ fn files_reach_every_node_and_no_edit_is_overwritten() {
     let applied = text(&cluster, A, WEB);
     append(&cluster, A, WEB, "# Not applied.\n");
     cluster.restart(A);
-    cluster.start(B);
+    cluster.start(B).unwrap();
     wait_same(&cluster, B, MAIL);
     assert_eq!(text(&cluster, B, WEB), applied);
     cluster.adm(A, &["apply"]).ok();
@@ -202,7 +202,7 @@ fn files_reach_every_node_and_no_edit_is_overwritten() {
     append(&cluster, A, WEB, "# Only a.\n");
     cluster.adm(A, &["apply"]).ok();
     append(&cluster, B, WEB, "# Only b.\n");
-    cluster.start(B);
+    cluster.start(B).unwrap();
     wait_until("the conflict is shown", 2 * PATIENCE, || {
         conflicts(&cluster) == json!([WEB])
     });
@@ -212,7 +212,7 @@ fn files_reach_every_node_and_no_edit_is_overwritten() {
 #[test]
 fn keys_are_set_on_all_nodes_or_none_and_daemons_restart_in_turn() {
     let mut cluster = with_own_directories(&Setup::default().timing("default"));
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let run =
         |cluster: &Cluster, node, line: &str| cluster.adm(node, &Vec::from_iter(line.split(' ')));
     wait_until("all nodes are reached", 2 * PATIENCE, || {
@@ -353,14 +353,14 @@ fn keys_are_set_on_all_nodes_or_none_and_daemons_restart_in_turn() {
         run(&cluster, A, "set resync.parallel 2").ok(),
         "arb: is away"
     );
-    cluster.start(ARBITRATOR);
+    cluster.start(ARBITRATOR).unwrap();
     wait_same(&cluster, ARBITRATOR, CLUSTER);
 }
 
 #[test]
 fn a_file_with_which_a_replica_would_not_attach_reaches_no_node() {
     let mut cluster = with_own_directories(&Setup::default());
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let with_one_volume = text(&cluster, A, WEB).unwrap();
     let pools = [A, B].map(|node| {
         format!(
@@ -428,7 +428,7 @@ fn a_file_with_which_a_replica_would_not_attach_reaches_no_node() {
     // A node that was away checks the file when it gets it.
     cluster.kill(B);
     apply(&cluster, &misspelt, &[]).ok();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_problem(A, "W0327", "kvm-b refuses");
     for node in [A, B] {
         assert_contains!(cluster.adm(node, &["tasks"]).ok(), "files to kvm-b", "imh");
@@ -448,7 +448,7 @@ fn a_file_with_which_a_replica_would_not_attach_reaches_no_node() {
 #[test]
 fn init_and_join_name_an_address_that_the_machine_lacks() {
     require!(am_root() && have(&["ip", "nft"]));
-    let mut cluster = Cluster::new(&Setup::default().firewalled().tls("off"));
+    let mut cluster = Setup::default().firewalled().tls("off").prepare();
     for node in [A, B, ARBITRATOR] {
         fs::create_dir(path(&cluster, node, "")).unwrap();
     }
@@ -467,7 +467,7 @@ fn init_and_join_name_an_address_that_the_machine_lacks() {
     );
     let tokens = init("198.51.100.1").ok();
     let tokens: Vec<_> = tokens.lines().collect();
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.adm(A, &["status"]);
 
     let refused = cluster.with_state(B, &["join", tokens[0]]).exits(3);
@@ -482,7 +482,7 @@ fn init_and_join_name_an_address_that_the_machine_lacks() {
 
 #[test]
 fn init_and_join_need_no_editor() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     let nodes = [A, B, ARBITRATOR];
     for node in nodes {
         fs::create_dir(path(&cluster, node, "")).unwrap();
@@ -503,7 +503,7 @@ fn init_and_join_need_no_editor() {
     let tokens: Vec<_> = tokens.lines().collect();
     // Tests share this machine, and so the default port of the metrics.
     append(&cluster, A, CLUSTER, "[metrics]\nlisten = \"\"\n");
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.adm(A, &["status"]);
 
     let refused = cluster.with_state(B, &["join", tokens[1]]);
@@ -512,7 +512,7 @@ fn init_and_join_need_no_editor() {
     for (node, token) in [B, ARBITRATOR].into_iter().zip(tokens) {
         cluster.with_state(node, &["join", token]).ok();
         assert_eq!(text(&cluster, node, CLUSTER), text(&cluster, A, CLUSTER));
-        cluster.start(node);
+        cluster.start(node).unwrap();
     }
     wait_until("all voters are met", PATIENCE, || {
         let status = cluster.ask_status_of_all(A);

@@ -36,7 +36,7 @@ fn refused_start(cluster: &Cluster, node: usize) -> Ran {
 
 #[test]
 fn a_taken_port_is_named_before_anything_starts() {
-    let cluster = Cluster::new(&Setup::default());
+    let cluster = Setup::default().prepare();
     for node in [A, ARBITRATOR] {
         let address = (Ipv4Addr::LOCALHOST, cluster.ports[node]);
         let port = cluster.ports[node].to_string();
@@ -51,7 +51,7 @@ fn a_taken_port_is_named_before_anything_starts() {
 
 #[test]
 fn a_wrong_configuration_is_shown_with_its_line_and_a_hint() {
-    let cluster = Cluster::new(&Setup::default());
+    let cluster = Setup::default().prepare();
     let file = cluster.resource_file();
     edit(&file, |text| {
         text.replace("[[resource", "prefered = \"kvm-a\"\n[[resource")
@@ -68,7 +68,7 @@ fn a_wrong_configuration_is_shown_with_its_line_and_a_hint() {
 
 #[test]
 fn orders_that_cannot_be_carried_out_say_why_and_what_next() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     let unreachable = cluster.adm(A, &["status", RES, "--json"]);
     assert!(unreachable.stdout.is_empty());
     assert!(unreachable.exits(6).contains("next"));
@@ -81,7 +81,7 @@ fn orders_that_cannot_be_carried_out_say_why_and_what_next() {
             .contains("next"),
         "metadata is there"
     );
-    cluster.start(A);
+    cluster.start(A).unwrap();
     wait_for("the daemon answers", PATIENCE, || cluster.status(A));
     assert!(
         cluster
@@ -105,14 +105,14 @@ fn orders_that_cannot_be_carried_out_say_why_and_what_next() {
 
 #[test]
 fn primary_on_the_other_node_is_refused_while_one_serves() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let words = cluster.adm(B, &["primary", RES]).exits(4);
     assert_contains!(words, "E0412", "kvm-a", "next");
 }
 
 #[test]
 fn secondary_names_the_client_it_waits_for_in_vain() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[1; 4096]).unwrap();
     let words = cluster.adm(A, &["secondary", RES]).exits(4);
@@ -124,14 +124,14 @@ fn secondary_names_the_client_it_waits_for_in_vain() {
 
 #[test]
 fn disks_and_metadata_that_do_not_belong_together_are_not_attached() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     cluster.adm_on_both(&["create-md", RES]);
     // The administrator mixed the metadata files up.
     let [a, b, aside] = ["kvm-a.md", "kvm-b.md", "aside"].map(|name| cluster.dir.join(name));
     fs::rename(&a, &aside).unwrap();
     fs::rename(&b, &a).unwrap();
     fs::rename(&aside, &b).unwrap();
-    cluster.start(A);
+    cluster.start(A).unwrap();
     let up = cluster.adm(A, &["up", RES]);
     assert_ne!(up.code, Some(0), "{up:?}");
     assert_contains!(up.stderr, "next");
@@ -160,12 +160,13 @@ fn views_and_reconnects(cluster: &Cluster) -> [[u64; 2]; 2] {
 }
 
 fn send_garbage(tls: &'static str) {
-    let cluster = Cluster::serving(&Setup {
+    let setup = Setup {
         tls,
         // No view may change because the machine is busy.
         timing: "relaxed",
         ..Setup::default()
-    });
+    };
+    let cluster = setup.serving();
     let mut nbd = cluster.attach(A);
     let before = views_and_reconnects(&cluster);
     let mut garbage = vec![0_u8; 8192];
@@ -206,7 +207,7 @@ fn send_garbage(tls: &'static str) {
 
 #[test]
 fn idle_handshakes_do_not_lock_a_guest_out() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let idle: Vec<_> = (0..200)
         .filter_map(|_| UnixStream::connect(cluster.nbd_socket(A)).ok())
         .collect();
@@ -219,9 +220,9 @@ fn idle_handshakes_do_not_lock_a_guest_out() {
 fn other_users_and_the_arbitrator_get_only_what_the_manual_gives_them() {
     const NOBODY: u32 = 65534;
     require!(am_root());
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     fs::set_permissions(cluster.disk(A), fs::Permissions::from_mode(0o664)).unwrap();
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     assert_eq!(fs::metadata(cluster.disk(A)).unwrap().mode() & 0o777, 0o660);
     let socket = fs::metadata(cluster.run_dir(A).join("control.sock")).unwrap();
     // The build may be in a directory that only its owner can enter.

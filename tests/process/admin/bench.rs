@@ -6,14 +6,14 @@ use std::time::Duration;
 use serde_json::Value;
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, PATIENCE, RES, Setup};
 use crate::support::programs::{twinadm, wait_for};
 
 /// `bench net` measures the connection between the nodes, with its TLS setting. A node that is away and a
 /// name that is no node are reported differently.
 #[test]
 fn the_way_to_another_node_is_measured_and_one_that_is_not_there_is_told() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let ran = cluster.adm(A, &["bench", "net", "kvm-b", "--time", "1s", "-o", "json"]);
     let result: Value = serde_json::from_str(&ran.ok()).expect("one JSON document");
     assert_eq!(result["kind"], "net");
@@ -53,7 +53,7 @@ fn the_way_to_another_node_is_measured_and_one_that_is_not_there_is_told() {
 
 #[test]
 fn a_measured_volume_has_its_data_on_both_disks_and_a_chart() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let data: Vec<u8> = (0..=250).cycle().take(1 << 20).collect();
     cluster.attach(A).write(4096, &data).unwrap();
     cluster.wait_field(A, "/volumes/0/nbd_clients", 0);
@@ -76,7 +76,7 @@ fn a_measured_volume_has_its_data_on_both_disks_and_a_chart() {
 /// peer is disconnected, the data are unchanged, the peer comes back by itself, and guests may attach again.
 #[test]
 fn a_killed_measurement_of_a_volume_leaves_its_data_its_peer_and_its_guests() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let attach = || Nbd::attach(&cluster.nbd_socket(A), RES, Duration::from_secs(2));
     let data: Vec<u8> = (0..=250).cycle().take(1 << 20).collect();
     let mut guest = attach().unwrap();

@@ -238,7 +238,7 @@ fn commands_answer_whatever_a_pair_lacks() {
 
 /// A pair in sync, with the files that some of the commands need.
 fn serving() -> Cluster {
-    let cluster = Cluster::serving(&Setup::default().disk_len(DISK_LEN));
+    let cluster = Setup::default().disk_len(DISK_LEN).serving();
     fs::create_dir(cluster.dir.join("man")).unwrap();
     let spare = cluster.dir.join("spare.img");
     sparse_file(&spare, 4 << 20);
@@ -322,9 +322,9 @@ fn ask(cluster: &Cluster, state: &str, asked: usize, line: &str) {
         .args(words.split(' ')));
     let took = now() - begun;
     let told = format!("`{line}` ({state}) after {took:?}: {ran:?}");
-    assert!(took < TIME_MAX, "{told}\n{}", cluster.logs());
+    assert!(took < TIME_MAX, "{told}");
     if let Err(wrong) = check(line, &ran) {
-        panic!("{wrong}: {told}\n{}", cluster.logs());
+        panic!("{wrong}: {told}");
     }
     for (place, verb, words) in SAID {
         let is_meant = *place == state && line.starts_with(*verb);
@@ -373,7 +373,7 @@ fn check(line: &str, ran: &Ran) -> Result<(), &'static str> {
 fn recover(cluster: &mut Cluster) {
     for node in [ARBITRATOR, B] {
         if cluster.process_id(node).is_none() {
-            cluster.start(node);
+            cluster.start(node).unwrap();
         }
     }
     set_disk_len(cluster, DISK_LEN);

@@ -208,7 +208,10 @@ fn lives(cluster: &Cluster, node: usize) -> bool {
 
 fn rounds(resource: &'static str, orders: &[&str]) {
     const DISK_LEN: u64 = 8 << 20;
-    let mut cluster = Cluster::serving(&Setup::default().disk_len(DISK_LEN).resource(resource));
+    let mut cluster = Setup::default()
+        .disk_len(DISK_LEN)
+        .resource(resource)
+        .serving();
     let workload = Plan {
         access: Access::Scattered {
             spacing: DISK_LEN / 4096 / WORKLOAD_BLOCKS,

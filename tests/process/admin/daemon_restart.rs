@@ -164,7 +164,7 @@ const FIO: &[&str] = &[
 /// what changed.
 #[test]
 fn a_guest_that_writes_sees_no_error_when_the_daemon_starts_again() {
-    let mut cluster = Cluster::serving(&Setup::default().timing("default").tcp(Tcp::Clear));
+    let mut cluster = Setup::default().timing("default").tcp(Tcp::Clear).serving();
     let plan = cluster.adm(A, &["reexec", "--dry-run"]);
     assert!(
         plan.code == Some(14) && plan.stdout.contains(RES),
@@ -186,7 +186,7 @@ fn a_guest_that_writes_sees_no_error_when_the_daemon_starts_again() {
         let again = cluster.adm(A, &["reexec"]);
         in_time &= begun.elapsed() < RETURN_PATIENCE;
         println!("{} in {:?}", again.stderr.trim(), begun.elapsed());
-        assert_eq!(again.code, Some(0), "{again:?}\n{}", cluster.logs());
+        assert_eq!(again.code, Some(0), "{again:?}");
         assert_contains!(again.stderr, RES);
         guest.wait_for_writes(50).unwrap();
     }
@@ -207,15 +207,10 @@ fn a_guest_that_writes_sees_no_error_when_the_daemon_starts_again() {
     fs::write(&broken, valid).unwrap();
     guest.wait_for_writes(50).unwrap();
     let seen = guest.finish().unwrap();
-    assert_eq!(
-        (seen.refused, seen.disconnects),
-        (0, 2),
-        "{}",
-        cluster.logs()
-    );
+    assert_eq!((seen.refused, seen.disconnects), (0, 2));
     // A client that is turned away comes back late: QEMU waits a second. On a busy machine a start may take longer
     // than clients are kept waiting.
-    assert!(!in_time || seen.turned_away == 0, "{}", cluster.logs());
+    assert!(!in_time || seen.turned_away == 0);
     cluster.assert_acknowledged(RES, cluster.attach(A));
     let status = cluster.wait_both_up_to_date(A);
     let last = &status["peers"][0]["volumes"][0]["last_resync"];
@@ -225,13 +220,13 @@ fn a_guest_that_writes_sees_no_error_when_the_daemon_starts_again() {
     guest.wait_for_writes(50).unwrap();
     qemu.iter().for_each(Qemu::goes_on);
     cluster.terminate(A, LIMIT);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     guest.wait_for_writes(50).unwrap();
     qemu.iter().for_each(Qemu::goes_on);
     cluster.restart(A);
     guest.wait_for_writes(50).unwrap();
     let seen = guest.finish().unwrap();
-    assert_eq!(seen.disconnects, 2, "{}", cluster.logs());
+    assert_eq!(seen.disconnects, 2);
     qemu.into_iter().for_each(Qemu::end);
     cluster.assert_acknowledged(RES, cluster.attach(A));
     cluster.wait_both_up_to_date(A);
@@ -245,7 +240,7 @@ fn a_guest_that_writes_sees_no_error_when_the_daemon_starts_again() {
 /// it is refused if it would take a guest's disk away or exchange it; other changes are applied.
 #[test]
 fn a_start_that_would_change_a_guests_disk_is_refused() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut guest = Nbd::attach(&cluster.nbd_socket(A), RES, LIMIT).unwrap();
     guest.write(0, &[7; 4096]).unwrap();
     let file = cluster.resource_file();
@@ -310,7 +305,7 @@ fn a_start_that_would_change_a_guests_disk_is_refused() {
 /// so the old one stays.
 #[test]
 fn no_start_is_begun_that_could_not_write_its_voter_store() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.kill(B);
     let path = cluster.state_dir(B).join("voter-store");
     let disk = memfd_create(
@@ -358,7 +353,7 @@ fn next_kept(manager: &UnixDatagram) -> (String, OwnedFd) {
 #[test]
 fn a_client_waits_in_the_socket_that_the_service_manager_keeps() {
     require!(have(&["bash"]));
-    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").serving();
     let path = cluster.dir.join("notify.sock");
     let manager = UnixDatagram::bind(&path).unwrap();
     manager.set_read_timeout(Some(LIMIT)).unwrap();
@@ -411,7 +406,7 @@ pub(crate) fn wrap<'a>(command: &'a mut Command, words: &[&str]) -> &'a mut Comm
 #[test]
 fn a_socket_of_the_service_manager_starts_the_daemon_and_stays() {
     require!(have(&["systemd-socket-activate"]));
-    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").serving();
     cluster
         .adm(B, &["maintenance", "on", "--node", "kvm-b"])
         .ok();

@@ -16,7 +16,7 @@ use crate::support::programs::{am_root, have, occupy, run, wait_for};
 
 /// Three nodes with metrics, and without a resource.
 fn empty_cluster() -> Cluster {
-    let cluster = Cluster::new(&Setup::default().disk_len(0).tls("off"));
+    let cluster = Setup::default().disk_len(0).tls("off").prepare();
     edit(&cluster.config_file(), |text| {
         text.replace("listen = \"\"", "listen = \"127.0.0.1:0\"")
     });
@@ -38,7 +38,7 @@ fn status(cluster: &Cluster) -> Status {
 
 fn with_arbitrator() -> Cluster {
     let mut cluster = empty_cluster();
-    cluster.start(ARBITRATOR);
+    cluster.start(ARBITRATOR).unwrap();
     status(&cluster);
     cluster
 }

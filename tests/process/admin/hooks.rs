@@ -12,7 +12,7 @@ use crate::support::programs::wait_for;
 /// host whose service manager protects the daemon from the OOM killer; hooks must not inherit that.
 #[test]
 fn a_hook_can_end_what_it_started_and_is_not_spared_like_the_daemon() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     // A service manager lowers this value, which needs root; a raised one is inherited in the same way.
     fs::write(format!("/proc/{}/oom_score_adj", cluster.pid(A)), "500").unwrap();
     let (directory, told) = (cluster.dir.join("etc/hooks"), cluster.dir.join("told"));
@@ -40,7 +40,7 @@ fn put_hooks(cluster: &Cluster, directory: &Path, hooks: &[&str], script: &str) 
 
 #[test]
 fn hooks_follow_a_resource_from_node_to_node_and_to_its_end() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let (directory, told) = (cluster.dir.join("etc/hooks"), cluster.dir.join("told"));
     let script = format!(
         "#!/bin/sh\nread -r line\ncase \"$line\" in *'\"hook\":\"'$TWINBLK_HOOK'\"'*) ;; *) exit 1;; esac\n\
@@ -73,7 +73,7 @@ fn hooks_follow_a_resource_from_node_to_node_and_to_its_end() {
 /// while it runs.
 #[test]
 fn a_daemon_that_starts_again_in_its_place_calls_no_hook_for_that() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let (directory, told) = (cluster.dir.join("etc/hooks"), cluster.dir.join("told"));
     let script = format!(
         "#!/bin/sh\necho $TWINBLK_HOOK $TWINBLK_NODE >> {}\n",
@@ -104,7 +104,7 @@ fn a_daemon_that_starts_again_in_its_place_calls_no_hook_for_that() {
 /// delay the hook that gives an address to the host that serves now.
 #[test]
 fn a_hook_for_roles_does_not_wait_for_one_that_tells_people() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let directory = cluster.dir.join("etc/hooks");
     let dir = cluster.dir.display();
     let script = format!(
@@ -126,7 +126,7 @@ fn a_hook_for_roles_does_not_wait_for_one_that_tells_people() {
 /// Story: every hook asks a file server that does not answer. The volume is served, moved and taken over all the same.
 #[test]
 fn nothing_waits_for_a_hook_that_hangs() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     let directory = cluster.dir.join("etc/hooks");
     let script = format!(
         "#!/bin/sh\ntouch {}/$TWINBLK_HOOK-$TWINBLK_NODE\nexec sleep 60\n",
@@ -146,7 +146,7 @@ fn nothing_waits_for_a_hook_that_hangs() {
             begun.exists().then_some(())
         });
     };
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     hangs(&cluster, A);
     cluster.adm(A, &["move", RES, NAMES[B]]).ok();
     cluster.attach(B).write(0, &[1; 4096]).unwrap();

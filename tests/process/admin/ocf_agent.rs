@@ -70,7 +70,7 @@ fn may_be_promoted(cluster: &Cluster, node: usize) -> bool {
 /// repeated, as Pacemaker does when it was not told the result.
 #[test]
 fn pacemaker_moves_a_resource_and_stops_it_while_both_replicas_stay_up() {
-    let cluster = Cluster::serving(&Setup::default().resource(MANUAL));
+    let cluster = Setup::default().resource(MANUAL).serving();
     expect(&cluster, A, "validate-all", SUCCESS);
     expect(&cluster, A, "monitor", RUNNING_PROMOTED);
     expect(&cluster, B, "monitor", NOT_RUNNING);
@@ -113,7 +113,7 @@ fn pacemaker_moves_a_resource_and_stops_it_while_both_replicas_stay_up() {
 /// old data (row 84 of the failure model).
 #[test]
 fn pacemaker_promotes_the_survivor_and_never_the_old_copy() {
-    let mut cluster = Cluster::serving(&Setup::default().resource(MANUAL));
+    let mut cluster = Setup::default().resource(MANUAL).serving();
     for node in [A, B] {
         expect(&cluster, node, "start", SUCCESS);
     }
@@ -131,7 +131,7 @@ fn pacemaker_promotes_the_survivor_and_never_the_old_copy() {
     expect(&cluster, B, "promote", SUCCESS);
     cluster.wait_in_sync(B, 1);
     cluster.kill(B);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.wait_field(A, "/volumes/0/disk", "Outdated");
     expect(&cluster, A, "start", SUCCESS);
     assert!(!may_be_promoted(&cluster, A));
@@ -144,7 +144,7 @@ fn pacemaker_promotes_the_survivor_and_never_the_old_copy() {
 /// fence its host.
 #[test]
 fn a_daemon_that_hangs_is_not_reported_as_stopped() {
-    let cluster = Cluster::serving(&Setup::default().resource(MANUAL));
+    let cluster = Setup::default().resource(MANUAL).serving();
     expect(&cluster, A, "monitor", RUNNING_PROMOTED);
     cluster.signal(A, Signal::SIGSTOP);
     expect(&cluster, A, "monitor", ERR_GENERIC);
@@ -155,11 +155,11 @@ fn a_daemon_that_hangs_is_not_reported_as_stopped() {
 /// say so either.
 #[test]
 fn a_demotion_that_nobody_can_record_fails() {
-    let mut cluster = Cluster::serving(&Setup::default().resource(MANUAL));
+    let mut cluster = Setup::default().resource(MANUAL).serving();
     cluster.kill(B);
     cluster.kill(ARBITRATOR);
     expect(&cluster, A, "demote", ERR_GENERIC);
-    cluster.start(ARBITRATOR);
+    cluster.start(ARBITRATOR).unwrap();
     wait_for("the arbitrator is met again", PATIENCE, || {
         (cluster.ask_status(A)?["cluster"]["voters_seen"] == 2).then_some(())
     });
@@ -168,7 +168,7 @@ fn a_demotion_that_nobody_can_record_fails() {
 
 #[test]
 fn the_agent_refuses_what_pacemaker_cannot_manage() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     for action in ["validate-all", "start"] {
         let refused = expect(&cluster, B, action, ERR_ARGS);
         assert_contains!(refused, "failover = \"manual\"");

@@ -17,7 +17,7 @@ const NEW: &str = "vm-new";
 
 /// Three daemons, and a directory for images on each data node.
 fn running() -> (Cluster, [PathBuf; 2]) {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     cluster.start_all(&[ARBITRATOR, A, B]);
     let pools = [A, B].map(|node| cluster.dir.join(format!("images-{}", NAMES[node])));
     for pool in &pools {
@@ -189,7 +189,7 @@ impl Drop for FakeLvm {
 #[test]
 fn logical_volumes_are_made_and_an_order_goes_on_where_it_was() {
     require!(am_root());
-    let mut cluster = Cluster::new(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").prepare();
     let lvm = [A, B].map(|node| FakeLvm::new(&cluster.dir, node));
     fs::remove_file(cluster.resource_file()).unwrap();
     let start = |cluster: &mut Cluster, node: usize| {
@@ -398,7 +398,7 @@ fn an_adoption_goes_on_where_it_was() {
     // It is unknown whether the other node serves a resource by this name.
     cluster.adm(B, &adopt).exits(6);
     assert!(!resource_file(&cluster).exists());
-    cluster.start(A);
+    cluster.start(A).unwrap();
     wait_until_all_are_met(&cluster);
     cluster.adm(B, &adopt).ok();
 

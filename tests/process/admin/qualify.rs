@@ -11,13 +11,12 @@ use serde_json::{Value, json};
 use test_common::files::{edit, write_with_mode};
 use testkit::libvirt::Libvirt;
 
-use crate::guests::Hosts;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{Ran, have_own_hosts, poll, wait_until};
 
 /// A serving pair whose hosts have no libvirt. The scratch resource needs a directory for each.
 fn serving() -> Cluster {
-    let mut cluster = Cluster::new(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").prepare();
     let nowhere = cluster.dir.join("no-libvirt");
     for node in [A, B] {
         let table = format!("[node.{}]\n", NAMES[node]);
@@ -26,7 +25,7 @@ fn serving() -> Cluster {
             text.replace(&table, &format!("{table}libvirt = \"{uri}\"\n"))
         });
     }
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     cluster
 }
 
@@ -103,7 +102,7 @@ fn remains(cluster: &Cluster) -> Vec<String> {
 #[track_caller]
 fn wait_clean(cluster: &Cluster) {
     poll(4 * PATIENCE, || remains(cluster).is_empty().then_some(()));
-    assert_eq!(remains(cluster), [""; 0], "{}", cluster.logs());
+    assert_eq!(remains(cluster), [""; 0]);
 }
 
 #[test]
@@ -253,7 +252,7 @@ fn nothing_is_left_after_ctrl_c_a_kill_or_the_crash_of_either_host() {
     end(child);
     cluster.kill(A);
     cluster.wait_primary(B);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     wait_clean(&cluster);
 
     // The other host crashes, and loses its claim.
@@ -263,7 +262,7 @@ fn nothing_is_left_after_ctrl_c_a_kill_or_the_crash_of_either_host() {
     end(child);
     fs::remove_file(cluster.state_dir(B).join("qualify/claim.json")).unwrap();
     cluster.wait_problem(A, "W0400", "bring both hosts back");
-    cluster.start(B);
+    cluster.start(B).unwrap();
     wait_clean(&cluster);
     let told = fs::read_to_string(told).unwrap();
     assert!(told.contains(RES) && !told.contains(SCRATCH), "{told}");
@@ -298,7 +297,7 @@ fn a_whole_run_passes_beside_another_resource() {
     if testkit::libvirt::obstacle().is_some() || !have_own_hosts() {
         return;
     }
-    let mut cluster = Cluster::new(&Setup::default().timing("default").own_hosts());
+    let mut cluster = Setup::default().timing("default").own_hosts().prepare();
     let libvirts = [A, B].map(|node| Libvirt::install(&mut cluster, node).unwrap());
     // The guest's journal is among libvirt's logs, so the programs of each host must see its own.
     for node in [A, B] {
@@ -315,9 +314,9 @@ fn a_whole_run_passes_beside_another_resource() {
         let hook = libvirts[node].dir().join("etc/libvirt/hooks/qemu.d/paths");
         write_with_mode(&hook, script, 0o755);
     }
-    let mut hosts = Hosts::of(cluster, libvirts);
-    hosts.cluster.bring_up();
-    let cluster = &hosts.cluster;
+    let mut hosts = cluster.with_libvirts(libvirts);
+    hosts.bring_up().unwrap();
+    let cluster = &hosts;
     let view = cluster.wait_both_up_to_date(A)["view"].take();
 
     let ran = end(start(cluster, "qualify --yes -o json"));

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::guests::{DOMAIN, Hosts};
+use crate::guests::DOMAIN;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, Topology};
 use crate::support::programs::{am_root, have, program};
 
@@ -58,7 +58,7 @@ fn drop_packets(cluster: &Cluster, matching: &[String]) {
 fn large_packets_that_are_lost_are_named_with_their_path_and_direction() {
     require!(am_root() && have(&["ip", "nft"]));
     let setup = Setup::default().topology(Topology::TwoPaths);
-    let cluster = Cluster::serving(&setup.timing("default").tls("required"));
+    let cluster = setup.timing("default").tls("required").serving();
     let [a, _, arbitrator] = cluster.ports;
 
     // Nothing else shows these two: the data take the first path, and votes are small.
@@ -89,7 +89,7 @@ fn large_packets_that_are_lost_are_named_with_their_path_and_direction() {
 #[test]
 fn a_slow_arbitrator_fails_until_the_suggested_timing_is_set() {
     require!(am_root() && have(&["strace"]));
-    let cluster = Cluster::serving(&Setup::default().timing("default"));
+    let cluster = Setup::default().timing("default").serving();
     let mut strace = Command::new("strace")
         .args(["-f", "-o/dev/null", "-etrace=fsync,fdatasync"])
         .arg("-einject=fsync,fdatasync:delay_exit=1100000")
@@ -117,10 +117,10 @@ fn a_slow_arbitrator_fails_until_the_suggested_timing_is_set() {
 fn a_guest_keeps_its_peer_on_a_slow_link_with_a_deep_queue_and_the_suggestions_work() {
     require!(am_root() && have(&["ip", "nft", "tc"]));
     let setup = Setup::default().timing("default").firewalled();
-    let Some(hosts) = Hosts::running(&setup, "on-demote = \"destroy\"\n") else {
+    let Some(hosts) = setup.running("on-demote = \"destroy\"\n") else {
         return;
     };
-    let cluster = &hosts.cluster;
+    let cluster = &hosts;
     // This refuses to run on the machine's own network.
     drop_packets(cluster, &[]);
     let run = |name, words: &str| program(name, &Vec::from_iter(words.split(' '))).ok();

@@ -103,7 +103,7 @@ impl Drop for Watcher {
 /// that it names.
 #[test]
 fn a_request_about_another_node_is_answered_by_that_node() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     for asked in [A, B, ARBITRATOR] {
         for about in [A, B, ARBITRATOR] {
             let whole = status(&cluster, asked, about);
@@ -141,7 +141,7 @@ fn a_request_about_another_node_is_answered_by_that_node() {
 /// until no grant from before the crash can be valid, and reports that meanwhile.
 #[test]
 fn an_order_that_waits_tells_what_for_through_another_node() {
-    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").serving();
     cluster.kill(A);
     cluster.restart(B);
     wait_for("it is up again", PATIENCE, || {
@@ -160,7 +160,7 @@ fn an_order_that_waits_tells_what_for_through_another_node() {
 
 #[test]
 fn events_and_a_watched_status_stream_through_the_other_node() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let snapshot = through(&cluster, A, B, &["events2", "--now"]).ok();
     assert_contains!(snapshot, "role:Secondary");
     assert!(snapshot.trim_end().ends_with("exists -"), "{snapshot}");
@@ -202,7 +202,7 @@ fn watcher(cluster: &Cluster) -> Watcher {
 #[test]
 fn a_stream_from_a_host_that_vanished_ends() {
     require!(am_root() && have(&["ip", "nft"]));
-    let cluster = Cluster::serving(&Setup::default().firewalled().tls("off"));
+    let cluster = Setup::default().firewalled().tls("off").serving();
     let watchers: Vec<_> = (0..RELAYS_MAX).map(|_| watcher(&cluster)).collect();
     cluster.isolate(B, true);
     for watcher in watchers {
@@ -223,7 +223,7 @@ fn a_stream_from_a_host_that_vanished_ends() {
 /// When a client leaves, its place becomes free. One client too many gets an error.
 #[test]
 fn watchers_that_leave_give_their_places_back() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     for _ in 0..2 {
         let mut watchers = Vec::new();
         while watchers.len() < RELAYS_MAX {
@@ -237,7 +237,7 @@ fn watchers_that_leave_give_their_places_back() {
 
 #[test]
 fn a_node_that_is_not_there_is_said_so_within_its_time() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let words = run(&mut command(&cluster, A, "kvm-z", &["status"])).exits(7);
     assert_contains!(words, "E0702", "kvm-z");
     let gone = |cluster: &Cluster, words: &[&str]| {
@@ -282,7 +282,7 @@ fn relay(cluster: &Cluster, preamble: RelayPreamble, to: usize) -> (TcpStream, b
 /// A request that comes by the data port is checked before it is answered, and never passed on again.
 #[test]
 fn a_relay_is_refused_unless_it_is_meant_for_this_node() {
-    let cluster = Cluster::serving(&Setup::default().tls("off"));
+    let cluster = Setup::default().tls("off").serving();
     let good = RelayPreamble {
         versions: VersionRange::RELAY,
         cluster: ResourceId::of_name("lab").0,
@@ -323,7 +323,7 @@ fn a_relay_is_refused_unless_it_is_meant_for_this_node() {
 /// Bytes that came with the preamble cannot be handed over with the connection, so it is closed.
 #[test]
 fn a_relay_that_does_not_wait_for_the_answer_is_closed() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let preamble = RelayPreamble {
         versions: VersionRange::RELAY,
         cluster: ResourceId::of_name("lab").0,
@@ -345,8 +345,8 @@ fn a_relay_that_does_not_wait_for_the_answer_is_closed() {
 /// A path that is down, and one on which nobody answers, do not hide the one that works.
 #[test]
 fn each_address_of_the_other_node_is_tried() {
-    let mut cluster = Cluster::new(&Setup::default().tls("off"));
-    cluster.start(B);
+    let mut cluster = Setup::default().tls("off").prepare();
+    cluster.start(B).unwrap();
     wait_for("the daemon answers", PATIENCE, || {
         let ran = cluster.adm(B, &["version"]);
         ran.stdout.contains("kvm-b").then_some(())
@@ -359,7 +359,7 @@ fn each_address_of_the_other_node_is_tried() {
     let own = format!("\"127.0.0.1:{}\"", cluster.ports[B]);
     let more = format!("\"127.0.0.1:1\", \"{}\", {own}", silent.0);
     fs::write(&file, text.replace(&own, &more)).unwrap();
-    cluster.start(A);
+    cluster.start(A).unwrap();
     wait_for("the daemon answers", PATIENCE, || cluster.status(A));
     assert_eq!(status(&cluster, A, B)["node"], NAMES[B]);
 
@@ -372,7 +372,7 @@ fn each_address_of_the_other_node_is_tried() {
 /// Connections that send nothing, half a preamble or garbage delay neither guests nor orders.
 #[test]
 fn strangers_on_the_port_do_not_keep_requests_from_being_passed_on() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     let mut strangers = Vec::new();
     for round in 0_u8..20 {
@@ -403,7 +403,7 @@ fn strangers_on_the_port_do_not_keep_requests_from_being_passed_on() {
 #[test]
 fn an_order_of_a_stranger_on_a_node_of_the_cluster_is_refused() {
     require!(am_root() && have(&["bash", "setpriv"]));
-    let cluster = Cluster::serving(&Setup::default().tls("off"));
+    let cluster = Setup::default().tls("off").serving();
     let preamble = RelayPreamble {
         versions: VersionRange::RELAY,
         cluster: ResourceId::of_name("lab").0,

@@ -17,7 +17,7 @@ const OLD: &[u8; 16] = b"of the old guest";
 
 /// A cluster whose resource is served by A, with data on both disks; and the text of the resource's file.
 fn used() -> (Cluster, String) {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(MIB, OLD).unwrap();
     let text = fs::read_to_string(cluster.resource_file()).unwrap();
@@ -131,7 +131,7 @@ fn a_host_that_was_away_never_serves_the_old_disk_as_the_new_one() {
     assert_contains!(removed.stderr, "kvm-a is away");
     make_anew(&cluster, &text, &[B]);
 
-    cluster.start(A);
+    cluster.start(A).unwrap();
     let left = cluster.wait_field(A, "/problem", "W0185");
     assert_eq!(left["role"], "Secondary", "{left}");
     // Neither replica is offered as the one to keep, and the advice about the old resource cannot remove the new one.
@@ -146,7 +146,7 @@ fn a_host_that_was_away_never_serves_the_old_disk_as_the_new_one() {
     assert_eq!(cluster.status(A).unwrap()["role"], "Secondary");
 
     // The replica of the old resource can be erased without force, since the view does not depend on it.
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_primary(B);
     cluster.adm(A, &["down", RES]).ok();
     cluster.with_state(A, &["wipe-md", RES, "--yes"]).ok();
@@ -172,7 +172,7 @@ fn a_host_and_then_the_arbitrator_were_away_when_it_was_removed() {
     cluster.kill(B);
     cluster.adm(A, &["remove", RES, "--yes"]).ok();
     fs::write(cluster.resource_file(), &text).unwrap();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_field(B, "/problem", "W0185");
     cluster.adm(B, &["primary", RES]).exits(4);
     cluster.follow_problem(B, "W0185", "twinadm remove vm-web --left-over");
@@ -183,7 +183,7 @@ fn a_host_and_then_the_arbitrator_were_away_when_it_was_removed() {
     cluster.kill(ARBITRATOR);
     cluster.demote(B);
     cluster.adm(A, &["remove", RES, "--yes"]).ok();
-    cluster.start(ARBITRATOR);
+    cluster.start(ARBITRATOR).unwrap();
     cluster.kill(A);
     // Of the voters, one that knows of the removal is left, and one that does not.
     make_anew(&cluster, &text, &[B]);
@@ -214,7 +214,7 @@ fn a_removal_that_a_kill_breaks_off_is_finished_by_the_same_order() {
         }
         cluster.kill(dies);
         order.wait().unwrap();
-        cluster.start(dies);
+        cluster.start(dies).unwrap();
         wait_for("it is removed, or was", PATIENCE, || {
             let again = cluster.adm(dies, &["remove", RES, "--yes"]);
             matches!(again.code, Some(0 | 7)).then_some(())

@@ -10,13 +10,14 @@ use crate::support::newer_version::{Network, Program};
 use crate::support::programs::{wait_for, wait_until};
 
 fn pair() -> (Cluster, Network) {
-    let mut cluster = Cluster::new(&Setup {
+    let setup = Setup {
         // The network changes messages, which TLS would prevent.
         tls: "off",
         ..Setup::default()
-    });
+    };
+    let mut cluster = setup.prepare();
     let network = Network::between(&cluster);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     (cluster, network)
 }
 
@@ -49,7 +50,7 @@ fn fail_over(cluster: &mut Cluster, from: usize, written: &mut u8) {
     assert_eq!(nbd.read(0, 4096).unwrap(), [*written; 4096]);
     *written += 1;
     nbd.write(0, &[*written; 4096]).unwrap();
-    cluster.start(from);
+    cluster.start(from).unwrap();
     wait_for_all(cluster, 1 - from);
 }
 

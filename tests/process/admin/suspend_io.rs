@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, NAMES, RES, Setup};
 use crate::support::programs::hold_for;
 
 const LIMIT: Duration = Duration::from_secs(10);
@@ -13,7 +13,7 @@ const MIB: u64 = 1 << 20;
 
 #[test]
 fn suspended_writes_wait_both_disks_are_equal_and_whoever_would_undo_it_is_refused() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let attach = || Nbd::attach(&cluster.nbd_socket(A), RES, LIMIT).unwrap();
     let (mut writer, mut reader) = (attach(), attach());
     writer.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
@@ -62,7 +62,7 @@ fn suspended_writes_wait_both_disks_are_equal_and_whoever_would_undo_it_is_refus
 /// Without a lease it is not known whether the other node has taken over, and served guests while snapshots were taken.
 #[test]
 fn a_node_without_a_quorum_vouches_for_no_snapshot() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.adm(A, &["suspend-io", RES]).ok();
     cluster.kill(ARBITRATOR);
     cluster.kill(B);

@@ -108,7 +108,7 @@ pub(crate) fn ended_recovery(cluster: &Cluster, node: usize) -> Value {
 
 #[test]
 fn a_restore_that_was_killed_before_it_wrote_is_not_done() {
-    let cluster = Cluster::serving(&Setup::default().timing("default"));
+    let cluster = Setup::default().timing("default").serving();
     let running = begin(&cluster, A, "1", OperationKind::Restore).unwrap();
     update(&cluster, A, "1", &json!({ "incomplete": [0] }));
     drop(running);
@@ -120,7 +120,7 @@ fn a_restore_that_was_killed_before_it_wrote_is_not_done() {
 
 #[test]
 fn the_advice_to_finish_a_restore_holds_after_the_primary_has_changed() {
-    let cluster = Cluster::serving(&Setup::default().timing("default"));
+    let cluster = Setup::default().timing("default").serving();
     interrupt_restore(&cluster, A, "beef", RES);
     cluster.adm(A, &["move", RES, NAMES[B]]).ok();
     cluster.wait_problem(A, "W0324", "finish it, on the Primary");
@@ -133,7 +133,7 @@ fn the_advice_to_finish_a_restore_holds_after_the_primary_has_changed() {
 
 #[test]
 fn a_half_written_copy_of_a_removed_resource_is_only_to_be_removed() {
-    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").serving();
     // No worker knows this kind, so the lock stays although the volume has no marker.
     let running = begin(
         &cluster,
@@ -150,7 +150,7 @@ fn a_half_written_copy_of_a_removed_resource_is_only_to_be_removed() {
     cluster.kill(B);
     cluster.adm(A, &["remove", RES, "--yes"]).ok();
     fs::write(cluster.resource_file(), text).unwrap();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_problem(B, "W0185", "--left-over");
     cluster.wait_no_problem(B, "W0311");
     cluster.adm(B, &["down", RES]).ok();
@@ -161,7 +161,7 @@ fn a_half_written_copy_of_a_removed_resource_is_only_to_be_removed() {
 
 #[test]
 fn a_task_that_was_overtaken_can_only_be_abandoned() {
-    let cluster = Cluster::serving(&Setup::default().timing("default"));
+    let cluster = Setup::default().timing("default").serving();
     // The volume is gone, or it is larger already.
     for (id, volume, code) in [("beef", "1", 7), ("cafe", "0", 4)] {
         let mut resize = Operation::new(OperationKind::Resize, RES);
@@ -176,7 +176,7 @@ fn a_task_that_was_overtaken_can_only_be_abandoned() {
 
 #[test]
 fn a_drain_leaves_a_resource_to_its_operation() {
-    let cluster = Cluster::serving(&Setup::default().timing("default"));
+    let cluster = Setup::default().timing("default").serving();
     let running = begin(&cluster, A, "beef", OperationKind::Restore).unwrap();
     let drain = || cluster.adm(A, &["node", "drain", NAMES[A]]);
     assert_contains!(drain().exits(4), "still serves vm-web", "task beef");
@@ -191,7 +191,7 @@ fn a_drain_leaves_a_resource_to_its_operation() {
 
 #[test]
 fn an_operation_excludes_others_on_both_hosts_until_its_process_ends() {
-    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").serving();
     for round in 0..8 {
         let cluster = &cluster;
         let begun = thread::scope(|scope| {
@@ -278,7 +278,7 @@ fn an_operation_excludes_others_on_both_hosts_until_its_process_ends() {
         task(&cluster, A, "beef")["state"] == "interrupted"
     });
     drop(begin(&cluster, A, "cafe", OperationKind::Backup).unwrap());
-    cluster.start(B);
+    cluster.start(B).unwrap();
     wait_until("it is learned", PATIENCE, || {
         task(&cluster, B, "cafe").is_object()
     });
@@ -366,7 +366,7 @@ fn commands_run_in_the_background_of_the_other_host(cluster: &mut Cluster) {
 
 #[test]
 fn a_host_that_was_away_rejoins_only_once_it_has_stored_the_incomplete_volumes() {
-    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").serving();
     cluster.terminate(B, PATIENCE);
     // No worker knows this kind, so the lock stays although the volume has no marker.
     let _running = begin(
@@ -389,7 +389,7 @@ fn a_host_that_was_away_rejoins_only_once_it_has_stored_the_incomplete_volumes()
     assert_locked(&cluster, A);
 
     cluster.adm(A, &["disconnect", RES]).ok();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     let store = cluster.state_dir(B).join("operations.json");
     wait_until("it is stored", PATIENCE, || store.exists());
     fs::remove_file(&store).unwrap();

@@ -5,15 +5,16 @@ use std::time::Duration;
 use testkit::nbd::Nbd;
 
 use crate::nbd::clients::qemu_io;
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, LIMIT, PATIENCE, RES, Setup};
 use crate::support::programs::{have, wait_for};
+use crate::support::records::reboot;
 
 /// As on the first page: qemu-io writes, the Primary is killed, its peer serves the same data, the killed
 /// node returns by itself, and only what changed is copied.
 #[test]
 fn a_killed_primary_is_replaced_and_returns_with_only_the_changes_copied() {
     require!(have(&["qemu-io"]));
-    let mut cluster = Cluster::serving(&Setup::default().disk_len(256 << 20));
+    let mut cluster = Setup::default().disk_len(256 << 20).serving();
     qemu_io(&cluster.nbd_uri(A), &["write -P 0x5a 1M 3M", "flush"]);
 
     cluster.kill(A);
@@ -30,7 +31,7 @@ fn a_killed_primary_is_replaced_and_returns_with_only_the_changes_copied() {
         &["read -P 0x5a 1M 3M", "write -P 0xa5 8M 64k", "flush"],
     );
 
-    cluster.start(A);
+    cluster.start(A).unwrap();
     let status = cluster.wait_both_up_to_date(B);
     let copied = status["peers"][0]["volumes"][0]["last_resync"]["copied_bytes"]
         .as_u64()
@@ -48,7 +49,7 @@ fn a_killed_primary_is_replaced_and_returns_with_only_the_changes_copied() {
 /// A planned change of places needs no failure and loses nothing either.
 #[test]
 fn roles_change_places_by_hand() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[7; 4096]).unwrap();
     drop(nbd);
@@ -66,17 +67,12 @@ fn roles_change_places_by_hand() {
 /// An order has done what it promises when it returns, even if the state changed a moment before.
 #[test]
 fn orders_by_hand_are_done_when_they_return() {
-    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").serving();
     // `up` also gives a resource that is already up its disk and its peer back.
     cluster.adm(B, &["detach", RES]).ok();
     let said = cluster.adm(B, &["up", RES]).exits(0);
     assert_contains!(said, "vm-web is up");
-    assert_ne!(
-        cluster.status(B).unwrap()["volumes"][0]["disk"],
-        "Diskless",
-        "{}",
-        cluster.logs()
-    );
+    assert_ne!(cluster.status(B).unwrap()["volumes"][0]["disk"], "Diskless");
     cluster.adm(A, &["disconnect", RES]).ok();
     cluster.adm(A, &["up", RES]).ok();
     assert_ne!(cluster.adm(A, &["cstate", RES]).ok(), "StandAlone\n");
@@ -102,13 +98,13 @@ fn orders_by_hand_are_done_when_they_return() {
 #[test]
 fn both_killed_at_once_come_back_in_either_order() {
     for first in [A, B] {
-        let mut cluster = Cluster::serving(&Setup::default());
+        let mut cluster = Setup::default().serving();
         let mut nbd = cluster.attach(A);
         nbd.write(0, &[9; 4096]).unwrap();
         cluster.kill(A);
         cluster.kill(B);
-        cluster.start(first);
-        cluster.start(1 - first);
+        cluster.start(first).unwrap();
+        cluster.start(1 - first).unwrap();
         let serving = cluster.wait_any_primary();
         cluster.wait_both_up_to_date(serving);
         let mut nbd = cluster.attach(serving);
@@ -119,7 +115,7 @@ fn both_killed_at_once_come_back_in_either_order() {
 /// An orderly stop of an idle Primary needs no failover: the peer serves before the daemon is gone.
 #[test]
 fn a_stopped_primary_without_a_client_hands_over_first() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[3; 4096]).unwrap();
     drop(nbd);
@@ -139,12 +135,12 @@ fn a_stopped_primary_without_a_client_hands_over_first() {
 /// With a client attached the daemon is expected back within the client's reconnect delay.
 #[test]
 fn a_stopped_primary_with_a_client_serves_again_when_it_returns() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[3; 4096]).unwrap();
     cluster.terminate(A, PATIENCE);
     drop(nbd);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     let serving = cluster.wait_any_primary();
     let mut nbd = cluster.attach(serving);
     assert_eq!(nbd.read(0, 4096).unwrap(), [3; 4096]);
@@ -156,7 +152,7 @@ fn a_stopped_primary_with_a_client_serves_again_when_it_returns() {
 #[test]
 fn a_planned_stop_and_reboot_of_both_loses_nothing() {
     for order in [[A, B], [B, A]] {
-        let mut cluster = Cluster::serving(&Setup::default());
+        let mut cluster = Setup::default().serving();
         let mut nbd = cluster.attach(A);
         nbd.write(0, &[7; 4096]).unwrap();
         for node in order {
@@ -165,18 +161,18 @@ fn a_planned_stop_and_reboot_of_both_loses_nothing() {
         drop(nbd);
         cluster.terminate(ARBITRATOR, PATIENCE);
         for node in [A, B] {
-            assert!(cluster.reboot(node), "left open\n{}", cluster.logs());
+            assert!(reboot(&cluster, node), "left open");
         }
         // If its replica had lost writes, it would have to wait for the peer.
-        cluster.start(ARBITRATOR);
-        cluster.start(A);
+        cluster.start(ARBITRATOR).unwrap();
+        cluster.start(A).unwrap();
         let status = cluster.wait_primary(A);
-        assert_eq!(status["lossy"], false, "{}", cluster.logs());
+        assert_eq!(status["lossy"], false);
         let mut nbd = cluster.attach(A);
         assert_eq!(nbd.read(0, 4096).unwrap(), [7; 4096]);
-        cluster.start(B);
+        cluster.start(B).unwrap();
         let status = cluster.wait_both_up_to_date(A);
-        assert_eq!(status["lossy"], false, "{}", cluster.logs());
+        assert_eq!(status["lossy"], false);
     }
 }
 
@@ -184,7 +180,7 @@ fn a_planned_stop_and_reboot_of_both_loses_nothing() {
 /// peer joins when it comes.
 #[test]
 fn a_first_primary_needs_only_the_arbitrator() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     cluster.bring_up_alone();
     let mut nbd = cluster.attach(A);
     nbd.write(4096, &[1; 8192]).unwrap();

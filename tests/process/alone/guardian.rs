@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use crate::guests::Hosts;
 use crate::guests::stopped::{Stopped, guardian};
-use crate::support::cluster::{A, B, Setup};
+use crate::support::cluster::{A, B, Cluster, Setup};
 use crate::support::programs::hold_for;
 
 /// Two hosts with a network namespace each, of which `kvm-a` runs the guest.
-fn running() -> Option<Hosts> {
+fn running() -> Option<Cluster> {
     // With `fast`, the daemon would have a tenth of a second for a kill, on a machine that may be busy.
     let setup = Setup::default().timing("default");
-    Hosts::apart(&setup, "")
+    setup.running_apart("")
 }
 
 /// Story: a guest's guardian is stopped, by a debugger for example, and then its host is cut off. The daemon kills the
@@ -26,7 +25,7 @@ fn the_guest_of_a_guardian_that_hangs_is_killed_by_the_daemon() {
     let process = guardian(&hosts);
     let stopped = Stopped::new(process);
     hosts.libvirt(A).signal(Signal::SIGSTOP);
-    hosts.cluster.set_unplugged(&[A], true).unwrap();
+    hosts.set_unplugged(&[A], true).unwrap();
     hosts.wait_guest(B, "running");
     assert_eq!(hosts.process(A), None);
     assert!(stopped.is_still_stopped());
@@ -51,7 +50,7 @@ fn a_guardian_that_was_stopped_for_a_while_lets_a_healthy_guest_live() {
     drop(stopped);
     // It waits for the daemon for a second at most.
     hold_for(Duration::from_secs(2), || {
-        assert_eq!(hosts.process(A), pid, "{}", hosts.cluster.logs());
+        assert_eq!(hosts.process(A), pid);
     });
     hosts.wait_boots(A, 1);
 }

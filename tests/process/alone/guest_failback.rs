@@ -10,9 +10,9 @@ use test_common::files::edit;
 
 use crate::admin::adjust::write_resource;
 use crate::guests::plain::Plain;
-use crate::guests::{DOMAIN, Hosts, LIMIT, is_running, write_boot_sector};
+use crate::guests::{DOMAIN, LIMIT, is_running, serve_guest, write_boot_sector};
 use crate::support::cgroups::Hierarchy;
-use crate::support::cluster::{A, B, NAMES, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{have, have_own_hosts, now, program, wait_for};
 
 /// Like [`crate::guests::BOOT`], but it obeys the power button, and writes only at each sixteenth tick: several of
@@ -71,9 +71,9 @@ fn further(homes: Homes<'_>) -> impl Iterator<Item = (usize, &str)> {
 }
 
 /// Writes the file of a guest's resource, which prefers `home`.
-fn write_preferring(hosts: &Hosts, guest: &str, home: usize) {
-    write_resource(&hosts.cluster, guest);
-    let file = hosts.cluster.dir.join("etc/resources.d");
+fn write_preferring(hosts: &Cluster, guest: &str, home: usize) {
+    write_resource(hosts, guest);
+    let file = hosts.dir.join("etc/resources.d");
     let file = file.join(format!("{guest}.toml"));
     let head = format!("[resource.{guest}]\n");
     edit(&file, |text| {
@@ -82,24 +82,24 @@ fn write_preferring(hosts: &Hosts, guest: &str, home: usize) {
 }
 
 /// The replica on `node` of the volume that belongs to this guest.
-fn disk(hosts: &Hosts, node: usize, guest: &str) -> PathBuf {
+fn disk(hosts: &Cluster, node: usize, guest: &str) -> PathBuf {
     match guest {
-        DOMAIN => hosts.cluster.disk(node),
+        DOMAIN => hosts.disk(node),
         _ => {
             let file = format!("{}-{guest}.img", NAMES[node]);
-            hosts.cluster.dir.join(file)
+            hosts.dir.join(file)
         }
     }
 }
 
 /// Both hosts with their guests under libvirt. Each guest is at home.
-fn under_libvirt(homes: Homes) -> Option<Hosts> {
+fn under_libvirt(homes: Homes) -> Option<Cluster> {
     let setup = Setup::default().resource(PREFERS[A]);
     let table = format!("on-demote = \"{ON_DEMOTE}\"\n");
-    let hosts = Hosts::booting(&setup, &table, POLITE, true)?;
+    let hosts = setup.booting(&table, POLITE, true)?;
     for (home, guest) in further(homes) {
         write_preferring(&hosts, guest, home);
-        hosts.serve(home, guest, &table, Some(POLITE));
+        serve_guest(&hosts, home, guest, &table, Some(POLITE));
     }
     Some(hosts)
 }
@@ -107,17 +107,17 @@ fn under_libvirt(homes: Homes) -> Option<Hosts> {
 /// Like [`under_libvirt`], with plain QEMU processes, which cost less. The kernel is their observer, and misses no
 /// moment: each process holds its guest's lock for as long as it exists, and one that does not get it says so in
 /// the file `twice`.
-fn without_libvirt(homes: Homes) -> Option<Hosts> {
+fn without_libvirt(homes: Homes) -> Option<Cluster> {
     if !(have(&["flock"]) && have_own_hosts()) {
         return None;
     }
     // Ten guests that boot at once keep two cores busy for longer than a lease of `fast`.
     let setup = Setup::default().resource(PREFERS[A]).timing("default");
-    let mut hosts = Hosts::plain(&setup.own_hosts(), Hierarchy::None)?;
+    let mut hosts = setup.own_hosts().plain(Hierarchy::None)?;
     for (home, guest) in further(homes) {
         write_preferring(&hosts, guest, home);
     }
-    let dir = hosts.cluster.dir.display();
+    let dir = hosts.dir.display();
     for domain in homes.concat() {
         let observed =
             format!("exec 9> {dir}/{domain}.lock; flock -n 9 || echo {domain} >> {dir}/twice");
@@ -131,26 +131,26 @@ fn without_libvirt(homes: Homes) -> Option<Hosts> {
         let text = fs::read_to_string(&file).unwrap();
         let long = format!("{}s", HOLD_DOWN_LONG.as_secs());
         fs::write(&file, text.replace("500ms", &long)).unwrap();
-        guest.configure(&hosts.cluster);
+        guest.configure(&hosts);
     }
     for node in [A, B] {
         for (_, guest) in further(homes) {
-            hosts.cluster.adm(node, &["create-md", guest]).ok();
+            hosts.adm(node, &["create-md", guest]).ok();
         }
         for guest in homes.concat() {
             write_boot_sector(&disk(&hosts, node, guest), POLITE);
         }
     }
-    hosts.cluster.bring_up();
+    hosts.bring_up().unwrap();
     for (home, guest) in further(homes) {
-        hosts.cluster.adm_on_both(&["up", guest]);
-        hosts.cluster.adm(home, &["primary", guest]).ok();
+        hosts.adm_on_both(&["up", guest]);
+        hosts.adm(home, &["primary", guest]).ok();
     }
     Some(hosts)
 }
 
 /// The guests that run on `node`, with their processes.
-fn running(hosts: &Hosts, node: usize) -> BTreeMap<String, i32> {
+fn running(hosts: &Cluster, node: usize) -> BTreeMap<String, i32> {
     let named = |pid: i32| {
         let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let line = String::from_utf8_lossy(&line).into_owned();
@@ -164,7 +164,7 @@ fn running(hosts: &Hosts, node: usize) -> BTreeMap<String, i32> {
 /// Waits until exactly these guests run on `kvm-a` and on `kvm-b`, and returns the processes of the latter. Checks
 /// meanwhile that no guest runs twice.
 #[track_caller]
-fn wait_where(hosts: &Hosts, wanted: Homes) -> BTreeMap<String, i32> {
+fn wait_where(hosts: &Cluster, wanted: Homes) -> BTreeMap<String, i32> {
     // They go home one after the other.
     let limit = 3 * LIMIT * u32::try_from(wanted[A].len().max(2)).unwrap();
     wait_for("each guest is where it should be", limit, || {
@@ -172,7 +172,7 @@ fn wait_where(hosts: &Hosts, wanted: Homes) -> BTreeMap<String, i32> {
         for (guest, there) in &found[B] {
             // A guest may have moved between the two looks.
             let here = found[A].get(guest).filter(|pid| is_running(**pid));
-            assert_eq!(here, None, "{guest}, {there}\n{}", hosts.cluster.logs());
+            assert_eq!(here, None, "{guest}, {there}");
         }
         let is_there = |node: usize| {
             let mut names = wanted[node].to_vec();
@@ -187,7 +187,7 @@ fn wait_where(hosts: &Hosts, wanted: Homes) -> BTreeMap<String, i32> {
 
 /// Waits until the replicas on `node` show that these guests have booted so many times.
 #[track_caller]
-fn wait_boots(hosts: &Hosts, node: usize, guests: &[&str], boots: u32) {
+fn wait_boots(hosts: &Cluster, node: usize, guests: &[&str], boots: u32) {
     for guest in guests {
         let disk = File::open(disk(hosts, node, guest)).unwrap();
         wait_for(&format!("{guest} has booted"), 3 * LIMIT, || {
@@ -201,7 +201,7 @@ fn wait_boots(hosts: &Hosts, node: usize, guests: &[&str], boots: u32) {
 /// Story: a host dies with all its guests. They boot beside those of the other host, which notice nothing. When the
 /// host is back and has what it missed, its guests go home, one after the other. Returns the time from the host's
 /// return until the first one had left.
-fn die_and_return(hosts: &mut Hosts, homes: Homes) -> Duration {
+fn die_and_return(hosts: &mut Cluster, homes: Homes) -> Duration {
     let [ours, theirs] = homes;
     let before = wait_where(hosts, homes);
     wait_boots(hosts, A, ours, 1);
@@ -209,7 +209,7 @@ fn die_and_return(hosts: &mut Hosts, homes: Homes) -> Duration {
     let all = homes.concat();
     for guest in &all {
         let words = ["wait-sync", resource_of(guest)];
-        hosts.cluster.adm(A, &words).ok();
+        hosts.adm(A, &words).ok();
     }
 
     let died = now();
@@ -250,9 +250,9 @@ fn ten_guests_of_a_dead_host_join_ten_others_and_go_home() {
     };
     let held = die_and_return(&mut hosts, TEN_EACH);
     assert!(held >= HOLD_DOWN_LONG, "{held:?}");
-    let twice = fs::read_to_string(hosts.cluster.dir.join("twice"));
-    assert_eq!(twice.ok(), None, "{}", hosts.cluster.logs());
+    let twice = fs::read_to_string(hosts.dir.join("twice"));
+    assert_eq!(twice.ok(), None);
     // The observer was awake.
-    let lock = hosts.cluster.dir.join("a1.lock").display().to_string();
+    let lock = hosts.dir.join("a1.lock").display().to_string();
     program("flock", &["-n", &lock, "true"]).exits(1);
 }

@@ -4,7 +4,6 @@
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::guests::Hosts;
 use crate::support::cluster::{A, B, NAMES, RES, Setup};
 
 /// The guest is moved by hand, and stopped before its volume goes. Then a host dies with its daemon, its libvirt and
@@ -13,30 +12,30 @@ use crate::support::cluster::{A, B, NAMES, RES, Setup};
 #[test]
 fn a_guest_follows_its_volume_when_a_host_dies_and_by_order() {
     let on_demote = "on-demote = \"shutdown:1s,destroy\"\n";
-    let Some(mut hosts) = Hosts::apart(&Setup::default(), on_demote) else {
+    let Some(mut hosts) = Setup::default().running_apart(on_demote) else {
         return;
     };
     // The guest ignores the power button, so it is ended after a second.
-    hosts.cluster.adm(A, &["secondary", RES]).ok();
+    hosts.adm(A, &["secondary", RES]).ok();
     assert_eq!(
         hosts.process(A),
         None,
         "stopped before the volume is given away"
     );
-    hosts.cluster.adm(B, &["primary", RES]).ok();
+    hosts.adm(B, &["primary", RES]).ok();
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 2);
-    hosts.cluster.wait_both_up_to_date(B);
+    hosts.wait_both_up_to_date(B);
     let guest = hosts.guest(A).unwrap();
     assert_eq!(guest["node"], NAMES[B], "the other side knows where it is");
 
     // With one `move` each, sent to the node that takes over; there and back.
     for (from, to, boots) in [(B, A, 3), (A, B, 4)] {
-        hosts.cluster.adm(to, &["move", RES, NAMES[to]]).ok();
+        hosts.adm(to, &["move", RES, NAMES[to]]).ok();
         assert_eq!(hosts.process(from), None, "stopped before its volume goes");
         hosts.wait_guest(to, "running");
         hosts.wait_boots(to, boots);
-        hosts.cluster.wait_both_up_to_date(to);
+        hosts.wait_both_up_to_date(to);
     }
 
     hosts.lose(B);
@@ -44,8 +43,8 @@ fn a_guest_follows_its_volume_when_a_host_dies_and_by_order() {
     hosts.wait_boots(A, 5);
 
     hosts.regain(B);
-    hosts.cluster.wait_both_up_to_date(A);
-    hosts.cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    hosts.wait_both_up_to_date(A);
+    hosts.adm(A, &["move", RES, NAMES[B]]).ok();
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 6);
 }
@@ -54,16 +53,16 @@ fn a_guest_follows_its_volume_when_a_host_dies_and_by_order() {
 /// starts it; the daemon is Secondary when it wakes up, and starts nothing.
 #[test]
 fn the_guest_of_a_daemon_that_hangs_is_killed_before_the_next_one_runs() {
-    let Some(hosts) = Hosts::apart(&Setup::default(), "") else {
+    let Some(hosts) = Setup::default().running_apart("") else {
         return;
     };
-    hosts.cluster.signal(A, Signal::SIGSTOP);
+    hosts.signal(A, Signal::SIGSTOP);
     hosts.wait_guest(B, "running");
     assert_eq!(hosts.process(A), None);
     hosts.wait_boots(B, 2);
-    hosts.cluster.signal(A, Signal::SIGCONT);
-    hosts.cluster.wait_both_up_to_date(B);
-    hosts.judge();
+    hosts.signal(A, Signal::SIGCONT);
+    hosts.wait_both_up_to_date(B);
+    hosts.assert_one_guest();
     assert_eq!(hosts.process(A), None);
 }
 
@@ -71,16 +70,16 @@ fn the_guest_of_a_daemon_that_hangs_is_killed_before_the_next_one_runs() {
 /// still killed when its volume is taken over.
 #[test]
 fn a_crash_is_mended_in_place_and_a_hung_libvirt_saves_no_guest() {
-    let Some(mut hosts) = Hosts::apart(&Setup::default(), "") else {
+    let Some(mut hosts) = Setup::default().running_apart("") else {
         return;
     };
     let pid = hosts.process(A).unwrap();
     kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
     hosts.wait_boots(A, 2);
-    assert_eq!(hosts.cluster.status(A).unwrap()["role"], "Primary");
+    assert_eq!(hosts.status(A).unwrap()["role"], "Primary");
 
     hosts.libvirt(A).signal(Signal::SIGSTOP);
-    hosts.cluster.kill(A);
+    hosts.kill(A);
     hosts.wait_guest(B, "running");
     assert_eq!(hosts.process(A), None);
     hosts.wait_boots(B, 3);

@@ -6,9 +6,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{
-    A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup, Topology,
-};
+use crate::support::cluster::{A, ARBITRATOR, B, LIMIT, NAMES, PATIENCE, RES, Setup, Topology};
 use crate::support::programs::{am_root, have, hold_for, now, wait_for};
 
 /// The lease of the `fast` profile, and the time by which a check may be late.
@@ -21,7 +19,7 @@ const TRIES: usize = 5;
 #[test]
 fn a_peer_that_is_lost_again_and_again_has_to_wait_and_status_says_so() {
     require!(am_root() && have(&["ip", "nft"]));
-    let cluster = Cluster::serving(&Setup::default().firewalled());
+    let cluster = Setup::default().firewalled().serving();
     let mut nbd = cluster.attach(A);
     // With `fast` the wait is 1.3 s after the third loss, and doubles: long enough for a busy machine to see one of them.
     let told = (1..=6).find_map(|fill| {
@@ -51,7 +49,7 @@ fn a_peer_that_is_lost_again_and_again_has_to_wait_and_status_says_so() {
 #[test]
 fn a_primary_cut_off_from_both_answers_nothing_and_steps_down_when_healed() {
     require!(am_root() && have(&["ip", "nft"]));
-    let cluster = Cluster::serving(&Setup::default().firewalled());
+    let cluster = Setup::default().firewalled().serving();
     let mut old = Nbd::attach(&cluster.nbd_socket(A), RES, Duration::from_millis(100)).unwrap();
     old.write(0, &[1; 4096]).unwrap();
 
@@ -94,7 +92,7 @@ fn a_primary_cut_off_from_both_answers_nothing_and_steps_down_when_healed() {
 #[test]
 fn a_cut_cable_between_the_hosts_is_not_told_as_an_outage() {
     require!(am_root() && have(&["ip", "nft"]));
-    let cluster = Cluster::serving(&Setup::default().firewalled());
+    let cluster = Setup::default().firewalled().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[1; 4096]).unwrap();
     cluster.cut_between_data_nodes();
@@ -114,7 +112,7 @@ fn a_cut_cable_between_the_hosts_is_not_told_as_an_outage() {
 #[test]
 fn data_go_by_the_other_path_while_the_first_one_is_cut() {
     require!(am_root() && have(&["ip"]));
-    let cluster = Cluster::serving(&Setup::default().topology(Topology::TwoPaths));
+    let cluster = Setup::default().topology(Topology::TwoPaths).serving();
     let used = |nr: usize| move |status: &Value| status["peers"][0]["paths"][nr]["used"] == true;
     let view = cluster.wait_status(A, "by the first path", used(0))["view"].clone();
     let mut nbd = cluster.attach(A);
@@ -142,7 +140,7 @@ fn data_go_by_the_other_path_while_the_first_one_is_cut() {
 /// A Primary stopped past its lease and continued must not believe its old clock.
 #[test]
 fn a_primary_paused_past_its_lease_answers_nothing_afterwards() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let mut old = Nbd::attach(&cluster.nbd_socket(A), RES, Duration::from_secs(2)).unwrap();
     old.write(0, &[1; 4096]).unwrap();
     cluster.signal(A, Signal::SIGSTOP);
@@ -157,7 +155,7 @@ fn a_primary_paused_past_its_lease_answers_nothing_afterwards() {
 /// The arbitrator dies: I/O does not notice. It returns and is seen again.
 #[test]
 fn a_dead_arbitrator_does_not_disturb() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     let mut seen = Vec::new();
     let goes_on = (0..TRIES).any(|_| {
@@ -168,7 +166,7 @@ fn a_dead_arbitrator_does_not_disturb() {
             nbd.write(0, &[5; 4096]).unwrap();
             longest = longest.max(begun.elapsed());
         });
-        cluster.start(ARBITRATOR);
+        cluster.start(ARBITRATOR).unwrap();
         cluster.wait_both_up_to_date(A);
         seen.push(longest);
         longest < Duration::from_millis(500)
@@ -180,7 +178,7 @@ fn a_dead_arbitrator_does_not_disturb() {
 /// lacks.
 #[test]
 fn a_dead_secondary_stalls_the_primary_for_less_than_its_lease() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[1; 4096]).unwrap();
     let mut seen = Vec::new();
@@ -210,7 +208,7 @@ fn a_dead_secondary_stalls_the_primary_for_less_than_its_lease() {
 #[test]
 fn without_the_arbitrator_a_cut_link_stops_both_until_it_works_again() {
     require!(am_root() && have(&["ip", "nft"]));
-    let mut cluster = Cluster::serving(&Setup::default().firewalled());
+    let mut cluster = Setup::default().firewalled().serving();
     cluster.attach(A).write(0, &[1; 4096]).unwrap();
     cluster.kill(ARBITRATOR);
     cluster.cut_between_data_nodes();
@@ -237,14 +235,14 @@ fn without_the_arbitrator_a_cut_link_stops_both_until_it_works_again() {
 /// has run all the time or returns with it.
 #[test]
 fn a_stale_node_does_not_serve_even_with_the_arbitrator() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.kill(B);
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[4; 4096]).unwrap();
     drop(nbd);
     cluster.kill(A);
     for _ in 0..2 {
-        cluster.start(B);
+        cluster.start(B).unwrap();
         cluster.wait_field(B, "/up", true);
         hold_for(Duration::from_secs(2), || {
             assert!(Nbd::attach(&cluster.nbd_socket(B), RES, Duration::from_secs(1)).is_err());
@@ -252,8 +250,8 @@ fn a_stale_node_does_not_serve_even_with_the_arbitrator() {
         cluster.kill(B);
         cluster.restart(ARBITRATOR);
     }
-    cluster.start(B);
-    cluster.start(A);
+    cluster.start(B).unwrap();
+    cluster.start(A).unwrap();
     cluster.wait_both_up_to_date(A);
     let mut nbd = cluster.attach(A);
     assert_eq!(nbd.read(0, 4096).unwrap(), [4; 4096]);

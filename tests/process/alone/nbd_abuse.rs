@@ -186,7 +186,7 @@ fn thousands_of_idle_connections_cost_little_and_nobody_else() {
     if !may_connect(count) {
         return;
     }
-    let cluster = Cluster::serving(&Setup::default().nbd("max-connections = 16384\n"));
+    let cluster = Setup::default().nbd("max-connections = 16384\n").serving();
     let mut other = attach(&cluster);
     let (memory, before) = (Memory::of(&cluster), descriptors(&cluster));
     let idle = cost_nothing(|| {
@@ -210,7 +210,7 @@ fn thousands_of_idle_connections_cost_little_and_nobody_else() {
 fn a_write_that_ends_at_any_byte_is_whole_or_nothing() {
     const HEADER: usize = 28;
     const LEN: usize = 512;
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let mut other = attach(&cluster);
     other.write(0, &[0x11; LEN]).unwrap();
     let (before, memory) = (descriptors(&cluster), Memory::of(&cluster));
@@ -254,7 +254,7 @@ fn a_write_that_ends_at_any_byte_is_whole_or_nothing() {
 #[test]
 fn clients_that_vanish_with_answers_on_the_way_leave_nothing() {
     const READS: u64 = 16;
-    let cluster = Cluster::serving(&Setup::default().tcp(Tcp::Clear));
+    let cluster = Setup::default().tcp(Tcp::Clear).serving();
     let mut other = attach(&cluster);
     // Zeroes might take no memory.
     other.write(0, &vec![0x11; 2 << 20]).unwrap();
@@ -300,7 +300,7 @@ fn clients_that_vanish_with_answers_on_the_way_leave_nothing() {
 /// clients go on.
 #[test]
 fn clients_that_never_read_hold_up_themselves_alone() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let mut other = attach(&cluster);
     let (before, memory) = (descriptors(&cluster), Memory::of(&cluster));
     let come = || {
@@ -339,7 +339,7 @@ fn strangers_keep_nobody_out() {
     if !may_connect(STRANGERS) {
         return;
     }
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let before = descriptors(&cluster);
     let early = UnixStream::connect(cluster.nbd_socket(A)).unwrap();
     early.set_read_timeout(Some(LIMIT)).unwrap();
@@ -367,7 +367,7 @@ fn strangers_keep_nobody_out() {
 #[test]
 fn a_daemon_without_descriptors_serves_on_and_accepts_again() {
     require!(have(&["prlimit"]));
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let mut guest = attach(&cluster);
     let before = descriptors(&cluster);
     let (pid, most) = (cluster.pid(A).to_string(), before + 10);
@@ -410,7 +410,7 @@ fn handshakes_that_drip_delay_no_others() {
     const BYTES_A_WRITE: usize = 16;
     // Flags, and a GO of 4 KiB.
     let dripped = b"\0\0\0\x03IHAVEOPT\0\0\0\x07\0\0\x10\0";
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let mut other = attach(&cluster);
     let (before, memory) = (descriptors(&cluster), Memory::of(&cluster));
     cost_nothing(|| {
@@ -492,7 +492,7 @@ fn a_stop_waits_for_no_unfinished_handshake() {
     if !may_connect(2 * EACH) {
         return;
     }
-    let mut cluster = Cluster::serving(&Setup::default().tcp(Tcp::Clear));
+    let mut cluster = Setup::default().tcp(Tcp::Clear).serving();
     let mut guest = attach(&cluster);
     guest.write(0, &[0x11; 512]).unwrap();
     let before = descriptors(&cluster);
@@ -512,7 +512,7 @@ fn a_stop_waits_for_no_unfinished_handshake() {
     });
     cluster.terminate(A, HANDSHAKE_TIMEOUT / 2);
     drop((strangers, guest));
-    cluster.start(A);
+    cluster.start(A).unwrap();
     let serving = cluster.wait_any_primary();
     let mut guest = cluster.attach(serving);
     assert_eq!(guest.read(0, 512).unwrap(), [0x11; 512]);

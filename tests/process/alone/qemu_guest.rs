@@ -10,7 +10,7 @@ use std::{fs, thread};
 
 use test_common::TestDir;
 
-use crate::support::cluster::{A, B, Cluster, Setup};
+use crate::support::cluster::{A, B, Setup};
 use crate::support::programs::{have, run, skip};
 
 /// Enough for booting under emulation and all writes, on a loaded machine.
@@ -57,7 +57,7 @@ cd /; umount /mnt; sync; poweroff -f
 #[test]
 fn a_guest_survives_a_daemon_restart() {
     let Some(kernel) = kernel() else { return };
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     // Without the peer, which would take over: this guest knows only one socket.
     cluster.kill(B);
     cluster.wait_in_sync(A, 1);

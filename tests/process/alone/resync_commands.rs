@@ -23,13 +23,13 @@ fn with_a_peer_behind_by(cluster: &mut Cluster, mib: u64) -> Nbd {
     let mut nbd = cluster.attach(A);
     cluster.kill(B);
     write(&mut nbd, mib, 7);
-    cluster.start(B);
+    cluster.start(B).unwrap();
     nbd
 }
 
 #[test]
 fn a_held_resync_waits_while_guests_write_and_goes_on_when_told() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let plan = cluster.adm(A, &["pause-sync", RES, "--dry-run"]);
     assert_eq!(plan.code, Some(14), "{plan:?}");
     cluster.adm(A, &["pause-sync", RES]).ok();
@@ -72,7 +72,7 @@ fn a_held_resync_waits_while_guests_write_and_goes_on_when_told() {
 
 #[test]
 fn a_limit_is_kept_to_shown_and_lifted() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster
         .adm(A, &["resync", RES, "--max-rate", "1MiB/s"])
         .ok();
@@ -105,7 +105,7 @@ fn a_limit_is_kept_to_shown_and_lifted() {
 
 #[test]
 fn orders_about_resyncs_are_refused_where_there_is_nothing_to_order() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     cluster.adm(B, &["down", RES]).ok();
     let orders: [&[&str]; 3] = [
         &["pause-sync", RES],

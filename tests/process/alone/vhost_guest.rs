@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::qemu_guest::{Kernel, initramfs, kernel, program_archive};
-use crate::guests::{DOMAIN, Hosts, configure, libvirts_of};
+use crate::guests::{DOMAIN, configure, libvirts_of};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{am_root, have, hold_for, poll, program, run};
 use crate::vhost_user::{attach, grow, qemu_arguments, serve_alone, setup, socket};
@@ -146,7 +146,7 @@ impl Drop for Qemu {
 #[test]
 fn a_guest_sees_a_resize_and_survives_reexec_and_kills_and_a_failover_keeps_its_writes() {
     let Some(kernel) = fio_kernel() else { return };
-    let mut cluster = Cluster::serving(&setup());
+    let mut cluster = setup().serving();
     let (initrd, console) = (
         cluster.dir.join("initrd"),
         Console(cluster.dir.join("console")),
@@ -196,18 +196,18 @@ fn a_guest_sees_a_resize_and_survives_reexec_and_kills_and_a_failover_keeps_its_
             hold_for(Duration::from_secs(1), || ());
         }
         cluster.kill(A);
-        cluster.start(A);
+        cluster.start(A).unwrap();
         console.wait_round(&cluster);
     }
 
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_both_up_to_date(A);
     console.wait_round(&cluster);
     cluster.kill(A);
     cluster.wait_primary(B);
     drop(guest);
     assert_rounds_are_on(&cluster, B, console.last_round());
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.wait_both_up_to_date(B);
     cluster.kill_and_compare_disks();
 }
@@ -232,10 +232,11 @@ fn a_guest_is_bound_started_and_migrated_live_in_both_directions() {
     else {
         return;
     };
-    let mut cluster = Cluster::new(&Setup {
+    let setup = Setup {
         timing: "default",
         ..setup()
-    });
+    };
+    let mut cluster = setup.prepare();
     let (dir, console) = (
         cluster.dir.to_path_buf(),
         Console(cluster.dir.join("console")),
@@ -285,14 +286,14 @@ fn a_guest_is_bound_started_and_migrated_live_in_both_directions() {
     bind(DOMAIN).ok();
     symlink(libvirts[A].socket(), file(A, "libvirt")).unwrap();
 
-    let mut hosts = Hosts::of(cluster, libvirts);
-    hosts.cluster.bring_up();
+    let mut hosts = cluster.with_libvirts(libvirts);
+    hosts.bring_up().unwrap();
     hosts.wait_guest(A, "running");
     let running = hosts
         .libvirt(A)
         .virsh(&["dumpxml", "--migratable", DOMAIN])
         .ok();
-    let path = |node| socket(&hosts.cluster, node).display().to_string();
+    let path = |node| socket(&hosts, node).display().to_string();
     assert!(running.contains(&path(A)), "{running}");
     for node in [A, B] {
         fs::write(file(node, "xml"), running.replace(&path(A), &path(node))).unwrap();
@@ -300,8 +301,8 @@ fn a_guest_is_bound_started_and_migrated_live_in_both_directions() {
 
     // While the other libvirt keeps the migration waiting, a connection ends with its queues running.
     let silent = UnixListener::bind(file(B, "libvirt")).unwrap();
-    let other = attach(&socket(&hosts.cluster, A));
-    let mut command = hosts.cluster.adm_command(A, &["move", RES, NAMES[B]]);
+    let other = attach(&socket(&hosts, A));
+    let mut command = hosts.adm_command(A, &["move", RES, NAMES[B]]);
     let moving = thread::spawn(move || run(&mut command));
     hosts.wait_guest(A, "running-migrating");
     drop(other);
@@ -314,13 +315,13 @@ fn a_guest_is_bound_started_and_migrated_live_in_both_directions() {
     fs::remove_file(file(B, "libvirt")).unwrap();
     symlink(hosts.libvirt(B).socket(), file(B, "libvirt")).unwrap();
 
-    console.wait_round(&hosts.cluster);
+    console.wait_round(&hosts);
     for (from, to) in [(A, B), (B, A)] {
-        let moved = hosts.cluster.adm(from, &["move", RES, NAMES[to]]).exits(0);
+        let moved = hosts.adm(from, &["move", RES, NAMES[to]]).exits(0);
         assert!(moved.contains("was migrated live"), "{moved}");
         hosts.wait_guest(to, "running");
-        console.wait_round(&hosts.cluster);
-        hosts.cluster.wait_both_up_to_date(to);
+        console.wait_round(&hosts);
+        hosts.wait_both_up_to_date(to);
     }
     assert_eq!(console.count("GUEST BOOTED"), 1);
 }

@@ -7,7 +7,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::admin::adjust::write_resource;
-use crate::guests::Hosts;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, Setup};
 use crate::support::programs::{hold_for, now, poll, wait_for};
 
@@ -22,9 +21,12 @@ const ARBITRATOR_UNSHARED_MAX: u64 = 3 * MIB;
 /// 10 MiB.
 #[test]
 fn an_idle_terabyte_costs_its_bitmap_and_little_more() {
-    let mut cluster = Cluster::new(&Setup::default().disk_len(1 << 40).timing("default"));
+    let mut cluster = Setup::default()
+        .disk_len(1 << 40)
+        .timing("default")
+        .prepare();
     start_arbitrator_from_copy(&mut cluster);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     for node in [A, B] {
         let resident = resident(cluster.pid(node));
         assert!(resident <= 64 * MIB + BITMAP, "{} MiB", resident / MIB);
@@ -76,7 +78,7 @@ const TAKEOVERS: usize = 3;
 /// votes moves all of them.
 #[test]
 fn idle_resources_are_looked_after_and_taken_over_together() {
-    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").serving();
     let names: Vec<String> = (0..QUIET).map(|nr| format!("quiet-{nr}")).collect();
     for name in &names {
         write_resource(&cluster, name);
@@ -113,7 +115,7 @@ fn idle_resources_are_looked_after_and_taken_over_together() {
     let is_one_round = (0..TAKEOVERS).any(|_| {
         let survivor = 1 - primary;
         if cluster.process_id(survivor).is_none() {
-            cluster.start(survivor);
+            cluster.start(survivor).unwrap();
         }
         cluster.adm(primary, &["wait-sync", "all"]).ok();
         let before = writes(&cluster);
@@ -125,12 +127,7 @@ fn idle_resources_are_looked_after_and_taken_over_together() {
             served = resources.filter(|it| it["role"] == "Primary").count();
             (served > QUIET).then_some(())
         });
-        assert_eq!(
-            served,
-            QUIET + 1,
-            "the other node serves all of them\n{}",
-            cluster.logs()
-        );
+        assert_eq!(served, QUIET + 1, "the other node serves all of them");
         primary = survivor;
         let together = writes(&cluster) - before;
         seen.push(together);
@@ -146,20 +143,20 @@ const CALM: Duration = Duration::from_secs(11);
 #[test]
 fn a_guest_that_just_runs_needs_no_virsh() {
     let setup = Setup::default().timing("default");
-    let Some(mut hosts) = Hosts::running(&setup, "") else {
+    let Some(mut hosts) = setup.running("") else {
         return;
     };
     let mut last = (0, now());
     wait_for("no process is started", 6 * CALM, || {
-        let ticks = ticks_of_children(hosts.cluster.pid(A));
+        let ticks = ticks_of_children(hosts.pid(A));
         if ticks != last.0 {
             last = (ticks, now());
         }
         (now() - last.1 >= CALM).then_some(())
     });
-    let waiting = children(hosts.cluster.pid(A), "virsh");
+    let waiting = children(hosts.pid(A), "virsh");
     assert!(!waiting.is_empty());
-    hosts.cluster.kill(A);
+    hosts.kill(A);
     // The guest lives for two more seconds. Its end would be such a change.
     wait_for("virsh ends", Duration::from_secs(1), || {
         let has_ended = |it: &PathBuf| fs::read(it.join("cmdline")).unwrap_or_default().is_empty();

@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use crate::guests::Hosts;
 use crate::guests::stopped::guardian;
 use crate::support::cluster::{B, PATIENCE, Setup};
 use crate::support::programs::wait_until;
@@ -10,10 +9,10 @@ use crate::support::programs::wait_until;
 /// A guardian outlives the daemon, and an upgrade of the program. So it has to hold its own pages.
 #[test]
 fn a_standby_and_a_guardian_have_all_of_their_code_in_memory() {
-    let Some(hosts) = Hosts::running(&Setup::default().timing("default"), "") else {
+    let Some(hosts) = Setup::default().timing("default").running("") else {
         return;
     };
-    for pid in [hosts.cluster.pid(B), guardian(&hosts).cast_unsigned()] {
+    for pid in [hosts.pid(B), guardian(&hosts).cast_unsigned()] {
         wait_until("all code is resident", PATIENCE, || {
             let maps = fs::read_to_string(format!("/proc/{pid}/smaps")).unwrap();
             // The program comes before the libraries.

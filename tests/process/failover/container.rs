@@ -88,7 +88,7 @@ fn the_image_joins_and_keeps_its_vote_when_its_container_is_replaced() {
     require!(am_root() && have(&["skopeo", "umoci", "runc"]));
     let archive = std::env::var("TWINBLK_TEST_IMAGE").expect("cargo xtask image --test sets it");
     let engine = Engine::load(&archive);
-    let mut cluster = Cluster::serving(&Setup::default().tls("required").timing("default"));
+    let mut cluster = Setup::default().tls("required").timing("default").serving();
     cluster.kill(ARBITRATOR);
     wait_heard(&cluster, 2);
 

@@ -26,7 +26,7 @@ fn drill(cluster: &Cluster, asked: usize, words: &[&str]) -> Ran {
 /// other node takes over, the cut ends by itself, both replicas are equal again, and no write is lost.
 #[test]
 fn a_drill_moves_the_volume_and_ends_by_itself() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     for (nr, (asked, isolated)) in (1..).zip([(A, A), (A, B)]) {
         let mut nbd = cluster.attach(isolated);
         nbd.write(0, &[nr; 4096]).unwrap();
@@ -43,7 +43,7 @@ fn a_drill_moves_the_volume_and_ends_by_itself() {
             asked,
             &[NAMES[isolated], "--for", CUT, "--yes", "-o", "json"],
         );
-        assert_eq!(told.code, Some(0), "{told:?}\n{}", cluster.logs());
+        assert_eq!(told.code, Some(0), "{told:?}");
         let told: Value = serde_json::from_str(&told.stdout).unwrap();
         assert_eq!(told[0]["outcome"], "took-over", "{told}");
         let after = told[0]["after_seconds"].as_f64().unwrap();
@@ -58,11 +58,11 @@ fn a_drill_moves_the_volume_and_ends_by_itself() {
 /// The Secondary is cut off on purpose: the Primary continues alone, and its guest waits for a moment at most.
 #[test]
 fn a_drill_of_the_secondary_leaves_the_volume_where_it_is() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     while_guests_write(&cluster, || {
         let words = [NAMES[B], "--for", CUT, "--yes", "-o", "json"];
         let told = drill(&cluster, A, &words);
-        assert_eq!(told.code, Some(0), "{told:?}\n{}", cluster.logs());
+        assert_eq!(told.code, Some(0), "{told:?}");
         let told: Value = serde_json::from_str(&told.stdout).unwrap();
         assert_eq!(told[0]["outcome"], "went-on", "{told}");
     });
@@ -74,7 +74,7 @@ fn a_drill_of_the_secondary_leaves_the_volume_where_it_is() {
 /// for nothing.
 #[test]
 fn a_drill_that_is_too_short_for_a_takeover_is_refused() {
-    let cluster = Cluster::serving(&Setup::default().timing("relaxed"));
+    let cluster = Setup::default().timing("relaxed").serving();
     let view = cluster.wait_both_up_to_date(A)["view"].clone();
     let refused = wait_for("kvm-b knows who serves", PATIENCE, || {
         let refused = drill(&cluster, A, &[NAMES[A], "--for", "10s", "--dry-run"]);
@@ -90,7 +90,7 @@ fn a_drill_that_is_too_short_for_a_takeover_is_refused() {
 /// Without the arbitrator a cut would leave no quorum: the node refuses, even with `--yes`.
 #[test]
 fn a_drill_that_would_do_harm_is_refused() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.kill(ARBITRATOR);
     // The node that would survive is asked what would happen.
     for node in [A, B] {
@@ -109,7 +109,7 @@ fn a_drill_that_would_do_harm_is_refused() {
 /// With frozen automation the pair does not even replace a dead Primary by itself, and says so.
 #[test]
 fn a_frozen_pair_takes_nothing_over_until_told() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     for node in [A, B] {
         cluster.adm(node, &["freeze-automation", "on"]).ok();
         let shown = cluster.adm(node, &["status"]);
@@ -126,7 +126,9 @@ fn a_frozen_pair_takes_nothing_over_until_told() {
 /// requests.
 #[test]
 fn without_a_quorum_guests_get_errors_if_that_is_wanted() {
-    let mut cluster = Cluster::serving(&Setup::default().quorum("on-no-quorum = \"io-error\"\n"));
+    let mut cluster = Setup::default()
+        .quorum("on-no-quorum = \"io-error\"\n")
+        .serving();
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[1; 4096]).unwrap();
     cluster.kill(ARBITRATOR);
@@ -134,11 +136,7 @@ fn without_a_quorum_guests_get_errors_if_that_is_wanted() {
     // The first one is sent while the lease may still hold, and waits for its end.
     for _ in 0..2 {
         let failed = nbd.write(4096, &[2; 4096]);
-        assert!(
-            matches!(&failed, Err(NbdError::Failed(_))),
-            "{failed:?}\n{}",
-            cluster.logs()
-        );
+        assert!(matches!(&failed, Err(NbdError::Failed(_))), "{failed:?}");
     }
     cluster.wait_field(A, "/suspended", "io-error");
     cluster.rejoin(B);

@@ -120,7 +120,7 @@ fn alone(cluster: &Cluster, node: usize) -> (Value, String) {
 #[test]
 fn only_a_host_that_fell_silent_and_serves_nothing_is_restarted() {
     require!(have(&["python3"]));
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let fencing = Fencing::new(&cluster);
     cluster.kill(A);
     let (status, history) = alone(&cluster, B);
@@ -166,7 +166,7 @@ fn only_a_host_that_fell_silent_and_serves_nothing_is_restarted() {
 #[test]
 fn an_agent_that_fails_or_hangs_is_tried_twice_and_a_host_that_is_off_stays_off() {
     require!(have(&["python3"]));
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let fencing = Fencing::new(&cluster);
     cluster.kill(A);
     let (status, history) = alone(&cluster, B);
@@ -193,7 +193,7 @@ fn an_agent_that_fails_or_hangs_is_tried_twice_and_a_host_that_is_off_stays_off(
 #[test]
 fn guests_are_released_only_by_an_agent_that_succeeds() {
     require!(have(&["python3"]));
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let fencing = Fencing::new(&cluster);
     cluster.kill(A);
     let (status, _) = alone(&cluster, B);

@@ -5,8 +5,9 @@ use std::time::Duration;
 use serde_json::Value;
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{hold_for, wait_for};
+use crate::support::records::with_record;
 
 const MIB: u64 = 1 << 20;
 
@@ -18,14 +19,14 @@ fn diverged(status: &Value) -> bool {
 /// keeps them, until an operator chooses B's history and confirms the loss.
 #[test]
 fn a_replica_left_behind_serves_by_force_and_the_other_history_is_kept_until_given_up() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.kill(B);
     cluster.wait_in_sync(A, 1);
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     nbd.flush().unwrap();
     // Not even `--force` works while the peer serves and is heard.
-    cluster.start(B);
+    cluster.start(B).unwrap();
     let force = ["primary", RES, "--force", "--yes-lose=vm-web@1"];
     cluster.wait_both_up_to_date(A);
     let live = cluster.adm(B, &force);
@@ -37,7 +38,7 @@ fn a_replica_left_behind_serves_by_force_and_the_other_history_is_kept_until_giv
     nbd.flush().unwrap();
     cluster.kill(A);
     drop(nbd);
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_field(B, "/volumes/0/disk", "Outdated");
     let mut told = None;
     for words in [
@@ -73,7 +74,7 @@ fn a_replica_left_behind_serves_by_force_and_the_other_history_is_kept_until_giv
     assert_eq!(nbd.read(9 * MIB, 4096).unwrap(), vec![0; 4096]);
     nbd.write(9 * MIB, &vec![11; 4096]).unwrap();
     // A keeps what only it has.
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.wait_status(B, "it refuses the other history", diverged);
     cluster.wait_status(A, "it refuses, too", diverged);
     let shown = cluster.adm(B, &["split-brain", "show", RES, "-o", "json"]);
@@ -123,12 +124,12 @@ fn a_replica_left_behind_serves_by_force_and_the_other_history_is_kept_until_giv
 /// B's volumes from before the resync is the better way, and comes first.
 #[test]
 fn what_force_would_serve_is_not_called_old_when_it_is_half_a_copy() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.adm(A, &["pause-sync", RES]).ok();
     cluster.kill(B);
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_field(B, "/peers/0/volumes/0/replication", "PausedSyncT");
     // Status shows that before the metadata have it.
     wait_for("it has recorded the resync", PATIENCE, || {
@@ -140,7 +141,7 @@ fn what_force_would_serve_is_not_called_old_when_it_is_half_a_copy() {
     cluster.kill(B);
     let kept = "twinblk-resync-snapshots 1\nvm-web 2 1795226400\n";
     std::fs::write(cluster.state_dir(B).join("resync-snapshots"), kept).unwrap();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_status(B, "it knows that it is half a copy", |status| {
         status["volumes"][0]["disk"] == "Inconsistent" && status["in_sync"][0] == NAMES[A]
     });
@@ -160,7 +161,7 @@ fn what_force_would_serve_is_not_called_old_when_it_is_half_a_copy() {
 /// it is attached. So `down` must not detach it before a majority has recorded that.
 #[test]
 fn a_primary_that_sees_nobody_stays_up_and_says_what_helps() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.kill(ARBITRATOR);
     cluster.kill(B);
     wait_for("the majority is missed", PATIENCE, || {
@@ -180,10 +181,10 @@ fn a_primary_that_sees_nobody_stays_up_and_says_what_helps() {
 /// other one.
 #[test]
 fn two_replicas_that_may_not_serve_do_not_point_at_each_other() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.kill_all(&[ARBITRATOR, B, A]);
     for node in [A, B] {
-        cluster.with_record(node, |record| record.replica_failed = true);
+        with_record(&cluster, node, |record| record.replica_failed = true);
     }
     cluster.start_all(&[ARBITRATOR, A, B]);
     for (node, peer) in [(A, NAMES[B]), (B, NAMES[A])] {

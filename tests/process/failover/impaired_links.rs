@@ -19,15 +19,14 @@ fn serving(second_path: bool) -> Option<(Cluster, Nbd)> {
     if !(am_root() && have(&["ip", "nft"])) {
         return None;
     }
-    let cluster = Cluster::serving(
-        &Setup::default()
-            .topology(if second_path {
-                Topology::TwoPaths
-            } else {
-                Topology::PrivateLoopback
-            })
-            .timing("default"),
-    );
+    let cluster = Setup::default()
+        .topology(if second_path {
+            Topology::TwoPaths
+        } else {
+            Topology::PrivateLoopback
+        })
+        .timing("default")
+        .serving();
     cluster.wait_status(A, "it uses the first path", uses(0));
     let nbd = Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE * 2).unwrap();
     Some((cluster, nbd))

@@ -33,7 +33,7 @@ fn told(cluster: &Cluster, node: usize) -> Value {
 /// alone.
 #[test]
 fn a_drained_node_and_a_pair_in_maintenance_take_nothing_over_until_told() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let two = cluster.adm(A, &["node", "resume", NAMES[B]]);
     assert_eq!(two.code, Some(7), "--node names another: {two:?}");
     let plan = cluster.adm(A, &["node", "drain", NAMES[A], "--dry-run"]);

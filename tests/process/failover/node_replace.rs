@@ -8,7 +8,6 @@ use std::process::{Child, Stdio};
 
 use test_common::files::{open_for_writing, sparse_file};
 
-use crate::guests::Hosts;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{Ran, wait_until};
 
@@ -57,13 +56,13 @@ fn invite(cluster: &Cluster, on: usize, node: usize, flags: &[&str]) -> (Child, 
 fn replace(cluster: &mut Cluster, on: usize, node: usize, flags: &[&str]) -> Ran {
     let (child, token) = invite(cluster, on, node, flags);
     cluster.with_state(node, &["join", &token]).ok();
-    cluster.start(node);
+    cluster.start(node).unwrap();
     Ran::of(&child.wait_with_output().unwrap())
 }
 
 #[test]
 fn every_machine_is_replaced_beginning_with_the_one_that_has_the_ca_key() {
-    let mut cluster = Cluster::serving(&Setup::default().tls("required").timing("default"));
+    let mut cluster = Setup::default().tls("required").timing("default").serving();
     write(&cluster, A, 1);
     wait_until("the arbitrator objects to new keys", PATIENCE, || {
         let mut socket =
@@ -167,7 +166,7 @@ fn every_machine_is_replaced_beginning_with_the_one_that_has_the_ca_key() {
 
 #[test]
 fn a_new_host_loses_neither_a_possibly_newer_replica_nor_foreign_data() {
-    let mut cluster = Cluster::serving(&Setup::default().tls("required").timing("default"));
+    let mut cluster = Setup::default().tls("required").timing("default").serving();
     write(&cluster, A, 1);
     cluster.adm(A, &["secondary", RES]).ok();
     lose_root_disk(&mut cluster, B);
@@ -219,28 +218,24 @@ fn a_new_host_loses_neither_a_possibly_newer_replica_nor_foreign_data() {
 
 #[test]
 fn a_guest_fails_over_to_a_host_that_did_not_know_it() {
-    let Some(mut hosts) = Hosts::running(&Setup::default().timing("default"), "") else {
+    let Some(mut hosts) = Setup::default().timing("default").running("") else {
         return;
     };
-    hosts.cluster.kill(B);
-    fs::remove_file(hosts.cluster.state_dir(B).join("voter-store")).unwrap();
-    lose_data_disks(&hosts.cluster, B);
+    hosts.kill(B);
+    fs::remove_file(hosts.state_dir(B).join("voter-store")).unwrap();
+    lose_data_disks(&hosts, B);
     hosts.libvirt(B).virsh(&["undefine", "web"]).ok();
-    let by_hand = hosts.cluster.adm(B, &["-n", "create-md", "all"]);
+    let by_hand = hosts.adm(B, &["-n", "create-md", "all"]);
     assert_contains!(by_hand.stdout, "truncate -s");
-    hosts.cluster.wait_in_sync(A, 1);
-    hosts.cluster.start(B);
+    hosts.wait_in_sync(A, 1);
+    hosts.start(B).unwrap();
     hosts
-        .cluster
         .adm(A, &["node", "replace", NAMES[B], "--timeout=90s"])
         .ok();
-    hosts.cluster.wait_both_up_to_date(A);
+    hosts.wait_both_up_to_date(A);
     hosts.lose(A);
     wait_until("kvm-b takes over", 3 * PATIENCE, || {
-        hosts
-            .cluster
-            .query(B)
-            .is_some_and(|it| it["role"] == "Primary")
+        hosts.query(B).is_some_and(|it| it["role"] == "Primary")
     });
     hosts.wait_guest(B, "running");
 }

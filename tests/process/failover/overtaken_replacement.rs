@@ -10,7 +10,7 @@ use crate::support::stepped::Stepped;
 
 /// A cluster whose volume begins with sevens, and the name of the Secondary's disk as `replace-disk` takes it.
 fn written() -> (Cluster, String) {
-    let cluster = Cluster::serving(&Setup::default().tls("required"));
+    let cluster = Setup::default().tls("required").serving();
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[7; 4096]).unwrap();
     nbd.flush().unwrap();
@@ -77,7 +77,7 @@ fn a_host_that_took_over_after_the_last_check_serves_again_from_its_old_disk() {
         cluster.restart(B);
         cluster.wait_primary(B);
         assert_eq!(cluster.attach(B).read(0, 4096).unwrap(), [7; 4096]);
-        cluster.start(A);
+        cluster.start(A).unwrap();
         cluster.follow(B, &refused, "twinadm wait-sync");
         cluster.wait_both_up_to_date(B);
         cluster.adm(B, &words).ok();
@@ -91,7 +91,7 @@ fn the_advice_for_an_only_copy_that_is_down_brings_its_peer_up_to_date() {
     let (mut cluster, disk) = written();
     cluster.fail_over_to(B);
     cluster.adm(B, &["down", RES]).ok();
-    cluster.start(A);
+    cluster.start(A).unwrap();
     let words = ["replace-disk", RES, &disk, "--yes"];
     let refused = cluster.adm(B, &words).exits(4);
     cluster.follow(B, &refused, "twinadm up");
@@ -116,7 +116,7 @@ fn the_files_change_only_for_a_dropped_replica_and_change_back_if_the_peer_dies(
         cluster.kill(A);
         assert_contains!(command.finish().stderr, "is up again");
         assert!(!names_pool(&cluster, B));
-        cluster.start(A);
+        cluster.start(A).unwrap();
         cluster.wait_both_up_to_date(A);
         wait_until("the peer has the old paths", PATIENCE, || {
             !names_pool(&cluster, A)

@@ -62,7 +62,7 @@ impl Guest {
 #[test]
 fn nodes_that_lose_30_percent_of_all_packets_decide_nothing_wrong() {
     require!(am_root() && have(&["ip", "nft"]));
-    let mut cluster = Cluster::serving(&Setup::default().firewalled());
+    let mut cluster = Setup::default().firewalled().serving();
     cluster.nft(
         "add table inet loss; \
          add chain inet loss wall { type filter hook input priority 0; }; \

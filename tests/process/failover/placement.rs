@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::guests::Hosts;
+use crate::guests::add_guest;
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{am_root, have, poll, wait_for};
 
@@ -28,8 +28,9 @@ fn place(cluster: &Cluster, node: usize) -> String {
 /// restart.
 #[test]
 fn a_resource_goes_home_by_itself_and_stays_where_people_put_it() {
-    let mut cluster =
-        Cluster::serving(&Setup::default().resource("prefer = \"kvm-a\"\nhold-down = \"500ms\"\n"));
+    let mut cluster = Setup::default()
+        .resource("prefer = \"kvm-a\"\nhold-down = \"500ms\"\n")
+        .serving();
     wait_word(&cluster, A, "home");
     wait_word(&cluster, B, "not-here");
 
@@ -37,7 +38,7 @@ fn a_resource_goes_home_by_itself_and_stays_where_people_put_it() {
     wait_word(&cluster, B, "not-ready");
     let shown = cluster.adm(B, &["status", RES]);
     assert_contains!(shown.stdout, "prefer:kvm-a failback:not-ready");
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.wait_both_up_to_date(A);
     wait_for("the reason is noted", PATIENCE, || {
         let told = cluster.adm(B, &["history", RES]).stdout;
@@ -73,7 +74,7 @@ fn a_resource_goes_home_by_itself_and_stays_where_people_put_it() {
 /// A full disk does not prevent a move. Its record is written once there is room.
 #[test]
 fn a_move_says_that_it_is_not_recorded_and_is_recorded_later() {
-    let cluster = Cluster::serving(&Setup::default().resource("prefer = \"kvm-a\"\n"));
+    let cluster = Setup::default().resource("prefer = \"kvm-a\"\n").serving();
     let obstacle = cluster.state_dir(A).join("placement.new");
     std::fs::create_dir(&obstacle).unwrap();
     let moved = cluster.adm(A, &["move", RES, NAMES[B]]);
@@ -91,10 +92,9 @@ fn a_move_says_that_it_is_not_recorded_and_is_recorded_later() {
 /// `prefer` and `failback` can be adjusted while the resource serves.
 #[test]
 fn a_preference_is_adjusted_while_it_serves() {
-    let cluster = Cluster::serving(
-        &Setup::default()
-            .resource("prefer = \"kvm-b\"\nhold-down = \"0s\"\nfailback = \"never\"\n"),
-    );
+    let cluster = Setup::default()
+        .resource("prefer = \"kvm-b\"\nhold-down = \"0s\"\nfailback = \"never\"\n")
+        .serving();
     wait_word(&cluster, A, "never");
     for node in [A, B] {
         let file = cluster.dir.join("etc/resources.d/vm-web.toml");
@@ -144,17 +144,17 @@ fn guests_on_a_host_without_their_network_shut_down_together() {
         .quorum("ping = [\"127.0.0.2\"]\n");
     // Long enough to see both guests stopping, also on a busy machine.
     let on_demote = "on-demote = \"shutdown:12s,destroy\"\n";
-    let Some(hosts) = Hosts::running(&setup, on_demote) else {
+    let Some(hosts) = setup.running(on_demote) else {
         return;
     };
-    hosts.add("vm-mail", on_demote);
+    add_guest(&hosts, "vm-mail", on_demote);
     // A resource that the peer cannot take yet would leave later.
     for node in [A, B] {
-        hosts.cluster.adm(node, &["wait-sync", "vm-mail"]).ok();
+        hosts.adm(node, &["wait-sync", "vm-mail"]).ok();
     }
     let wait_both = |node: usize, state: &str| {
         let found = poll(PATIENCE * 3, || {
-            let ran = hosts.cluster.adm(node, &["status", "-o", "json"]);
+            let ran = hosts.adm(node, &["status", "-o", "json"]);
             let status: Value = serde_json::from_str(&ran.stdout).ok()?;
             let mut guests = status["resources"]
                 .as_array()?
@@ -163,7 +163,7 @@ fn guests_on_a_host_without_their_network_shut_down_together() {
             let is_so = |it: &Value| it["state"] == state && it["node"] == NAMES[node];
             guests.all(is_so).then_some(())
         });
-        let history = |name| hosts.cluster.adm(A, &["history", name]).stdout;
+        let history = |name| hosts.adm(A, &["history", name]).stdout;
         let newest = |name| {
             history(name)
                 .lines()
@@ -178,11 +178,11 @@ fn guests_on_a_host_without_their_network_shut_down_together() {
             NAMES[node],
             newest(RES),
             newest("vm-mail"),
-            hosts.cluster.logs()
+            hosts.logs()
         );
     };
     wait_both(A, "running");
-    lose_network(&hosts.cluster);
+    lose_network(&hosts);
     wait_both(A, "stopping");
     wait_both(B, "running");
 }
@@ -192,12 +192,11 @@ fn guests_on_a_host_without_their_network_shut_down_together() {
 #[test]
 fn a_host_that_lost_the_guests_network_gives_them_to_the_other() {
     require!(am_root() && have(&["ip", "nft"]));
-    let cluster = Cluster::serving(
-        &Setup::default()
-            .firewalled()
-            .quorum("ping = [\"127.0.0.2\"]\n")
-            .resource("prefer = \"kvm-a\"\nhold-down = \"500ms\"\n"),
-    );
+    let cluster = Setup::default()
+        .firewalled()
+        .quorum("ping = [\"127.0.0.2\"]\n")
+        .resource("prefer = \"kvm-a\"\nhold-down = \"500ms\"\n")
+        .serving();
     lose_network(&cluster);
     let told = cluster.adm(A, &["status"]);
     assert_contains!(told.stdout, "127.0.0.2 of [quorum] ping");

@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use testkit::writer::Writer;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, LIMIT, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{now, wait_for};
 
 /// The lease of a dead Primary with timing `default`, for which a planned change must not wait.
@@ -17,7 +17,7 @@ const GRANT: Duration = Duration::from_secs(3);
 #[test]
 fn a_primary_is_moved_under_load_without_waiting_for_a_lease() {
     for timing in ["default", "fast"] {
-        let mut cluster = Cluster::serving(&Setup::default().timing(timing));
+        let mut cluster = Setup::default().timing(timing).serving();
         let mut workload = cluster.workload(&[A, B]);
         workload.tolerates_errors = true;
         let writer = Writer::start(workload).unwrap();
@@ -52,7 +52,7 @@ fn a_primary_is_moved_under_load_without_waiting_for_a_lease() {
 
 #[test]
 fn a_move_that_has_nothing_to_do_or_cannot_be_done_says_so_at_once() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     for asked in [A, B, ARBITRATOR] {
         let told = cluster.adm(asked, &["move", RES, NAMES[A]]);
         assert_eq!(told.code, Some(0), "{told:?}");
@@ -98,7 +98,7 @@ fn a_move_that_has_nothing_to_do_or_cannot_be_done_says_so_at_once() {
 /// Primary out for a moment, and the next order waits for it.
 #[test]
 fn a_primary_goes_there_and_back_without_a_pause() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let mut took = Vec::new();
     for nr in 1..=20 {
         let began = now();
@@ -123,7 +123,7 @@ fn a_primary_goes_there_and_back_without_a_pause() {
 /// on any node.
 #[test]
 fn a_hold_by_hand_ends_with_up_and_with_move() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     cluster.demote(A);
     let elsewhere = cluster.adm(B, &["up", RES]);
     assert_contains!(elsewhere.stderr, "--node kvm-a");
@@ -148,7 +148,7 @@ fn a_hold_by_hand_ends_with_up_and_with_move() {
 /// unserved, or held until an operator lifts that.
 #[test]
 fn a_successor_that_stands_still_leaves_the_volume_served() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.signal(B, Signal::SIGSTOP);
     let told = cluster.adm(A, &["move", RES, NAMES[B]]);
     assert!(

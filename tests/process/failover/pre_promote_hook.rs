@@ -25,13 +25,13 @@ pub(crate) fn put_file(etc: &Path, name: &str, content: &str, mode: u32) {
 
 /// A pair in which kvm-a serves. The hook notes what it reads, and then runs the file `answer`, if there is one.
 fn asking(timing: &'static str) -> Cluster {
-    let mut cluster = Cluster::new(&Setup::default().timing(timing));
+    let mut cluster = Setup::default().timing(timing).prepare();
     let (etc, dir) = (cluster.dir.join("etc"), cluster.dir.display());
     let script = format!("cat >> {dir}/asked\n[ ! -e {dir}/answer ] || . {dir}/answer");
     put_hook(&etc, "pre-promote", &script);
     // A hook that follows prevents nothing, whatever it answers.
     put_hook(&etc, "post-promote", "exit 1");
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     cluster
 }
 
@@ -178,7 +178,7 @@ fn a_hook_that_cannot_be_run_prevents_nothing_and_its_cause_is_named() {
 #[test]
 fn a_node_that_is_wrongly_confirmed_as_dead_acknowledges_nothing_and_raises_an_alarm() {
     require!(am_root() && have(&["ip", "nft"]));
-    let mut cluster = Cluster::serving(&Setup::default().firewalled().timing("relaxed"));
+    let mut cluster = Setup::default().firewalled().timing("relaxed").serving();
     cluster.attach(A).write(0, &[1; 4096]).unwrap();
     let socket = cluster.nbd_socket(A);
     let mut old = wait_for("a client is attached", PATIENCE, || {

@@ -14,6 +14,7 @@ use testkit::nbd::Nbd;
 use crate::costs::idle::resident;
 use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::now;
+use crate::support::records::reboot;
 
 const MIB: u64 = 1 << 20;
 /// How much a Primary may grow while its peer hangs: by what guests may be ahead of it, and by the idle buffers that
@@ -21,7 +22,7 @@ const MIB: u64 = 1 << 20;
 const GROWTH_MAX: u64 = AheadTerms::BYTES_MAX + 32 * MIB;
 
 pub(crate) fn serving(resource: &'static str) -> Cluster {
-    Cluster::serving(&Setup::default().resource(resource))
+    Setup::default().resource(resource).serving()
 }
 
 /// 200 writes over 40 blocks, each answered before the next.
@@ -133,7 +134,7 @@ fn under_b_a_pair_that_dies_together_comes_back_with_all_that_was_answered() {
     write_some(&mut nbd);
     cluster.kill(B);
     cluster.restart(A);
-    cluster.start(B);
+    cluster.start(B).unwrap();
     let mut nbd = cluster.attach_once_served(A, Duration::from_secs(1));
     for block in 0..40 {
         assert_eq!(nbd.read(block * 4096, 4096).unwrap(), newest(block));
@@ -209,14 +210,15 @@ fn the_protocol_changes_while_a_guest_writes() {
 /// A peer that falls behind leaves the view; the guest goes on, and the peer catches up by itself.
 #[test]
 fn under_a_a_peer_that_cannot_keep_up_is_left_behind_and_catches_up() {
-    let mut cluster = Cluster::new(&Setup {
+    let setup = Setup {
         resource: "protocol = \"A\"\nfailover = \"manual\"\n\
                    [resource.vm-web.congestion]\npolicy = \"pull-ahead\"\nbytes = \"64KiB\"\n",
         // On a busy machine the view would do without a peer that stands still before it falls behind.
         timing: "relaxed",
         ..Setup::default()
-    });
-    cluster.bring_up();
+    };
+    let mut cluster = setup.prepare();
+    cluster.bring_up().unwrap();
     let mut nbd = cluster.attach(A);
     cluster.signal(B, Signal::SIGSTOP);
     write_some(&mut nbd);
@@ -239,21 +241,22 @@ fn under_a_a_peer_that_hangs_costs_no_more_memory_than_guests_may_be_ahead() {
     const LIMIT_REACHED_WITHIN: Duration = Duration::from_millis(1500);
     // Disks in memory: a slow one would hold guests before the limit does.
     let disks = TestDir::under(Path::new("/dev/shm"), "disks");
-    let mut cluster = Cluster::new(&Setup {
+    let setup = Setup {
         disk_len: DISK_LEN,
         // Only the limit in bytes may hold guests here, and not the age of what the peer lacks.
         resource: "protocol = \"A\"\nfailover = \"manual\"\n\
                    [resource.vm-web.congestion]\nage = \"60s\"\n",
         timing: "relaxed",
         ..Setup::default()
-    });
+    };
+    let mut cluster = setup.prepare();
     for node in [A, B] {
         let disk = disks.join(NAMES[node]);
         sparse_file(&disk, DISK_LEN);
         fs::remove_file(cluster.disk(node)).unwrap();
         symlink(disk, cluster.disk(node)).unwrap();
     }
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE).unwrap();
     let before = resident(cluster.pid(A));
     let mut seen = Vec::new();
@@ -291,8 +294,8 @@ fn under_a_what_the_peer_kept_through_a_power_cut_is_not_overwritten_by_a_plain_
     write_some(&mut nbd);
     cluster.kill(A);
     drop(nbd);
-    assert!(!cluster.reboot(A), "its replica was open");
-    cluster.start(A);
+    assert!(!reboot(&cluster, A), "its replica was open");
+    cluster.start(A).unwrap();
     cluster.wait_field(A, "/peers/0/connection", "Connected");
     let begun = now();
     let plain = cluster.adm(A, &["primary", RES]).exits(4);

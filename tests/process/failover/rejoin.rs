@@ -8,6 +8,7 @@ use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, RES, Setup};
 use crate::support::programs::hold_for;
+use crate::support::records::reboot;
 
 /// Longer than any grant of the `fast` profile.
 const GRANT_OVER: Duration = Duration::from_secs(1);
@@ -20,16 +21,16 @@ fn serves_nobody(cluster: &Cluster, node: usize) {
     hold_for(GRANT_OVER, || {
         let answer = Nbd::attach(&cluster.nbd_socket(node), RES, Duration::from_millis(200))
             .and_then(|mut nbd| nbd.read(0, 4096));
-        assert!(answer.is_err(), "it answered\n{}", cluster.logs());
+        assert!(answer.is_err(), "it answered");
     });
 }
 
 /// Starts `kvm-a`, then the arbitrator, and panics unless only both together serve what was written.
 #[track_caller]
 fn returns_with_the_arbitrator(cluster: &mut Cluster, written: u8) {
-    cluster.start(A);
+    cluster.start(A).unwrap();
     serves_nobody(cluster, A);
-    cluster.start(ARBITRATOR);
+    cluster.start(ARBITRATOR).unwrap();
     cluster.wait_primary(A);
     assert_eq!(cluster.attach(A).read(0, 4096).unwrap(), [written; 4096]);
 }
@@ -39,7 +40,7 @@ fn returns_with_the_arbitrator(cluster: &mut Cluster, written: u8) {
 /// in sync.
 #[test]
 fn a_primary_that_returns_alone_waits_for_a_second_voter() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.kill(B);
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[1; 4096]).unwrap();
@@ -51,7 +52,7 @@ fn a_primary_that_returns_alone_waits_for_a_second_voter() {
 
     cluster.kill(ARBITRATOR);
     cluster.kill(A);
-    assert!(!cluster.reboot(A), "it was closed in order");
+    assert!(!reboot(&cluster, A), "it was closed in order");
     returns_with_the_arbitrator(&mut cluster, 1);
 
     cluster.rejoin(B);
@@ -59,7 +60,7 @@ fn a_primary_that_returns_alone_waits_for_a_second_voter() {
     for node in [A, B, ARBITRATOR] {
         cluster.kill(node);
     }
-    assert!(!cluster.reboot(A), "it was closed in order");
+    assert!(!reboot(&cluster, A), "it was closed in order");
     returns_with_the_arbitrator(&mut cluster, 2);
     cluster.rejoin(B);
 }
@@ -68,16 +69,16 @@ fn a_primary_that_returns_alone_waits_for_a_second_voter() {
 #[test]
 fn any_two_nodes_that_return_after_a_power_cut_serve_what_was_written() {
     for back in [[ARBITRATOR, B], [A, B]] {
-        let mut cluster = Cluster::serving(&Setup::default());
+        let mut cluster = Setup::default().serving();
         cluster.attach(A).write(0, &[1; 4096]).unwrap();
         for node in [A, B, ARBITRATOR] {
             cluster.kill(node);
         }
         for node in [A, B] {
-            cluster.reboot(node);
+            reboot(&cluster, node);
         }
         for node in back {
-            cluster.start(node);
+            cluster.start(node).unwrap();
         }
         let serving = cluster.wait_any_primary();
         assert_eq!(cluster.attach(serving).read(0, 4096).unwrap(), [1; 4096]);
@@ -88,7 +89,7 @@ fn any_two_nodes_that_return_after_a_power_cut_serve_what_was_written() {
 /// next one stops. The old Primary wakes up while only the arbitrator knows that it was replaced.
 #[test]
 fn nodes_that_are_paused_one_after_the_other_serve_the_newest_data() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     for (nr, old, new) in [(1, A, B), (3, B, A)] {
         cluster.attach(old).write(0, &[nr; 4096]).unwrap();
         cluster.signal(old, Signal::SIGSTOP);

@@ -28,7 +28,7 @@ fn wait_without_vote(cluster: &Cluster, node: usize) {
 
 #[test]
 fn an_arbitrator_whose_store_is_lost_votes_again_by_one_order() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     lose_voter_store(&mut cluster, ARBITRATOR);
     wait_for("it is missed", PATIENCE, || {
         let shown = cluster.adm(A, &["status", "--json"]).stdout;
@@ -40,7 +40,7 @@ fn an_arbitrator_whose_store_is_lost_votes_again_by_one_order() {
     let silent = cluster.adm(A, &["voter", "readmit", NAMES[ARBITRATOR]]);
     assert_contains!(silent.stderr, "start its daemon");
     assert!(begun.elapsed() < 2 * LIMIT, "{silent:?}");
-    cluster.start(ARBITRATOR);
+    cluster.start(ARBITRATOR).unwrap();
     wait_without_vote(&cluster, ARBITRATOR);
     // Either node can be asked.
     cluster
@@ -61,16 +61,16 @@ fn an_arbitrator_whose_store_is_lost_votes_again_by_one_order() {
 /// the old one.
 #[test]
 fn an_arbitrator_is_readmitted_as_soon_as_it_was_started() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     lose_voter_store(&mut cluster, ARBITRATOR);
-    cluster.start(ARBITRATOR);
+    cluster.start(ARBITRATOR).unwrap();
     let order = cluster.adm(A, &["voter", "readmit", NAMES[ARBITRATOR]]);
     assert_contains!(order.stderr, "votes again");
 }
 
 #[test]
 fn a_host_and_then_the_other_ones_disk_are_replaced_under_a_writer() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     lose_voter_store(&mut cluster, B);
@@ -81,7 +81,7 @@ fn a_host_and_then_the_other_ones_disk_are_replaced_under_a_writer() {
     }
     // Closed at once, since `create-md` refuses a disk that a process has open for writing.
     sparse_file(cluster.disk(B), 64 * MIB);
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.adm(B, &["create-md", RES]).ok();
     cluster.adm(B, &["up", RES]).ok();
     wait_without_vote(&cluster, B);
@@ -111,7 +111,7 @@ fn a_host_and_then_the_other_ones_disk_are_replaced_under_a_writer() {
 /// Story: the peer is behind, and the disk with the newer copy is mistaken for a dead one.
 #[test]
 fn the_only_copy_is_not_forgotten_for_a_new_disk() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.kill(B);
     cluster.wait_in_sync(A, 1);
     let refused = cluster.adm(A, &["detach", RES]).exits(4);
@@ -161,13 +161,13 @@ fn assert_both_hold(cluster: &mut Cluster, written: &[(u64, u8)]) {
 /// LV within seconds of its `lvcreate`, before an operator can give an order.
 #[test]
 fn a_disk_made_anew_under_its_old_name_gets_everything() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     nbd.flush().unwrap();
     cluster.kill(B);
     fs::remove_file(cluster.disk(B)).unwrap();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_field(B, "/volumes/0/disk", "Attaching");
     nbd.write(9 * MIB, &vec![9; 1 << 20]).unwrap();
     make_disk_anew(&cluster, B);
@@ -191,7 +191,7 @@ fn fail_disk_beneath(cluster: &Cluster, nbd: &mut Nbd) {
 /// Story: the disk beneath a guest dies, and a new LV gets its name. The guest stays where it is, and notices nothing.
 #[test]
 fn a_primary_gets_a_new_disk_while_its_guest_writes() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     nbd.flush().unwrap();
@@ -220,7 +220,7 @@ fn a_primary_gets_a_new_disk_while_its_guest_writes() {
 /// resource would be served here, which never came.
 #[test]
 fn up_names_the_node_that_can_serve_after_a_primary_without_a_disk_was_taken_down() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     for order in ["detach", "down"] {
         cluster.adm(A, &[order, RES]).ok();
     }
@@ -234,7 +234,7 @@ fn up_names_the_node_that_can_serve_after_a_primary_without_a_disk_was_taken_dow
 /// Story: the new disk has another name, and the file first names wrong ones. The guest stays where it is all the time.
 #[test]
 fn a_primary_gets_a_disk_with_another_path_while_its_guest_writes() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     nbd.flush().unwrap();
@@ -288,7 +288,7 @@ fn a_primary_gets_a_disk_with_another_path_while_its_guest_writes() {
 /// disk.
 #[test]
 fn replace_disk_takes_another_path_and_leaves_the_guest_where_it_is() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     nbd.flush().unwrap();
@@ -313,7 +313,7 @@ fn replace_disk_takes_another_path_and_leaves_the_guest_where_it_is() {
 /// recorded Primary then has an empty disk, and metadata that call it newest.
 #[test]
 fn a_primary_whose_disk_was_exchanged_leaves_its_guests_to_the_other_node() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     nbd.flush().unwrap();
@@ -321,13 +321,13 @@ fn a_primary_whose_disk_was_exchanged_leaves_its_guests_to_the_other_node() {
     cluster.kill(A);
     cluster.kill(B);
     make_disk_anew(&cluster, A);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.wait_field(A, "/volumes/0/disk", "Inconsistent");
     let refused = cluster
         .adm(A, &["--timeout", "2s", "primary", RES])
         .exits(4);
     assert_contains!(refused, "E0449");
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_both_up_to_date(B);
     assert_both_hold(&mut cluster, &[(5, 7)]);
 }
@@ -336,7 +336,7 @@ fn a_primary_whose_disk_was_exchanged_leaves_its_guests_to_the_other_node() {
 /// it is complete.
 #[test]
 fn the_only_copy_on_another_disk_is_served_once_people_say_that_it_is_the_same() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.kill(B);
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
@@ -371,7 +371,7 @@ fn told<'t>(text: &'t str, flag: &str) -> &'t str {
 /// refused, and then confirmed all the same. The data are whole, and each refusal names the next step back.
 #[test]
 fn the_only_copy_whose_metadata_were_forgotten_is_served_again() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     nbd.flush().unwrap();
@@ -393,7 +393,7 @@ fn the_only_copy_whose_metadata_were_forgotten_is_served_again() {
     let made = cluster.adm(A, &[&forget[..], &[yes]].concat());
     assert_contains!(made.stderr, "is given up");
     made.ok();
-    cluster.start(A);
+    cluster.start(A).unwrap();
 
     let refused = cluster.adm(A, &["up", RES]).exits(4);
     assert_contains!(refused, "E0429");
@@ -410,7 +410,7 @@ fn the_only_copy_whose_metadata_were_forgotten_is_served_again() {
 /// administrator knows that the disk on kvm-a is the old one.
 #[test]
 fn a_disk_without_its_metadata_serves_where_the_other_host_is_gone() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     nbd.flush().unwrap();
@@ -419,7 +419,7 @@ fn a_disk_without_its_metadata_serves_where_the_other_host_is_gone() {
     cluster.kill(A);
     cluster.kill(B);
     fs::remove_file(cluster.disk(A).with_extension("md")).unwrap();
-    cluster.start(A);
+    cluster.start(A).unwrap();
     // The new replica takes the place of the old one in the view, which is right while the other host lives.
     let overwrite = format!("--yes-overwrite={}", cluster.disk(A).display());
     cluster.adm(A, &["create-md", RES, &overwrite]).ok();
@@ -445,7 +445,9 @@ fn a_disk_without_its_metadata_serves_where_the_other_host_is_gone() {
 /// Story: the link to the other site is slow, so a copy of the disk is carried there. Guests write meanwhile.
 #[test]
 fn a_copy_that_was_carried_to_the_other_site_gets_only_what_differs() {
-    let mut cluster = Cluster::new(&Setup::default().nbd("[resync]\nchecksum-first = true\n"));
+    let mut cluster = Setup::default()
+        .nbd("[resync]\nchecksum-first = true\n")
+        .prepare();
     cluster.bring_up_alone();
     let mut nbd = cluster.attach(A);
     // The mark of a partition table.
@@ -455,7 +457,7 @@ fn a_copy_that_was_carried_to_the_other_site_gets_only_what_differs() {
     fs::copy(cluster.disk(A), cluster.disk(B)).unwrap();
     nbd.write(7 * MIB, &vec![9; 1 << 20]).unwrap();
     fs::remove_file(cluster.disk(B).with_extension("md")).unwrap();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     let copy = format!("--yes-overwrite={}", cluster.disk(B).display());
     cluster.adm(B, &["create-md", RES, "--force", &copy]).ok();
     cluster.adm(B, &["up", RES]).ok();
@@ -472,7 +474,7 @@ fn a_copy_that_was_carried_to_the_other_site_gets_only_what_differs() {
 /// Story: the files name a disk that is too short. The resource must not be moved away or taken down for it.
 #[test]
 fn a_disk_that_cannot_be_used_is_refused_before_anything_is_taken_down() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let file = cluster.resource_file();
     let text = fs::read_to_string(&file).unwrap();
     let short = cluster.dir.join("short.img");
@@ -497,7 +499,7 @@ fn a_disk_that_cannot_be_used_is_refused_before_anything_is_taken_down() {
 /// second node and became the first: after a restart it had no replica and no vote.
 #[test]
 fn a_host_of_another_name_does_not_take_the_place_of_the_one_that_is_left() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.fail_over_to(B);
     let files = ["etc/twinblk.toml", "etc/resources.d/vm-web.toml"].map(|it| cluster.dir.join(it));
     let rename = |from: &str, to: &str| {
@@ -523,7 +525,7 @@ fn a_host_of_another_name_does_not_take_the_place_of_the_one_that_is_left() {
     });
     cluster.kill(B);
     rename("kvm-c", "kvm-a");
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_primary(B);
 }
 
@@ -538,7 +540,7 @@ fn copy_replica(cluster: &Cluster, node: usize, from: &str, to: &str) {
 /// Story: an administrator stops a daemon and puts both of its volumes back to last night's backup.
 #[test]
 fn a_replica_that_was_put_back_to_a_backup_is_noticed() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let write = |cluster: &Cluster, at: u64| {
         let mut nbd = cluster.attach(A);
         nbd.write(at * MIB, &vec![7; 1 << 20]).unwrap();
@@ -552,7 +554,7 @@ fn a_replica_that_was_put_back_to_a_backup_is_noticed() {
     cluster.rejoin(B);
     assert_both_hold(&mut cluster, &[(5, 7)]);
     // If this is the only copy, no peer has what it lacks, so an operator must confirm.
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.adm(A, &["primary", RES]).ok();
     cluster.adm(A, &["down", RES]).ok();
     copy_replica(&cluster, A, "", ".kept");
@@ -575,7 +577,7 @@ fn a_replica_that_was_put_back_to_a_backup_is_noticed() {
 /// Story: the volumes of both hosts are put back to last night's backup. Their voter stores know that there was more.
 #[test]
 fn replicas_that_were_both_put_back_serve_only_by_order() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let write = |cluster: &Cluster, at: u64| {
         let mut nbd = cluster.attach(A);
         nbd.write(at * MIB, &vec![7; 1 << 20]).unwrap();
@@ -589,14 +591,14 @@ fn replicas_that_were_both_put_back_serve_only_by_order() {
     // A crash hides a backup that is newer than the last start.
     cluster.kill(A);
     cluster.kill(B);
-    cluster.start(A);
-    cluster.start(B);
+    cluster.start(A).unwrap();
+    cluster.start(B).unwrap();
     cluster.wait_both_up_to_date(cluster.wait_any_primary());
     cluster.kill(A);
     cluster.kill(B);
     for node in [A, B] {
         copy_replica(&cluster, node, ".kept", "");
-        cluster.start(node);
+        cluster.start(node).unwrap();
     }
     for node in [A, B] {
         cluster.wait_field(node, "/volumes/0/disk", "Inconsistent");
@@ -633,7 +635,7 @@ fn replicas_that_were_both_put_back_serve_only_by_order() {
 /// what would have shown that the volumes are old.
 #[test]
 fn a_host_that_was_put_back_without_its_voter_store_is_compared() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     copy_replica(&cluster, B, "", ".kept");
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
@@ -641,7 +643,7 @@ fn a_host_that_was_put_back_without_its_voter_store_is_compared() {
     drop(nbd);
     lose_voter_store(&mut cluster, B);
     copy_replica(&cluster, B, ".kept", "");
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.adm(B, &["up", "all"]).ok();
     wait_without_vote(&cluster, B);
     cluster.adm(A, &["voter", "readmit", NAMES[B]]).ok();
@@ -653,7 +655,7 @@ fn a_host_that_was_put_back_without_its_voter_store_is_compared() {
 /// disk, too. The Primary serves on, but after a restart it would not, and it could never have a second copy again.
 #[test]
 fn a_primary_alone_among_new_voters_stays_and_begins_again_by_force() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let without_vote = |count: usize| {
         move |status: &serde_json::Value| {
             let nodes = status["without_vote"].as_array();
@@ -663,12 +665,12 @@ fn a_primary_alone_among_new_voters_stays_and_begins_again_by_force() {
     cluster.kill(B);
     cluster.wait_in_sync(A, 1);
     lose_voter_store(&mut cluster, ARBITRATOR);
-    cluster.start(ARBITRATOR);
+    cluster.start(ARBITRATOR).unwrap();
     cluster.wait_status(A, "the arbitrator has no vote", without_vote(1));
     let refused = cluster.adm(A, &["reexec"]).exits(5);
     assert_contains!(refused, "no quorum");
     fs::remove_file(cluster.state_dir(B).join("voter-store")).unwrap();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.adm(B, &["up", "all"]).ok();
     cluster.wait_status(A, "nobody else has a vote", without_vote(2));
     let force = ["primary", RES, "--force"];

@@ -13,12 +13,12 @@ use crate::support::programs::wait_for;
 
 /// `kvm-a` serves both resources.
 fn cluster_with_scratch(setup: &Setup) -> Cluster {
-    let mut cluster = Cluster::new(setup);
+    let mut cluster = setup.prepare();
     cluster
         .add_resources(&[SCRATCH.to_owned()], 8 << 20)
         .unwrap();
     cluster.adm_on_both(&["create-md", SCRATCH]);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     cluster.adm_on_both(&["up", SCRATCH]);
     cluster.adm(A, &["primary", SCRATCH]).ok();
     wait_mirrored(&cluster, A);

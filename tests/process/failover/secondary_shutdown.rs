@@ -51,12 +51,12 @@ fn holds_nobody(cluster: &mut Cluster, leave: impl Fn(&mut Cluster), back: impl 
         }
         seen.push(took);
     }
-    panic!("a write took {seen:?}\n{}", cluster.logs());
+    panic!("a write took {seen:?}");
 }
 
 #[test]
 fn guests_do_not_wait_for_a_secondary_that_leaves_in_order() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     for node in [A, B] {
         holds_nobody(
             &mut cluster,
@@ -67,7 +67,7 @@ fn guests_do_not_wait_for_a_secondary_that_leaves_in_order() {
     holds_nobody(
         &mut cluster,
         |cluster| cluster.terminate(B, PATIENCE),
-        |cluster| cluster.start(B),
+        |cluster| cluster.start(B).unwrap(),
     );
 }
 
@@ -75,7 +75,7 @@ fn guests_do_not_wait_for_a_secondary_that_leaves_in_order() {
 /// itself, so the guests of the other host run on while it is away.
 #[test]
 fn without_an_arbitrator_a_secondary_that_leaves_in_order_holds_nobody() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.kill(ARBITRATOR);
     holds_nobody(
         &mut cluster,
@@ -87,7 +87,7 @@ fn without_an_arbitrator_a_secondary_that_leaves_in_order_holds_nobody() {
         |cluster| {
             let alone = cluster.wait_primary(A);
             assert_eq!(alone["in_sync"], serde_json::json!([NAMES[A]]));
-            cluster.start(B);
+            cluster.start(B).unwrap();
         },
     );
 }

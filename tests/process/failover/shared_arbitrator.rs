@@ -17,8 +17,7 @@ use twinblk::voter_store::{StoreIdentity, VoterStore};
 use self::arbitrator::{Arbitrator, OTHER_PROGRAM, name};
 use self::pairs::Pairs;
 use crate::costs::idle::{resident, unshared};
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, RES, Setup};
-use crate::support::concurrency::Turn;
+use crate::support::cluster::{A, ARBITRATOR, B, PATIENCE, RES, Setup};
 use crate::support::programs::{now, wait_for};
 
 /// Pairs of one arbitrator, and those of them that are behind one switch.
@@ -174,13 +173,12 @@ fn store_in_memory(arbitrator: &Arbitrator, cluster: usize) -> File {
 /// same names for nodes and resource.
 #[test]
 fn a_further_pair_joins_a_running_arbitrator_by_one_command() {
-    let turn = Turn::take();
     let setup = Setup::default()
         .disk_len(16 << 20)
         .timing("default")
         .tls("required");
-    let mut first = Cluster::serving_within(&turn, &setup);
-    let mut second = Cluster::within(None, &setup);
+    let mut first = setup.serving();
+    let mut second = setup.prepare_without_turn();
     let file = second.dir.join("etc/twinblk.toml");
     let [shared, own] = [&first, &second].map(|it| format!(":{}\"", it.ports[ARBITRATOR]));
     let text = fs::read_to_string(&file).unwrap().replace(&own, &shared);
@@ -191,10 +189,10 @@ fn a_further_pair_joins_a_running_arbitrator_by_one_command() {
     }
     let tokens = second.with_state(A, &["init", "lab2"]).ok();
     let tokens: Vec<&str> = tokens.lines().collect();
-    second.start(A);
+    second.start(A).unwrap();
     second.adm(A, &["up", RES]).ok();
     second.with_state(B, &["join", tokens[0]]).ok();
-    second.start(B);
+    second.start(B).unwrap();
     second.adm(B, &["up", RES]).ok();
 
     let add = |file: &std::path::Path| {

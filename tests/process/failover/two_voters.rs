@@ -12,7 +12,7 @@ use crate::support::programs::{Ran, hold_for, twinadm};
 const TAKEOVER: Duration = Duration::from_millis(1500);
 
 fn pair_alone() -> Cluster {
-    let mut cluster = Cluster::new(&Setup::default().tls("off"));
+    let mut cluster = Setup::default().tls("off").prepare();
     let file = cluster.config_file();
     let text = fs::read_to_string(&file).unwrap();
     let (head, rest) = text.split_once("[node.arb]").unwrap();
@@ -23,7 +23,7 @@ fn pair_alone() -> Cluster {
     .unwrap();
     for node in [A, B] {
         cluster.adm(node, &["create-md", RES]).ok();
-        cluster.start(node);
+        cluster.start(node).unwrap();
     }
     cluster.adm_on_both(&["up", RES]);
     cluster.adm(A, &["primary", RES]).ok();
@@ -82,7 +82,7 @@ fn without_an_arbitrator_only_a_typed_force_replaces_a_dead_primary() {
     assert_eq!(nbd.read(0, 8192).unwrap(), [[1; 4096], [2; 4096]].concat());
     nbd.write(8192, &[3; 4096]).unwrap();
 
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_field(A, "/problem", "E0301");
     let resolve = [
         "split-brain",

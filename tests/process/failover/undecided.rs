@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, PATIENCE, RES, Setup};
 use crate::support::programs::{am_root, have, wait_for};
 
 /// Offset of the kind of a datagram's first part in a UDP packet, in bits (docs/dev/protocol.md).
@@ -14,7 +14,7 @@ const ACCEPT: u8 = 6;
 #[test]
 fn a_promotion_that_times_out_is_undecided_and_is_withdrawn_when_the_voters_are_back() {
     require!(am_root() && have(&["ip", "nft"]));
-    let cluster = Cluster::serving(&Setup::default().firewalled());
+    let cluster = Setup::default().firewalled().serving();
     cluster.adm(A, &["secondary", RES]).ok();
     // Otherwise a round of B, which only wants to read the view, may finish the promotion.
     cluster.adm(B, &["down", RES]).ok();

@@ -10,9 +10,9 @@ use nix::unistd::Pid;
 use test_common::files::write_with_mode;
 
 use super::live_move::DIRECT;
-use super::{DOMAIN, Hosts, LIMIT, configure, libvirts_of};
+use super::{DOMAIN, LIMIT, configure, libvirts_of};
 use crate::admin::tasks::ended_recovery;
-use crate::support::cluster::{A, B, Cluster, RES, Setup};
+use crate::support::cluster::{A, B, RES, Setup};
 use crate::support::programs::{am_root, have, program, run, wait_until};
 
 const UUID: &str = "5d1c7f0e-8b3a-4c52-9e61-2a7b4f90c3d8";
@@ -25,7 +25,10 @@ fn a_restore_into_a_new_cluster_defines_the_guest_with_its_state() {
             && am_root()
             && Path::new(FIRMWARE).exists()
     );
-    let mut cluster = Cluster::new(&Setup::default().timing("default").disk_len(4 << 20));
+    let mut cluster = Setup::default()
+        .timing("default")
+        .disk_len(4 << 20)
+        .prepare();
     let roots = cluster.dir.join("libvirt-").display().to_string();
     let libvirts = libvirts_of(&mut cluster);
     configure(&cluster, "on-failover = \"leave\"\n");
@@ -52,7 +55,7 @@ fn a_restore_into_a_new_cluster_defines_the_guest_with_its_state() {
     };
     let saved = ["variables", "secrets"];
     set_state(saved);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
 
     let dir = cluster.dir.join("backups");
     let path = dir.to_str().unwrap();
@@ -152,13 +155,14 @@ esac
 
 #[test]
 fn a_guest_without_snapshots_is_backed_up_while_it_writes_and_never_suffers() {
-    let Some(hosts) = Hosts::live(
-        &Setup::default().timing("relaxed").disk_len(8 << 20),
-        DIRECT,
-    ) else {
+    let Some(hosts) = Setup::default()
+        .timing("relaxed")
+        .disk_len(8 << 20)
+        .live(DIRECT)
+    else {
         return;
     };
-    let cluster = &hosts.cluster;
+    let cluster = &hosts;
     require!(cluster.adm(A, &["snapshot", "create", RES, "s"]).code != Some(0));
     let (bin, dir, scratch) = (
         cluster.dir.join("bin"),

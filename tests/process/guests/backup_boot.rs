@@ -10,7 +10,7 @@ use serde_json::Value;
 use testkit::libvirt::Libvirt;
 
 use super::{BOOT, DOMAIN, configure, processes_with, write_boot_sector};
-use crate::support::cluster::{A, B, Cluster, RES, Setup};
+use crate::support::cluster::{A, B, RES, Setup};
 use crate::support::programs::{Ran, am_root, have, program, run, twinadm, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -133,7 +133,10 @@ fn a_backup_boots_after_both_hosts_are_lost() {
         ]) && am_root()
             && Path::new(VARIABLES).exists()
     );
-    let mut cluster = Cluster::new(&Setup::default().timing("relaxed").disk_len(2 << 20));
+    let mut cluster = Setup::default()
+        .timing("relaxed")
+        .disk_len(2 << 20)
+        .prepare();
     let roots = cluster.dir.join("libvirt-").display().to_string();
     let libvirts = [
         Libvirt::install(&mut cluster, A).unwrap(),
@@ -151,7 +154,7 @@ fn a_backup_boots_after_both_hosts_are_lost() {
     for node in [A, B] {
         write_boot_sector(&cluster.disk(node), BOOT);
     }
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
 
     // Backup 1 is of a guest with UEFI and a TPM, and backup 2 of one that runs the boot sector.
     let tpm = state.join(format!("swtpm/{UUID}/tpm2"));

@@ -10,7 +10,7 @@ use testkit::libvirt::Libvirt;
 use testkit::nbd::Nbd;
 
 use crate::guests::BOOT;
-use crate::support::cluster::{A, Cluster, NAMES, RES, Setup};
+use crate::support::cluster::{A, NAMES, RES, Setup};
 use crate::support::programs::{am_root, have, wait_for, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -34,14 +34,14 @@ fn wait_for_ticks(disk: &Path) {
 fn a_running_guest_moves_into_a_resource_and_out_again() {
     let programs = ["libvirtd", "virsh", "qemu-system-x86_64", "unshare"];
     require!(have(&programs) && am_root());
-    let mut cluster = Cluster::new(&Setup::default().timing("default").disk_len(LEN));
+    let mut cluster = Setup::default().timing("default").disk_len(LEN).prepare();
     let libvirt = Libvirt::start(&[], &cluster.dir.join("libvirt"), 7).unwrap();
     let file = cluster.config_file();
     let table = format!("[node.{}]\n", NAMES[A]);
     let with = format!("{table}libvirt = \"{}\"\n", libvirt.uri());
     let text = fs::read_to_string(&file).unwrap().replace(&table, &with);
     fs::write(&file, text).unwrap();
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
 
     let old = cluster.dir.join("old.img");
     sparse_file(&old, LEN);

@@ -8,7 +8,7 @@ use serde_json::Value;
 use test_common::files::{edit, write_with_mode};
 use testkit::guest::{Guest, Key, Manner};
 
-use super::{DOMAIN, Hosts, LIMIT, configure, libvirts_of};
+use super::{DOMAIN, LIMIT, configure, libvirts_of};
 use crate::support::cluster::{A, B, Cluster, RES, Setup};
 use crate::support::programs::{am_root, have, poll, wait_until};
 use crate::support::webhook::{Webhook, write_chat_file};
@@ -16,11 +16,11 @@ use crate::support::webhook::{Webhook, write_chat_file};
 const STAYS_OFF: &str = "W0340";
 
 /// Two hosts that post to `webhook`, and whose mail is appended to the file `mails`. The guest runs on kvm-a.
-fn notifying_hosts(webhook: &Webhook) -> Option<(Hosts, Guest)> {
+fn notifying_hosts(webhook: &Webhook) -> Option<(Cluster, Guest)> {
     if !have(&["libvirtd", "virsh", "qemu-system-x86_64", "unshare", "curl"]) || !am_root() {
         return None;
     }
-    let mut cluster = Cluster::new(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").prepare();
     let (bin, mails) = (cluster.dir.join("bin"), cluster.dir.join("mails"));
     fs::create_dir_all(&bin).unwrap();
     let script = format!("#!/bin/sh\ncat >> '{}'\n", mails.display());
@@ -38,16 +38,16 @@ fn notifying_hosts(webhook: &Webhook) -> Option<(Hosts, Guest)> {
         let disk = cluster.adm(node, &["guest", "xml", RES]).ok();
         guest.define(&libvirts[node], &disk).unwrap();
     }
-    cluster.bring_up();
-    Some((Hosts::of(cluster, libvirts), guest))
+    cluster.bring_up().unwrap();
+    Some((cluster.with_libvirts(libvirts), guest))
 }
 
 /// Waits until the exits and kills in the history of `node` are as many as `wanted`, and contain those words.
 #[track_caller]
-fn assert_history(hosts: &Hosts, node: usize, wanted: &[&str]) {
+fn assert_history(hosts: &Cluster, node: usize, wanted: &[&str]) {
     let mut texts = Vec::new();
     poll(LIMIT, || {
-        let report = hosts.cluster.adm(node, &["history", RES, "-o", "json"]);
+        let report = hosts.adm(node, &["history", RES, "-o", "json"]);
         let report: Value = serde_json::from_str(&report.stdout).ok()?;
         let entries = report["entries"].as_array()?.iter();
         let exits = entries.filter(|it| it["kind"] == "exit" || it["kind"] == "kill");
@@ -58,17 +58,13 @@ fn assert_history(hosts: &Hosts, node: usize, wanted: &[&str]) {
         .iter()
         .zip(wanted)
         .all(|(it, words)| it.contains(words));
-    assert!(
-        agrees && texts.len() == wanted.len(),
-        "{texts:#?}\n{}",
-        hosts.cluster.logs()
-    );
+    assert!(agrees && texts.len() == wanted.len(), "{texts:#?}");
 }
 
 #[track_caller]
-fn wait_mail(hosts: &Hosts, words: &str) {
+fn wait_mail(hosts: &Cluster, words: &str) {
     wait_until(&format!("a mail says: {words}"), 3 * LIMIT, || {
-        fs::read_to_string(hosts.cluster.dir.join("mails")).is_ok_and(|it| it.contains(words))
+        fs::read_to_string(hosts.dir.join("mails")).is_ok_and(|it| it.contains(words))
     });
 }
 
@@ -78,7 +74,7 @@ fn each_end_of_a_guest_is_reported_with_its_cause() {
     let Some((mut hosts, guest)) = notifying_hosts(&webhook) else {
         return;
     };
-    let wait_boots = |hosts: &Hosts, boots| {
+    let wait_boots = |hosts: &Cluster, boots| {
         guest.wait_record("boots", |it| it.boots == boots).unwrap();
         hosts.wait_guest(A, "running");
     };
@@ -95,11 +91,11 @@ fn each_end_of_a_guest_is_reported_with_its_cause() {
     );
 
     signal(Signal::SIGTERM);
-    hosts.cluster.wait_problem(A, STAYS_OFF, "twinadm start");
+    hosts.wait_problem(A, STAYS_OFF, "twinadm start");
     wait_mail(&hosts, "the guest web shut down on kvm-a, and stays off");
-    hosts.cluster.adm(B, &["start", RES]).ok();
+    hosts.adm(B, &["start", RES]).ok();
     wait_boots(&hosts, 3);
-    hosts.cluster.wait_no_problem(A, STAYS_OFF);
+    hosts.wait_no_problem(A, STAYS_OFF);
 
     let panic_with = |action| {
         let words = ["set-lifecycle-action", DOMAIN, "crash", action, "--live"];
@@ -110,29 +106,29 @@ fn each_end_of_a_guest_is_reported_with_its_cause() {
     wait_boots(&hosts, 4);
     assert_history(&hosts, A, &["SIGKILL", "SIGTERM", "panicked"]);
     panic_with("preserve");
-    hosts.cluster.wait_problem(A, STAYS_OFF, "web panicked");
-    edit(&hosts.cluster.resource_file(), |text| {
+    hosts.wait_problem(A, STAYS_OFF, "web panicked");
+    edit(&hosts.resource_file(), |text| {
         text + "restart = \"always\"\n"
     });
-    hosts.cluster.adm(A, &["adjust"]).ok();
+    hosts.adm(A, &["adjust"]).ok();
     wait_boots(&hosts, 5);
     hosts.libvirt(A).virsh(&["destroy", DOMAIN]).ok();
     wait_boots(&hosts, 6);
-    edit(&hosts.cluster.resource_file(), |text| {
+    edit(&hosts.resource_file(), |text| {
         text.replace("restart = \"always\"\n", "")
     });
 
     // The guardian kills the guest of the dead daemon. Then the guest shuts down while no daemon runs at all.
-    hosts.cluster.wait_both_up_to_date(A);
-    hosts.cluster.kill(A);
+    hosts.wait_both_up_to_date(A);
+    hosts.kill(A);
     hosts.wait_guest(B, "running");
-    hosts.cluster.kill(B);
+    hosts.kill(B);
     kill(Pid::from_raw(hosts.process(B).unwrap()), Signal::SIGTERM).unwrap();
     guest.wait_state(hosts.libvirt(B), "shut off").unwrap();
-    hosts.cluster.start_all(&[A, B]);
-    hosts.cluster.wait_problem(B, STAYS_OFF, "twinadm stop");
-    hosts.cluster.adm(B, &["stop", RES]).ok();
-    hosts.cluster.wait_no_problem(B, STAYS_OFF);
+    hosts.start_all(&[A, B]);
+    hosts.wait_problem(B, STAYS_OFF, "twinadm stop");
+    hosts.adm(B, &["stop", RES]).ok();
+    hosts.wait_no_problem(B, STAYS_OFF);
 
     assert_history(&hosts, B, &["shut down on kvm-b"]);
     let on_a = [

@@ -7,13 +7,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::plain::running_after;
-use super::{Hosts, LIMIT, processes_with};
+use super::{LIMIT, processes_with};
 use crate::failover::pre_promote_hook::{put_file, put_hook};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES};
 use crate::support::programs::{hold_for, wait_for, wait_until};
 
 /// kvm-a runs the guest, and kvm-b has a hook `fence` that fails until the file `mended` is there.
-fn with_fence() -> Option<Hosts> {
+fn with_fence() -> Option<Cluster> {
     running_after(|cluster| {
         let dir = cluster.dir.display();
         let script = format!(
@@ -23,21 +23,19 @@ fn with_fence() -> Option<Hosts> {
     })
 }
 
-fn calls(hosts: &Hosts) -> usize {
-    let text = fs::read_to_string(hosts.cluster.dir.join("fenced")).unwrap_or_default();
+fn calls(hosts: &Cluster) -> usize {
+    let text = fs::read_to_string(hosts.dir.join("fenced")).unwrap_or_default();
     assert!(text.lines().all(|it| it == NAMES[A]), "{text}");
     text.lines().count()
 }
 
 /// Waits until kvm-b serves the volume, and says why its guest does not run.
 #[track_caller]
-fn wait_blocked(hosts: &Hosts) {
-    let status = hosts
-        .cluster
-        .wait_status(B, "its guest is blocked", |status| {
-            let said = status["status"].as_str().unwrap_or_default();
-            said.ends_with("the hook fence failed: no route to its board")
-        });
+fn wait_blocked(hosts: &Cluster) {
+    let status = hosts.wait_status(B, "its guest is blocked", |status| {
+        let said = status["status"].as_str().unwrap_or_default();
+        said.ends_with("the hook fence failed: no route to its board")
+    });
     assert!(status["role"] == "Primary" && status["guest"]["state"] == "blocked");
     let action = status["action"].as_str().unwrap();
     assert!(action.ends_with("twinadm confirm-fenced kvm-a"), "{action}");
@@ -50,19 +48,19 @@ fn a_guest_waits_for_the_fence_hook_also_after_a_restart_and_its_volume_does_not
     let Some(mut hosts) = with_fence() else {
         return;
     };
-    hosts.cluster.kill(A);
+    hosts.kill(A);
     wait_blocked(&hosts);
-    hosts.cluster.attach(B).write(1 << 20, &[1; 4096]).unwrap();
-    hosts.cluster.restart(B);
+    hosts.attach(B).write(1 << 20, &[1; 4096]).unwrap();
+    hosts.restart(B);
     wait_blocked(&hosts);
 
-    fs::write(hosts.cluster.dir.join("mended"), "").unwrap();
+    fs::write(hosts.dir.join("mended"), "").unwrap();
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 2);
 
     // Nobody is fenced for a guest that runs.
     let before = calls(&hosts);
-    hosts.cluster.restart(B);
+    hosts.restart(B);
     hosts.wait_guest(B, "running");
     hold_for(Duration::from_millis(500), || {
         assert_eq!(calls(&hosts), before)
@@ -77,14 +75,12 @@ fn a_fence_hook_that_cannot_be_run_releases_no_guest() {
     }) else {
         return;
     };
-    hosts.cluster.kill(A);
-    let status = hosts
-        .cluster
-        .wait_status(B, "the cause is named", |status| {
-            status["status"]
-                .as_str()
-                .is_some_and(|it| it.contains("CRLF"))
-        });
+    hosts.kill(A);
+    let status = hosts.wait_status(B, "the cause is named", |status| {
+        status["status"]
+            .as_str()
+            .is_some_and(|it| it.contains("CRLF"))
+    });
     assert_eq!(status["guest"]["state"], "blocked");
     assert_eq!(hosts.process(B), None);
 }
@@ -94,9 +90,9 @@ fn a_host_that_is_back_without_the_guest_need_not_be_fenced() {
     let Some(mut hosts) = with_fence() else {
         return;
     };
-    hosts.cluster.kill(A);
+    hosts.kill(A);
     wait_blocked(&hosts);
-    hosts.cluster.start(A);
+    hosts.start(A).unwrap();
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 2);
 }
@@ -108,26 +104,26 @@ fn the_guest_of_a_host_that_was_wrongly_confirmed_as_dead_is_killed_when_it_is_b
     let Some(hosts) = with_fence() else {
         return;
     };
-    let sockets = hosts.cluster.run_dir(A).join("guardian");
+    let sockets = hosts.run_dir(A).join("guardian");
     let guardian = processes_with(&["twinblk-guardian", RES, &sockets.display().to_string()]);
     let guardian = Stopped(Pid::from_raw(guardian[0]));
     kill(guardian.0, Signal::SIGSTOP).unwrap();
-    hosts.cluster.signal(A, Signal::SIGSTOP);
+    hosts.signal(A, Signal::SIGSTOP);
     wait_blocked(&hosts);
     wait_until("the word is taken", LIMIT, || {
-        hosts.cluster.adm(B, &["confirm-fenced", NAMES[A]]).code == Some(0)
+        hosts.adm(B, &["confirm-fenced", NAMES[A]]).code == Some(0)
     });
-    hosts.cluster.wait_field(B, "/guest/state", "running");
+    hosts.wait_field(B, "/guest/state", "running");
     assert!(hosts.process(A).is_some());
 
-    hosts.cluster.signal(A, Signal::SIGCONT);
+    hosts.signal(A, Signal::SIGCONT);
     wait_for("the old guest is killed, with an alarm", LIMIT, || {
-        let history = hosts.cluster.adm(B, &["history", RES]).ok();
+        let history = hosts.adm(B, &["history", RES]).ok();
         let has_alarm = history.contains("kvm-a was confirmed as dead, but has run");
         (has_alarm && hosts.process(A).is_none()).then_some(())
     });
     hosts.wait_boots(B, 2);
-    hosts.cluster.wait_both_up_to_date(B);
+    hosts.wait_both_up_to_date(B);
 }
 
 /// A process that continues when the test ends, however it ends.
@@ -145,9 +141,9 @@ fn after_a_move_the_guest_waits_for_nothing() {
     let Some(hosts) = with_fence() else {
         return;
     };
-    hosts.cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    hosts.adm(A, &["move", RES, NAMES[B]]).ok();
     hosts.wait_boots(B, 2);
-    let log = fs::read_to_string(hosts.cluster.dir.join("kvm-b.log")).unwrap();
+    let log = fs::read_to_string(hosts.dir.join("kvm-b.log")).unwrap();
     assert!(
         log.contains("guest starting") && !log.contains("waiting-for-fence"),
         "{log}"
@@ -169,7 +165,7 @@ fn a_move_that_pre_promote_refuses_stops_no_guest() {
         return;
     };
     let guest = hosts.process(A);
-    let said = hosts.cluster.adm(A, &["move", RES, NAMES[B]]).exits(4);
+    let said = hosts.adm(A, &["move", RES, NAMES[B]]).exits(4);
     assert_contains!(said, "refuses: no bridge");
     assert_eq!(hosts.process(A), guest);
     hosts.wait_boots(A, 1);

@@ -8,11 +8,11 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::plain::monitor;
+use super::LIMIT;
+use super::plain::{monitor, run_plain};
 use super::stopped::{Stopped, guardians};
-use super::{Hosts, LIMIT};
 use crate::support::cgroups::{Cgroups, Hierarchy};
-use crate::support::cluster::{A, ARBITRATOR, B, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, Setup};
 use crate::support::programs::{wait_for, wait_until};
 
 /// The cgroup that the daemon makes for the guest.
@@ -60,15 +60,15 @@ const V2: Case = Case {
 
 impl Case {
     /// Two hosts, of which `kvm-a` runs the guest.
-    fn running(&self, timing: &'static str) -> Option<Hosts> {
+    fn running(&self, timing: &'static str) -> Option<Cluster> {
         let setup = Setup::default().timing(timing);
-        let hosts = Hosts::plain(&setup, self.hierarchy)?;
-        let host = hosts.cluster.dir.join("cgroup");
-        let hosts = hosts.run_plain(&format!("host={}\n{}", host.display(), self.before));
+        let hosts = setup.plain(self.hierarchy)?;
+        let host = hosts.dir.join("cgroup");
+        let hosts = run_plain(hosts, &format!("host={}\n{}", host.display(), self.before));
         let way = wait_for("status names the way", LIMIT, || {
             Some(hosts.guest(A)?["freezer"].as_str()?.to_owned())
         });
-        assert_eq!(way, self.way, "{}", hosts.cluster.logs());
+        assert_eq!(way, self.way);
         Some(hosts)
     }
 
@@ -93,8 +93,8 @@ impl Case {
     }
 
     /// Takes the lease away until the result is dropped, and waits until the guest is frozen; `None` if it was killed.
-    fn lose_lease(&self, hosts: &Hosts, guest: i32) -> Option<[Stopped; 2]> {
-        hosts.cluster.wait_both_up_to_date(A);
+    fn lose_lease(&self, hosts: &Cluster, guest: i32) -> Option<[Stopped; 2]> {
+        hosts.wait_both_up_to_date(A);
         let voters = [ARBITRATOR, B].map(|node| stop(hosts, node));
         let is_frozen = || match self.cgroup {
             Some(name) => cgroups(hosts).is_frozen(A, name),
@@ -104,22 +104,20 @@ impl Case {
         (!is_killed(guest)).then_some(voters)
     }
 
-    fn is_thawed(&self, hosts: &Hosts, guest: i32) -> Option<()> {
+    fn is_thawed(&self, hosts: &Cluster, guest: i32) -> Option<()> {
         drop(self.lose_lease(hosts, guest)?);
         let is_greeted = greets(monitor(hosts, A)?, LIMIT);
-        hosts
-            .cluster
-            .wait_both_up_to_date(hosts.cluster.wait_any_primary());
+        hosts.wait_both_up_to_date(hosts.wait_any_primary());
         if is_killed(guest) {
             return None;
         }
-        assert!(is_greeted, "it stays frozen\n{}", hosts.cluster.logs());
+        assert!(is_greeted, "it stays frozen");
         hosts.wait_guest(A, "running");
         hosts.wait_boots(A, 1);
         Some(())
     }
 
-    fn is_killed(&self, hosts: &Hosts, guest: i32) -> Option<()> {
+    fn is_killed(&self, hosts: &Cluster, guest: i32) -> Option<()> {
         let guardian = *guardians(hosts).first()?;
         let _voters = self.lose_lease(hosts, guest)?;
         // While both are stopped, the test has time.
@@ -147,12 +145,12 @@ impl Case {
     }
 }
 
-fn cgroups(hosts: &Hosts) -> &Cgroups {
-    hosts.cgroups.as_ref().unwrap()
+fn cgroups(hosts: &Cluster) -> &Cgroups {
+    hosts.guards.last().unwrap().downcast_ref().unwrap()
 }
 
-fn stop(hosts: &Hosts, node: usize) -> Stopped {
-    Stopped::new(hosts.cluster.pid(node).cast_signed())
+fn stop(hosts: &Cluster, node: usize) -> Stopped {
+    Stopped::new(hosts.pid(node).cast_signed())
 }
 
 fn status_of(pid: i32) -> String {
@@ -172,7 +170,7 @@ fn greets(mut monitor: UnixStream, limit: Duration) -> bool {
     monitor.read_exact(&mut [0]).is_ok()
 }
 
-fn wait_gone(hosts: &Hosts) {
+fn wait_gone(hosts: &Cluster) {
     wait_for("its process has ended", LIMIT, || {
         hosts.process(A).is_none().then_some(())
     });
@@ -227,27 +225,27 @@ fn a_new_daemon_and_a_new_guardian_thaw_what_they_find_frozen() {
         return;
     };
     let guest = hosts.process(A);
-    let said = hosts.cluster.adm(A, &["doctor"]);
+    let said = hosts.adm(A, &["doctor"]);
     assert_contains!(said.stdout, "1 by cgroup2");
-    hosts.cluster.kill(B);
-    hosts.wait_alone(A);
+    hosts.kill(B);
+    hosts.wait_in_sync(A, 1);
     // The daemon first waits ten seconds for an answer of the frozen QEMU, and up to five until it asks.
-    let wait_thawed = |hosts: &Hosts| {
+    let wait_thawed = |hosts: &Cluster| {
         wait_until("it is thawed", 3 * LIMIT, || {
             !cgroups(hosts).is_frozen(A, MADE)
         });
         hosts.wait_boots(A, 1);
         assert_eq!(hosts.process(A), guest);
     };
-    let freeze = |hosts: &Hosts| {
+    let freeze = |hosts: &Cluster| {
         cgroups(hosts).set_frozen(A, MADE, true);
         wait_for("it is frozen", LIMIT, || {
             cgroups(hosts).is_frozen(A, MADE).then_some(())
         });
     };
-    hosts.cluster.kill(A);
+    hosts.kill(A);
     freeze(&hosts);
-    hosts.cluster.start(A);
+    hosts.start(A).unwrap();
     wait_thawed(&hosts);
 
     freeze(&hosts);
@@ -273,7 +271,7 @@ fn a_guest_that_sigkill_does_not_end_runs_no_more() {
         cgroups(&hosts).is_frozen(A, "held").then_some(())
     });
     let waiting = monitor(&hosts, A).unwrap();
-    hosts.cluster.kill(A);
+    hosts.kill(A);
     wait_for("the other one exists", LIMIT, || hosts.process(B));
     assert!(is_killed(guest) && status_of(guest).contains("D (disk sleep)"));
     wait_for("it has booted there", LIMIT, || {

@@ -5,8 +5,8 @@ use std::process::Stdio;
 
 use test_common::files::write_with_mode;
 
-use super::{DOMAIN, Hosts, LIMIT};
-use crate::support::cluster::{A, B, NAMES, RES, Setup};
+use super::{DOMAIN, LIMIT};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::wait_until;
 
 /// Runs the real `virsh`, but fails to resize, so that the daemon keeps trying while the guest is paused.
@@ -17,10 +17,10 @@ PATH=${PATH#*:} exec virsh "$@"
 
 #[test]
 fn an_idle_guest_sees_its_first_disk_grow() {
-    let Some(mut hosts) = Hosts::running(&Setup::default().timing("relaxed"), "") else {
+    let Some(mut hosts) = Setup::default().timing("relaxed").running("") else {
         return;
     };
-    let (cluster, guest) = (&hosts.cluster, hosts.process(A));
+    let (cluster, guest) = (&hosts, hosts.process(A));
     let [a, b] = [A, B].map(|node| format!("{}:{}", NAMES[node], cluster.run_dir(node).display()));
     cluster
         .adm(
@@ -49,8 +49,8 @@ fn an_idle_guest_sees_its_first_disk_grow() {
     assert_eq!(hosts.process(A), guest);
 }
 
-fn a_killed_daemon_resumes_the_guest(hosts: &mut Hosts) {
-    let is_running = |hosts: &Hosts| {
+fn a_killed_daemon_resumes_the_guest(hosts: &mut Cluster) {
+    let is_running = |hosts: &Cluster| {
         hosts
             .libvirt(A)
             .virsh(&["domstate", DOMAIN])
@@ -58,21 +58,20 @@ fn a_killed_daemon_resumes_the_guest(hosts: &mut Hosts) {
             .contains("running")
     };
     // Version 0.2.0 noted its pause in this file.
-    let pause_file = hosts.cluster.run_dir(A).join(format!("{RES}.paused"));
+    let pause_file = hosts.run_dir(A).join(format!("{RES}.paused"));
     fs::write(&pause_file, hosts.guest(A).unwrap()["pid"].to_string()).unwrap();
-    let bin = hosts.cluster.dir.join("failing");
+    let bin = hosts.dir.join("failing");
     fs::create_dir(&bin).unwrap();
     write_with_mode(&bin.join("virsh"), VIRSH, 0o755);
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
-    hosts.cluster.kill(A);
-    hosts.cluster.start_with(A, |it| it.env("PATH", path));
+    hosts.kill(A);
+    hosts.start_with(A, |it| it.env("PATH", path));
     wait_until("the old pause has ended", LIMIT, || is_running(hosts));
     assert!(!pause_file.exists());
-    hosts.cluster.wait_both_up_to_date(A);
+    hosts.wait_both_up_to_date(A);
 
     let grow = ["resize", "vm-web/0", "--size", "82MiB", "--extend"];
     let mut command = hosts
-        .cluster
         .adm_command(A, &grow)
         .stderr(Stdio::null())
         .spawn()
@@ -80,14 +79,14 @@ fn a_killed_daemon_resumes_the_guest(hosts: &mut Hosts) {
     wait_until("the guest is paused", LIMIT, || {
         bin.join("virsh.resizing").exists()
     });
-    hosts.cluster.restart(A);
+    hosts.restart(A);
     assert!(!command.wait().unwrap().success());
     wait_until("the guest is resumed", LIMIT, || is_running(hosts));
-    hosts.cluster.wait_both_up_to_date(A);
+    hosts.wait_both_up_to_date(A);
     // Another volume's growth does not finish this one.
     let other = ["resize", "vm-web/1", "--size", "2MiB", "--extend"];
-    hosts.cluster.adm(A, &other).ok();
-    hosts.cluster.wait_problem(A, "W0324", "resize");
-    assert_contains!(hosts.cluster.adm(A, &grow).exits(0), "web sees that");
-    hosts.cluster.wait_no_problem(A, "W0324");
+    hosts.adm(A, &other).ok();
+    hosts.wait_problem(A, "W0324", "resize");
+    assert_contains!(hosts.adm(A, &grow).exits(0), "web sees that");
+    hosts.wait_no_problem(A, "W0324");
 }

@@ -7,38 +7,37 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use testkit::libvirt::Libvirt;
 
-use super::{DOMAIN, Hosts, LIMIT, hook_file};
-use crate::support::cluster::{A, B, NAMES, RES, Setup};
+use super::manual_migration::migration_words;
+use super::{DOMAIN, LIMIT, hook_file};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::wait_until;
 
-impl Hosts {
-    /// Runs a virsh that the hook must refuse, and returns the message.
-    #[track_caller]
-    fn refused(&self, node: usize, words: &[&str]) -> String {
-        let said = self.libvirt(node).virsh(words).exits(1);
-        assert_contains!(said, "E0545");
-        said
-    }
+/// Runs a virsh that the hook must refuse, and returns the message.
+#[track_caller]
+fn refused_virsh(hosts: &Cluster, node: usize, words: &[&str]) -> String {
+    let said = hosts.libvirt(node).virsh(words).exits(1);
+    assert_contains!(said, "E0545");
+    said
+}
 
-    /// What `doctor` finds with this id.
-    fn doctor_findings(&self, id: &str) -> Vec<Value> {
-        let said = self.cluster.adm(A, &["doctor", "-o", "json"]).stdout;
-        let said: Value = serde_json::from_str(&said).unwrap();
-        let checks = said["checks"].as_array().unwrap().iter();
-        let found = checks.flat_map(|it| it["found"].as_array().unwrap());
-        found.filter(|it| it["id"] == id).cloned().collect()
-    }
+/// What `doctor` finds with this id.
+fn doctor_findings(hosts: &Cluster, id: &str) -> Vec<Value> {
+    let said = hosts.adm(A, &["doctor", "-o", "json"]).stdout;
+    let said: Value = serde_json::from_str(&said).unwrap();
+    let checks = said["checks"].as_array().unwrap().iter();
+    let found = checks.flat_map(|it| it["found"].as_array().unwrap());
+    found.filter(|it| it["id"] == id).cloned().collect()
 }
 
 /// One pair for all steps, since its libvirts take seconds to start.
 #[test]
 fn libvirts_own_tools_are_refused_or_reported_with_advice_that_works() {
     // A stall of a busy machine must not move anything.
-    let Some(mut hosts) = Hosts::migratable(&Setup::default().timing("default")) else {
+    let Some(mut hosts) = Setup::default().timing("default").migratable() else {
         return;
     };
     for node in [A, B] {
-        let profile = hosts.cluster.dir.join(format!("{}.profile", NAMES[node]));
+        let profile = hosts.dir.join(format!("{}.profile", NAMES[node]));
         let uri = hosts.libvirt(node).uri();
         fs::write(
             profile,
@@ -50,44 +49,44 @@ fn libvirts_own_tools_are_refused_or_reported_with_advice_that_works() {
     renamed_and_undefined_guests_are_reported(&hosts);
     the_setup_is_checked(&hosts);
 
-    let words = hosts.migration();
-    let said = hosts.refused(A, &Vec::from_iter(words.iter().map(String::as_str)));
+    let words = migration_words(&hosts);
+    let said = refused_virsh(&hosts, A, &Vec::from_iter(words.iter().map(String::as_str)));
     assert_contains!(said, "refuses to migrate", "twinadm move vm-web kvm-b");
     hosts.wait_boots(A, 1);
 
     hosts.libvirt(A).virsh(&["managedsave", DOMAIN]).ok();
-    let said = hosts.refused(A, &["start", DOMAIN]);
-    hosts.cluster.follow(A, &said, "virsh start");
+    let said = refused_virsh(&hosts, A, &["start", DOMAIN]);
+    hosts.follow(A, &said, "virsh start");
     hosts.wait_boots(A, 2);
 
-    let memory = hosts.cluster.dir.join("memory").display().to_string();
+    let memory = hosts.dir.join("memory").display().to_string();
     hosts.libvirt(A).virsh(&["save", DOMAIN, &memory]).ok();
-    hosts.refused(A, &["restore", &memory]);
-    let said = hosts.refused(B, &["start", DOMAIN]);
-    hosts.cluster.follow(B, &said, "twinadm move");
+    refused_virsh(&hosts, A, &["restore", &memory]);
+    let said = refused_virsh(&hosts, B, &["start", DOMAIN]);
+    hosts.follow(B, &said, "twinadm move");
     hosts.wait_boots(B, 3);
-    let history = hosts.cluster.adm(B, &["history", RES]).ok();
+    let history = hosts.adm(B, &["history", RES]).ok();
     assert_contains!(history, "refuses to start web");
 
-    hosts.cluster.adm(B, &["secondary", RES]).ok();
+    hosts.adm(B, &["secondary", RES]).ok();
     wait_until("libvirt has noticed its end", LIMIT, || {
         hosts.libvirt(B).virsh(&["domstate", DOMAIN]).ok().trim() == "shut off"
     });
-    let said = hosts.refused(B, &["start", DOMAIN]);
-    hosts.cluster.follow(B, &said, "twinadm primary");
+    let said = refused_virsh(&hosts, B, &["start", DOMAIN]);
+    hosts.follow(B, &said, "twinadm primary");
     hosts.wait_boots(B, 4);
-    hosts.cluster.libvirts[B] = None;
+    hosts.libvirts[B] = None;
     let state = hosts.start_libvirt(B).virsh(&["domstate", DOMAIN]).ok();
     assert_eq!(state.trim(), "running");
 
     hosts.libvirt(A).define("other", "");
-    hosts.cluster.signal(A, Signal::SIGSTOP);
-    hosts.refused(A, &["restore", &memory]);
+    hosts.signal(A, Signal::SIGSTOP);
+    refused_virsh(&hosts, A, &["restore", &memory]);
     another_guest_works(hosts.libvirt(A));
-    hosts.cluster.kill(A);
-    hosts.refused(A, &["restore", &memory]);
+    hosts.kill(A);
+    refused_virsh(&hosts, A, &["restore", &memory]);
     // As after a purge of the package: libvirt still expects a hook.
-    fs::remove_dir_all(hook_file(&hosts.cluster, A).parent().unwrap()).unwrap();
+    fs::remove_dir_all(hook_file(&hosts, A).parent().unwrap()).unwrap();
     another_guest_works(hosts.libvirt(A));
 }
 
@@ -99,13 +98,13 @@ fn another_guest_works(libvirt: &Libvirt) {
     assert_eq!((ran.code, ran.stderr.trim()), (Some(0), ""));
 }
 
-fn definitions_are_compared_for_the_next_start(hosts: &Hosts) {
+fn definitions_are_compared_for_the_next_start(hosts: &Cluster) {
     // Only guests that fail over are compared.
     let set_policy = |from: &str, to: &str| {
-        let file = hosts.cluster.resource_file();
+        let file = hosts.resource_file();
         fs::write(&file, fs::read_to_string(&file).unwrap().replace(from, to)).unwrap();
         for node in [A, B] {
-            hosts.cluster.adm(node, &["adjust"]).ok();
+            hosts.adm(node, &["adjust"]).ok();
         }
     };
     set_policy("\"leave\"", "\"start\"");
@@ -113,38 +112,38 @@ fn definitions_are_compared_for_the_next_start(hosts: &Hosts) {
         let words = ["setmaxmem", DOMAIN, "80M", "--config"];
         hosts.libvirt(node).virsh(&words).ok();
         wait_until("doctor compares the new definition", LIMIT, || {
-            hosts.doctor_findings("W0226").len() == differences
+            doctor_findings(hosts, "W0226").len() == differences
         });
     }
     set_policy("\"start\"", "\"leave\"");
 }
 
-fn renamed_and_undefined_guests_are_reported(hosts: &Hosts) {
+fn renamed_and_undefined_guests_are_reported(hosts: &Cluster) {
     hosts.libvirt(A).virsh(&["undefine", DOMAIN]).ok();
     hosts
         .libvirt(B)
         .virsh(&["domrename", DOMAIN, "Jo's shop"])
         .ok();
     for (node, words) in [(A, "was undefined"), (B, "renamed to Jo's shop")] {
-        let problem = hosts.cluster.wait_problem(node, "W0322", words);
-        hosts.cluster.adm(node, &["status", "--check"]).exits(12);
-        hosts.cluster.follow(node, &problem.next[0], "virsh");
+        let problem = hosts.wait_problem(node, "W0322", words);
+        hosts.adm(node, &["status", "--check"]).exits(12);
+        hosts.follow(node, &problem.next[0], "virsh");
     }
     for node in [A, B] {
-        hosts.cluster.wait_no_problem(node, "W0322");
+        hosts.wait_no_problem(node, "W0322");
     }
 }
 
-fn the_setup_is_checked(hosts: &Hosts) {
-    fs::remove_file(hook_file(&hosts.cluster, B)).unwrap();
-    let defaults = hosts.cluster.dir.join(format!("libvirt-{B}/etc/default"));
+fn the_setup_is_checked(hosts: &Cluster) {
+    fs::remove_file(hook_file(hosts, B)).unwrap();
+    let defaults = hosts.dir.join(format!("libvirt-{B}/etc/default"));
     fs::create_dir_all(&defaults).unwrap();
     fs::write(defaults.join("libvirt-guests"), "ON_SHUTDOWN=suspend").unwrap();
-    let found = hosts.doctor_findings("W0322");
+    let found = doctor_findings(hosts, "W0322");
     assert_eq!(found.len(), 2, "{found:?}");
     for (finding, start) in found.iter().zip(["/", "sed"]) {
         let step = finding["next"][0].as_str().unwrap();
-        hosts.cluster.follow(A, step, start);
+        hosts.follow(A, step, start);
     }
-    assert_eq!(hosts.doctor_findings("W0322"), Vec::<Value>::new());
+    assert_eq!(doctor_findings(hosts, "W0322"), Vec::<Value>::new());
 }

@@ -16,9 +16,10 @@ use std::{fs, io};
 
 use test_common::files::edit;
 
-use super::{DOMAIN, Hosts, LIMIT};
+use super::pause::with_longest_pause;
+use super::{DOMAIN, LIMIT};
 use crate::admin::concurrent_commands::{ABOUT_ROLES, Crowd, seeds};
-use crate::support::cluster::{A, B, NAMES, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{Ran, have, hold_for, occupy, program, run, wait_for, wait_until};
 
 /// Options with which the guest's memory goes straight to the target.
@@ -37,61 +38,68 @@ fn table(to: &str, options: &str) -> String {
     )
 }
 
-impl Hosts {
+impl Setup {
     /// Two hosts, and a guest on `kvm-a` that is migrated when it is moved.
-    pub(super) fn live(setup: &Setup, options: &str) -> Option<Self> {
-        Some(Self::running(setup, &table(BY_URI, options))?.with_one_definition())
+    pub(super) fn live(self, options: &str) -> Option<Cluster> {
+        self.running(&table(BY_URI, options))
+            .map(with_one_definition)
     }
 
     /// Like [`Self::live`], through the cluster's own TLS.
-    fn tunnelled(setup: &Setup) -> Option<Self> {
-        Some(Self::running(&setup.tls("required"), &table("peer", ""))?.with_one_definition())
+    fn tunnelled(self) -> Option<Cluster> {
+        self.tls("required")
+            .running(&table("peer", ""))
+            .map(with_one_definition)
     }
+}
 
-    /// Changes `migrate-to` and `migrate-options` on both hosts.
-    fn migrate_by(&self, to: &str, options: &str) {
-        let table = table(to, options).replace("{dir}", &self.cluster.dir.display().to_string());
-        edit(&self.cluster.resource_file(), |text| {
-            text[..text.find("migrate-to").unwrap()].to_owned() + &table
-        });
-        self.cluster.adm_on_both(&["adjust"]);
-    }
+/// Changes `migrate-to` and `migrate-options` on both hosts.
+fn migrate_by(hosts: &Cluster, to: &str, options: &str) {
+    let table = table(to, options).replace("{dir}", &hosts.dir.display().to_string());
+    edit(&hosts.resource_file(), |text| {
+        text[..text.find("migrate-to").unwrap()].to_owned() + &table
+    });
+    hosts.adm_on_both(&["adjust"]);
+}
 
-    fn with_one_definition(self) -> Self {
-        let words = ["dumpxml", "--migratable", DOMAIN];
-        let definition = self.libvirt(A).virsh(&words).ok();
-        let socket = |node| self.cluster.nbd_socket(node).display().to_string();
-        for node in [A, B] {
-            let own = definition.replace(&socket(A), &socket(node));
-            fs::write(self.file(node, "xml"), own).unwrap();
-            symlink(self.libvirt(node).socket(), self.file(node, "libvirt")).unwrap();
-        }
-        // Defined separately on both hosts, they have different UUIDs, and libvirt takes them for two guests.
-        let file = self.file(B, "xml").display().to_string();
-        let again = format!("undefine {DOMAIN}; define {file}");
-        self.libvirt(B).virsh(&[&again]).ok();
-        self
+fn with_one_definition(hosts: Cluster) -> Cluster {
+    let words = ["dumpxml", "--migratable", DOMAIN];
+    let definition = hosts.libvirt(A).virsh(&words).ok();
+    let socket = |node| hosts.nbd_socket(node).display().to_string();
+    for node in [A, B] {
+        let own = definition.replace(&socket(A), &socket(node));
+        fs::write(host_file(&hosts, node, "xml"), own).unwrap();
+        symlink(
+            hosts.libvirt(node).socket(),
+            host_file(&hosts, node, "libvirt"),
+        )
+        .unwrap();
     }
+    // Defined separately on both hosts, they have different UUIDs, and libvirt takes them for two guests.
+    let file = host_file(&hosts, B, "xml").display().to_string();
+    let again = format!("undefine {DOMAIN}; define {file}");
+    hosts.libvirt(B).virsh(&[&again]).ok();
+    hosts
+}
 
-    fn file(&self, node: usize, ending: &str) -> PathBuf {
-        self.cluster.dir.join(format!("{}.{ending}", NAMES[node]))
-    }
+fn host_file(hosts: &Cluster, node: usize, ending: &str) -> PathBuf {
+    hosts.dir.join(format!("{}.{ending}", NAMES[node]))
+}
 
-    /// Begins to move the guest from `kvm-a` to `kvm-b`.
-    fn begin_move(&self) -> JoinHandle<Ran> {
-        let mut command = self.cluster.adm_command(A, &["move", RES, NAMES[B]]);
-        thread::spawn(move || run(&mut command))
-    }
+/// Begins to move the guest from `kvm-a` to `kvm-b`.
+fn begin_move(hosts: &Cluster) -> JoinHandle<Ran> {
+    let mut command = hosts.adm_command(A, &["move", RES, NAMES[B]]);
+    thread::spawn(move || run(&mut command))
+}
 
-    /// Waits until the guest runs on `node` alone, and has booted `boots` times.
-    #[track_caller]
-    fn wait_only_on(&self, node: usize, boots: u32) {
-        self.wait_guest(node, "running");
-        self.wait_boots(node, boots);
-        wait_for("the other one has ended", LIMIT, || {
-            self.process(1 - node).is_none().then_some(())
-        });
-    }
+/// Waits until the guest runs on `node` alone, and has booted `boots` times.
+#[track_caller]
+fn wait_only_on(hosts: &Cluster, node: usize, boots: u32) {
+    hosts.wait_guest(node, "running");
+    hosts.wait_boots(node, boots);
+    wait_for("the other one has ended", LIMIT, || {
+        hosts.process(1 - node).is_none().then_some(())
+    });
 }
 
 /// A move at its narrowest moment: `kvm-a` has paused the guest and sent all of it, and `kvm-b` has nothing yet. The
@@ -103,13 +111,13 @@ struct Halted {
 }
 
 impl Halted {
-    fn begin(hosts: &Hosts) -> Self {
-        Self::during(hosts, || hosts.begin_move())
+    fn begin(hosts: &Cluster) -> Self {
+        Self::during(hosts, || begin_move(hosts))
     }
 
     /// `order` begins a command that causes a migration.
-    fn during(hosts: &Hosts, order: impl FnOnce() -> JoinHandle<Ran>) -> Self {
-        let port = hosts.cluster.nbd_address(B).port();
+    fn during(hosts: &Cluster, order: impl FnOnce() -> JoinHandle<Ran>) -> Self {
+        let port = hosts.nbd_address(B).port();
         let listener = occupy(|| TcpListener::bind((Ipv4Addr::LOCALHOST, port)));
         listener.set_nonblocking(true).unwrap();
         let order = order();
@@ -144,31 +152,31 @@ fn a_guest_is_moved_drained_and_brought_back_without_a_boot() {
     let setup = Setup::default()
         .timing("default")
         .resource("prefer = \"kvm-a\"\nhold-down = \"500ms\"\n");
-    let Some(mut hosts) = Hosts::tunnelled(&setup) else {
+    let Some(mut hosts) = setup.tunnelled() else {
         return;
     };
-    let drained = hosts.cluster.adm(A, &["node", "drain", NAMES[A]]).exits(0);
+    let drained = hosts.adm(A, &["node", "drain", NAMES[A]]).exits(0);
     assert_contains!(drained, "migrating web to kvm-b");
     assert_eq!(hosts.process(A), None);
-    hosts.wait_only_on(B, 1);
+    wait_only_on(&hosts, B, 1);
 
-    hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
+    hosts.adm(A, &["node", "resume", NAMES[A]]).ok();
     // A failback has several steps: the decision, the migration and the release.
     hosts.wait_guest_within(3 * LIMIT, A, "running");
-    hosts.wait_only_on(A, 1);
+    wait_only_on(&hosts, A, 1);
 
     let (moved, pause) =
-        hosts.with_longest_pause(|| hosts.cluster.adm(A, &["move", RES, NAMES[B]]).exits(0));
+        with_longest_pause(&hosts, || hosts.adm(A, &["move", RES, NAMES[B]]).exits(0));
     println!("the guest did not write for {} ms", pause.as_millis());
     assert_contains!(moved, "web was migrated live");
-    hosts.wait_only_on(B, 1);
+    wait_only_on(&hosts, B, 1);
     // With libvirt 9.0 it would have been paused if it had lost its connection.
-    let logs = hosts.cluster.logs();
+    let logs = hosts.logs();
     assert!(!logs.contains("paused-io"), "{logs}");
 
-    hosts.cluster.wait_both_up_to_date(B);
+    hosts.wait_both_up_to_date(B);
     hosts.lose(B);
-    hosts.wait_only_on(A, 2);
+    wait_only_on(&hosts, A, 2);
 }
 
 /// Story: the target loses power in the last moment of a migration, and the guest goes on where it was. When the target
@@ -176,22 +184,22 @@ fn a_guest_is_moved_drained_and_brought_back_without_a_boot() {
 /// guest boots there, and finds everything that it had written.
 #[test]
 fn whoever_dies_in_the_middle_of_a_migration_the_other_host_runs_the_guest() {
-    let Some(mut hosts) = Hosts::live(&Setup::default().timing("default"), SWALLOWED) else {
+    let Some(mut hosts) = Setup::default().timing("default").live(SWALLOWED) else {
         return;
     };
     let process = hosts.process(A);
     let halted = Halted::begin(&hosts);
     hosts.lose(B);
     halted.fails();
-    hosts.wait_only_on(A, 1);
+    wait_only_on(&hosts, A, 1);
     assert_eq!(hosts.process(A), process);
 
     hosts.start_libvirt(B);
-    hosts.cluster.rejoin(B);
+    hosts.rejoin(B);
     let halted = Halted::begin(&hosts);
     let incoming = hosts.process(B);
     hosts.lose(A);
-    hosts.wait_only_on(B, 2);
+    wait_only_on(&hosts, B, 2);
     assert_ne!(hosts.process(B), incoming);
     drop(halted);
 }
@@ -200,28 +208,28 @@ fn whoever_dies_in_the_middle_of_a_migration_the_other_host_runs_the_guest() {
 /// volume cannot follow.
 #[test]
 fn a_migration_is_given_up_when_the_nodes_lose_each_other() {
-    let Some(mut hosts) = Hosts::live(&Setup::default().timing("default"), SWALLOWED) else {
+    let Some(mut hosts) = Setup::default().timing("default").live(SWALLOWED) else {
         return;
     };
     let process = hosts.process(A);
     // Nor must it arrive on a host that was drained meanwhile, and is about to be switched off.
     let halted = Halted::begin(&hosts);
     for node in [A, B] {
-        let refused = hosts.cluster.adm(node, &["reexec"]).exits(4);
+        let refused = hosts.adm(node, &["reexec"]).exits(4);
         assert_contains!(refused, "is being migrated");
     }
-    hosts.cluster.adm(A, &["suspend-io", RES]).exits(4);
-    hosts.cluster.adm(B, &["node", "drain", NAMES[B]]).ok();
+    hosts.adm(A, &["suspend-io", RES]).exits(4);
+    hosts.adm(B, &["node", "drain", NAMES[B]]).ok();
     let said = halted.fails();
     assert_contains!(said, "kvm-b awaits it no longer");
-    hosts.wait_only_on(A, 1);
+    wait_only_on(&hosts, A, 1);
 
     let halted = Halted::begin(&hosts);
-    hosts.cluster.kill(B);
+    hosts.kill(B);
     let said = halted.fails();
     assert_contains!(said, "kvm-b");
-    hosts.cluster.start(B);
-    hosts.wait_only_on(A, 1);
+    hosts.start(B).unwrap();
+    wait_only_on(&hosts, A, 1);
     assert_eq!(hosts.process(A), process);
 }
 
@@ -229,23 +237,23 @@ fn a_migration_is_given_up_when_the_nodes_lose_each_other() {
 #[test]
 fn a_target_that_awaits_a_guest_takes_no_write_and_the_guest_may_be_restarted_instead() {
     require!(have(&["qemu-io"]));
-    let Some(hosts) = Hosts::live(&Setup::default().tls("off").timing("default"), DIRECT) else {
+    let Some(hosts) = Setup::default().tls("off").timing("default").live(DIRECT) else {
         return;
     };
-    let disguised = hosts.cluster.dir.join("qemu-system-x86_64");
+    let disguised = hosts.dir.join("qemu-system-x86_64");
     symlink(
         program("sh", &["-c", "command -v qemu-io"]).ok().trim(),
         &disguised,
     )
     .unwrap();
-    let uri = hosts.cluster.nbd_uri(B);
+    let uri = hosts.nbd_uri(B);
     let qemu = |order: &str| run(Command::new(&disguised).args(["-f", "raw", "-c", order, &uri]));
     let signature = "read -P 0x55 510 1";
     assert_ne!(qemu(signature).code, Some(0), "nobody is awaited");
 
-    fs::remove_file(hosts.file(B, "libvirt")).unwrap();
-    let silent = UnixListener::bind(hosts.file(B, "libvirt")).unwrap();
-    let order = hosts.begin_move();
+    fs::remove_file(host_file(&hosts, B, "libvirt")).unwrap();
+    let silent = UnixListener::bind(host_file(&hosts, B, "libvirt")).unwrap();
+    let order = begin_move(&hosts);
     hosts.wait_guest(A, "running-migrating");
     qemu(signature).ok();
     assert_ne!(qemu("write -P 7 1M 4k").code, Some(0));
@@ -255,32 +263,26 @@ fn a_target_that_awaits_a_guest_takes_no_write_and_the_guest_may_be_restarted_in
     drop(silent);
     let said = order.join().unwrap().exits(1);
     assert_contains!(said, "E1016", "--restart");
-    hosts.wait_only_on(A, 1);
+    wait_only_on(&hosts, A, 1);
     wait_until("nobody is awaited any more", LIMIT, || {
         qemu(signature).code != Some(0)
     });
     // The failure is a problem until the peer's libvirt can be reached again.
-    hosts.cluster.wait_problem(A, "W0319", "live migration");
-    fs::remove_file(hosts.file(B, "libvirt")).unwrap();
-    symlink(hosts.libvirt(B).socket(), hosts.file(B, "libvirt")).unwrap();
-    hosts.cluster.wait_no_problem(A, "W0319");
+    hosts.wait_problem(A, "W0319", "live migration");
+    fs::remove_file(host_file(&hosts, B, "libvirt")).unwrap();
+    symlink(hosts.libvirt(B).socket(), host_file(&hosts, B, "libvirt")).unwrap();
+    hosts.wait_no_problem(A, "W0319");
 
-    hosts.migrate_by("peer", "");
+    migrate_by(&hosts, "peer", "");
     assert_contains!(
-        hosts.begin_move().join().unwrap().exits(1),
+        begin_move(&hosts).join().unwrap().exits(1),
         "E1016",
         "it needs TLS"
     );
 
-    hosts
-        .cluster
-        .adm(A, &["move", RES, NAMES[B], "--restart"])
-        .ok();
-    hosts.wait_only_on(B, 2);
-    assert_eq!(
-        hosts.cluster.attach(B).read(1 << 20, 4096).unwrap(),
-        [0; 4096]
-    );
+    hosts.adm(A, &["move", RES, NAMES[B], "--restart"]).ok();
+    wait_only_on(&hosts, B, 2);
+    assert_eq!(hosts.attach(B).read(1 << 20, 4096).unwrap(), [0; 4096]);
 }
 
 /// Story: the network between the two libvirts swallows everything, while the nodes hear each other well. Later the
@@ -288,24 +290,24 @@ fn a_target_that_awaits_a_guest_takes_no_write_and_the_guest_may_be_restarted_in
 #[test]
 fn a_migration_shows_how_far_it_is_and_is_given_up_when_it_stands_still() {
     let setup = Setup::default().resource("prefer = \"kvm-b\"\nhold-down = \"500ms\"\n");
-    let Some(hosts) = Hosts::live(&setup, SWALLOWED) else {
+    let Some(hosts) = setup.live(SWALLOWED) else {
         return;
     };
     let process = hosts.process(A);
     let said = Halted::begin(&hosts).fails();
     let shown = ["web [=", "% ", "MiB", "nothing was sent for"];
     assert!(shown.iter().all(|it| said.contains(it)), "{said}");
-    hosts.wait_only_on(A, 1);
+    wait_only_on(&hosts, A, 1);
 
-    let mut up = hosts.cluster.adm_command(A, &["up", RES]);
+    let mut up = hosts.adm_command(A, &["up", RES]);
     let _halted = Halted::during(&hosts, || thread::spawn(move || run(&mut up)));
-    hosts.cluster.adm(A, &["move", RES, NAMES[A]]).ok();
+    hosts.adm(A, &["move", RES, NAMES[A]]).ok();
     wait_for("the failback is given up", LIMIT, || {
-        let logs = hosts.cluster.logs();
+        let logs = hosts.logs();
         logs.contains("an operator has chosen this host")
             .then_some(())
     });
-    hosts.wait_only_on(A, 1);
+    wait_only_on(&hosts, A, 1);
     assert_eq!(hosts.process(A), process);
 }
 
@@ -313,7 +315,7 @@ fn a_migration_shows_how_far_it_is_and_is_given_up_when_it_stands_still() {
 #[test]
 #[ignore = "never the same twice: a command"]
 fn a_crowd_of_operators_leaves_one_guest() {
-    let Some(mut hosts) = Hosts::live(&Setup::default(), DIRECT) else {
+    let Some(mut hosts) = Setup::default().live(DIRECT) else {
         return;
     };
     let moves = ["move RES PEER", "move RES SELF", "move RES PEER --restart"].repeat(4);
@@ -325,19 +327,19 @@ fn a_crowd_of_operators_leaves_one_guest() {
             seed,
         };
         thread::scope(|scope| {
-            let operators = scope.spawn(|| crowd.operate(&hosts.cluster));
+            let operators = scope.spawn(|| crowd.operate(&hosts));
             wait_for("all orders are answered", 10 * LIMIT, || {
-                hosts.judge();
+                hosts.assert_one_guest();
                 operators.is_finished().then_some(())
             });
         });
-        let primary = crowd.mend(&mut hosts.cluster);
+        let primary = crowd.mend(&mut hosts);
         hosts.wait_guest(primary, "running");
         let (boots, _) = wait_for("the volume is read", LIMIT, || hosts.counters(primary));
         println!("the guest has booted {boots} times");
         wait_for("the guest writes, and is alone", LIMIT, || {
             let before = hosts.counters(primary)?;
-            hold_for(Duration::from_millis(200), || hosts.judge());
+            hold_for(Duration::from_millis(200), || hosts.assert_one_guest());
             let is_alone = hosts.process(1 - primary).is_none();
             (hosts.counters(primary)? > before && is_alone).then_some(())
         });

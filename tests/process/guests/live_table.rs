@@ -5,12 +5,12 @@ use std::fs;
 use nix::sys::signal::Signal;
 
 use super::plain::running_after;
-use super::{DOMAIN, Hosts, LIMIT, processes_with};
-use crate::support::cluster::{A, B, NAMES, RES, Setup};
+use super::{DOMAIN, LIMIT, processes_with};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::wait_until;
 
-fn guardians(hosts: &Hosts) -> Vec<i32> {
-    let directory = hosts.cluster.run_dir(B).join("guardian");
+fn guardians(hosts: &Cluster) -> Vec<i32> {
+    let directory = hosts.run_dir(B).join("guardian");
     processes_with(&["--guardian", directory.to_str().unwrap()])
 }
 
@@ -20,17 +20,17 @@ fn the_same_process_runs_through_every_change_of_its_table() {
         return;
     };
     // A process from before a takeover is killed, and this one must not be taken for that.
-    hosts.cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    hosts.adm(A, &["move", RES, NAMES[B]]).ok();
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 2);
     let guest = hosts.process(B);
     let file = format!("resources.d/{RES}.toml");
-    let file = hosts.cluster.config_dir(B).join(file);
+    let file = hosts.config_dir(B).join(file);
     let with = fs::read_to_string(&file).unwrap();
     let (without, _) = with.split_once(&format!("[resource.{RES}.guest]")).unwrap();
-    let adjust = |hosts: &Hosts, text: &str| {
+    let adjust = |hosts: &Cluster, text: &str| {
         fs::write(&file, text).unwrap();
-        hosts.cluster.adm(B, &["adjust"]).ok()
+        hosts.adm(B, &["adjust"]).ok()
     };
 
     let told = adjust(&hosts, without);
@@ -48,24 +48,24 @@ fn the_same_process_runs_through_every_change_of_its_table() {
     let told = adjust(&hosts, &changed.replace("\"web\"", "\"other\""));
     assert_contains!(told, "! vm-web.guest.domain", "~ vm-web.guest.on-demote");
     adjust(&hosts, &changed);
-    assert_eq!(hosts.cluster.adm(B, &["adjust", "-n"]).ok(), "");
+    assert_eq!(hosts.adm(B, &["adjust", "-n"]).ok(), "");
     hosts.wait_boots(B, 2);
     assert_eq!((hosts.process(B), guardians(&hosts)), (guest, guardian));
 
     // The daemon dies between the edit and `adjust`. Alone it needs no lease, so the guest outlives that.
-    hosts.cluster.kill(A);
-    hosts.wait_alone(B);
+    hosts.kill(A);
+    hosts.wait_in_sync(B, 1);
     fs::write(&file, without).unwrap();
-    hosts.cluster.restart(B);
+    hosts.restart(B);
     wait_until("its guardian ends", LIMIT, || guardians(&hosts).is_empty());
     hosts.wait_boots(B, 2);
 
     // A released guest outlives the end of its host's lease.
     let file = format!("resources.d/{RES}.toml");
-    fs::write(hosts.cluster.config_dir(A).join(file), without).unwrap();
-    hosts.cluster.rejoin(A);
-    hosts.cluster.signal(B, Signal::SIGSTOP);
-    hosts.cluster.wait_primary(A);
+    fs::write(hosts.config_dir(A).join(file), without).unwrap();
+    hosts.rejoin(A);
+    hosts.signal(B, Signal::SIGSTOP);
+    hosts.wait_primary(A);
     assert_eq!(hosts.process(B), guest);
 }
 
@@ -73,10 +73,10 @@ fn the_same_process_runs_through_every_change_of_its_table() {
 fn a_running_guest_gets_vhost_user_at_its_next_start_and_goes_back() {
     // It has to outlive the restarts of both daemons, also on a busy machine.
     let setup = Setup::default().timing("relaxed");
-    let Some(hosts) = Hosts::running(&setup, "on-demote = \"destroy\"\n") else {
+    let Some(hosts) = setup.running("on-demote = \"destroy\"\n") else {
         return;
     };
-    let (cluster, guest) = (&hosts.cluster, hosts.process(A));
+    let (cluster, guest) = (&hosts, hosts.process(A));
     let switch = |node, to| cluster.adm(node, &["guest", "transport", DOMAIN, to, "--timeout=2m"]);
     let xml = |node| hosts.libvirt(node).virsh(&["dumpxml", DOMAIN]).ok();
     let disk = cluster.adm(A, &["guest", "xml", RES]).ok();

@@ -1,7 +1,7 @@
 //! A host that has memory for only one of two guests.
 
 use crate::admin::adjust::write_resource;
-use crate::guests::{BOOT, DOMAIN, Hosts, LIMIT};
+use crate::guests::{BOOT, DOMAIN, LIMIT, serve_guest};
 use crate::support::cluster::{A, B, NAMES, RES, Setup};
 use crate::support::programs::wait_for;
 
@@ -14,18 +14,17 @@ const ON_DEMOTE: &str = "on-demote = \"destroy\"\n";
 fn a_guest_that_does_not_fit_is_not_moved_and_starts_once_there_is_room() {
     // Each guest has to outlive the loss of the other host's daemon, also on a busy machine.
     let setup = Setup::default().timing("default");
-    let Some(mut hosts) = Hosts::running(&setup, ON_DEMOTE) else {
+    let Some(mut hosts) = setup.running(ON_DEMOTE) else {
         return;
     };
     // Each guest has 64 MiB.
     hosts
-        .cluster
         .adm(A, &["set", "node.kvm-b.guest-memory", "100MiB"])
         .ok();
-    write_resource(&hosts.cluster, OTHER);
-    hosts.serve(B, OTHER, ON_DEMOTE, Some(BOOT));
+    write_resource(&hosts, OTHER);
+    serve_guest(&hosts, B, OTHER, ON_DEMOTE, Some(BOOT));
     let other = wait_for("the other guest runs", LIMIT, || {
-        let status = hosts.cluster.ask_status_of_all(B)?;
+        let status = hosts.ask_status_of_all(B)?;
         let mut all = status["resources"].as_array()?.iter();
         all.find(|it| it["name"] == OTHER && it["guest"]["state"] == "running")?;
         hosts.processes(B, OTHER).first().copied()
@@ -35,32 +34,30 @@ fn a_guest_that_does_not_fit_is_not_moved_and_starts_once_there_is_room() {
     wait_for("kvm-b knows that it has no room", LIMIT, || {
         (hosts.guest(B)?["lacks_memory_bytes"] == 28 << 20).then_some(())
     });
-    hosts.cluster.wait_both_up_to_date(A);
+    hosts.wait_both_up_to_date(A);
     let process = hosts.process(A);
     for order in [["move", RES, NAMES[B]], ["node", "drain", NAMES[A]]] {
-        let refused = hosts.cluster.adm(A, &order).exits(4);
+        let refused = hosts.adm(A, &order).exits(4);
         assert_contains!(refused, "needs 64.0 MiB of memory");
         assert_eq!(hosts.process(A), process);
     }
 
     // So do a dry run and a drill, which would kill the guest.
-    hosts.cluster.wait_both_up_to_date(A);
-    let told = hosts.cluster.adm(B, &["what-if", "kill", NAMES[A]]).ok();
+    hosts.wait_both_up_to_date(A);
+    let told = hosts.adm(B, &["what-if", "kill", NAMES[A]]).ok();
     assert_contains!(told, "would not be started on kvm-b");
     let drill = ["drill", "isolate", NAMES[A], "--for", "5s", "--yes"];
-    let refused = hosts.cluster.adm(A, &drill).exits(4);
+    let refused = hosts.adm(A, &drill).exits(4);
     let (_, error) = refused.split_once("error[").expect(&refused);
     assert!(error.contains("would not be started"), "{refused}");
 
-    hosts.cluster.wait_both_up_to_date(A);
+    hosts.wait_both_up_to_date(A);
     hosts.lose(A);
     hosts.wait_guest(B, "blocked");
-    hosts
-        .cluster
-        .wait_status(B, "it says what to do", |status| {
-            let action = status["action"].as_str().unwrap_or_default();
-            status["problem"] == "W0145" && action.contains("free 28.0 MiB on kvm-b")
-        });
+    hosts.wait_status(B, "it says what to do", |status| {
+        let action = status["action"].as_str().unwrap_or_default();
+        status["problem"] == "W0145" && action.contains("free 28.0 MiB on kvm-b")
+    });
     assert!(hosts.processes(B, DOMAIN).is_empty());
     assert_eq!(hosts.processes(B, OTHER), [other]);
 

@@ -4,21 +4,20 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use test_common::files::open_for_writing;
-use testkit::libvirt::{Libvirt, runs_twice};
+pub(crate) use testkit::cluster::{DOMAIN, GUEST_TIMEOUT as LIMIT};
+use testkit::libvirt::Libvirt;
 use testkit::nbd::Nbd;
-pub(crate) use testkit::process::is_running;
+pub(crate) use testkit::process::{is_running, processes_with};
 use twinblk::guests::STARTS_MAX;
 
 use crate::admin::adjust::write_resource;
-use crate::support::cgroups::Cgroups;
-use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, Topology};
-use crate::support::programs::{am_root, have, have_own_hosts, poll, wait_for, wait_until};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
+use crate::support::programs::{am_root, have, have_own_hosts, wait_for, wait_until};
 
 mod backup;
 mod backup_boot;
@@ -49,9 +48,6 @@ mod snapshots;
 pub(crate) mod stopped;
 mod unmanaged;
 
-pub(crate) const LIMIT: Duration = Duration::from_secs(20);
-pub(crate) const DOMAIN: &str = "web";
-
 /// A boot sector that counts its starts in the first word of the disk's second sector, and timer ticks in the next
 /// word. It writes that sector to the disk at each tick.
 pub(crate) const BOOT: &[u8] = &[
@@ -67,46 +63,24 @@ pub(crate) const BOOT: &[u8] = &[
     16, 0, 1, 0, 0x00, 0x7e, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, // one sector, number 1
 ];
 
-/// Two hosts with a libvirt and the guest's definition each.
-pub(crate) struct Hosts {
-    pub(crate) cluster: Cluster,
-    /// The cgroups that the daemons see; `None`: those of this machine.
-    cgroups: Option<Cgroups>,
-}
-
-impl Hosts {
+impl Setup {
     /// Two hosts that serve on `kvm-a`, where the guest runs.
-    pub(crate) fn running(setup: &Setup, guest: &str) -> Option<Self> {
-        Self::serving(setup, guest).map(Self::booted)
+    pub(crate) fn running(self, guest: &str) -> Option<Cluster> {
+        self.serving_guest(guest).map(booted)
     }
 
     /// Like [`Self::running`], with each host in a network namespace of its own.
-    pub(crate) fn apart(setup: &Setup, guest: &str) -> Option<Self> {
-        Self::booting(setup, guest, BOOT, true).map(Self::booted)
-    }
-
-    /// Two hosts on one loopback, whatever state they are in.
-    pub(crate) fn of(mut cluster: Cluster, libvirts: [Libvirt; 2]) -> Self {
-        cluster.libvirts = libvirts.map(Some);
-        Self {
-            cluster,
-            cgroups: None,
-        }
-    }
-
-    fn booted(self) -> Self {
-        self.wait_guest(A, "running");
-        self.wait_boots(A, 1);
-        self
+    pub(crate) fn running_apart(self, guest: &str) -> Option<Cluster> {
+        self.booting(guest, BOOT, true).map(booted)
     }
 
     /// Two hosts that serve on `kvm-a`.
-    fn serving(setup: &Setup, guest: &str) -> Option<Self> {
-        Self::booting(setup, guest, BOOT, false)
+    fn serving_guest(self, guest: &str) -> Option<Cluster> {
+        self.booting(guest, BOOT, false)
     }
 
-    /// Like [`Self::serving`], with this boot sector; `apart`: with each host in a network namespace of its own.
-    pub(crate) fn booting(setup: &Setup, guest: &str, code: &[u8], apart: bool) -> Option<Self> {
+    /// Like [`Self::serving_guest`], with this boot sector; `apart`: with each host in a network namespace of its own.
+    pub(crate) fn booting(self, guest: &str, code: &[u8], apart: bool) -> Option<Cluster> {
         let programs = ["libvirtd", "virsh", "qemu-system-x86_64", "unshare"];
         if !have(&programs) || !am_root() {
             return None;
@@ -114,7 +88,8 @@ impl Hosts {
         if apart && !have_own_hosts() {
             return None;
         }
-        let mut cluster = Cluster::new(&if apart { setup.own_hosts() } else { *setup });
+        let setup = if apart { self.own_hosts() } else { self };
+        let mut cluster = setup.prepare();
         let libvirts = libvirts_of(&mut cluster);
         configure(&cluster, guest);
         for node in [A, B] {
@@ -122,195 +97,55 @@ impl Hosts {
             let xml = cluster.adm(node, &["guest", "xml", RES]).ok();
             libvirts[node].define(DOMAIN, &xml);
         }
-        cluster.bring_up();
-        Some(Self::of(cluster, libvirts))
-    }
-
-    /// Adds a resource that `kvm-a` serves, with a guest of the same name.
-    pub(crate) fn add(&self, name: &str, guest: &str) {
-        write_resource(&self.cluster, name);
-        self.serve(A, name, guest, None);
-    }
-
-    /// Serves a new resource on `node`, with a guest of the same name that has this boot sector.
-    pub(crate) fn serve(&self, node: usize, name: &str, guest: &str, code: Option<&[u8]>) {
-        let file = self
-            .cluster
-            .dir
-            .join(format!("etc/resources.d/{name}.toml"));
-        let mut text = fs::read_to_string(&file).unwrap();
-        text += &format!("[resource.{name}.guest]\ndomain = \"{name}\"\ntarget = \"vda\"\n{guest}");
-        fs::write(&file, text).unwrap();
-        for (host, libvirt) in self.cluster.libvirts.iter().flatten().enumerate() {
-            self.cluster.adm(host, &["adjust"]).ok();
-            self.cluster.adm(host, &["create-md", name]).ok();
-            if let Some(code) = code {
-                // Not earlier: what `create-md` finds on a disk is overwritten only if that node agrees in time.
-                let disk = format!("{}-{name}.img", NAMES[host]);
-                write_boot_sector(&self.cluster.dir.join(disk), code);
-            }
-            let xml = self.cluster.adm(host, &["guest", "xml", name]).ok();
-            libvirt.define(name, &xml);
-            self.cluster.adm(host, &["up", name]).ok();
-        }
-        self.cluster.adm(node, &["primary", name]).ok();
-    }
-
-    pub(crate) fn libvirt(&self, node: usize) -> &Libvirt {
-        self.cluster.libvirt(node).unwrap()
-    }
-
-    /// The guest's status, as `node` reports it.
-    pub(crate) fn guest(&self, node: usize) -> Option<Value> {
-        Some(self.cluster.query(node)?["guest"].take())
-    }
-
-    /// Waits for a state of the guest on `node`, and checks meanwhile that the guest never runs twice.
-    #[track_caller]
-    pub(crate) fn wait_guest(&self, node: usize, state: &str) {
-        self.wait_guest_within(LIMIT, node, state);
-    }
-
-    /// Waits until `node` has given up starting the guest. Each of its tries may take as long as any other step: on a
-    /// busy machine they take longer than the pauses between them.
-    #[track_caller]
-    fn wait_given_up(&self, node: usize) {
-        self.wait_guest_within(LIMIT * STARTS_MAX, node, "blocked");
-    }
-
-    #[track_caller]
-    fn wait_guest_within(&self, limit: Duration, node: usize, state: &str) {
-        let mut last = None;
-        let is = |guest: &Value| guest["state"] == state && guest["node"] == NAMES[node];
-        let found = poll(limit, || {
-            self.judge();
-            last = self.guest(node).or(last.take());
-            last.as_ref().is_some_and(is).then_some(())
-        });
-        assert!(
-            found.is_some(),
-            "the guest is not {state} on {}: {last:?}\n{}",
-            NAMES[node],
-            self.cluster.logs()
-        );
-    }
-
-    /// Waits until `node` serves without its peer.
-    #[track_caller]
-    fn wait_alone(&self, node: usize) {
-        self.cluster.wait_in_sync(node, 1);
-    }
-
-    /// Checks from outside that the guest does not run on both hosts. A stopped process does not count, nor the target
-    /// of a migration while libvirt says that it is paused.
-    pub(crate) fn judge(&self) {
-        let alive = [A, B].map(|node| self.process(node));
-        let dirs = [A, B].map(|node| self.cluster.libvirt_dir(node));
-        let is_target = |pid| processes_with(&["-incoming"]).contains(&pid);
-        assert!(
-            !runs_twice(&dirs, DOMAIN, alive, is_target),
-            "two guests: {alive:?}\n{}",
-            self.cluster.logs()
-        );
-    }
-
-    pub(crate) fn process(&self, node: usize) -> Option<i32> {
-        self.processes(node, DOMAIN).first().copied()
-    }
-
-    /// The processes on `node` of guests whose names begin with `name`. They are found by that node's sockets.
-    pub(crate) fn processes(&self, node: usize, name: &str) -> Vec<i32> {
-        let with = |directory| {
-            let sockets = self.cluster.run_dir(node).join(directory);
-            processes_with(&[&format!("guest={name}"), &sockets.display().to_string()])
-        };
-        ["nbd", "vhost"].map(with).concat()
-    }
-
-    /// A host dies: all its processes at once, as far as signals can do that. With a network of its own it says
-    /// nothing more, not even that its connections have ended.
-    pub(crate) fn lose(&mut self, node: usize) {
-        if self.cluster.topology == Topology::Hosts {
-            self.cluster.set_unplugged(&[node], true).unwrap();
-        }
-        // It must not start its guests again.
-        self.cluster.signal(node, Signal::SIGSTOP);
-        self.cluster.libvirts[node] = None;
-        for pid in self.processes(node, "") {
-            kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
-        }
-        self.cluster.kill(node);
-    }
-
-    /// Starts the libvirt of `node` again.
-    pub(crate) fn start_libvirt(&mut self, node: usize) -> &Libvirt {
-        let libvirt = Libvirt::of_node(&self.cluster, node).unwrap();
-        self.cluster.libvirts[node].insert(libvirt)
-    }
-
-    /// A host that was lost boots again. It has a libvirt if the other one has.
-    pub(crate) fn regain(&mut self, node: usize) {
-        if self.cluster.topology == Topology::Hosts {
-            self.cluster
-                .change_network(|it| it.renew_host(node))
-                .unwrap();
-            self.cluster.set_unplugged(&[node], false).unwrap();
-        }
-        if self.cluster.libvirts[1 - node].is_some() {
-            self.start_libvirt(node);
-        }
-        self.cluster.start(node);
-    }
-
-    /// The numbers of starts and of ticks that the volume holds.
-    fn counters(&self, node: usize) -> Option<(u32, u32)> {
-        let socket = self.cluster.nbd_socket(node);
-        let mut nbd = Nbd::attach(&socket, RES, Duration::from_secs(1)).ok()?;
-        let sector = nbd.read(512, 8).ok()?;
-        let word = |at: usize| u32::from_le_bytes(sector[at..at + 4].try_into().unwrap());
-        Some((word(0), word(4)))
-    }
-
-    /// Waits until the guest has booted `boots` times and still runs.
-    #[track_caller]
-    pub(crate) fn wait_boots(&self, node: usize, boots: u32) {
-        let before = wait_for("the guest has booted", LIMIT, || {
-            self.judge();
-            self.counters(node).filter(|(counted, _)| *counted == boots)
-        });
-        wait_for("the guest goes on", LIMIT, || {
-            let after = self.counters(node)?;
-            (after.1 > before.1 + 3).then_some(())
-        });
+        cluster.bring_up().unwrap();
+        Some(cluster.with_libvirts(libvirts))
     }
 }
 
-impl Drop for Hosts {
-    fn drop(&mut self) {
-        // The daemons end first, since they would start the guest again.
-        for node in [A, B] {
-            self.cluster.kill(node);
-        }
-        for node in [A, B] {
-            for pid in self.processes(node, "") {
-                kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
-            }
-        }
-    }
+fn booted(hosts: Cluster) -> Cluster {
+    hosts.wait_guest(A, "running");
+    hosts.wait_boots(A, 1);
+    hosts
 }
 
-/// The processes whose command lines contain all of `words`.
-pub(crate) fn processes_with(words: &[&str]) -> Vec<i32> {
-    let pids = fs::read_dir("/proc")
-        .unwrap()
-        .flatten()
-        .filter_map(|entry| {
-            let pid = entry.file_name().to_string_lossy().parse::<i32>().ok()?;
-            let line = fs::read(entry.path().join("cmdline")).ok()?;
-            let line = String::from_utf8_lossy(&line).into_owned();
-            words.iter().all(|word| line.contains(word)).then_some(pid)
-        });
-    pids.collect()
+/// Adds a resource that `kvm-a` serves, with a guest of the same name.
+pub(crate) fn add_guest(hosts: &Cluster, name: &str, guest: &str) {
+    write_resource(hosts, name);
+    serve_guest(hosts, A, name, guest, None);
+}
+
+/// Serves a new resource on `node`, with a guest of the same name that has this boot sector.
+pub(crate) fn serve_guest(
+    hosts: &Cluster,
+    node: usize,
+    name: &str,
+    guest: &str,
+    code: Option<&[u8]>,
+) {
+    let file = hosts.dir.join(format!("etc/resources.d/{name}.toml"));
+    let mut text = fs::read_to_string(&file).unwrap();
+    text += &format!("[resource.{name}.guest]\ndomain = \"{name}\"\ntarget = \"vda\"\n{guest}");
+    fs::write(&file, text).unwrap();
+    for (host, libvirt) in hosts.libvirts.iter().flatten().enumerate() {
+        hosts.adm(host, &["adjust"]).ok();
+        hosts.adm(host, &["create-md", name]).ok();
+        if let Some(code) = code {
+            // Not earlier: what `create-md` finds on a disk is overwritten only if that node agrees in time.
+            let disk = format!("{}-{name}.img", NAMES[host]);
+            write_boot_sector(&hosts.dir.join(disk), code);
+        }
+        let xml = hosts.adm(host, &["guest", "xml", name]).ok();
+        libvirt.define(name, &xml);
+        hosts.adm(host, &["up", name]).ok();
+    }
+    hosts.adm(node, &["primary", name]).ok();
+}
+
+/// Waits until `node` has given up starting the guest. Each of its tries may take as long as any other step: on a
+/// busy machine they take longer than the pauses between them.
+#[track_caller]
+fn wait_given_up(hosts: &Cluster, node: usize) {
+    hosts.wait_guest_within(LIMIT * STARTS_MAX, node, "blocked");
 }
 
 /// Gives both data nodes a libvirt.
@@ -347,11 +182,11 @@ pub(crate) fn write_boot_sector(disk: &Path, code: &[u8]) {
 #[test]
 fn a_guest_that_does_not_start_after_a_move_is_given_back_once() {
     let on_demote = "on-demote = \"destroy\"\n";
-    let Some(hosts) = Hosts::running(&Setup::default(), on_demote) else {
+    let Some(hosts) = Setup::default().running(on_demote) else {
         return;
     };
     let card = "<interface type='user'><model type='nic7'/></interface>";
-    let disk = |node: usize| hosts.cluster.adm(node, &["guest", "xml", RES]).ok();
+    let disk = |node: usize| hosts.adm(node, &["guest", "xml", RES]).ok();
     let define = |node: usize, more: &str| {
         let libvirt = hosts.libvirt(node);
         libvirt.define(DOMAIN, &(disk(node) + more));
@@ -359,23 +194,23 @@ fn a_guest_that_does_not_start_after_a_move_is_given_back_once() {
     define(B, card);
 
     // Drains the host: when the order ends, the guest runs there again, though the host is in standby.
-    let drained = hosts.cluster.adm(A, &["node", "drain", NAMES[A]]).exits(4);
+    let drained = hosts.adm(A, &["node", "drain", NAMES[A]]).exits(4);
     assert_contains!(drained, "E0427", "did not start on kvm-b", "nic7");
     hosts.wait_guest(A, "running");
     hosts.wait_boots(A, 2);
-    hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
-    hosts.cluster.wait_both_up_to_date(A);
-    hosts.cluster.wait_status(B, "it is told of", |status| {
+    hosts.adm(A, &["node", "resume", NAMES[A]]).ok();
+    hosts.wait_both_up_to_date(A);
+    hosts.wait_status(B, "it is told of", |status| {
         let said = status["status"].as_str().unwrap_or_default();
         status["problem"] == "W0145" && said.contains("nic7")
     });
-    let noted = hosts.cluster.adm(B, &["history", RES]).ok();
+    let noted = hosts.adm(B, &["history", RES]).ok();
     assert_contains!(noted, "since web did not start on kvm-b");
 
     // The operator may try again. Now the guest does not start where it came from either: its volume stays there, and
     // the guest is off.
     define(A, card);
-    let nowhere = hosts.cluster.adm(A, &["move", RES, NAMES[B]]).exits(1);
+    let nowhere = hosts.adm(A, &["move", RES, NAMES[B]]).exits(1);
     let both = [
         "E1015",
         "does not run on any node",
@@ -383,12 +218,12 @@ fn a_guest_that_does_not_start_after_a_move_is_given_back_once() {
         "nor on kvm-a",
     ];
     assert!(both.iter().all(|it| nowhere.contains(it)), "{nowhere}");
-    hosts.wait_given_up(A);
-    assert_eq!(hosts.cluster.status(A).unwrap()["role"], "Primary");
+    wait_given_up(&hosts, A);
+    assert_eq!(hosts.status(A).unwrap()["role"], "Primary");
 
     // With the definition repaired, the next move succeeds.
     define(B, "");
-    hosts.cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    hosts.adm(A, &["move", RES, NAMES[B]]).ok();
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 3);
     assert_eq!(hosts.process(A), None);
@@ -399,13 +234,13 @@ fn a_guest_that_does_not_start_after_a_move_is_given_back_once() {
 #[test]
 fn a_guest_that_nobody_ordered_away_leaves_when_it_is_done() {
     let setup = Setup::default().resource("prefer = \"kvm-b\"\nhold-down = \"500ms\"\n");
-    let Some(hosts) = Hosts::running(&setup, "on-demote = \"shutdown:1s,destroy\"\n") else {
+    let Some(hosts) = setup.running("on-demote = \"shutdown:1s,destroy\"\n") else {
         return;
     };
     let process = hosts.process(A);
-    hosts.cluster.adm(A, &["up", RES]).ok();
+    hosts.adm(A, &["up", RES]).ok();
     wait_for("it was asked", LIMIT, || {
-        let noted = hosts.cluster.adm(A, &["history", RES]).ok();
+        let noted = hosts.adm(A, &["history", RES]).ok();
         noted
             .contains("did not go back to kvm-b, E0430")
             .then_some(())
@@ -421,19 +256,19 @@ fn a_guest_that_nobody_ordered_away_leaves_when_it_is_done() {
 }
 
 /// `kvm-a` died, and `kvm-b` serves the volume and cannot start the guest.
-fn stranded() -> Option<Hosts> {
-    let mut hosts = Hosts::running(&Setup::default(), "")?;
-    let disk = hosts.cluster.adm(B, &["guest", "xml", RES]).ok();
+fn stranded() -> Option<Cluster> {
+    let mut hosts = Setup::default().running("")?;
+    let disk = hosts.adm(B, &["guest", "xml", RES]).ok();
     let bridge = "<interface type='bridge'><source bridge='br7'/></interface>";
     let libvirt = hosts.libvirt(B);
     libvirt.define(DOMAIN, &(disk + bridge));
-    let file = hosts.cluster.state_dir(A).join("placement");
+    let file = hosts.state_dir(A).join("placement");
     wait_for("it is kept that the guest ran", LIMIT, || {
         let text = fs::read_to_string(&file).unwrap_or_default();
         text.contains(&format!("ran {RES}\n")).then_some(())
     });
-    hosts.cluster.kill(A);
-    hosts.wait_given_up(B);
+    hosts.kill(A);
+    wait_given_up(&hosts, B);
     wait_for("what becomes of it is told", LIMIT, || {
         let guest = hosts.guest(B)?;
         let waits = guest["why"].as_str()?.contains("goes back to kvm-a once");
@@ -449,7 +284,7 @@ fn a_volume_that_somebody_repairs_does_not_go_back_by_itself() {
     let Some(hosts) = stranded() else {
         return;
     };
-    let _tool = Nbd::attach(&hosts.cluster.nbd_socket(B), RES, LIMIT).unwrap();
+    let _tool = Nbd::attach(&hosts.nbd_socket(B), RES, LIMIT).unwrap();
     wait_for("it stays where it is", LIMIT, || {
         hosts.guest(B)?["goes_back"].is_null().then_some(())
     });
@@ -462,12 +297,12 @@ fn a_guest_that_never_started_elsewhere_goes_back_when_its_host_returns() {
     let Some(mut hosts) = stranded() else {
         return;
     };
-    hosts.cluster.restart(B);
-    hosts.wait_given_up(B);
-    hosts.cluster.start(A);
+    hosts.restart(B);
+    wait_given_up(&hosts, B);
+    hosts.start(A).unwrap();
     // Both replicas must first be in sync for a while.
     wait_for("the guest is back", 3 * LIMIT, || {
-        hosts.judge();
+        hosts.assert_one_guest();
         let guest = hosts.guest(A)?;
         (guest["state"] == "running" && guest["node"] == NAMES[A]).then_some(())
     });
@@ -479,12 +314,12 @@ fn a_guest_that_never_started_elsewhere_goes_back_when_its_host_returns() {
 #[test]
 fn who_waits_for_a_guest_to_shut_down_is_told_so() {
     let on_demote = "on-demote = \"shutdown:14s,destroy\"\n";
-    let Some(hosts) = Hosts::running(&Setup::default(), on_demote) else {
+    let Some(hosts) = Setup::default().running(on_demote) else {
         return;
     };
     // `twinadm` waits 5 s more than this for each answer, which is less than the shutdown takes.
     let words = ["node", "drain", NAMES[A], "--timeout", "8s"];
-    let told = hosts.cluster.adm(A, &words).exits(0);
+    let told = hosts.adm(A, &words).exits(0);
     assert_contains!(told, "waiting for web to shut down, ");
     hosts.wait_guest(B, "running");
 }
@@ -494,17 +329,17 @@ fn who_waits_for_a_guest_to_shut_down_is_told_so() {
 #[test]
 fn a_drain_of_the_wrong_host_ends_with_its_standby() {
     let on_demote = "on-demote = \"shutdown:5s,destroy\"\n";
-    let Some(hosts) = Hosts::running(&Setup::default(), on_demote) else {
+    let Some(hosts) = Setup::default().running(on_demote) else {
         return;
     };
     let drained = std::thread::scope(|scope| {
-        let drain = scope.spawn(|| hosts.cluster.adm(A, &["node", "drain", NAMES[A]]));
+        let drain = scope.spawn(|| hosts.adm(A, &["node", "drain", NAMES[A]]));
         hosts.wait_guest(A, "stopping");
-        hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
+        hosts.adm(A, &["node", "resume", NAMES[A]]).ok();
         drain.join().unwrap().exits(4)
     });
     assert_contains!(drained, "0 moved to kvm-b");
-    assert_eq!(hosts.cluster.status(A).unwrap()["role"], "Primary");
+    assert_eq!(hosts.status(A).unwrap()["role"], "Primary");
     hosts.wait_guest(A, "running");
     hosts.wait_boots(A, 2);
 }
@@ -515,21 +350,21 @@ fn a_drain_of_the_wrong_host_ends_with_its_standby() {
 fn a_guest_that_was_shut_down_for_nothing_is_named() {
     let leave = "on-failover = \"leave\"\non-demote = \"shutdown:5s,destroy\"\n";
     // A stall of a busy machine must not end the lease: nothing would start the guest again.
-    let Some(hosts) = Hosts::serving(&Setup::default().timing("default"), leave) else {
+    let Some(hosts) = Setup::default().timing("default").serving_guest(leave) else {
         return;
     };
     let libvirt = hosts.libvirt(A);
     libvirt.virsh(&["start", DOMAIN]).ok();
     hosts.wait_guest(A, "running");
     let drained = std::thread::scope(|scope| {
-        let drain = scope.spawn(|| hosts.cluster.adm(A, &["node", "drain", NAMES[A]]));
+        let drain = scope.spawn(|| hosts.adm(A, &["node", "drain", NAMES[A]]));
         hosts.wait_guest(A, "stopping");
-        hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
+        hosts.adm(A, &["node", "resume", NAMES[A]]).ok();
         drain.join().unwrap().exits(4)
     });
     assert_contains!(drained, "on kvm-a: twinadm start web");
     assert_eq!(hosts.process(A), None);
-    hosts.cluster.adm(A, &["start", DOMAIN]).ok();
+    hosts.adm(A, &["start", DOMAIN]).ok();
     hosts.wait_guest(A, "running");
 }
 
@@ -538,43 +373,43 @@ fn a_guest_that_was_shut_down_for_nothing_is_named() {
 #[test]
 fn a_guest_survives_its_daemons_restart_and_keeps_its_volume_until_forced() {
     let on_demote = "on-demote = \"shutdown:1s\"\n";
-    let Some(mut hosts) = Hosts::running(&Setup::default(), on_demote) else {
+    let Some(mut hosts) = Setup::default().running(on_demote) else {
         return;
     };
-    hosts.cluster.kill(B);
-    hosts.wait_alone(A);
+    hosts.kill(B);
+    hosts.wait_in_sync(A, 1);
     let pid = hosts.process(A).unwrap();
-    hosts.cluster.restart(A);
+    hosts.restart(A);
     hosts.wait_guest(A, "running");
     hosts.wait_boots(A, 1);
     assert_eq!(hosts.process(A), Some(pid));
 
     // Meanwhile the files name another domain with the same disk: it is not started beside the first one.
-    let (file, other) = (hosts.cluster.resource_file(), "web-q35");
-    let xml = hosts.cluster.adm(A, &["guest", "xml", RES]).ok();
+    let (file, other) = (hosts.resource_file(), "web-q35");
+    let xml = hosts.adm(A, &["guest", "xml", RES]).ok();
     hosts.libvirt(A).define(other, &xml);
     let old = fs::read_to_string(&file).unwrap();
     let domain = |name: &str| format!("domain = \"{name}\"");
     fs::write(&file, old.replace(&domain(DOMAIN), &domain(other))).unwrap();
-    let refused = hosts.cluster.adm(A, &["reexec"]).exits(4);
+    let refused = hosts.adm(A, &["reexec"]).exits(4);
     assert_contains!(refused, "web runs here");
-    hosts.cluster.restart(A);
+    hosts.restart(A);
     hosts.wait_guest(A, "waiting-to-retry");
     let libvirt = hosts.libvirt(A);
     let state = libvirt.virsh(&["domstate", other]).ok();
     assert_eq!(state.trim(), "shut off");
     fs::write(&file, old).unwrap();
-    hosts.cluster.restart(A);
+    hosts.restart(A);
     hosts.wait_guest(A, "running");
     assert_eq!(hosts.process(A), Some(pid));
 
     // The guest ignores the power button, and `destroy` is not configured: it stays until `--force` is used.
-    let refused = hosts.cluster.adm(A, &["secondary", RES]).exits(4);
+    let refused = hosts.adm(A, &["secondary", RES]).exits(4);
     assert_contains!(refused, "E0430");
     hosts.wait_guest(A, "running");
     assert_eq!(hosts.process(A), Some(pid));
-    assert_eq!(hosts.cluster.status(A).unwrap()["role"], "Primary");
-    hosts.cluster.adm(A, &["secondary", RES, "--force"]).ok();
+    assert_eq!(hosts.status(A).unwrap()["role"], "Primary");
+    hosts.adm(A, &["secondary", RES, "--force"]).ok();
     assert_eq!(hosts.process(A), None);
     hosts.wait_guest(A, "off");
 }
@@ -583,15 +418,15 @@ fn a_guest_survives_its_daemons_restart_and_keeps_its_volume_until_forced() {
 /// then the daemon, which booted the server.
 #[test]
 fn a_guest_that_was_switched_off_stays_off_though_libvirt_has_forgotten_it() {
-    let Some(mut hosts) = Hosts::running(&Setup::default(), "") else {
+    let Some(mut hosts) = Setup::default().running("") else {
         return;
     };
     // It would take over meanwhile, and start the guest.
-    hosts.cluster.kill(B);
-    hosts.wait_alone(A);
-    let libvirt = hosts.cluster.libvirts[A].take().unwrap();
+    hosts.kill(B);
+    hosts.wait_in_sync(A, 1);
+    let libvirt = hosts.libvirts[A].take().unwrap();
     libvirt.virsh(&["destroy", DOMAIN]).ok();
-    let stays_off = |hosts: &Hosts| {
+    let stays_off = |hosts: &Cluster| {
         wait_for("it stays off", LIMIT, || {
             let why = hosts.guest(A)?["why"].take();
             why.as_str()?.contains("switched off").then_some(())
@@ -603,7 +438,7 @@ fn a_guest_that_was_switched_off_stays_off_though_libvirt_has_forgotten_it() {
     let libvirt = hosts.start_libvirt(A);
     let state = libvirt.virsh(&["domstate", DOMAIN, "--reason"]).ok();
     assert_eq!(state.trim(), "shut off (unknown)");
-    hosts.cluster.restart(A);
+    hosts.restart(A);
     stays_off(&hosts);
 }
 
@@ -612,34 +447,33 @@ fn a_guest_that_was_switched_off_stays_off_though_libvirt_has_forgotten_it() {
 /// snapshot's file, whose base was written meanwhile.
 #[test]
 fn a_guest_that_has_a_snapshots_file_for_its_disk_is_not_started() {
-    let Some(mut hosts) = Hosts::running(&Setup::default(), "") else {
+    let Some(mut hosts) = Setup::default().running("") else {
         return;
     };
-    let file = hosts.cluster.dir.join("web.b");
+    let file = hosts.dir.join("web.b");
     let disk = format!("vda,snapshot=external,file={}", file.display());
     let snapshot = ["snapshot-create-as", DOMAIN, "b", "--disk-only"];
     let words = [&snapshot[..], &["--diskspec", &disk]].concat();
     hosts.libvirt(A).virsh(&words).ok();
-    hosts.cluster.kill(A);
+    hosts.kill(A);
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 2);
 
-    hosts.cluster.rejoin(A);
+    hosts.rejoin(A);
     let names_it = |why: &Value| why.as_str().is_some_and(|why| why.contains("vda is /"));
-    let status = hosts.cluster.wait_status(A, "it is told of", |status| {
+    let status = hosts.wait_status(A, "it is told of", |status| {
         status["problem"] == "W0145" && names_it(&status["guest"]["why"])
     });
     assert!(names_it(&status["status"]), "{status}");
-    let refused = hosts.cluster.adm(B, &["move", RES, NAMES[A]]).exits(4);
+    let refused = hosts.adm(B, &["move", RES, NAMES[A]]).exits(4);
     assert_contains!(refused, "E0430", "web.b");
 
     // A takeover that nobody ordered does not start it either.
-    hosts.cluster.kill(B);
+    hosts.kill(B);
     hosts.wait_guest(A, "blocked");
     assert_eq!(hosts.process(A), None);
     // The way back, as docs/troubleshooting.md describes it.
     hosts
-        .cluster
         .adm(A, &["guest", "bind", DOMAIN, "vda", "--into", RES])
         .ok();
     let libvirt = hosts.libvirt(A);
@@ -652,22 +486,22 @@ fn a_guest_that_has_a_snapshots_file_for_its_disk_is_not_started() {
 /// drain`, and the guest booted on the other one from the volume as it was before the snapshot.
 #[test]
 fn a_guest_with_newer_data_on_another_host_boots_only_by_hand() {
-    let Some(mut hosts) = Hosts::running(&Setup::default(), "") else {
+    let Some(mut hosts) = Setup::default().running("") else {
         return;
     };
-    let file = hosts.cluster.dir.join("web.b");
+    let file = hosts.dir.join("web.b");
     let disk = format!("vda,snapshot=external,file={}", file.display());
     let snapshot = ["snapshot-create-as", DOMAIN, "b", "--disk-only"];
     let words = [&snapshot[..], &["--diskspec", &disk]].concat();
     hosts.libvirt(A).virsh(&words).ok();
     let refused = || {
-        let refused = hosts.cluster.adm(A, &["move", RES, NAMES[B]]).exits(4);
+        let refused = hosts.adm(A, &["move", RES, NAMES[B]]).exits(4);
         assert_contains!(refused, "E0430", "web.b");
     };
     // The order has a look at the disk, which would otherwise take up to a minute.
     refused();
     hosts.wait_guest(A, "running-unmirrored");
-    let notes = hosts.cluster.state_dir(B).join("newer-there");
+    let notes = hosts.state_dir(B).join("newer-there");
     let is_noted = || fs::read_to_string(&notes).is_ok_and(|text| text.contains(RES));
     wait_for("the other host notes it", LIMIT, || {
         is_noted().then_some(())
@@ -682,7 +516,7 @@ fn a_guest_with_newer_data_on_another_host_boots_only_by_hand() {
     libvirt.virsh(&["destroy", DOMAIN]).ok();
     hosts.wait_guest(A, "off");
     refused();
-    hosts.cluster.terminate(A, LIMIT);
+    hosts.terminate(A, LIMIT);
     hosts.wait_guest(B, "blocked");
     assert_eq!(hosts.process(B), None);
 
@@ -698,11 +532,11 @@ fn a_guest_with_newer_data_on_another_host_boots_only_by_hand() {
 /// mounted the same filesystem, and destroyed it on both hosts.
 #[test]
 fn a_second_guest_gets_the_volume_when_the_first_has_ended() {
-    let Some(hosts) = Hosts::running(&Setup::default(), "") else {
+    let Some(hosts) = Setup::default().running("") else {
         return;
     };
     let libvirt = hosts.libvirt(A);
-    let xml = hosts.cluster.adm(A, &["guest", "xml", RES]).ok();
+    let xml = hosts.adm(A, &["guest", "xml", RES]).ok();
     libvirt.define("copy", &xml);
     let first = hosts.process(A).unwrap();
     let refused = libvirt.virsh(&["start", "copy"]);
@@ -724,7 +558,7 @@ fn a_second_guest_gets_the_volume_when_the_first_has_ended() {
 /// state of the filesystem, over a disk that the other host has written since.
 #[test]
 fn saved_memory_does_not_outlive_the_volumes_change_of_place() {
-    let Some(hosts) = Hosts::running(&Setup::default(), "") else {
+    let Some(hosts) = Setup::default().running("") else {
         return;
     };
     let libvirt = hosts.libvirt(A);
@@ -737,7 +571,7 @@ fn saved_memory_does_not_outlive_the_volumes_change_of_place() {
         lines.any(|line| line.ends_with(word)).then_some(())
     };
     saved("yes").unwrap();
-    hosts.cluster.adm(B, &["move", RES, NAMES[B]]).ok();
+    hosts.adm(B, &["move", RES, NAMES[B]]).ok();
     hosts.wait_guest(B, "running");
     wait_for("the old memory is discarded", LIMIT, || saved("no"));
 }
@@ -747,25 +581,25 @@ fn saved_memory_does_not_outlive_the_volumes_change_of_place() {
 fn a_guest_survives_a_reexec_moves_right_after_a_define_and_stays_off_after_sigterm() {
     // The next daemon must be there within a lease, also on a busy machine.
     let setup = Setup::default().timing("relaxed");
-    let Some(hosts) = Hosts::running(&setup, "on-demote = \"destroy\"\n") else {
+    let Some(hosts) = setup.running("on-demote = \"destroy\"\n") else {
         return;
     };
     let process = hosts.process(A);
-    hosts.cluster.wait_both_up_to_date(A);
-    hosts.cluster.adm(A, &["reexec"]).ok();
+    hosts.wait_both_up_to_date(A);
+    hosts.adm(A, &["reexec"]).ok();
     hosts.wait_boots(A, 1);
     assert_eq!(hosts.process(A), process);
 
     // kvm-b checks every 10 s, and has just done so.
     hosts.libvirt(B).virsh(&["undefine", DOMAIN]).ok();
-    hosts.cluster.adm(B, &["reexec"]).ok();
-    hosts.cluster.wait_both_up_to_date(A);
-    let disk = hosts.cluster.adm(B, &["guest", "xml", RES]).ok();
+    hosts.adm(B, &["reexec"]).ok();
+    hosts.wait_both_up_to_date(A);
+    let disk = hosts.adm(B, &["guest", "xml", RES]).ok();
     wait_for("kvm-b misses the definition", LIMIT, || {
         (hosts.guest(B)?["can_start"] == false).then_some(())
     });
     hosts.libvirt(B).define(DOMAIN, &disk);
-    hosts.cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    hosts.adm(A, &["move", RES, NAMES[B]]).ok();
     hosts.wait_boots(B, 2);
 
     // QEMU reports SIGTERM as a shutdown, and libvirt keeps no record of who asked for it.

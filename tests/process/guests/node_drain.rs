@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-use super::{BOOT, DOMAIN, Hosts, LIMIT, is_running};
+use super::{BOOT, DOMAIN, LIMIT, is_running, serve_guest};
 use crate::admin::adjust::write_resource;
 use crate::support::cluster::{A, B, NAMES, Setup};
 use crate::support::programs::wait_for;
@@ -16,13 +16,13 @@ const ON_DEMOTE: &str = "on-demote = \"destroy\"\n";
 fn the_guests_of_a_drained_host_run_on_the_other_and_it_stays_their_replica() {
     // A stall of a busy machine must not move anything.
     let setup = Setup::default().timing("default");
-    let Some(hosts) = Hosts::apart(&setup, ON_DEMOTE) else {
+    let Some(hosts) = setup.running_apart(ON_DEMOTE) else {
         return;
     };
-    write_resource(&hosts.cluster, OTHER);
-    hosts.serve(A, OTHER, ON_DEMOTE, Some(BOOT));
-    let other = hosts.cluster.dir.join(format!("{}-{OTHER}.img", NAMES[A]));
-    let replicas = [hosts.cluster.disk(A), other].map(|it| File::open(it).unwrap());
+    write_resource(&hosts, OTHER);
+    serve_guest(&hosts, A, OTHER, ON_DEMOTE, Some(BOOT));
+    let other = hosts.dir.join(format!("{}-{OTHER}.img", NAMES[A]));
+    let replicas = [hosts.disk(A), other].map(|it| File::open(it).unwrap());
     let wait_writes = |boots: u8| {
         for replica in &replicas {
             let counters = || {
@@ -37,22 +37,22 @@ fn the_guests_of_a_drained_host_run_on_the_other_and_it_stays_their_replica() {
         }
     };
     wait_writes(1);
-    hosts.cluster.adm(A, &["wait-sync", OTHER]).ok();
+    hosts.adm(A, &["wait-sync", OTHER]).ok();
     // It first looked before the guest was defined there.
     wait_for("kvm-b knows the guest", LIMIT, || {
-        let said = hosts.cluster.adm(B, &["status", OTHER, "--json"]).stdout;
+        let said = hosts.adm(B, &["status", OTHER, "--json"]).stdout;
         let said: serde_json::Value = serde_json::from_str(&said).ok()?;
         (said["resources"][0]["guest"]["can_start"] == true).then_some(())
     });
 
-    let drained = hosts.cluster.adm(A, &["node", "drain", NAMES[A]]).exits(0);
+    let drained = hosts.adm(A, &["node", "drain", NAMES[A]]).exits(0);
     assert_contains!(drained, "2 moved to kvm-b");
     assert_eq!(hosts.processes(A, ""), [0; 0]);
     for guest in [DOMAIN, OTHER] {
         assert!(matches!(hosts.processes(B, guest)[..], [pid] if is_running(pid)));
     }
     wait_writes(2);
-    hosts.cluster.wait_both_up_to_date(B);
-    let status = hosts.cluster.ask_status(A).unwrap();
+    hosts.wait_both_up_to_date(B);
+    let status = hosts.ask_status(A).unwrap();
     assert_eq!(status["cluster"]["standby"], true);
 }

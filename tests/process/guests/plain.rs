@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 use test_common::files::write_with_mode;
 
-use super::{BOOT, DOMAIN, Hosts, LIMIT, processes_with, write_boot_sector};
+use super::{BOOT, DOMAIN, LIMIT, booted, processes_with, write_boot_sector};
 use crate::support::cgroups::{Cgroups, Hierarchy};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{have, wait_for};
@@ -82,48 +82,49 @@ impl Plain<'_> {
     }
 }
 
-impl Hosts {
+impl Setup {
     /// Two hosts without libvirt, on which nothing runs yet. Their daemons see no cgroups but those of the test.
-    pub(crate) fn plain(setup: &Setup, hierarchy: Hierarchy) -> Option<Self> {
+    pub(crate) fn plain(self, hierarchy: Hierarchy) -> Option<Cluster> {
         if !have(&["qemu-system-x86_64"]) {
             return None;
         }
-        let mut cluster = Cluster::new(setup);
+        let mut cluster = self.prepare();
         // Only root could make a cgroup outside of the test's.
-        let cgroups = match (hierarchy, geteuid().is_root()) {
-            (Hierarchy::None, false) => None,
-            _ => Some(Cgroups::confine(&mut cluster, hierarchy)?),
-        };
-        Some(Self { cluster, cgroups })
-    }
-
-    /// Lets `kvm-a` run the guest, whose script begins with the lines `before`.
-    pub(crate) fn run_plain(mut self, before: &str) -> Self {
-        let guest = Plain {
-            resource: RES,
-            domain: DOMAIN,
-            on_demote: "shutdown:1s,destroy",
-            before,
-        };
-        guest.configure(&self.cluster);
-        for node in [A, B] {
-            write_boot_sector(&self.cluster.disk(node), BOOT);
+        if hierarchy != Hierarchy::None || geteuid().is_root() {
+            let cgroups = Cgroups::confine(&mut cluster, hierarchy)?;
+            cluster.guards.push(Box::new(cgroups));
         }
-        self.cluster.bring_up();
-        self.booted()
+        cluster.has_guests = true;
+        Some(cluster)
     }
 }
 
+/// Lets `kvm-a` run the guest, whose script begins with the lines `before`.
+pub(crate) fn run_plain(mut hosts: Cluster, before: &str) -> Cluster {
+    let guest = Plain {
+        resource: RES,
+        domain: DOMAIN,
+        on_demote: "shutdown:1s,destroy",
+        before,
+    };
+    guest.configure(&hosts);
+    for node in [A, B] {
+        write_boot_sector(&hosts.disk(node), BOOT);
+    }
+    hosts.bring_up().unwrap();
+    booted(hosts)
+}
+
 /// Two hosts, of which `kvm-a` runs the guest.
-fn running() -> Option<Hosts> {
+fn running() -> Option<Cluster> {
     running_after(|_| ())
 }
 
 /// Like [`running`]; `prepare` is called before any daemon starts.
-pub(super) fn running_after(prepare: impl FnOnce(&Cluster)) -> Option<Hosts> {
-    let hosts = Hosts::plain(&Setup::default(), Hierarchy::None)?;
-    prepare(&hosts.cluster);
-    Some(hosts.run_plain(""))
+pub(super) fn running_after(prepare: impl FnOnce(&Cluster)) -> Option<Cluster> {
+    let hosts = Setup::default().plain(Hierarchy::None)?;
+    prepare(&hosts);
+    Some(run_plain(hosts, ""))
 }
 
 fn file_of(cluster: &Cluster, node: usize, domain: &str, ending: &str) -> PathBuf {
@@ -132,12 +133,12 @@ fn file_of(cluster: &Cluster, node: usize, domain: &str, ending: &str) -> PathBu
 }
 
 /// Connects to the monitor that the guest's QEMU has beside that of twinblk; `None` if it has ended.
-pub(super) fn monitor(hosts: &Hosts, node: usize) -> Option<UnixStream> {
-    UnixStream::connect(file_of(&hosts.cluster, node, DOMAIN, "second")).ok()
+pub(super) fn monitor(hosts: &Cluster, node: usize) -> Option<UnixStream> {
+    UnixStream::connect(file_of(hosts, node, DOMAIN, "second")).ok()
 }
 
 /// Gives the guest's QEMU a command, as its administrator may do.
-fn order(hosts: &Hosts, node: usize, command: &str) {
+fn order(hosts: &Cluster, node: usize, command: &str) {
     let mut monitor = monitor(hosts, node).unwrap();
     for command in ["qmp_capabilities", command] {
         writeln!(monitor, "{{\"execute\": \"{command}\"}}").unwrap();
@@ -154,17 +155,17 @@ fn a_guest_without_libvirt_follows_its_volume() {
         return;
     };
     // The guest ignores the power button, so it is ended after a second.
-    hosts.cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    hosts.adm(A, &["move", RES, NAMES[B]]).ok();
     assert_eq!(hosts.process(A), None, "stopped before its volume goes");
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 2);
-    hosts.cluster.wait_both_up_to_date(B);
+    hosts.wait_both_up_to_date(B);
 
     // Alone it needs no lease, so its guest may run while it is restarted.
-    hosts.cluster.kill(A);
-    hosts.wait_alone(B);
+    hosts.kill(A);
+    hosts.wait_in_sync(B, 1);
     let guest = hosts.process(B).unwrap();
-    hosts.cluster.restart(B);
+    hosts.restart(B);
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 2);
     assert_eq!(hosts.process(B), Some(guest));
@@ -181,11 +182,11 @@ fn a_guest_without_libvirt_may_be_switched_off() {
     let Some(mut hosts) = running() else {
         return;
     };
-    hosts.cluster.kill(B);
-    hosts.wait_alone(A);
+    hosts.kill(B);
+    hosts.wait_in_sync(A, 1);
     order(&hosts, A, "system_reset");
     stays_off(&hosts, A);
-    hosts.cluster.restart(A);
+    hosts.restart(A);
     stays_off(&hosts, A);
 }
 
@@ -195,32 +196,32 @@ fn a_guest_without_libvirt_may_be_switched_off_without_a_daemon() {
     let Some(mut hosts) = running() else {
         return;
     };
-    hosts.cluster.kill(B);
-    hosts.wait_alone(A);
-    hosts.cluster.kill(A);
+    hosts.kill(B);
+    hosts.wait_in_sync(A, 1);
+    hosts.kill(A);
     order(&hosts, A, "system_reset");
-    hosts.cluster.start(A);
+    hosts.start(A).unwrap();
     stays_off(&hosts, A);
 }
 
 #[test]
 fn a_paused_guest_without_libvirt_or_reconnect_delay_is_reconnected() {
-    let Some(hosts) = Hosts::plain(&Setup::default().timing("relaxed"), Hierarchy::None) else {
+    let Some(hosts) = Setup::default().timing("relaxed").plain(Hierarchy::None) else {
         return;
     };
     let without_delay =
         r#"[ "$1" ] || exec sh -c "$(sed 's/reconnect-delay=[0-9]*,//' "$0")" "$0" again"#;
-    let mut hosts = hosts.run_plain(without_delay);
+    let mut hosts = run_plain(hosts, without_delay);
     order(&hosts, A, "stop");
-    hosts.cluster.restart(A);
-    hosts.cluster.wait_field(A, "/volumes/0/nbd_clients", 1);
+    hosts.restart(A);
+    hosts.wait_field(A, "/volumes/0/nbd_clients", 1);
     hosts.wait_guest(A, "paused");
     order(&hosts, A, "cont");
     hosts.wait_boots(A, 1);
 }
 
 /// Waits until the guest counts as switched off.
-fn stays_off(hosts: &Hosts, node: usize) {
+fn stays_off(hosts: &Cluster, node: usize) {
     wait_for("it stays off", LIMIT, || {
         let why = hosts.guest(node)?["why"].take();
         why.as_str()?.contains("switched off").then_some(())
@@ -232,11 +233,11 @@ fn stays_off(hosts: &Hosts, node: usize) {
 fn a_drill_reports_what_became_of_the_guest() {
     let Some(hosts) = running() else { return };
     let drill = |primary: usize| {
-        hosts.cluster.wait_both_up_to_date(primary);
+        hosts.wait_both_up_to_date(primary);
         let words = ["drill", "isolate", NAMES[A], "--for", "4s", "--yes"];
-        hosts.cluster.adm(B, &words).ok()
+        hosts.adm(B, &words).ok()
     };
-    let guardian = hosts.cluster.run_dir(A).join("guardian");
+    let guardian = hosts.run_dir(A).join("guardian");
     let guardian = processes_with(&["--guardian", guardian.to_str().unwrap()]);
     let name = fs::read_to_string(format!("/proc/{}/comm", guardian[0])).unwrap();
     assert_eq!(name, "twinblk-guardia\n");

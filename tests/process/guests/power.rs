@@ -4,96 +4,87 @@ use std::thread;
 
 use replicator::admin::OperationKind;
 
-use super::{BOOT, DOMAIN, Hosts, LIMIT};
+use super::{BOOT, DOMAIN, LIMIT, serve_guest};
 use crate::admin::adjust::write_resource;
 use crate::admin::tasks::{begin, task};
-use crate::support::cluster::{A, ARBITRATOR, B, NAMES, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{poll, wait_until};
+use crate::support::records::reboot;
 
 const ON_DEMOTE: &str = "on-demote = \"shutdown:1s,destroy\"\n";
 const SHOP: &str = "shop";
 
 #[track_caller]
-fn wait_shown(hosts: &Hosts, node: usize, word: &str) {
+fn wait_shown(hosts: &Cluster, node: usize, word: &str) {
     let mut status = String::new();
     let shown = poll(3 * LIMIT, || {
-        status = hosts.cluster.adm(node, &["status"]).stdout;
+        status = hosts.adm(node, &["status"]).stdout;
         status.split_whitespace().any(|it| it == word).then_some(())
     });
-    assert!(
-        shown.is_some(),
-        "no {word} in:\n{status}\n{}",
-        hosts.cluster.logs()
-    );
+    assert!(shown.is_some(), "no {word} in:\n{status}");
 }
 
 /// Waits until `node` serves, and shows the guest as stopped: one that it meant to start would have another state.
 #[track_caller]
-fn assert_stays_off(hosts: &Hosts, node: usize) {
-    hosts.cluster.wait_primary(node);
+fn assert_stays_off(hosts: &Cluster, node: usize) {
+    hosts.wait_primary(node);
     wait_shown(hosts, node, &format!("guest:web@{}(stopped)", NAMES[node]));
     assert_eq!([hosts.process(A), hosts.process(B)], [None; 2]);
 }
 
 #[test]
 fn a_stopped_guest_stays_off_through_a_move_a_failover_and_a_restart() {
-    let Some(mut hosts) = Hosts::running(&Setup::default().timing("default"), ON_DEMOTE) else {
+    let Some(mut hosts) = Setup::default().timing("default").running(ON_DEMOTE) else {
         return;
     };
     wait_shown(&hosts, B, "guest:web@kvm-a");
     let first = hosts.process(A);
-    hosts
-        .cluster
-        .adm(B, &["stop", RES, "nobody", "--force"])
-        .exits(7);
-    hosts
-        .cluster
-        .adm(B, &["stop", RES, "--force", "-n"])
-        .exits(14);
+    hosts.adm(B, &["stop", RES, "nobody", "--force"]).exits(7);
+    hosts.adm(B, &["stop", RES, "--force", "-n"]).exits(14);
     assert_contains!(
-        hosts.cluster.adm(B, &["stop", DOMAIN]).exits(4),
+        hosts.adm(B, &["stop", DOMAIN]).exits(4),
         "still runs on kvm-a",
         "--force"
     );
     assert_eq!(hosts.process(A), first);
     assert_eq!(
-        hosts.cluster.ask_status(A).unwrap()["workloads"][0]["stopped"],
+        hosts.ask_status(A).unwrap()["workloads"][0]["stopped"],
         false
     );
 
-    let resize = begin(&hosts.cluster, A, "beef", OperationKind::Resize).unwrap();
-    let restart = || hosts.cluster.adm(B, &["restart", RES, "--force"]);
+    let resize = begin(&hosts, A, "beef", OperationKind::Resize).unwrap();
+    let restart = || hosts.adm(B, &["restart", RES, "--force"]);
     assert_contains!(restart().exits(4), "web is not restarted", "task beef");
     drop(resize);
     wait_until("the task has ended", LIMIT, || {
-        task(&hosts.cluster, A, "beef")["state"] != "running"
+        task(&hosts, A, "beef")["state"] != "running"
     });
     restart().ok();
     hosts.wait_boots(A, 2);
-    hosts.cluster.adm(B, &["stop", "all", "--force"]).ok();
+    hosts.adm(B, &["stop", "all", "--force"]).ok();
     wait_shown(&hosts, B, "guest:web@kvm-a(stopped)");
-    hosts.cluster.adm(B, &["restart", "all"]).ok();
+    hosts.adm(B, &["restart", "all"]).ok();
     assert_stays_off(&hosts, A);
-    hosts.cluster.adm(A, &["move", RES, NAMES[B]]).ok();
-    hosts.cluster.wait_both_up_to_date(B);
+    hosts.adm(A, &["move", RES, NAMES[B]]).ok();
+    hosts.wait_both_up_to_date(B);
     assert_stays_off(&hosts, B);
-    hosts.cluster.kill_all(&[A, B]);
-    hosts.cluster.start(A);
+    hosts.kill_all(&[A, B]);
+    hosts.start(A).unwrap();
     assert_stays_off(&hosts, A);
 
     // The host that was away does not bring the stop back.
-    hosts.cluster.adm(A, &["start", DOMAIN]).ok();
+    hosts.adm(A, &["start", DOMAIN]).ok();
     hosts.wait_boots(A, 3);
-    hosts.cluster.start(B);
+    hosts.start(B).unwrap();
     let wait_not_stopped = || {
         wait_until("kvm-b would start it", LIMIT, || {
-            let status = hosts.cluster.ask_status(B);
+            let status = hosts.ask_status(B);
             status.is_some_and(|it| it["workloads"][0]["stopped"] == false)
         });
     };
     wait_not_stopped();
 
-    hosts.cluster.adm(A, &["stop", RES, "--force"]).ok();
+    hosts.adm(A, &["stop", RES, "--force"]).ok();
     wait_shown(&hosts, B, "guest:web@kvm-a(stopped)");
     hosts.libvirt(A).virsh(&["start", DOMAIN]).ok();
     wait_not_stopped();
@@ -102,27 +93,28 @@ fn a_stopped_guest_stays_off_through_a_move_a_failover_and_a_restart() {
 #[test]
 fn a_stopped_cluster_returns_by_itself_also_with_only_the_host_that_went_first() {
     let setup = Setup::default().timing("default");
-    let Some(mut hosts) = Hosts::running(&setup, "on-demote = \"destroy\"\n") else {
+    let Some(mut hosts) = setup.running("on-demote = \"destroy\"\n") else {
         return;
     };
-    write_resource(&hosts.cluster, SHOP);
-    hosts.serve(
+    write_resource(&hosts, SHOP);
+    serve_guest(
+        &hosts,
         B,
         SHOP,
         &format!("{ON_DEMOTE}after = [\"web\"]\n"),
         Some(BOOT),
     );
-    let wait_running = |hosts: &Hosts| {
+    let wait_running = |hosts: &Cluster| {
         wait_shown(hosts, B, "guest:web@kvm-a");
         wait_shown(hosts, A, "guest:shop@kvm-b");
-        hosts.cluster.adm_on_both(&["wait-sync", "all"]);
+        hosts.adm_on_both(&["wait-sync", "all"]);
     };
     wait_running(&hosts);
 
     for (verb, order) in [("stop", ["shop", "web"]), ("restart", ["web", "shop"])] {
         for names in [&["all"][..], &["shop", "web"], &["web", "shop"]] {
             let words = [&[verb, "-n"], names].concat();
-            let plan = hosts.cluster.adm(A, &words).stdout;
+            let plan = hosts.adm(A, &words).stdout;
             let [first, second] = order.map(|it| plan.find(it).unwrap());
             assert!(first < second, "{words:?}: {plan}");
         }
@@ -132,7 +124,7 @@ fn a_stopped_cluster_returns_by_itself_also_with_only_the_host_that_went_first()
     let stop = ["cluster", "stop", "--within", "5m", "--resume-after", "1s"];
     let (web, old) = (hosts.process(A), hosts.processes(B, SHOP));
     thread::scope(|scope| {
-        scope.spawn(|| hosts.cluster.adm(A, &stop));
+        scope.spawn(|| hosts.adm(A, &stop));
         wait_until("web has ended", 3 * LIMIT, || hosts.process(A) != web);
         assert_ne!(hosts.processes(B, SHOP), old, "shop goes first");
     });
@@ -140,8 +132,8 @@ fn a_stopped_cluster_returns_by_itself_also_with_only_the_host_that_went_first()
     wait_running(&hosts);
 
     // The arbitrator has no UPS, and both hosts notice the power cut.
-    hosts.cluster.kill(ARBITRATOR);
-    let cluster = &hosts.cluster;
+    hosts.kill(ARBITRATOR);
+    let cluster = &hosts;
     thread::scope(|scope| {
         for node in [A, B] {
             scope.spawn(move || {
@@ -163,17 +155,17 @@ fn a_stopped_cluster_returns_by_itself_also_with_only_the_host_that_went_first()
         "twinadm cluster start"
     );
     for node in [B, A] {
-        hosts.cluster.adm(node, &["node", "evacuate"]).ok();
-        hosts.cluster.terminate(node, LIMIT);
-        assert!(hosts.cluster.reboot(node), "its replica is closed");
+        hosts.adm(node, &["node", "evacuate"]).ok();
+        hosts.terminate(node, LIMIT);
+        assert!(reboot(&hosts, node), "its replica is closed");
     }
-    hosts.cluster.compare_disks();
+    hosts.compare_disks();
 
-    hosts.cluster.start_all(&[ARBITRATOR, B]);
+    hosts.start_all(&[ARBITRATOR, B]);
     wait_shown(&hosts, B, "guest:shop@kvm-b");
     hosts.wait_boots(B, 3);
     assert_eq!(
-        hosts.cluster.ask_status(B).unwrap()["cluster"]["maintenance"],
+        hosts.ask_status(B).unwrap()["cluster"]["maintenance"],
         false
     );
 }

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use test_common::files::{edit, sparse_file};
 use testkit::nbd::Nbd;
 
-use super::{BOOT, Hosts, libvirts_of, processes_with, write_boot_sector};
+use super::{BOOT, libvirts_of, processes_with, write_boot_sector};
 use crate::support::cluster::{A, B, Cluster, NAMES, Setup};
 use crate::support::programs::{Ran, am_root, have, program, wait_for, wait_until};
 
@@ -67,16 +67,19 @@ exit $status
 /// Two hosts, and a guest on `kvm-a` that twinblk does not know. Its first disk is a raw file, and its second one a
 /// qcow2 image in a storage pool, with a backing file.
 struct Story {
-    hosts: Hosts,
+    hosts: Cluster,
     dir: PathBuf,
     uuid: String,
 }
 
 impl Story {
     fn begin() -> Self {
-        let mut cluster = Cluster::new(&Setup::default().timing("default").disk_len(DISK_LEN));
+        let mut cluster = Setup::default()
+            .timing("default")
+            .disk_len(DISK_LEN)
+            .prepare();
         let libvirts = libvirts_of(&mut cluster);
-        cluster.bring_up();
+        cluster.bring_up().unwrap();
         let dir = cluster.dir.to_path_buf();
         for name in ["old", "a", "bin"] {
             fs::create_dir(dir.join(name)).unwrap();
@@ -84,7 +87,7 @@ impl Story {
         fs::write(dir.join("bin/virsh"), VIRSH).unwrap();
         fs::set_permissions(dir.join("bin/virsh"), fs::Permissions::from_mode(0o755)).unwrap();
         let story = Self {
-            hosts: Hosts::of(cluster, libvirts),
+            hosts: cluster.with_libvirts(libvirts),
             uuid: format!("6ba7b810-9dad-41d1-80b4-{:012}", std::process::id()),
             dir,
         };
@@ -139,12 +142,12 @@ impl Story {
     fn protect(&self, more: &[&str]) -> Command {
         let pool = |node: usize, name| format!("--pool={}:{}", NAMES[node], self.path(name));
         let words = ["guest", "protect", DOMAIN, &pool(A, "a"), &pool(B, "b")];
-        self.hosts.cluster.adm_command(A, &[&words, more].concat())
+        self.hosts.adm_command(A, &[&words, more].concat())
     }
 
     fn release(&self) -> Command {
         let words = ["guest", "release", DOMAIN, "--to", &self.path("out")];
-        self.hosts.cluster.adm_command(A, &words)
+        self.hosts.adm_command(A, &words)
     }
 
     /// A `PATH` that begins with [`VIRSH`].
@@ -173,7 +176,7 @@ impl Story {
         assert!(
             is_killed || status.success(),
             "{said}\n{}",
-            self.hosts.cluster.logs()
+            self.hosts.logs()
         );
         (!is_killed).then_some(said)
     }
@@ -206,11 +209,7 @@ impl Story {
     }
 
     fn guest(&self, node: usize, resource: &str) -> Value {
-        let status = self
-            .hosts
-            .cluster
-            .adm(node, &["status", resource, "--json"])
-            .stdout;
+        let status = self.hosts.adm(node, &["status", resource, "--json"]).stdout;
         let mut status: Value = serde_json::from_str(&status).unwrap_or_default();
         status
             .pointer_mut("/resources/0/guest")
@@ -248,7 +247,7 @@ impl Story {
 impl Drop for Story {
     fn drop(&mut self) {
         for node in [A, B] {
-            self.hosts.cluster.kill(node);
+            self.hosts.kill(node);
         }
         for pid in self.processes() {
             kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
@@ -365,7 +364,7 @@ fn unfit_guests_are_refused(story: &Story) {
 }
 
 fn a_resource_that_somebody_has_filled_since_an_interruption_is_kept(story: &Story) {
-    let cluster = &story.hosts.cluster;
+    let cluster = &story.hosts;
     let journals = cluster.state_dir(A).join("protecting");
     fs::create_dir(&journals).unwrap();
     let journal = json!({
@@ -476,7 +475,7 @@ fn a_running_guest_is_released(story: &Story) {
     let process = story.processes();
     story.forget_kills();
     // What version 0.2.0 leaves of a release. Without its journal, the file would be somebody else's.
-    let journals = story.hosts.cluster.state_dir(A).join("protecting");
+    let journals = story.hosts.state_dir(A).join("protecting");
     for directory in [&journals, &story.dir.join("out")] {
         fs::create_dir(directory).unwrap();
     }
@@ -504,7 +503,7 @@ fn a_running_guest_is_released(story: &Story) {
             .virsh(&["dumpxml", "--inactive", DOMAIN])
             .contains("snapshot=")
     );
-    let cluster = &story.hosts.cluster;
+    let cluster = &story.hosts;
     cluster.follow(A, &said, "twinadm secondary");
     cluster.adm(A, &["status", RESOURCE]).exits(7);
 }
@@ -542,7 +541,7 @@ fn a_guest_that_is_off_is_protected(story: &Story) {
     story.virsh(&["define", &story.path("guest.xml")]);
     let file = story.dir.join("etc/resources.d/again.toml");
     edit(&file, |text| text.replace("replicate-state = true", ""));
-    story.hosts.cluster.adm_on_both(&["adjust"]);
+    story.hosts.adm_on_both(&["adjust"]);
     let fails_last = story.dir.join("bin/fails-last");
     File::create(&fails_last).unwrap();
     let said = story.interrupted(story.protect(&[]), || false).unwrap();
@@ -561,7 +560,6 @@ fn the_guest_fails_over(story: &mut Story) {
     story.assert_second_disk("b/again.1.img");
     let alone = story
         .hosts
-        .cluster
         .adm(B, &["guest", "release", DOMAIN, "--to", &story.path("out")]);
     assert!(
         alone.code != Some(0) && alone.stderr.contains("kvm-a"),

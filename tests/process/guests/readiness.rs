@@ -7,15 +7,15 @@ use std::process::Command;
 use test_common::files::sparse_file;
 
 use super::live_move::DIRECT;
-use super::{BOOT, DOMAIN, Hosts, LIMIT, libvirts_of, write_boot_sector};
+use super::{BOOT, DOMAIN, LIMIT, libvirts_of, write_boot_sector};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{am_root, have, wait_until};
 
 const SHOP: &str = "vm-shop";
 
 /// Two hosts. Where `kvm-a` sees the directory `media`, the daemon of `kvm-b` sees `media-b`.
-fn hosts_with_their_own_media() -> Hosts {
-    let mut cluster = Cluster::new(&Setup::default().timing("default"));
+fn hosts_with_their_own_media() -> Cluster {
+    let mut cluster = Setup::default().timing("default").prepare();
     let libvirts = libvirts_of(&mut cluster);
     for node in [A, B] {
         let uri = libvirts[node].uri();
@@ -35,11 +35,11 @@ fn hosts_with_their_own_media() -> Hosts {
     ] {
         fs::create_dir_all(cluster.dir.join(name)).unwrap();
     }
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     cluster.kill(B);
     let media = cluster.dir.join("media");
     start_with_mounts(&mut cluster, B, r#"mount --bind "$0-b" "$0""#, &media);
-    Hosts::of(cluster, libvirts)
+    cluster.with_libvirts(libvirts)
 }
 
 /// Starts a daemon that alone sees what `script` mounts. The script gets `path` as `$0`.
@@ -66,7 +66,7 @@ fn start_with_mounts(cluster: &mut Cluster, node: usize, script: &str, path: &Pa
 fn what_a_guest_needs_is_provided_and_its_loss_is_reported() {
     require!(have(&["libvirtd", "virsh", "qemu-system-x86_64", "unshare"]) && am_root());
     let hosts = hosts_with_their_own_media();
-    let cluster = &hosts.cluster;
+    let cluster = &hosts;
     let path = |name: &str| cluster.dir.join(name).display().to_string();
     let virsh = |node, words: &[&str]| hosts.libvirt(node).virsh(words).ok();
     let network = "<network><name>desk</name><forward mode='bridge'><interface dev='lo'/></forward></network>";
@@ -179,10 +179,10 @@ fn what_a_guest_needs_is_provided_and_its_loss_is_reported() {
 fn a_guest_that_cannot_migrate_is_known_beforehand_and_restarts_only_on_request() {
     const ZONE: &str = "/usr/share/zoneinfo/Asia/Kathmandu";
     require!(fs::exists(ZONE).unwrap() || test_common::skip("tzdata is not installed"));
-    let Some(mut hosts) = Hosts::live(&Setup::default().timing("default"), DIRECT) else {
+    let Some(mut hosts) = Setup::default().timing("default").live(DIRECT) else {
         return;
     };
-    let dir = hosts.cluster.dir.to_path_buf();
+    let dir = hosts.dir.to_path_buf();
     for node in [A, B] {
         let libvirt = hosts.libvirt(node);
         let mut text = libvirt.virsh(&["dumpxml", "--inactive", DOMAIN]).ok();
@@ -199,7 +199,7 @@ fn a_guest_that_cannot_migrate_is_known_beforehand_and_restarts_only_on_request(
         .unwrap();
         libvirt.virsh(&["define", file.to_str().unwrap()]).ok();
     }
-    hosts.cluster.adm(A, &["restart", RES]).ok();
+    hosts.adm(A, &["restart", RES]).ok();
     hosts.wait_boots(A, 2);
     let process = hosts.process(A);
 
@@ -207,11 +207,11 @@ fn a_guest_that_cannot_migrate_is_known_beforehand_and_restarts_only_on_request(
         .unwrap()
         .replace(" aes", "");
     fs::write(dir.join("cpuinfo"), older).unwrap();
-    hosts.cluster.kill(B);
+    hosts.kill(B);
     let script =
         format!(r#"mount --bind "$0" /proc/cpuinfo && mount --bind {ZONE} /etc/localtime"#);
-    start_with_mounts(&mut hosts.cluster, B, &script, &dir.join("cpuinfo"));
-    let cluster = &hosts.cluster;
+    start_with_mounts(&mut hosts, B, &script, &dir.join("cpuinfo"));
+    let cluster = &hosts;
     cluster.wait_both_up_to_date(A);
 
     let refusal = cluster.adm(A, &["move", RES, NAMES[B]]).exits(1);

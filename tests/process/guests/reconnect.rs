@@ -3,8 +3,8 @@
 use serde_json::Value;
 use testkit::guest::{Condition, Guest, Manner};
 
-use super::{DOMAIN, Hosts, LIMIT};
-use crate::support::cluster::{A, B, NAMES, RES, Setup};
+use super::{DOMAIN, LIMIT};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::wait_until;
 
 /// `cli; hlt`, for ever.
@@ -24,11 +24,11 @@ fn without_delay(disk: &str) -> String {
 #[test]
 fn each_disk_is_reconnected_while_the_guest_is_idle_asleep_or_paused() {
     let setup = Setup::default().timing("relaxed").disk_len(2 << 20);
-    let Some(mut hosts) = Hosts::booting(&setup, "on-demote = \"destroy\"\n", HALTS, false) else {
+    let Some(mut hosts) = setup.booting("on-demote = \"destroy\"\n", HALTS, false) else {
         return;
     };
     hosts.wait_guest(A, "running");
-    let cluster = &hosts.cluster;
+    let cluster = &hosts;
     let [a, b] = [A, B].map(|node| format!("{}:{}", NAMES[node], cluster.run_dir(node).display()));
     for _ in 0..2 {
         let add = [
@@ -44,13 +44,13 @@ fn each_disk_is_reconnected_while_the_guest_is_idle_asleep_or_paused() {
         .define(DOMAIN, &[disks[0], disks[2]].concat());
     cluster.adm(A, &["restart", DOMAIN]).ok();
     let process = hosts.process(A);
-    let state = |hosts: &Hosts| {
+    let state = |hosts: &Cluster| {
         hosts
             .libvirt(A)
             .virsh(&["domstate", "--reason", DOMAIN])
             .ok()
     };
-    let monitor = |hosts: &Hosts, command| {
+    let monitor = |hosts: &Cluster, command| {
         let words = ["qemu-monitor-command", "--hmp", DOMAIN, command];
         hosts.libvirt(A).virsh(&words).ok()
     };
@@ -59,13 +59,13 @@ fn each_disk_is_reconnected_while_the_guest_is_idle_asleep_or_paused() {
         registers.contains("EIP=00007c02") && registers.contains("HLT=1")
     });
 
-    let restart_and_back_up = |hosts: &mut Hosts, is_killed, expected: &str| {
+    let restart_and_back_up = |hosts: &mut Cluster, is_killed, expected: &str| {
         wait_until(expected, LIMIT, || state(hosts).starts_with(expected));
         match is_killed {
-            true => hosts.cluster.restart(A),
-            false => drop(hosts.cluster.adm(A, &["reexec"]).ok()),
+            true => hosts.restart(A),
+            false => drop(hosts.adm(A, &["reexec"]).ok()),
         }
-        let cluster = &hosts.cluster;
+        let cluster = &*hosts;
         cluster.wait_status(A, "the disks are connected", |status| {
             connections(status) == [1, 0, 1]
         });
@@ -93,10 +93,10 @@ fn each_disk_is_reconnected_while_the_guest_is_idle_asleep_or_paused() {
 #[test]
 fn a_guest_that_runs_again_before_its_last_error_is_reported_can_be_shut_down() {
     let setup = Setup::default().timing("relaxed").disk_len(2 << 20);
-    let Some(hosts) = Hosts::booting(&setup, "", &Manner::Idle.boot_sector()[..510], false) else {
+    let Some(hosts) = setup.booting("", &Manner::Idle.boot_sector()[..510], false) else {
         return;
     };
-    let (cluster, libvirt) = (&hosts.cluster, hosts.libvirt(A));
+    let (cluster, libvirt) = (&hosts, hosts.libvirt(A));
     let guest = Guest::new(DOMAIN, &cluster.disk(A), &cluster.dir).unwrap();
     // This boot sector works only in its own machine.
     hosts.wait_guest(A, "running");

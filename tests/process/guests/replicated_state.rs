@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::{DOMAIN, Hosts, LIMIT, configure, hook_file, libvirts_of, processes_with};
+use super::{DOMAIN, LIMIT, configure, hook_file, libvirts_of, processes_with};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{am_root, have, wait_for, wait_until};
 
@@ -15,13 +15,13 @@ const FIRMWARE: &str = "/usr/share/OVMF/OVMF_CODE_4M.fd";
 const TEMPLATE: &str = "/usr/share/OVMF/OVMF_VARS_4M.fd";
 
 /// Two hosts. `kvm-a` has a guest with UEFI and a TPM, and `kvm-b` another domain of the same name.
-fn hosts() -> Option<Hosts> {
+fn hosts() -> Option<Cluster> {
     let programs = ["libvirtd", "qemu-system-x86_64", "swtpm", "swtpm_setup"];
     if !have(&programs) || !am_root() || !Path::new(FIRMWARE).exists() {
         return None;
     }
     // A stall of a busy machine must not move anything.
-    let mut cluster = Cluster::new(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").prepare();
     let libvirts = libvirts_of(&mut cluster);
     let table = "replicate-state = true\non-demote = \"destroy\"\n";
     configure(&cluster, table);
@@ -39,12 +39,12 @@ fn hosts() -> Option<Hosts> {
     fs::write(&file, definition).unwrap();
     libvirts[A].virsh(&["define", file.to_str().unwrap()]).ok();
     libvirts[B].define(DOMAIN, &other);
-    cluster.bring_up();
-    Some(Hosts::of(cluster, libvirts))
+    cluster.bring_up().unwrap();
+    Some(cluster.with_libvirts(libvirts))
 }
 
-fn state_files(hosts: &Hosts, node: usize) -> [PathBuf; 2] {
-    let root = hosts.cluster.dir.join(format!("libvirt-{node}"));
+fn state_files(hosts: &Cluster, node: usize) -> [PathBuf; 2] {
+    let root = hosts.dir.join(format!("libvirt-{node}"));
     [
         format!("var/lib/libvirt/qemu/nvram/{DOMAIN}_VARS.fd"),
         format!("var/lib/libvirt/swtpm/{UUID}/tpm2/tpm2-00.permall"),
@@ -52,33 +52,30 @@ fn state_files(hosts: &Hosts, node: usize) -> [PathBuf; 2] {
     .map(|file| root.join(file))
 }
 
-fn state(hosts: &Hosts, node: usize) -> [Vec<u8>; 2] {
+fn state(hosts: &Cluster, node: usize) -> [Vec<u8>; 2] {
     state_files(hosts, node).map(|file| fs::read(file).unwrap_or_default())
 }
 
-fn definition(hosts: &Hosts, node: usize) -> String {
+fn definition(hosts: &Cluster, node: usize) -> String {
     let words = ["dumpxml", "--inactive", "--security-info", DOMAIN];
     hosts.libvirt(node).virsh(&words).stdout
 }
 
 /// How many run on both hosts. Those of other tests have the same arguments, but other mounts.
-fn swtpms(hosts: &Hosts) -> usize {
-    let root = format!(
-        "{}/libvirt-",
-        hosts.cluster.dir.file_name().unwrap().display()
-    );
+fn swtpms(hosts: &Cluster) -> usize {
+    let root = format!("{}/libvirt-", hosts.dir.file_name().unwrap().display());
     let all = processes_with(&["--tpmstate", UUID]).into_iter();
     let mounts = all.filter_map(|pid| fs::read_to_string(format!("/proc/{pid}/mountinfo")).ok());
     mounts.filter(|mounts| mounts.contains(&root)).count()
 }
 
-fn set_title(hosts: &Hosts, node: usize, title: &str) {
+fn set_title(hosts: &Cluster, node: usize, title: &str) {
     let words = ["desc", DOMAIN, "--config", "--title", title];
     hosts.libvirt(node).virsh(&words).ok();
 }
 
 /// Lets the firmware run until it has changed both files, and pauses it: it would keep a processor busy.
-fn run_firmware(hosts: &Hosts, node: usize, before: &[Vec<u8>; 2]) {
+fn run_firmware(hosts: &Cluster, node: usize, before: &[Vec<u8>; 2]) {
     hosts.wait_guest_within(6 * LIMIT, node, "running");
     wait_until("the firmware writes", 6 * LIMIT, || {
         let now = state(hosts, node);
@@ -88,12 +85,12 @@ fn run_firmware(hosts: &Hosts, node: usize, before: &[Vec<u8>; 2]) {
 }
 
 #[track_caller]
-fn wait_replicated(hosts: &Hosts, primary: usize) {
+fn wait_replicated(hosts: &Cluster, primary: usize) {
     wait_until("both hosts have the same files", 3 * LIMIT, || {
         state(hosts, A) == state(hosts, B)
     });
     let is_current = |it: &serde_json::Value| it["guest"]["state_copy"]["current"] == true;
-    (hosts.cluster).wait_status_within(3 * LIMIT, primary, "it is confirmed", is_current);
+    hosts.wait_status_within(3 * LIMIT, primary, "it is confirmed", is_current);
 }
 
 /// Story: a guest with UEFI and a TPM is edited on both hosts, and fails over. Its first host returns with older state.
@@ -104,20 +101,20 @@ fn definition_uefi_variables_and_tpm_state_follow_the_guest() {
     };
     run_firmware(&hosts, A, &[fs::read(TEMPLATE).unwrap(), Vec::new()]);
 
-    let refused = hosts.cluster.adm(A, &["move", RES, NAMES[B]]).exits(4);
+    let refused = hosts.adm(A, &["move", RES, NAMES[B]]).exits(4);
     assert_contains!(refused, "E0540", "another domain has its name");
     wait_until("status says so", 2 * LIMIT, || {
-        hosts.cluster.adm(A, &["status"]).stdout.contains("W0285")
+        hosts.adm(A, &["status"]).stdout.contains("W0285")
     });
     hosts.libvirt(B).virsh(&["undefine", DOMAIN]).ok();
     wait_replicated(&hosts, A);
-    let socket = hosts.cluster.nbd_socket(B).display().to_string();
+    let socket = hosts.nbd_socket(B).display().to_string();
     assert_contains!(definition(&hosts, B), UUID, "passwd='hush'", &socket);
     for file in state_files(&hosts, B) {
         assert_eq!(fs::metadata(file).unwrap().mode() & 0o777, 0o600);
     }
 
-    let (marked, file) = (definition(&hosts, A), hosts.cluster.dir.join("edited.xml"));
+    let (marked, file) = (definition(&hosts, A), hosts.dir.join("edited.xml"));
     for (text, is_noted) in [
         (marked.replace(" snapshot='no'", ""), true),
         (marked, false),
@@ -131,21 +128,21 @@ fn definition_uefi_variables_and_tpm_state_follow_the_guest() {
             "doctor notes only a disk that allows snapshots",
             LIMIT,
             || {
-                let said = hosts.cluster.adm(B, &["doctor"]).stdout;
+                let said = hosts.adm(B, &["doctor"]).stdout;
                 said.contains("vda of web lacks snapshot='no'") == is_noted
             },
         );
     }
 
     set_title(&hosts, A, "edited");
-    let has_edit = |hosts: &Hosts| definition(hosts, B).contains("<title>edited<");
+    let has_edit = |hosts: &Cluster| definition(hosts, B).contains("<title>edited<");
     wait_until("the edit follows", LIMIT, || has_edit(&hosts));
     wait_replicated(&hosts, A);
     wait_until("kvm-b has recorded it", LIMIT, || {
-        let store = hosts.cluster.state_dir(B).join("guests").join(RES);
+        let store = hosts.state_dir(B).join("guests").join(RES);
         let time = |file: PathBuf| fs::metadata(file).unwrap().modified().unwrap();
         let file = format!("libvirt-{B}/etc/libvirt/qemu/{DOMAIN}.xml");
-        time(store.join("received")) >= time(hosts.cluster.dir.join(file))
+        time(store.join("received")) >= time(hosts.dir.join(file))
     });
     set_title(&hosts, B, "standby");
     let kept = wait_for("that edit is replaced", LIMIT, || {
@@ -154,27 +151,24 @@ fn definition_uefi_variables_and_tpm_state_follow_the_guest() {
     });
     let old = fs::read_to_string(kept.join("domain.xml")).unwrap();
     assert!(old.contains("<title>standby<") && has_edit(&hosts), "{old}");
-    assert_contains!(
-        hosts.cluster.adm(B, &["status"]).stdout,
-        "was changed on kvm-b"
-    );
+    assert_contains!(hosts.adm(B, &["status"]).stdout, "was changed on kvm-b");
 
     // The journal of an installation that a crash has interrupted is completed before the guest starts.
     let before = state(&hosts, B);
-    hosts.cluster.wait_both_up_to_date(A);
-    hosts.cluster.kill(B);
+    hosts.wait_both_up_to_date(A);
+    hosts.kill(B);
     let journal = json!({"definition": definition(&hosts, B).replace("edited", "journal")});
-    let store = hosts.cluster.state_dir(B).join("guests").join(RES);
+    let store = hosts.state_dir(B).join("guests").join(RES);
     fs::write(store.join("pending"), journal.to_string()).unwrap();
-    hosts.cluster.libvirts[A] = None;
-    hosts.cluster.rejoin(B);
+    hosts.libvirts[A] = None;
+    hosts.rejoin(B);
     hosts.lose(A);
     run_firmware(&hosts, B, &before);
     assert_contains!(definition(&hosts, B), "<title>journal<");
-    let history = hosts.cluster.adm(B, &["history", RES]).ok();
+    let history = hosts.adm(B, &["history", RES]).ok();
     assert_contains!(history, "TPM state received from kvm-a");
     let log = format!("libvirt-{B}/var/log/swtpm/libvirt/qemu/{DOMAIN}-swtpm.log");
-    let log = fs::read_to_string(hosts.cluster.dir.join(log)).unwrap();
+    let log = fs::read_to_string(hosts.dir.join(log)).unwrap();
     assert!(!log.contains("manufacturing"), "a new TPM: {log}");
 
     let newer = state(&hosts, B);
@@ -187,7 +181,7 @@ fn definition_uefi_variables_and_tpm_state_follow_the_guest() {
 }
 
 /// A guest that has run on `kvm-a` and is stopped, with its state, which both hosts have.
-fn stopped() -> Option<(Hosts, [Vec<u8>; 2])> {
+fn stopped() -> Option<(Cluster, [Vec<u8>; 2])> {
     let hosts = hosts()?;
     hosts.libvirt(B).virsh(&["undefine", DOMAIN]).ok();
     run_firmware(&hosts, A, &[fs::read(TEMPLATE).unwrap(), Vec::new()]);
@@ -195,29 +189,29 @@ fn stopped() -> Option<(Hosts, [Vec<u8>; 2])> {
     Some((hosts, state))
 }
 
-fn stop(hosts: &Hosts) -> [Vec<u8>; 2] {
-    hosts.cluster.adm(A, &["stop", RES, "--force"]).ok();
+fn stop(hosts: &Cluster) -> [Vec<u8>; 2] {
+    hosts.adm(A, &["stop", RES, "--force"]).ok();
     wait_until("swtpm has ended", LIMIT, || swtpms(hosts) == 0);
     wait_replicated(hosts, A);
     state(hosts, A)
 }
 
 /// How many TPMs libvirt has created on this host.
-fn tpms_made(hosts: &Hosts, node: usize) -> usize {
+fn tpms_made(hosts: &Cluster, node: usize) -> usize {
     let log = format!("libvirt-{node}/var/log/swtpm/libvirt/qemu/{DOMAIN}-swtpm.log");
-    let log = fs::read_to_string(hosts.cluster.dir.join(log)).unwrap();
+    let log = fs::read_to_string(hosts.dir.join(log)).unwrap();
     log.matches("Starting vTPM manufacturing").count()
 }
 
-fn undefine(hosts: &Hosts, node: usize) {
+fn undefine(hosts: &Cluster, node: usize) {
     hosts
         .libvirt(node)
         .virsh(&["undefine", DOMAIN, "--nvram"])
         .ok();
 }
 
-fn define(hosts: &Hosts, text: &str) {
-    let file = hosts.cluster.dir.join("again.xml");
+fn define(hosts: &Cluster, text: &str) {
+    let file = hosts.dir.join("again.xml");
     fs::write(&file, text).unwrap();
     hosts
         .libvirt(A)
@@ -231,43 +225,41 @@ fn every_start_completes_lost_state_or_is_refused() {
         return;
     };
     let (text, files) = (definition(&hosts, A), state_files(&hosts, A));
-    let virsh_start = |hosts: &Hosts| hosts.libvirt(A).virsh(&["start", DOMAIN, "--paused"]);
+    let virsh_start = |hosts: &Cluster| hosts.libvirt(A).virsh(&["start", DOMAIN, "--paused"]);
     undefine(&hosts, A);
-    hosts
-        .cluster
-        .follow_problem(A, "W0322", "twinadm guest state");
+    hosts.follow_problem(A, "W0322", "twinadm guest state");
     assert!(state(&hosts, A) == good);
 
     fs::write(&files[0], "").unwrap();
     fs::write(&files[1], &good[1][..700]).unwrap();
-    hosts.cluster.wait_problem(A, "W0720", "has lost");
+    hosts.wait_problem(A, "W0720", "has lost");
     assert!(state(&hosts, B) == good);
     virsh_start(&hosts).ok();
     assert!(state(&hosts, A)[0] == good[0]);
-    hosts.cluster.wait_no_problem(A, "W0720");
+    hosts.wait_no_problem(A, "W0720");
     stop(&hosts);
 
     // Without a record, as after an upgrade, only the peer can help.
-    hosts.cluster.kill(B);
-    hosts.cluster.kill(A);
+    hosts.kill(B);
+    hosts.kill(A);
     undefine(&hosts, A);
-    fs::remove_dir_all(hosts.cluster.state_dir(A).join("guests")).unwrap();
+    fs::remove_dir_all(hosts.state_dir(A).join("guests")).unwrap();
     define(&hosts, &text);
     assert_contains!(virsh_start(&hosts).exits(1), "twinblkd does not answer");
-    hosts.cluster.start(A);
-    hosts.cluster.wait_primary(A);
+    hosts.start(A).unwrap();
+    hosts.wait_primary(A);
     let refused = virsh_start(&hosts).exits(1);
     assert_contains!(refused, "lacks its TPM state, and kvm-b does not answer");
-    hosts.cluster.rejoin(B);
-    hosts.cluster.follow(A, &refused, "twinadm start");
+    hosts.rejoin(B);
+    hosts.follow(A, &refused, "twinadm start");
     hosts.libvirt(A).virsh(&["suspend", DOMAIN]).ok();
     assert_eq!(tpms_made(&hosts, A), 1);
     wait_replicated(&hosts, A);
 
     // The Secondary loses everything just before a failover, and has no hook.
-    hosts.cluster.wait_both_up_to_date(A);
-    fs::write(hook_file(&hosts.cluster, B), "#!/bin/sh\ncat >/dev/null\n").unwrap();
-    hosts.cluster.libvirts[A] = None;
+    hosts.wait_both_up_to_date(A);
+    fs::write(hook_file(&hosts, B), "#!/bin/sh\ncat >/dev/null\n").unwrap();
+    hosts.libvirts[A] = None;
     undefine(&hosts, B);
     hosts.lose(A);
     hosts.wait_guest_within(6 * LIMIT, B, "running");
@@ -279,7 +271,7 @@ fn a_generation_ends_only_on_request_and_can_be_restored() {
     let Some((hosts, good)) = stopped() else {
         return;
     };
-    let (cluster, text) = (&hosts.cluster, definition(&hosts, A));
+    let (cluster, text) = (&hosts, definition(&hosts, A));
     let verb = |words: &[&str]| cluster.adm(A, &[&["guest", "state", DOMAIN], words].concat());
     let refuse_and_restore = |why: &str| {
         let refused = hosts.libvirt(A).virsh(&["start", DOMAIN]).exits(1);

@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use replicator::admin::Severity;
 use test_common::files::{sparse_file, write_with_mode};
 
-use super::{Hosts, libvirts_of};
+use super::libvirts_of;
 use crate::alone::qemu_guest::{initramfs, kernel};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{am_root, built, have, program, wait_until};
@@ -33,12 +33,12 @@ done
 ";
 
 /// Two hosts, and a Linux guest on the given one with libvirt's default error policy, which twinblk does not know.
-struct Site(Hosts, usize);
+struct Site(Cluster, usize);
 
 impl Drop for Site {
     fn drop(&mut self) {
         // `Hosts` misses a guest whose command line names no volume.
-        self.0.cluster.kill_all(&[A, B]);
+        self.0.kill_all(&[A, B]);
         self.0.libvirt(self.1).kill_guests();
     }
 }
@@ -52,19 +52,18 @@ impl Site {
     /// `kvm-a` is Primary, so a guest on `kvm-b` is forwarded.
     fn on(host: usize, is_on_file: bool, programs: Option<&Path>) -> Option<Self> {
         let kernel = kernel().filter(|_| have(&["libvirtd", "virsh", "unshare"]) && am_root())?;
-        let mut cluster = Cluster::new(
-            &Setup::default()
-                .timing("relaxed")
-                .tls("required")
-                .resource(if host == B { "forward = true\n" } else { "" })
-                .disk_len(8 << 20),
-        );
+        let mut cluster = Setup::default()
+            .timing("relaxed")
+            .tls("required")
+            .resource(if host == B { "forward = true\n" } else { "" })
+            .disk_len(8 << 20)
+            .prepare();
         let libvirts = libvirts_of(&mut cluster);
         if let Some(programs) = programs {
             cluster.install_packages(host, programs).unwrap();
         }
-        cluster.bring_up();
-        let site = Self(Hosts::of(cluster, libvirts), host);
+        cluster.bring_up().unwrap();
+        let site = Self(cluster.with_libvirts(libvirts), host);
         let [image, initrd, console, file] =
             ["shop.img", "initrd", "console", "shop.xml"].map(|name| site.path(name));
         sparse_file(&image, 8 << 20);
@@ -73,7 +72,7 @@ impl Site {
             true => format!("<disk type='file'><source file='{image}'/>"),
             false => format!(
                 "<disk type='network'><source protocol='nbd' name='{RES}'><host transport='unix' socket='{}'/></source>",
-                site.0.cluster.nbd_socket(host).display()
+                site.0.nbd_socket(host).display()
             ),
         };
         let definition = format!(
@@ -91,7 +90,7 @@ impl Site {
     }
 
     fn path(&self, name: &str) -> String {
-        self.0.cluster.dir.join(name).display().to_string()
+        self.0.dir.join(name).display().to_string()
     }
 
     fn virsh(&self, words: &[&str]) -> String {
@@ -109,7 +108,7 @@ impl Site {
             let error = console
                 .lines()
                 .find(|line| line.contains("FAILED") || line.contains("I/O error"));
-            assert_eq!(error, None, "after {after}\n{}", self.0.cluster.logs());
+            assert_eq!(error, None, "after {after}");
             console.matches("GUEST WROTE").count()
         };
         let before = count();
@@ -120,10 +119,7 @@ impl Site {
 
     /// Runs `twinadm` on a node. The guest runs when that returns.
     fn survives(&self, node: usize, line: &str) {
-        self.0
-            .cluster
-            .adm(node, &Vec::from_iter(line.split(' ')))
-            .ok();
+        self.0.adm(node, &Vec::from_iter(line.split(' '))).ok();
         assert_eq!(self.state(), "running", "after {line}");
         self.assert_writes(line);
     }
@@ -140,7 +136,7 @@ impl Site {
 
     fn stays_paused_by_its_administrator(&self) {
         self.virsh(&["suspend", DOMAIN]);
-        self.0.cluster.adm(A, &["reexec"]).ok();
+        self.0.adm(A, &["reexec"]).ok();
         assert_eq!(self.state(), "paused");
         self.virsh(&["resume", DOMAIN]);
         self.assert_writes("its administrator's pause");
@@ -148,9 +144,9 @@ impl Site {
 
     /// As `systemctl restart` does.
     fn restart_service(&mut self) {
-        self.0.cluster.terminate(A, LIMIT);
+        self.0.terminate(A, LIMIT);
         assert_eq!(self.state(), "paused");
-        self.0.cluster.start(A);
+        self.0.start(A).unwrap();
         self.assert_writes("SIGTERM");
     }
 }
@@ -166,7 +162,6 @@ fn a_linux_guest_that_was_protected_while_it_ran_writes_through_every_restart() 
     for node in [A, B] {
         let problem = site
             .0
-            .cluster
             .wait_problem(node, "W0333", "twinadm restart vm-shop");
         assert_eq!((problem.is_alarm(), problem.next.len()), (!has_delay, 1));
     }
@@ -181,12 +176,12 @@ fn a_linux_guest_that_was_protected_while_it_ran_writes_through_every_restart() 
     site.survives(A, "set vm-shop.read-only-export false --no-apply");
     site.survives(A, "apply --restart");
     site.survives(A, "guest transport shop vhost-user");
-    site.0.cluster.signal(A, Signal::SIGHUP);
+    site.0.signal(A, Signal::SIGHUP);
     site.assert_writes("SIGHUP");
     site.stays_paused_by_its_administrator();
     site.restart_service();
 
-    let log = site.0.cluster.log(A);
+    let log = site.0.log(A);
     let pauses = || {
         fs::read_to_string(&log)
             .unwrap()
@@ -194,7 +189,7 @@ fn a_linux_guest_that_was_protected_while_it_ran_writes_through_every_restart() 
             .count()
     };
     let before = pauses();
-    let mut command = site.0.cluster.adm_command(A, &["reexec"]).spawn().unwrap();
+    let mut command = site.0.adm_command(A, &["reexec"]).spawn().unwrap();
     wait_until("the guest is paused", LIMIT, || pauses() > before);
     command.kill().unwrap();
     command.wait().unwrap();
@@ -205,13 +200,13 @@ fn a_linux_guest_that_was_protected_while_it_ran_writes_through_every_restart() 
     site.assert_writes("the death of the command");
 
     // Without libvirt, the daemon cannot resume the guest before it crashes.
-    site.0.cluster.terminate(A, LIMIT);
+    site.0.terminate(A, LIMIT);
     site.0.libvirt(A).signal(Signal::SIGSTOP);
-    site.0.cluster.start(A);
-    site.0.cluster.wait_problem(A, "W0343", DOMAIN);
-    site.0.cluster.kill(A);
+    site.0.start(A).unwrap();
+    site.0.wait_problem(A, "W0343", DOMAIN);
+    site.0.kill(A);
     site.0.libvirt(A).signal(Signal::SIGCONT);
-    site.0.cluster.start(A);
+    site.0.start(A).unwrap();
     site.assert_writes("a crash in the pause");
     assert_eq!(site.0.libvirt(A).process(DOMAIN).unwrap(), process);
 
@@ -219,9 +214,9 @@ fn a_linux_guest_that_was_protected_while_it_ran_writes_through_every_restart() 
     site.survives(A, "guest transport shop nbd");
     site.survives(A, "restart vm-shop --force");
     for node in [A, B] {
-        site.0.cluster.wait_no_problem(node, "W0333");
+        site.0.wait_no_problem(node, "W0333");
     }
-    site.0.cluster.restart(A);
+    site.0.restart(A);
     site.assert_writes("a crash after its restart");
 }
 
@@ -230,12 +225,12 @@ fn an_unmanaged_guest_is_paused_too_and_reported_until_it_is_protected() {
     let Some(mut site) = Site::begin(false, None) else {
         return;
     };
-    site.0.cluster.wait_problem(A, "W0333", "virsh edit shop");
+    site.0.wait_problem(A, "W0333", "virsh edit shop");
     site.survives(A, "reexec");
     site.stays_paused_by_its_administrator();
     site.restart_service();
 
-    let cluster = &site.0.cluster;
+    let cluster = &site.0;
     site.0.libvirt(A).signal(Signal::SIGSTOP);
     let refused = cluster.adm(A, &["reexec"]);
     site.0.libvirt(A).signal(Signal::SIGCONT);
@@ -300,15 +295,15 @@ fn a_forwarded_guest_writes_through_every_planned_interruption() {
     let Some(mut site) = Site::on(B, false, None) else {
         return;
     };
-    site.0.cluster.adm(A, &["reexec"]).ok();
+    site.0.adm(A, &["reexec"]).ok();
     site.assert_writes("reexec");
 
     // A client of its own keeps the resource on the Primary.
-    let client = site.0.cluster.attach(A);
+    let client = site.0.attach(A);
     site.restart_service();
     drop(client);
 
-    let cluster = &site.0.cluster;
+    let cluster = &site.0;
     for node in [A, B] {
         cluster.wait_both_up_to_date(A);
         cluster.adm(node, &["disconnect", RES]).ok();
@@ -327,7 +322,7 @@ fn a_forwarded_guest_writes_on_when_the_primary_stops_for_good() {
     let Some(mut site) = Site::on(B, false, None) else {
         return;
     };
-    site.0.cluster.terminate(A, LIMIT);
+    site.0.terminate(A, LIMIT);
     site.assert_writes("SIGTERM");
 }
 
@@ -338,7 +333,7 @@ fn a_guest_that_an_older_peer_forwards_is_not_interrupted() {
     let Some(site) = Site::on(B, false, Some(released.as_ref())) else {
         return;
     };
-    let cluster = &site.0.cluster;
+    let cluster = &site.0;
     assert_contains!(cluster.adm(A, &["reexec"]).exits(4), "E0623", "its version");
     site.assert_writes("a refusal");
     site.virsh(&["destroy", DOMAIN]);
@@ -364,41 +359,33 @@ fn an_upgrade_pauses_the_guest_for_a_daemon_that_does_not() {
     };
     site.protect();
     // The old daemon refuses after the rehearsal.
-    let (new, dir) = (built("twinblkd"), site.0.cluster.dir.to_path_buf());
+    let (new, dir) = (built("twinblkd"), site.0.dir.to_path_buf());
     write_with_mode(
         &dir.join("twinblkd"),
         format!("#!/bin/sh\n{new:?} \"$@\"\nexit 1\n"),
         0o755,
     );
-    site.0.cluster.install(A, &dir).unwrap();
-    assert_ne!(site.0.cluster.adm(A, &["reexec"]).code, Some(0));
+    site.0.install(A, &dir).unwrap();
+    assert_ne!(site.0.adm(A, &["reexec"]).code, Some(0));
     assert_eq!(site.state(), "paused");
     site.assert_writes("a refusal");
 
-    site.0
-        .cluster
-        .install_packages(A, new.parent().unwrap())
-        .unwrap();
+    site.0.install_packages(A, new.parent().unwrap()).unwrap();
     site.survives(B, "reexec --all");
-    site.0.cluster.wait_problem(A, "W0333", DOMAIN);
+    site.0.wait_problem(A, "W0333", DOMAIN);
 
-    site.0.cluster.install(A, released.as_ref()).unwrap();
-    assert_contains!(
-        site.0.cluster.adm(A, &["reexec"]).exits(4),
-        "E0623",
-        "older"
-    );
+    site.0.install(A, released.as_ref()).unwrap();
+    assert_contains!(site.0.adm(A, &["reexec"]).exits(4), "E0623", "older");
     site.assert_writes("a refused downgrade");
 }
 
 #[test]
 fn a_guest_without_a_table_is_a_warning_unless_it_is_intended_or_from_before_the_upgrade() {
     require!(have(&["qemu-system-x86_64"]));
-    let cluster = Cluster::serving(
-        &Setup::default()
-            .timing("relaxed")
-            .resource("vhost-user = true\nforward = true\n"),
-    );
+    let cluster = Setup::default()
+        .timing("relaxed")
+        .resource("vhost-user = true\nforward = true\n")
+        .serving();
     let start = |options: String| {
         let mut qemu = Command::new("qemu-system-x86_64");
         qemu.args("-name mail -S -display none -nodefaults -m 16".split(' '))

@@ -3,23 +3,23 @@
 use serde_json::Value;
 
 use super::live_move::DIRECT;
-use super::{BOOT, Hosts, LIMIT};
+use super::{BOOT, LIMIT, serve_guest};
 use crate::admin::adjust::write_resource;
-use crate::support::cluster::{A, B, NAMES, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::wait_until;
 
 const SHOP: &str = "shop";
 const ON_DEMOTE: &str = "on-demote = \"destroy\"\n";
 
-fn why(hosts: &Hosts, node: usize) -> String {
-    hosts.cluster.adm(node, &["why", SHOP]).stdout
+fn why(hosts: &Cluster, node: usize) -> String {
+    hosts.adm(node, &["why", SHOP]).stdout
 }
 
 /// Waits until kvm-a has recorded a move for this reason.
 #[track_caller]
-fn wait_history(hosts: &Hosts, reason: &str) {
+fn wait_history(hosts: &Cluster, reason: &str) {
     wait_until(reason, LIMIT, || {
-        let history = hosts.cluster.adm(A, &["history", RES]).stdout;
+        let history = hosts.adm(A, &["history", RES]).stdout;
         history.contains(reason)
     });
 }
@@ -30,45 +30,45 @@ fn guests_leave_a_host_that_shuts_down_start_in_order_and_end_up_apart() {
     let setup = Setup::default()
         .timing("default")
         .resource("hold-down = \"500ms\"\n");
-    let Some(mut hosts) = Hosts::live(&setup, DIRECT) else {
+    let Some(mut hosts) = setup.live(DIRECT) else {
         return;
     };
-    write_resource(&hosts.cluster, SHOP);
+    write_resource(&hosts, SHOP);
     let rules = format!("{ON_DEMOTE}after = [\"web\"]\napart-from = [\"web\"]\n");
-    hosts.serve(A, SHOP, &rules, Some(BOOT));
-    let runs = |hosts: &Hosts, node| !hosts.processes(node, SHOP).is_empty();
+    serve_guest(&hosts, A, SHOP, &rules, Some(BOOT));
+    let runs = |hosts: &Cluster, node| !hosts.processes(node, SHOP).is_empty();
     // web has the shorter hold-down, and the later name.
     hosts.wait_guest_within(3 * LIMIT, B, "running");
     assert!(runs(&hosts, A));
     wait_history(&hosts, "apart-from");
     assert_contains!(why(&hosts, A), "starts after web", "kept apart from web");
 
-    hosts.cluster.wait_both_up_to_date(B);
+    hosts.wait_both_up_to_date(B);
     assert_contains!(
-        hosts.cluster.adm(B, &["node", "evacuate"]).exits(0),
+        hosts.adm(B, &["node", "evacuate"]).exits(0),
         "1 of 1 guests moved"
     );
     hosts.wait_guest(A, "running");
     assert_contains!(
-        hosts.cluster.adm(A, &["node", "evacuate"]).exits(4),
+        hosts.adm(A, &["node", "evacuate"]).exits(4),
         "0 of 2",
         "shuts down, too"
     );
-    hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
-    hosts.cluster.restart(B);
+    hosts.adm(A, &["node", "resume", NAMES[A]]).ok();
+    hosts.restart(B);
     hosts.wait_guest_within(3 * LIMIT, B, "running");
     wait_history(&hosts, "before a shutdown");
     hosts.wait_boots(B, 1);
 
-    hosts.cluster.wait_both_up_to_date(B);
-    hosts.cluster.adm(B, &["move", RES, NAMES[A]]).ok();
+    hosts.wait_both_up_to_date(B);
+    hosts.adm(B, &["move", RES, NAMES[A]]).ok();
     wait_until("the operator's choice holds", LIMIT, || {
         why(&hosts, A).contains("operator's choice")
     });
 
     // After a failover shop waits while web fails to start, and starts once that is given up.
-    hosts.cluster.adm(A, &["wait-sync", "all"]).ok();
-    let disk = hosts.cluster.adm(B, &["guest", "xml", RES]).ok();
+    hosts.adm(A, &["wait-sync", "all"]).ok();
+    let disk = hosts.adm(B, &["guest", "xml", RES]).ok();
     let bridge = "<interface type='bridge'><source bridge='br7'/></interface>";
     hosts.libvirt(B).define("web", &(disk + bridge));
     hosts.lose(A);

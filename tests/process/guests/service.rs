@@ -52,7 +52,7 @@ impl Hosts {
         if !have(&["systemctl", "systemd-run", "unshare", "curl"]) || !have_own_hosts() {
             return None;
         }
-        let mut cluster = Cluster::new(&Setup::default().timing("default").own_hosts());
+        let mut cluster = Setup::default().timing("default").own_hosts().prepare();
         let reflinks = Reflinks::under(&cluster)?;
         let cgroups = Cgroups::make(&cluster, Hierarchy::Unified)?;
         let managers = [A, B].map(|node| {
@@ -238,7 +238,7 @@ fn a_service_follows_its_volume_and_is_never_on_both_hosts() {
     for address in &taken {
         ip(&format!("address add dev lan {address}"));
     }
-    hosts.cluster.bring_up();
+    hosts.cluster.bring_up().unwrap();
     for (address, len) in [(IP, 32), (IP6, 128)] {
         hosts.wait_reason(A, &format!("{address} is in use on the network, by 02:"));
         assert!(!hosts.has_address(A));
@@ -295,7 +295,7 @@ fn a_service_follows_its_volume_and_is_never_on_both_hosts() {
     // A restart of the daemon changes nothing. Without a peer it has no deadline.
     let old = hosts.process(A);
     hosts.cluster.kill(A);
-    hosts.cluster.start(A);
+    hosts.cluster.start(A).unwrap();
     hosts.wait_served(A);
     assert_eq!((hosts.process(A), &*hosts.take_log()), (old, ""));
 

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use test_common::files::write_with_mode;
 
-use super::{BOOT, DOMAIN, Hosts, LIMIT, configure, libvirts_of, write_boot_sector};
+use super::{BOOT, DOMAIN, LIMIT, configure, libvirts_of, write_boot_sector};
 use crate::support::cluster::{A, B, Cluster, RES, Setup};
 use crate::support::programs::{am_root, have, wait_until};
 use crate::support::reflinks::Reflinks;
@@ -39,7 +39,10 @@ fn the_guest_is_always_thawed_and_rolled_back_with_its_state() {
     if !have(&programs) || !am_root() || !Path::new(FIRMWARE).exists() {
         return;
     }
-    let mut cluster = Cluster::new(&Setup::default().timing("relaxed").disk_len(2 << 20));
+    let mut cluster = Setup::default()
+        .timing("relaxed")
+        .disk_len(2 << 20)
+        .prepare();
     let (bin, roots) = (cluster.dir.join("bin"), cluster.dir.join("libvirt-"));
     fs::create_dir(&bin).unwrap();
     write_with_mode(&bin.join("virsh"), VIRSH, 0o755);
@@ -52,8 +55,8 @@ fn the_guest_is_always_thawed_and_rolled_back_with_its_state() {
         "replicate-state = true\non-demote = \"destroy\"\n",
     );
     let disk = cluster.adm(A, &["guest", "xml", RES]).ok();
-    let define = |hosts: &Hosts, firmware: &str, tpm: &str| {
-        let file = hosts.cluster.dir.join("domain.xml");
+    let define = |hosts: &Cluster, firmware: &str, tpm: &str| {
+        let file = hosts.dir.join("domain.xml");
         let definition = format!(
             "<domain type='qemu'><name>{DOMAIN}</name><uuid>{UUID}</uuid><memory unit='MiB'>64</memory>\
              <iothreads>1</iothreads><os><type arch='x86_64' machine='q35'>hvm</type>{firmware}</os>\
@@ -65,27 +68,23 @@ fn the_guest_is_always_thawed_and_rolled_back_with_its_state() {
             .virsh(&["define", file.to_str().unwrap()])
             .ok();
     };
-    let mut hosts = Hosts::of(cluster, libvirts);
-    let Some(_reflinks) = Reflinks::under(&hosts.cluster) else {
+    let mut hosts = cluster.with_libvirts(libvirts);
+    let Some(_reflinks) = Reflinks::under(&hosts) else {
         return;
     };
     define(&hosts, "", "");
     for node in [A, B] {
-        write_boot_sector(&hosts.cluster.disk(node), BOOT);
+        write_boot_sector(&hosts.disk(node), BOOT);
     }
-    hosts.cluster.bring_up();
+    hosts.bring_up().unwrap();
     hosts.wait_guest(A, "running");
     hosts.wait_boots(A, 1);
 
-    let create = |hosts: &Hosts, words: &[&str]| {
-        hosts
-            .cluster
-            .adm(B, &[&["snapshot", "create", RES], words].concat())
+    let create = |hosts: &Cluster, words: &[&str]| {
+        hosts.adm(B, &[&["snapshot", "create", RES], words].concat())
     };
-    let roll_back = |hosts: &Hosts, name| {
-        hosts
-            .cluster
-            .adm(A, &["snapshot", "rollback", RES, name, "--yes-lose=vm-web"])
+    let roll_back = |hosts: &Cluster, name| {
+        hosts.adm(A, &["snapshot", "rollback", RES, name, "--yes-lose=vm-web"])
     };
     let [agent, hangs, frozen, thawed] =
         ["agent", "hangs", "frozen", "thawed"].map(|it| bin.join(it));
@@ -106,34 +105,28 @@ fn the_guest_is_always_thawed_and_rolled_back_with_its_state() {
     );
     let refused = create(&hosts, &["late", "--timeout", "4s"]).exits(1);
     assert_contains!(refused, "agent does not answer", "--no-freeze");
-    assert_contains!(
-        hosts.cluster.adm(A, &["status"]).stdout,
-        "may still be frozen"
-    );
+    assert_contains!(hosts.adm(A, &["status"]).stdout, "may still be frozen");
     hosts.wait_boots(A, 1);
     fs::remove_file(&hangs).unwrap();
     wait_until("the guest is thawed", LIMIT, || !frozen.exists());
 
     // The daemon is killed while the guest is frozen. The storage of its peer waits for this lock.
-    let records = fs::File::open(hosts.cluster.state_dir(B).join("snapshots").join(RES)).unwrap();
+    let records = fs::File::open(hosts.state_dir(B).join("snapshots").join(RES)).unwrap();
     let stalled = nix::fcntl::Flock::lock(records, nix::fcntl::FlockArg::LockExclusive).unwrap();
     wait_until("that is over", LIMIT, || {
         !hosts
-            .cluster
             .adm(A, &["status"])
             .stdout
             .contains("may still be frozen")
     });
-    let mut command = hosts
-        .cluster
-        .adm_command(A, &["snapshot", "create", RES, "killed"]);
+    let mut command = hosts.adm_command(A, &["snapshot", "create", RES, "killed"]);
     let mut command = command.stderr(Stdio::null()).spawn().unwrap();
     wait_until("the guest is frozen", LIMIT, || frozen.exists());
-    hosts.cluster.restart(A);
+    hosts.restart(A);
     assert!(!command.wait().unwrap().success());
     drop(stalled);
     wait_until("the guest is thawed", LIMIT, || !frozen.exists());
-    hosts.cluster.wait_both_up_to_date(A);
+    hosts.wait_both_up_to_date(A);
     hosts.wait_guest(A, "running");
 
     // Firmware would keep a processor busy, so the guest stays off, and the test writes its files.
@@ -170,7 +163,6 @@ fn the_guest_is_always_thawed_and_rolled_back_with_its_state() {
     create(&hosts, &["uefi"]).ok();
     assert!(
         hosts
-            .cluster
             .state_dir(B)
             .join("snapshots/vm-web/uefi.guest")
             .exists()

@@ -5,8 +5,8 @@ use std::fs;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{Hosts, LIMIT, is_running, processes_with};
-use crate::support::cluster::{A, RES};
+use super::{LIMIT, is_running, processes_with};
+use crate::support::cluster::{A, Cluster, RES};
 use crate::support::programs::wait_for;
 
 /// A process that does nothing until this is dropped.
@@ -39,13 +39,13 @@ impl Drop for Stopped {
 }
 
 /// The guardians on `kvm-a`.
-pub(crate) fn guardians(hosts: &Hosts) -> Vec<i32> {
-    let sockets = hosts.cluster.run_dir(A).join("guardian");
+pub(crate) fn guardians(hosts: &Cluster) -> Vec<i32> {
+    let sockets = hosts.run_dir(A).join("guardian");
     processes_with(&["twinblk-guardian", RES, &sockets.display().to_string()])
 }
 
 /// The only guardian on `kvm-a`.
-pub(crate) fn guardian(hosts: &Hosts) -> i32 {
+pub(crate) fn guardian(hosts: &Cluster) -> i32 {
     let guardians = guardians(hosts);
     let [guardian] = guardians[..] else {
         panic!("not one guardian: {guardians:?}");

@@ -43,7 +43,7 @@ fn nor_does_one_that_shares_the_volume_with_others() {
 
 fn leave_behind(resource: &'static str) {
     require!(have(&["qemu-system-x86_64"]));
-    let cluster = Cluster::serving(&Setup::default().resource(resource));
+    let cluster = Setup::default().resource(resource).serving();
     let mut sector = BOOT.to_vec();
     sector.resize(510, 0);
     sector.extend([0x55, 0xaa]);
@@ -89,7 +89,7 @@ fn leave_behind(resource: &'static str) {
 /// Story: a guest writes once an hour. It has no connection since the daemon restarted, and now the daemon is stopped.
 #[test]
 fn an_idle_guest_keeps_its_volume() {
-    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").serving();
     let Some(guest) = IdleGuest::attach(&cluster, RES) else {
         return;
     };

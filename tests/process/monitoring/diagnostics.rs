@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use test_common::TestDir;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, PATIENCE, RES, Setup};
 use crate::support::programs::{have, program, skip, twinadm, wait_for};
 
 /// The private keys in a node's state directory: the bytes as they are stored, and as PEM, which people
@@ -28,7 +28,7 @@ fn private_keys(state_dir: &Path) -> Vec<(Vec<u8>, String)> {
 #[test]
 fn no_key_is_in_the_bundle_even_where_somebody_left_one() {
     require!(have(&["openssl"]));
-    let cluster = Cluster::serving(&Setup::default().tls("required"));
+    let cluster = Setup::default().tls("required").serving();
     let keys = [A, B, ARBITRATOR].map(|node| private_keys(&cluster.state_dir(node)));
     let keys = keys.concat();
     assert_eq!(keys.len(), 4, "one of each node, and the authority's");
@@ -73,7 +73,7 @@ fn what_is_printed_keeps_its_schema() {
         skip("python3-jsonschema is not installed");
         return;
     }
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let pairs = [
         ("status", vec!["status", "--json"]),
         (
@@ -98,7 +98,7 @@ fn what_is_printed_keeps_its_schema() {
 
 #[test]
 fn top_takes_a_terminal_and_gives_it_back() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let line = format!(
         "stty rows 24 cols 80; {} --run-dir {} top",
         twinadm().display(),
@@ -131,7 +131,7 @@ fn top_takes_a_terminal_and_gives_it_back() {
 
 #[test]
 fn doctor_asks_every_node() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let said = cluster.adm(A, &["doctor"]);
     // Findings about this machine, such as an old kernel, do not matter here.
     assert!(matches!(said.code, Some(0 | 12)), "{said:?}");
@@ -155,11 +155,11 @@ fn doctor_finds_an_arbitrator_that_keeps_its_votes_in_memory() {
         return;
     }
     let memory = TestDir::under(shared, "votes");
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     let state = cluster.state_dir(ARBITRATOR);
     fs::create_dir_all(state.parent().unwrap()).unwrap();
     std::os::unix::fs::symlink(&memory, &state).unwrap();
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let said = cluster.adm(A, &["doctor"]);
     let wanted = format!("W0216  {} of arb is in memory", state.display());
     assert_contains!(said.stdout, &wanted);

@@ -42,7 +42,7 @@ fn wait_why(cluster: &Cluster, about: usize, verdict: &str) -> Value {
 
 #[test]
 fn why_says_what_keeps_a_node_from_being_primary_and_what_helps() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let primary = why(&cluster, B, A);
     assert_eq!(primary["verdict"], "primary", "{primary:#}");
     assert_eq!(primary["lease"]["needed"], true);
@@ -84,7 +84,7 @@ fn why_says_what_keeps_a_node_from_being_primary_and_what_helps() {
     for nr in 0..16 {
         nbd.write(nr << 16, &[7; 1 << 16]).unwrap();
     }
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_field(B, "/peers/0/volumes/0/replication", "PausedSyncT");
     // At first it may still wait for a grant from before its end, and then reports only that.
     let behind = wait_why(&cluster, B, "blocked");
@@ -124,7 +124,7 @@ fn why_says_what_keeps_a_node_from_being_primary_and_what_helps() {
 
 #[test]
 fn quorum_show_names_the_voters_and_what_they_recorded() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     for node in [A, B, ARBITRATOR] {
         // The arbitrator and the data nodes greet each other once a second.
         let report = wait_for("all three are seen", PATIENCE, || {
@@ -176,7 +176,7 @@ fn wait_noted(cluster: &Cluster, node: usize, kind: &str, words: &str) {
 /// why, though their daemons were killed and one file ends in the middle of a line.
 #[test]
 fn decisions_explain_themselves_after_a_restart_too() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.adm(B, &["move", RES, NAMES[B]]).ok();
     cluster.wait_both_up_to_date(B);
     cluster.fail_over_to(A);
@@ -233,7 +233,7 @@ fn decisions_explain_themselves_after_a_restart_too() {
 /// A Primary whose peer is stopped holds the requests of its guests, and reports which node it waits for.
 #[test]
 fn why_tells_a_primary_without_a_lease_from_one_that_serves() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.kill(ARBITRATOR);
     cluster.signal(B, Signal::SIGSTOP);
     let held = wait_for("the lease is over", PATIENCE, || {
@@ -279,7 +279,7 @@ fn wait_fate(cluster: &Cluster, asked: usize, dead: usize, wanted: &str) -> Valu
 
 #[test]
 fn what_if_foretells_what_then_happens() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     for asked in [A, B, ARBITRATOR] {
         let moves = wait_fate(&cluster, asked, A, "moves");
         assert_eq!(moves["primary_now"], "kvm-a");
@@ -310,17 +310,17 @@ fn what_if_foretells_what_then_happens() {
         (met(&report, "peer-gone") == true).then_some(report)
     });
     assert_eq!(alone["verdict"], "waiting", "as foretold: {alone:#}");
-    cluster.start(ARBITRATOR);
+    cluster.start(ARBITRATOR).unwrap();
     cluster.wait_primary(B);
 }
 
 /// Story: both nodes are connected, and nothing is replicated. Neither the log nor `events2` said what they had decided.
 #[test]
 fn a_pair_that_meets_and_replicates_nothing_says_why() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     for node in [A, B] {
         cluster.adm(node, &["create-md", RES]).ok();
-        cluster.start(node);
+        cluster.start(node).unwrap();
         cluster.adm(node, &["up", RES]).ok();
     }
     for (node, peer) in [(A, NAMES[B]), (B, NAMES[A])] {

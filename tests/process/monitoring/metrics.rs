@@ -15,7 +15,7 @@ use crate::support::programs::{now, occupy, program, skip, wait_for};
 
 /// A cluster whose `kvm-a` was started with metrics at that port.
 fn with_metrics() -> (Cluster, u16) {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     // NBD is not served by TCP here.
     let address = cluster.nbd_address(A);
     let held = occupy(|| TcpListener::bind(address));
@@ -25,7 +25,7 @@ fn with_metrics() -> (Cluster, u16) {
     fs::write(&path, text.replace("[metrics]\nlisten = \"\"\n", &listen)).unwrap();
     // An address that is taken is a problem, which ends without another restart.
     cluster.terminate(A, PATIENCE);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.wait_problem(A, "W0355", &address.to_string());
     drop(held);
     cluster.wait_no_problem(A, "W0355");

@@ -89,7 +89,10 @@ fn a_power_cut_causes_one_message_and_its_end_another() {
     if !have(&["curl"]) {
         return;
     }
-    let mut cluster = Cluster::new(&Setup::default().timing("default").disk_len(8 << 20));
+    let mut cluster = Setup::default()
+        .timing("default")
+        .disk_len(8 << 20)
+        .prepare();
     let (bin, webhooks) = (cluster.dir.join("bin"), cluster.dir.join("etc/webhooks"));
     fs::create_dir_all(bin.join("mail")).unwrap();
     fs::create_dir(&webhooks).unwrap();
@@ -117,7 +120,7 @@ fn a_power_cut_causes_one_message_and_its_end_another() {
     edit(&cluster.config_file(), |text| text + table);
     write_resource(&cluster, "vm-db");
     cluster.adm_on_both(&["create-md", "vm-db"]);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     cluster.adm_on_both(&["up", "vm-db"]);
     cluster.adm(A, &["primary", "vm-db"]).ok();
     cluster.adm(A, &["wait-sync", "all"]).ok();
@@ -180,7 +183,7 @@ fn a_power_cut_causes_one_message_and_its_end_another() {
             .contains("notified by webhook chat")
     });
     cluster.kill(B);
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_problem(B, "W0329", "the spool is full");
     fs::remove_file(bin.join("full")).unwrap();
     let subject = "Subject: [twinblk lab] PROBLEM: kvm-a does not answer; vm-db, vm-web failed over to kvm-b\n";
@@ -210,7 +213,10 @@ fn advised_line(output: &str) -> &str {
 }
 
 fn cluster_with_chat(file: &str) -> Cluster {
-    let mut cluster = Cluster::new(&Setup::default().timing("default").disk_len(8 << 20));
+    let mut cluster = Setup::default()
+        .timing("default")
+        .disk_len(8 << 20)
+        .prepare();
     write_chat_file(&mut cluster, file);
     let table = "[notify]\nwebhooks = ['chat']\ndelay = '1s'\n";
     edit(&cluster.config_file(), |text| text + table);
@@ -233,7 +239,7 @@ fn an_advised_format_is_accepted_and_other_nodes_deliver_for_a_host_that_cannot(
     let wait = |words: &str| webhook.wait(|body| body["content"].to_string().contains(words));
     let url = format!("{}/api/webhooks/1/{SECRET}", webhook.url);
     let mut cluster = cluster_with_chat(&url);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
 
     let refusal = cluster.adm(A, &["notify", "test"]).exits(1);
     write_chat_file(&mut cluster, &format!("{url}\n{}", advised_line(&refusal)));
@@ -247,7 +253,7 @@ fn an_advised_format_is_accepted_and_other_nodes_deliver_for_a_host_that_cannot(
     cluster.wait_problem(B, "W0365", "kvm-a cannot notify by webhook chat");
 
     *admitted.lock().unwrap() = "arb has delivered this message";
-    cluster.start(ARBITRATOR);
+    cluster.start(ARBITRATOR).unwrap();
     wait("RESOLVED: arb is back");
 
     *admitted.lock().unwrap() = "";
@@ -289,7 +295,7 @@ fn a_real_ntfy_is_recognised_and_shows_the_message() {
     wait_until("ntfy listens", TIMEOUT, || {
         TcpStream::connect(&address).is_ok()
     });
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
 
     let output = cluster.adm(A, &["notify", "test"]).ok();
     write_chat_file(&mut cluster, &format!("{url}\n{}", advised_line(&output)));

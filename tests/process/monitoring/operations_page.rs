@@ -63,18 +63,19 @@ fn lasting(mut lines: Vec<String>) -> Vec<String> {
 
 #[test]
 fn the_page_for_operators_shows_what_a_cluster_prints() {
-    let mut cluster = Cluster::serving(&Setup {
+    let setup = Setup {
         resource: "prefer = \"kvm-a\"\n",
         // A stall of a busy machine must not add a view.
         timing: "default",
         ..Setup::default()
-    });
+    };
+    let mut cluster = setup.serving();
     // A daemon that is killed may not have written its newest decisions down.
-    cluster.wait_written_down(B, "hold the same data");
+    wait_written_down(&cluster, B, "hold the same data");
     cluster.kill(B);
     cluster.wait_in_sync(A, 1);
     cluster.kill(A);
-    cluster.start(B);
+    cluster.start(B).unwrap();
 
     let why = shown("which was off while kvm-a kept running");
     wait_noted(&cluster, &why);
@@ -86,19 +87,17 @@ fn the_page_for_operators_shows_what_a_cluster_prints() {
     });
     assert_eq!(real, wanted);
 
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.wait_both_up_to_date(A);
     cluster.fail_over_to(B);
     wait_noted(&cluster, &shown("says afterwards who decided what"));
 }
 
-impl Cluster {
-    #[track_caller]
-    fn wait_written_down(&self, node: usize, words: &str) {
-        let file = self.state_dir(node).join("history.log");
-        crate::support::programs::wait_for(words, PATIENCE, || {
-            let text = std::fs::read_to_string(&file).ok()?;
-            text.contains(words).then_some(())
-        });
-    }
+#[track_caller]
+fn wait_written_down(cluster: &Cluster, node: usize, words: &str) {
+    let file = cluster.state_dir(node).join("history.log");
+    crate::support::programs::wait_for(words, PATIENCE, || {
+        let text = std::fs::read_to_string(&file).ok()?;
+        text.contains(words).then_some(())
+    });
 }

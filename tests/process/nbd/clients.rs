@@ -19,7 +19,7 @@ use crate::support::programs::{have, hold_for, now, program, skip, wait_for};
 #[test]
 fn nbdinfo_shows_the_export() {
     require!(have(&["nbdinfo"]));
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let text = program("nbdinfo", &["--json", &cluster.nbd_uri(A)]).ok();
     let info: serde_json::Value = serde_json::from_str(&text).unwrap();
     let export = &info["exports"][0];
@@ -56,7 +56,9 @@ fn nbdinfo_shows_the_export() {
 #[test]
 fn a_backup_reads_by_an_export_that_cannot_be_written() {
     require!(have(&["nbdinfo", "qemu-img", "qemu-io"]));
-    let cluster = Cluster::serving(&Setup::default().resource("read-only-export = true\n"));
+    let cluster = Setup::default()
+        .resource("read-only-export = true\n")
+        .serving();
     qemu_io(&cluster.nbd_uri(A), &["write -P 0x77 1M 64k", "flush"]);
     let status = cluster.status(A).unwrap();
     let uri = status["volumes"][0]["export_read_only"].as_str().unwrap();
@@ -95,7 +97,7 @@ fn a_backup_reads_by_an_export_that_cannot_be_written() {
 #[test]
 fn unknown_exports_and_secondaries_refuse_at_once() {
     require!(have(&["nbdinfo", "qemu-img"]));
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let unknown = cluster.nbd_uri(A).replace("vm-web?", "other?");
     let begun = now();
     for uri in [&unknown, &cluster.nbd_uri(B)] {
@@ -109,7 +111,7 @@ fn unknown_exports_and_secondaries_refuse_at_once() {
 /// attached may be silent for any time, unless others wait for the memory that is reserved for its payload.
 #[test]
 fn a_slow_handshake_ends_after_ten_seconds() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let limit = Duration::from_secs(20);
     let mut attached = Nbd::attach(&cluster.nbd_socket(A), RES, limit).unwrap();
     let connect = || {
@@ -167,7 +169,7 @@ fn a_slow_handshake_ends_after_ten_seconds() {
 #[test]
 fn what_is_copied_in_comes_out_the_same() {
     require!(have(&["nbdcopy", "qemu-img"]));
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let source = patchwork(&cluster, 64 << 20);
     let back = cluster.dir.join("back");
     let (from, to, uri) = (
@@ -204,7 +206,7 @@ fn what_is_copied_in_comes_out_the_same() {
 #[test]
 fn block_status_tells_holes_data_and_what_the_peer_lacks() {
     require!(have(&["nbdinfo", "qemu-io", "qemu-img"]));
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let uri = cluster.nbd_uri(A);
     assert_eq!(map(&uri, "base:allocation"), [(0, 64 << 20, 3)]);
     qemu_io(&uri, &["write -P 1 4M 1M", "write -P 2 8M 64k", "flush"]);
@@ -266,7 +268,7 @@ pub(crate) fn qemu_io(uri: &str, commands: &[&str]) {
 #[test]
 fn qemu_io_trims_zeroes_and_writes_at_odd_offsets() {
     require!(have(&["qemu-io"]));
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let commands = [
         "write -P 0x11 0 64k",
         "write -P 0x22 4000 200",
@@ -287,7 +289,7 @@ fn qemu_io_trims_zeroes_and_writes_at_odd_offsets() {
 #[test]
 fn fio_verifies_what_it_wrote() {
     require!(have(&["fio"]));
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let uri = cluster.nbd_uri(A);
     let said = program(
         "fio",
@@ -374,7 +376,7 @@ h.shutdown()
         skip("python3-libnbd is not installed");
         return;
     }
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     program(python, &["-c", SCRIPT, &cluster.nbd_uri(A)]).ok();
 }
 
@@ -399,7 +401,7 @@ sys.stdin.read()
         skip("python3 is not installed");
         return;
     }
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let program = cluster.dir.join("qemu-system-x86");
     symlink(python, &program).unwrap();
     let line = |out: &mut BufReader<ChildStdout>| {
@@ -439,7 +441,7 @@ sys.stdin.read()
 #[test]
 fn nbdkit_and_the_rest_of_qemu_img_work_too() {
     require!(have(&["nbdkit", "qemu-img", "nbdcopy"]));
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let uri = cluster.nbd_uri(A);
     let source = patchwork(&cluster, 64 << 20);
     let copy = format!("nbdcopy --connections=4 {} \"$uri\"", source.display());
@@ -477,7 +479,7 @@ fn the_sockets_are_where_the_files_say() {
     let outside = TestDir::new("sockets");
     let home = outside.join("nbd");
     let line = format!("socket-dir = \"{}/{{node}}\"", home.display());
-    let mut cluster = Cluster::serving(&Setup::default().nbd(line.leak()));
+    let mut cluster = Setup::default().nbd(line.leak()).serving();
     let dir = home.join(NAMES[A]);
     let socket = dir.join(format!("{RES}.sock"));
     let status = cluster.status(A).unwrap();

@@ -14,7 +14,7 @@ use crate::support::programs::{built, program};
 /// everything that `nbd-conformance` wrote, trimmed and zeroed.
 #[test]
 fn a_replicated_export_keeps_every_sentence() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let down = cluster.adm_command(A, &["down", RES]);
     let words = [down.get_program()].into_iter().chain(down.get_args());
     let down: Vec<_> = words.map(|it| format!("'{}'", it.display())).collect();
@@ -27,7 +27,7 @@ fn a_replicated_export_keeps_every_sentence() {
 
 #[test]
 fn a_replicated_export_keeps_every_sentence_by_tcp() {
-    let mut cluster = Cluster::serving(&Setup::default().tcp(Tcp::Clear));
+    let mut cluster = Setup::default().tcp(Tcp::Clear).serving();
     let [primary, secondary] = [A, B].map(|it| format!("nbd://{}/{RES}", cluster.nbd_address(it)));
     let rows = judge_writable(&primary, &["--refused-uri", &secondary]);
     expect_passed(&rows, &["policy-"]);
@@ -47,7 +47,9 @@ fn a_replicated_export_keeps_every_sentence_within_tls() {
 /// Only here do the sentences about read-only exports apply, and those about a second export.
 #[test]
 fn a_read_only_export_keeps_every_sentence() {
-    let mut cluster = Cluster::serving(&Setup::default().resource("read-only-export = true\n"));
+    let mut cluster = Setup::default()
+        .resource("read-only-export = true\n")
+        .serving();
     let socket = cluster.nbd_socket(A);
     judge(
         &format!("nbd+unix:///{RES}/ro?socket={}", socket.display()),

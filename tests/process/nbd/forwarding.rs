@@ -14,9 +14,10 @@ use testkit::nbd::{Nbd, NbdError};
 use crate::nbd::tcp::{option, reply};
 use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup, Tcp};
 use crate::support::programs::{have, now, program, wait_for, wait_until};
+use crate::support::records::reboot;
 
 fn serving() -> Cluster {
-    Cluster::serving(&Setup::default().resource("forward = true\n"))
+    Setup::default().resource("forward = true\n").serving()
 }
 
 /// A separate process between the test and an NBD socket. The daemon takes it for a newly started guest; the
@@ -120,12 +121,11 @@ fn a_local_client_does_not_count_as_a_forwarded_one() {
 
 #[test]
 fn no_tool_writes_beside_a_guest_of_either_host() {
-    let cluster = Cluster::serving(
-        &Setup::default()
-            .timing("default")
-            .tcp(Tcp::Clear)
-            .resource("forward = true\n"),
-    );
+    let cluster = Setup::default()
+        .timing("default")
+        .tcp(Tcp::Clear)
+        .resource("forward = true\n")
+        .serving();
     let qemu = cluster.dir.join("qemu-system-x86");
     std::os::unix::fs::symlink(std::env::current_exe().unwrap(), &qemu).unwrap();
     let by_tcp = || Nbd::attach_tcp(cluster.nbd_address(A), RES, LIMIT).unwrap();
@@ -295,8 +295,8 @@ fn whoever_was_passed_on_when_writes_were_lost_does_not_get_the_volume_here_eith
     cluster.adm(B, &["disconnect", RES]).ok();
     cluster.attach(A).write(4096, &[0x52; 4096]).unwrap();
     cluster.kill(A);
-    assert!(!cluster.reboot(A), "its replica was open");
-    cluster.start(A);
+    assert!(!reboot(&cluster, A), "its replica was open");
+    cluster.start(A).unwrap();
     assert_eq!(cluster.wait_primary(A)["lossy"], true);
     cluster.adm(B, &["connect", RES]).ok();
     cluster.wait_both_up_to_date(A);
@@ -391,6 +391,6 @@ fn a_client_that_does_not_read_holds_up_itself_alone() {
 /// Without `forward = true` no client is passed on.
 #[test]
 fn without_the_key_a_secondary_refuses() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     assert!(Carrier::new(&cluster, B).attach().is_err());
 }

@@ -18,7 +18,7 @@ use crate::support::programs::{now, wait_for};
 #[test]
 fn clients_that_never_read_their_errors_cost_little() {
     const CLIENTS: u64 = 100;
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let (memory, before) = (Memory::of(&cluster), descriptors(&cluster));
     // A read at an offset that no export has.
     let head = b"\x25\x60\x95\x13\0\0\0\0cookie!!\x7f\0\0\0\0\0\0\0\0\0\x10\0";
@@ -54,7 +54,7 @@ fn attach_bare(cluster: &Cluster) -> UnixStream {
 /// for ever.
 #[test]
 fn a_client_that_never_reads_gives_way_to_one_that_does() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let mut guest = attach(&cluster);
     let len = 8 << 20;
     guest.write(0, &vec![0x11; len as usize]).unwrap();
@@ -78,7 +78,7 @@ fn a_client_that_never_reads_gives_way_to_one_that_does() {
 #[test]
 fn clients_that_never_read_leave_others_their_queues() {
     const WRITES: u64 = 31;
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let mut guest = attach(&cluster);
     guest.write(0, &vec![0x11; 1 << 20]).unwrap();
     // Long reads, and short ones for the memory that is left then. Each client knows that it has what it can get when its
@@ -104,7 +104,7 @@ fn clients_that_never_read_leave_others_their_queues() {
 /// Story: three clients sent a little of a long write every few seconds. No other long write was ever begun.
 #[test]
 fn a_client_that_crawls_gives_way_to_one_that_writes() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     expect_crawlers_cut_off(&cluster, [(); 3].map(|()| attach_bare(&cluster)));
 }
 
@@ -162,7 +162,7 @@ fn clients_that_have_said_goodbye_have_a_limit() {
     if !may_connect(KEPT + 200) {
         return;
     }
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let before = descriptors(&cluster);
     // So that their last requests are not answered.
     cluster.adm(A, &["suspend-io", RES]).ok();

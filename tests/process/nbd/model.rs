@@ -74,7 +74,7 @@ fn random_requests_over_connections_leave_what_a_model_holds() {
         timing: "relaxed",
         ..Setup::default()
     };
-    let cluster = Cluster::serving(&setup);
+    let cluster = setup.serving();
     let mut model = vec![0; LEN];
     for seed in 0..number(SEEDS_VARIABLE, SEEDS) {
         assert_eq!(
@@ -90,7 +90,7 @@ fn random_requests_over_connections_leave_what_a_model_holds() {
 /// answered, and clients send the other requests again there.
 #[test]
 fn random_requests_through_a_failover_leave_what_a_model_holds() {
-    let mut cluster = Cluster::serving(&Setup::default().disk_len(LEN as u64));
+    let mut cluster = Setup::default().disk_len(LEN as u64).serving();
     let (mut model, mut primary) = (vec![0; LEN], A);
     for seed in 0..number(SEEDS_VARIABLE, SEEDS) {
         let signalled = std::cell::Cell::new(false);

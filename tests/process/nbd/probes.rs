@@ -38,13 +38,14 @@ fn wait_closed(mut stream: impl Read) {
 
 #[test]
 fn bare_connects_cause_no_work_for_a_disk_or_the_peer() {
-    let cluster = Cluster::serving(&Setup {
+    let setup = Setup {
         tcp: Tcp::Clear,
         tls: "required",
         // No view may change because the machine is busy.
         timing: "relaxed",
         ..Setup::default()
-    });
+    };
+    let cluster = setup.serving();
     let before = wait_for("the pair is at rest", PATIENCE, || {
         let first = counters(&cluster);
         hold_for(Duration::from_millis(300), || ());

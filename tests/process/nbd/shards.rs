@@ -53,7 +53,7 @@ fn turns_of_the_second(cluster: &Cluster, node: usize) -> u64 {
 /// common TCP port, and all acknowledged writes are there.
 #[test]
 fn two_guests_on_two_event_loops_get_through_a_restart_and_a_takeover() {
-    let mut cluster = Cluster::serving(&Setup::default().shards(2).tcp(Tcp::Clear));
+    let mut cluster = Setup::default().shards(2).tcp(Tcp::Clear).serving();
     bring_up(&cluster, SECOND);
     let writers = [RES, SECOND].map(|export| start_guest(&cluster, export));
     let go_on = || {
@@ -89,7 +89,7 @@ fn two_guests_on_two_event_loops_get_through_a_restart_and_a_takeover() {
     cluster.kill(A);
     go_on();
     // The peer connects to the returned node, by one port for both resources.
-    cluster.start(A);
+    cluster.start(A).unwrap();
     for name in [RES, SECOND] {
         wait_for("both are equal again", PATIENCE * 2, || {
             let waited = cluster.adm(B, &["wait-sync", name, "--timeout", "5s"]);

@@ -41,10 +41,10 @@ impl Site {
 
     /// Like [`Self::serving`], with a `setup` that has [`Tcp::Tls`].
     pub(crate) fn with(setup: &Setup) -> Self {
-        let mut cluster = Cluster::new(setup);
+        let mut cluster = setup.prepare();
         let authority = Authority::new();
         authority.write_server(&cluster.tls_dir());
-        cluster.bring_up();
+        cluster.bring_up().unwrap();
         Self { cluster, authority }
     }
 
@@ -158,7 +158,7 @@ fn rest(mut stream: TcpStream) -> Vec<u8> {
 #[test]
 fn a_loopback_listener_serves_in_clear_text() {
     require!(have(&["nbdinfo", "qemu-img"]));
-    let cluster = Cluster::serving(&Setup::default().tcp(Tcp::Clear));
+    let cluster = Setup::default().tcp(Tcp::Clear).serving();
     let address = cluster.nbd_address(A);
     for export in [RES, "vm-web/0", ""] {
         let uri = format!("nbd://{address}/{export}");
@@ -397,11 +397,10 @@ fn a_backup_host_reads_what_it_cannot_write() {
 /// Story: the backup runs for an hour, and a node is to be maintained now.
 #[test]
 fn a_backup_does_not_hold_up_a_change_of_roles() {
-    let cluster = Cluster::serving(
-        &Setup::default()
-            .tcp(Tcp::Clear)
-            .resource("read-only-export = true\n"),
-    );
+    let cluster = Setup::default()
+        .tcp(Tcp::Clear)
+        .resource("read-only-export = true\n")
+        .serving();
     let mut backup = TcpStream::connect(cluster.nbd_address(A)).unwrap();
     backup.set_read_timeout(Some(LIMIT)).unwrap();
     backup.write_all(&3u32.to_be_bytes()).unwrap();
@@ -502,15 +501,14 @@ fn certtool_makes_certificates_that_work() {
 
 /// `commands` make the directories `kvm-a` for the server, and `backup` for a client of that name.
 fn expect_certificates_that_work(commands: &str) {
-    let mut cluster = Cluster::new(
-        &Setup::default()
-            .tcp(Tcp::Tls)
-            .resource("nbd-allow = [\"CN=backup\"]\n"),
-    );
+    let mut cluster = Setup::default()
+        .tcp(Tcp::Tls)
+        .resource("nbd-allow = [\"CN=backup\"]\n")
+        .prepare();
     let script = format!("set -e; cd {}\n{commands}", cluster.dir.display());
     program("bash", &["-c", &script]).ok();
     fs::rename(cluster.dir.join("kvm-a"), cluster.tls_dir()).unwrap();
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let site = Site {
         cluster,
         authority: Authority::new(),
@@ -523,9 +521,9 @@ fn expect_certificates_that_work(commands: &str) {
 /// Guests on the host need neither the port nor the certificates, and both are taken up without a restart.
 #[test]
 fn a_listener_that_cannot_be_opened_is_a_problem_until_it_can() {
-    let mut cluster = Cluster::new(&Setup::default().tcp(Tcp::Tls));
+    let mut cluster = Setup::default().tcp(Tcp::Tls).prepare();
     let taken = occupy(|| TcpListener::bind(cluster.nbd_address(A)));
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     cluster.attach(A).write(0, &[3; 4096]).unwrap();
     cluster.wait_problem(A, "W0355", &cluster.nbd_address(A).to_string());
     cluster.wait_problem(B, "W0355", "ca-cert.pem");

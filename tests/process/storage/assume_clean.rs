@@ -20,7 +20,7 @@ fn write_to_disk(cluster: &Cluster, node: usize, at: u64, bytes: &[u8]) {
 
 /// Two disks with the same data, and three daemons.
 fn with_data() -> Cluster {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     for node in [A, B] {
         for nr in 0..64 {
             write_to_disk(&cluster, node, nr * MIB + 4096, &[0xda; 4096]);

@@ -80,7 +80,7 @@ impl Pair {
         }
         let disks = Mount::new(filesystem);
         // A stall of a busy machine must not change the roles.
-        let mut cluster = Cluster::new(&Setup::default().timing("default"));
+        let mut cluster = Setup::default().timing("default").prepare();
         for node in [A, B] {
             let (old, new) = (cluster.disk(node), disks.0.join(NAMES[node]));
             sparse_file(&new, len as u64);
@@ -88,7 +88,7 @@ impl Pair {
                 it.replace(text(&old), text(&new))
             });
         }
-        cluster.bring_up();
+        cluster.bring_up().unwrap();
         fs::create_dir(cluster.dir.join("mnt")).unwrap();
         Some(Self {
             dir: cluster.dir.join("mnt").join(RES),

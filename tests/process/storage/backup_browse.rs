@@ -18,9 +18,9 @@ const PAGE: &str = include_str!("../../../docs/backup.md");
 /// A pair with two volumes, and the directory of its backups.
 fn pair() -> (Cluster, PathBuf) {
     // A stall of a busy machine must not change the roles.
-    let mut cluster = Cluster::new(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").prepare();
     add_log(&cluster);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let dir = cluster.dir.join("backups");
     (cluster, dir)
 }

@@ -27,7 +27,7 @@ fn json_of(cluster: &Cluster, node: usize, words: &[&str]) -> Value {
 #[test]
 fn backups_from_before_and_after_a_failover_each_restore_both_replicas() {
     // A stall of a busy machine must not change the roles.
-    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").serving();
     let dir = cluster.dir.join("backups");
     let dir = dir.to_str().unwrap();
     fill(&cluster, A, 0, 1);
@@ -74,9 +74,9 @@ fn backups_from_before_and_after_a_failover_each_restore_both_replicas() {
 #[test]
 fn a_second_cluster_with_the_same_names_gets_the_backups_only_by_adopting_them() {
     let setup = Setup::default().timing("default");
-    let first = Cluster::serving(&setup);
-    let mut second = Cluster::within(None, &setup);
-    second.bring_up();
+    let first = setup.serving();
+    let mut second = setup.prepare_without_turn();
+    second.bring_up().unwrap();
     let dir = first.dir.join("backups");
     let dir = dir.to_str().unwrap();
     let back_up = |cluster: &Cluster, more: &[&str]| {
@@ -110,7 +110,7 @@ fn a_second_cluster_with_the_same_names_gets_the_backups_only_by_adopting_them()
 
 #[test]
 fn a_half_written_volume_is_neither_backed_up_nor_served_although_no_task_says_so() {
-    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").serving();
     let dir = cluster.dir.join("backups");
     let dir = dir.to_str().unwrap();
     let back_up = ["backup", RES, "--to", dir, "--keep", "1"];
@@ -153,7 +153,7 @@ fn a_half_written_volume_is_neither_backed_up_nor_served_although_no_task_says_s
 
 #[test]
 fn no_way_of_starting_a_backup_writes_into_a_bare_mount_point() {
-    let cluster = Cluster::serving(&Setup::default().timing("default"));
+    let cluster = Setup::default().timing("default").serving();
     let nas = cluster.dir.join("nas");
     fs::create_dir_all(nas.join("nightly")).unwrap();
     std::os::unix::fs::symlink(&nas, cluster.dir.join("link")).unwrap();

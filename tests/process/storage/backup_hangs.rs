@@ -58,7 +58,10 @@ fn can_freeze() -> bool {
 
 /// Its disks have no snapshots, so a backup keeps all clients out.
 fn cluster_with_data() -> Cluster {
-    let cluster = Cluster::serving(&Setup::default().disk_len(32 * MIB).timing("default"));
+    let cluster = Setup::default()
+        .disk_len(32 * MIB)
+        .timing("default")
+        .serving();
     let mut client = cluster.attach(A);
     for offset in 0..32 {
         client.write(offset * MIB, &vec![7; 1 << 20]).unwrap();

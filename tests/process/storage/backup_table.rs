@@ -13,7 +13,10 @@ const HOUR: u64 = 3600;
 #[test]
 fn each_due_time_gets_one_backup_whichever_host_is_left() {
     require!(have(&["qemu-img"]));
-    let mut cluster = Cluster::serving(&Setup::default().disk_len(4 << 20).timing("default"));
+    let mut cluster = Setup::default()
+        .disk_len(4 << 20)
+        .timing("default")
+        .serving();
     let (target, now) = (cluster.dir.join("nas"), unix_millis() / 1000);
     fs::create_dir(&target).unwrap();
     // The table has been in force for a while, so times of the last hours count as missed.
@@ -67,7 +70,7 @@ fn each_due_time_gets_one_backup_whichever_host_is_left() {
     cluster.fail_over_to(B);
     let due = schedule(&cluster, B, 2, local);
     wait_fulfilled(B, due);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     wait_fulfilled(A, due);
     cluster.wait_both_up_to_date(B);
     assert_eq!(made(), [true, false]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, Cluster, LIMIT, RES, Setup};
+use crate::support::cluster::{A, B, LIMIT, RES, Setup};
 use crate::support::fault_disks::{Fault, can_run};
 use crate::support::programs::now;
 
@@ -20,7 +20,7 @@ fn a_slow_secondary_is_waited_for_and_a_frozen_one_is_left_behind() {
     // Far below `disk-timeout` (5 s), also if a flush is under way before the write.
     const SLOW: Duration = Duration::from_millis(300);
     require!(can_run());
-    let mut cluster = Cluster::serving(&Setup::default().fault_disks().timing(TIMING));
+    let mut cluster = Setup::default().fault_disks().timing(TIMING).serving();
     let view = cluster.wait_both_up_to_date(A)["view"].take();
     let [disk, _] = cluster.fault_disks(B);
     let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, 4 * LIMIT).unwrap();
@@ -45,7 +45,7 @@ fn a_slow_secondary_is_waited_for_and_a_frozen_one_is_left_behind() {
 #[test]
 fn verify_finds_writes_that_were_lost_or_went_astray() {
     require!(can_run());
-    let mut cluster = Cluster::serving(&Setup::default().fault_disks().timing(TIMING));
+    let mut cluster = Setup::default().fault_disks().timing(TIMING).serving();
     let [disk, _] = cluster.fault_disks(B);
     let mut nbd = cluster.attach(A);
     for (fault, at) in [(Fault::Swallow, MIB), (Fault::Misdirect(MIB), 2 * MIB)] {

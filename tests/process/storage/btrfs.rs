@@ -5,14 +5,17 @@ use std::path::Path;
 
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, PATIENCE, RES, Setup};
 use crate::support::programs::{have, program};
 use crate::support::reflinks::Reflinks;
 
 #[test]
 fn a_disk_has_snapshots_whether_it_or_its_directory_is_nocow() {
     require!(have(&["chattr"]));
-    let mut cluster = Cluster::new(&Setup::default().timing("relaxed").disk_len(2 << 20));
+    let mut cluster = Setup::default()
+        .timing("relaxed")
+        .disk_len(2 << 20)
+        .prepare();
     let Some(_btrfs) = Reflinks::made_by("mkfs.btrfs", &[], &cluster) else {
         return;
     };
@@ -24,7 +27,7 @@ fn a_disk_has_snapshots_whether_it_or_its_directory_is_nocow() {
     emptied.set_len(2 << 20).unwrap();
     drop(emptied);
     chattr("+c", disks[B].parent().unwrap());
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
 
     let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE).unwrap();
     nbd.write(0, &[7; 8192]).unwrap();

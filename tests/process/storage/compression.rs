@@ -24,7 +24,7 @@ pub(crate) fn wait_compression(cluster: &Cluster, node: usize, is_wanted: impl F
 #[test]
 fn writes_that_wait_for_the_link_are_compressed_from_one_command_to_the_next() {
     let setup = Setup::default().timing("default").tls("required");
-    let mut cluster = Cluster::serving(&setup.disk_len(16 << 20));
+    let mut cluster = setup.disk_len(16 << 20).serving();
     let mut guest = cluster.attach(A);
     assert!(!cluster.adm(A, &["status"]).ok().contains("compression: "));
     cluster.adm(A, &["set", "net.compression=lz4"]).ok();

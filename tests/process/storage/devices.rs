@@ -55,7 +55,7 @@ fn block_devices_of_any_sector_sizes_fail_over_with_any_alignment() {
     require!(am_root() && have(&["losetup"]));
     for sectors in [["512"; 2], ["4096"; 2], ["512", "4096"]] {
         let mut loops = Loops::default();
-        let mut cluster = Cluster::new(&Setup::default());
+        let mut cluster = Setup::default().prepare();
         for (node, sector) in [A, B].into_iter().zip(sectors) {
             let backing = cluster.disk(node).with_extension("backing");
             fs::rename(cluster.disk(node), &backing).unwrap();
@@ -68,7 +68,7 @@ fn block_devices_of_any_sector_sizes_fail_over_with_any_alignment() {
             thread::park_timeout(Duration::from_millis(200));
             drop(examining);
         });
-        cluster.bring_up();
+        cluster.bring_up().unwrap();
         examined.join().unwrap();
         let mut nbd = cluster.attach(A);
         nbd.write(1, &[1; 511]).unwrap();
@@ -157,9 +157,9 @@ fn flush_count(device: &Path) -> u64 {
 fn a_predicted_commit_is_durable_on_both_devices_before_its_flush_arrives() {
     require!(am_root() && have(&["losetup"]));
     let mut loops = Loops::default();
-    let mut cluster = Cluster::new(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").prepare();
     let devices = put_on_loops(&mut loops, &cluster);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let counts = || devices.each_ref().map(|it| flush_count(it));
     let mut nbd = cluster.attach(A);
     let mut by_the_write = 0;
@@ -179,9 +179,9 @@ fn a_predicted_commit_is_durable_on_both_devices_before_its_flush_arrives() {
 fn fua_is_turned_off_while_a_client_commits_and_status_says_so() {
     require!(am_root() && have(&["losetup"]));
     let mut loops = Loops::default();
-    let mut cluster = Cluster::new(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").prepare();
     let devices = put_on_loops(&mut loops, &cluster);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let shown = |node| cluster.adm(node, &["status", "--verbose"]).ok();
     let mut nbd = cluster.attach(A);
     for (value, disabled) in [("false", 2), ("true", 0)] {
@@ -207,10 +207,10 @@ fn fua_is_turned_off_while_a_client_commits_and_status_says_so() {
 /// Asserts that commits are durable. Returns whether plain writes still were, afterwards.
 fn commit_under_a_new_cache() -> bool {
     let mut loops = Loops::default();
-    let mut cluster = Cluster::new(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").prepare();
     let devices = put_on_loops(&mut loops, &cluster);
     let uncached = devices.each_ref().map(|it| WriteThrough::begin(it));
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let flushes = |node: usize| flush_count(&devices[node]);
     let mut nbd = cluster.attach(A);
     let mut commit_flushes = |offset, len| {
@@ -240,7 +240,7 @@ fn commit_under_a_new_cache() -> bool {
 fn what_others_wrote_to_the_disk_of_a_resource_that_was_down_is_noticed() {
     require!(am_root() && have(&["losetup"]));
     let mut loops = Loops::default();
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     let backing = cluster.disk(B).with_extension("backing");
     fs::rename(cluster.disk(B), &backing).unwrap();
     let device = loops.attach(&backing, "512");
@@ -248,7 +248,7 @@ fn what_others_wrote_to_the_disk_of_a_resource_that_was_down_is_noticed() {
         return;
     }
     symlink(&device, cluster.disk(B)).unwrap();
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     // What twinblk writes itself, also in a resync, is no reason to ask anybody.
     let mut nbd = cluster.attach(A);
     for nr in 0..3 {
@@ -334,7 +334,7 @@ fn fill(nbd: &mut Nbd, bytes: u64) -> Result<(), testkit::nbd::NbdError> {
 #[test]
 fn a_full_filesystem_under_the_only_replica_fails_writes_until_there_is_room() {
     require!(am_root() && have(&["mount", "umount"]));
-    let mut cluster = Cluster::new(&Setup::default().disk_len(32 << 20));
+    let mut cluster = Setup::default().disk_len(32 << 20).prepare();
     let small = on_small_disk(&cluster, A);
     cluster.bring_up_alone();
     let mut nbd = cluster.attach(A);
@@ -355,7 +355,7 @@ fn a_full_filesystem_under_the_only_replica_fails_writes_until_there_is_room() {
 fn the_only_replica_whose_metadata_failed_is_attached_again_in_place() {
     require!(am_root() && have(&["mount", "umount", "losetup"]));
     let mut loops = Loops::default();
-    let mut cluster = Cluster::new(&Setup::default().disk_len(256 << 20));
+    let mut cluster = Setup::default().disk_len(256 << 20).prepare();
     // A device over a file in a full filesystem: where the file has a hole it cannot be written.
     let small = Small::mount();
     let backing = small.0.join("meta");
@@ -399,9 +399,9 @@ fn the_only_replica_whose_metadata_failed_is_attached_again_in_place() {
 #[test]
 fn a_full_filesystem_under_one_of_two_replicas_costs_the_guest_nothing() {
     require!(am_root() && have(&["mount", "umount"]));
-    let mut cluster = Cluster::new(&Setup::default().disk_len(32 << 20));
+    let mut cluster = Setup::default().disk_len(32 << 20).prepare();
     let _small = on_small_disk(&cluster, A);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let mut nbd = cluster.attach(A);
     fill(&mut nbd, 16 << 20).unwrap();
     assert_eq!(nbd.read(15 << 20, 3).unwrap(), [7; 3]);
@@ -438,12 +438,12 @@ impl Drop for ReadOnly<'_> {
 fn a_disk_that_becomes_read_only_costs_the_guest_nothing() {
     require!(am_root() && have(&["losetup", "blockdev"]));
     let mut loops = Loops::default();
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     let backing = cluster.disk(A).with_extension("backing");
     fs::rename(cluster.disk(A), &backing).unwrap();
     let device = loops.attach(&backing, "512");
     symlink(&device, cluster.disk(A)).unwrap();
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[1; 4096]).unwrap();
     let read_only = ReadOnly(device.to_str().unwrap());
@@ -469,9 +469,9 @@ fn a_disk_that_becomes_read_only_costs_the_guest_nothing() {
 #[test]
 fn the_only_copy_is_served_without_a_vote_by_the_commands_that_status_shows() {
     require!(am_root() && have(&["mount", "umount"]));
-    let mut cluster = Cluster::new(&Setup::default().disk_len(32 << 20));
+    let mut cluster = Setup::default().disk_len(32 << 20).prepare();
     let small = on_small_disk(&cluster, A);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let mut nbd = cluster.attach(A);
     fill(&mut nbd, 16 << 20).unwrap();
     drop(nbd);
@@ -482,8 +482,8 @@ fn the_only_copy_is_served_without_a_vote_by_the_commands_that_status_shows() {
     cluster.kill(A);
     fs::remove_file(cluster.state_dir(B).join("voter-store")).unwrap();
     small.grow();
-    cluster.start(A);
-    cluster.start(B);
+    cluster.start(A).unwrap();
+    cluster.start(B).unwrap();
     cluster.adm(B, &["up", RES]).ok();
     let orders = [(A, "secondary"), (B, "primary")];
     let shown = orders.map(|(node, verb)| format!("twinadm {verb} {RES} --node {}", NAMES[node]));
@@ -521,9 +521,9 @@ fn the_only_copy_is_served_without_a_vote_by_the_commands_that_status_shows() {
 #[test]
 fn full_filesystems_under_both_replicas_hold_guests_until_there_is_room() {
     require!(am_root() && have(&["mount", "umount"]));
-    let mut cluster = Cluster::new(&Setup::default().disk_len(32 << 20));
+    let mut cluster = Setup::default().disk_len(32 << 20).prepare();
     let small = [A, B].map(|node| on_small_disk(&cluster, node));
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, Duration::from_secs(1)).unwrap();
     fill(&mut nbd, 16 << 20).expect_err("the filesystems have 4 MiB");
     drop(nbd);
@@ -593,9 +593,9 @@ impl Drop for Hanging {
 #[test]
 fn a_disk_that_hangs_costs_a_stall_and_what_lands_late_is_overwritten() {
     require!(am_root() && have(&["mount", "umount", "mkfs.ext4", "fsfreeze"]));
-    let mut cluster = Cluster::new(&Setup::default().disk_len(16 << 20));
+    let mut cluster = Setup::default().disk_len(16 << 20).prepare();
     let hanging = Hanging::under_disk(&cluster, A);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, 4 * LIMIT).unwrap();
     nbd.write(4096, &[1; 4096]).unwrap();
     hanging.freeze(true);
@@ -621,9 +621,9 @@ fn a_disk_that_hangs_costs_a_stall_and_what_lands_late_is_overwritten() {
 #[test]
 fn a_resource_taken_down_on_a_hanging_disk_is_up_again_only_after_it_answered() {
     require!(am_root() && have(&["mount", "umount", "mkfs.ext4", "fsfreeze"]));
-    let mut cluster = Cluster::new(&Setup::default().disk_len(16 << 20));
+    let mut cluster = Setup::default().disk_len(16 << 20).prepare();
     let hanging = Hanging::under_disk(&cluster, A);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, 4 * LIMIT).unwrap();
     hanging.freeze(true);
     nbd.write(4096, &[2; 4096]).unwrap();
@@ -663,9 +663,9 @@ fn a_resource_taken_down_on_a_hanging_disk_is_up_again_only_after_it_answered() 
 fn a_disk_that_hangs_keeps_no_other_resource_from_the_next_daemon() {
     require!(am_root() && have(&["mount", "umount", "mkfs.ext4", "fsfreeze"]));
     let setup = Setup::default().shards(1).disk_len(16 << 20);
-    let mut cluster = Cluster::new(&setup.tcp(Tcp::Clear));
+    let mut cluster = setup.tcp(Tcp::Clear).prepare();
     let hanging = Hanging::under_disk(&cluster, A);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     bring_up(&cluster, OTHER);
     let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, 4 * LIMIT).unwrap();
     hanging.freeze(true);
@@ -684,7 +684,7 @@ fn a_disk_that_hangs_keeps_no_other_resource_from_the_next_daemon() {
     });
     let left = fs::read_dir(format!("/proc/{old}/task")).unwrap().count();
     assert!(left > 1, "it waits for the disk");
-    cluster.start(A);
+    cluster.start(A).unwrap();
     wait_for("the next one serves the others", 2 * PATIENCE, || {
         let moved = cluster.adm(A, &["move", OTHER, "kvm-a"]);
         (moved.code == Some(0)).then_some(())
@@ -701,12 +701,12 @@ fn a_disk_that_hangs_keeps_no_other_resource_from_the_next_daemon() {
 /// itself once its device is there, and reports meanwhile what it waits for.
 #[test]
 fn what_was_up_is_attached_once_its_device_is_there() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let away = cluster.disk(B).with_extension("away");
     let start_without_disk = |cluster: &mut Cluster| {
         cluster.kill(B);
         fs::rename(cluster.disk(B), &away).unwrap();
-        cluster.start(B);
+        cluster.start(B).unwrap();
         let status = cluster.wait_status(B, "it waits for its disk", |status| {
             let volume = &status["volumes"][0];
             volume["disk"] == "Attaching" && volume["disk_error"].is_string()
@@ -737,13 +737,13 @@ fn what_was_up_is_attached_once_its_device_is_there() {
 /// are there all the same, so it comes up by itself once the socket can be created.
 #[test]
 fn what_was_up_is_exported_once_its_socket_can_be_created() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let socket = cluster.nbd_socket(B);
     let start_without_socket = |cluster: &mut Cluster| {
         cluster.kill(B);
         fs::remove_file(&socket).unwrap();
         fs::create_dir(&socket).unwrap();
-        cluster.start(B);
+        cluster.start(B).unwrap();
         let status = cluster.wait_status(B, "it waits for its socket", |status| {
             let volume = &status["volumes"][0];
             let why = volume["disk_error"].as_str();

@@ -10,6 +10,7 @@ use test_common::files::{open_for_writing, sparse_file};
 use super::devices::Loops;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, RES, Setup};
 use crate::support::programs::{am_root, have, wait_for};
+use crate::support::records::reboot;
 
 /// Not at a place that a short look at a disk reads.
 const AT: u64 = (5 << 20) + 20_480;
@@ -70,7 +71,7 @@ fn wait_for_refusal(cluster: &Cluster, node: usize) {
 
 #[test]
 fn a_blank_disk_with_the_old_identity_is_resynced_or_refused() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     write(&cluster, A, 7);
     cluster.adm(B, &["down", RES]).ok();
     erase(&cluster.disk(B));
@@ -93,10 +94,10 @@ fn a_blank_disk_with_the_old_identity_is_resynced_or_refused() {
 fn the_only_copy_does_not_serve_after_it_was_zeroed_while_down() {
     require!(am_root() && have(&["losetup"]));
     let mut loops = Loops::default();
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     let disk = anonymous(&cluster, &mut loops);
     plug(&cluster, B, &disk);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     write(&cluster, A, 7);
     cluster.fail_over_to(B);
     cluster.adm(B, &["down", RES]).ok();
@@ -113,22 +114,22 @@ fn the_only_copy_does_not_serve_after_it_was_zeroed_while_down() {
 fn without_identity_only_the_unchanged_disk_serves_after_a_crash() {
     require!(am_root() && have(&["losetup"]));
     let mut loops = Loops::default();
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     let [own, blank, stale] = [(); 3].map(|()| anonymous(&cluster, &mut loops));
     open_for_writing(&stale)
         .write_all_at(&[7; 4096], AT)
         .unwrap();
     plug(&cluster, B, &own);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     write(&cluster, A, 7);
     cluster.fail_over_to(B);
     write(&cluster, B, 8);
     wait_for_sample(&cluster, B, 8);
     cluster.kill(B);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     for other in [&blank, &stale] {
         plug(&cluster, B, other);
-        cluster.start(B);
+        cluster.start(B).unwrap();
         wait_for_refusal(&cluster, B);
         let asked = cluster.with_state(B, &["repair-md", RES]);
         assert_contains!(asked.exits(4), "its content");
@@ -137,8 +138,8 @@ fn without_identity_only_the_unchanged_disk_serves_after_a_crash() {
     assert_eq!(byte_on(&cluster.disk(A)), 7);
     cluster.kill(A);
     plug(&cluster, B, &own);
-    cluster.reboot(B);
-    cluster.start(B);
+    reboot(&cluster, B);
+    cluster.start(B).unwrap();
     cluster.wait_primary(B);
     assert_eq!(cluster.attach(B).read(AT, 1).unwrap(), [8]);
 }
@@ -147,17 +148,17 @@ fn without_identity_only_the_unchanged_disk_serves_after_a_crash() {
 fn without_identity_a_secondary_refuses_a_strangers_disk_and_fills_a_blank_one() {
     require!(am_root() && have(&["losetup"]));
     let mut loops = Loops::default();
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     let [own, blank, foreign] = [(); 3].map(|()| anonymous(&cluster, &mut loops));
     open_for_writing(&foreign)
         .write_all_at(&vec![9; 6 << 20], 0)
         .unwrap();
     plug(&cluster, B, &own);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     write(&cluster, A, 7);
     cluster.terminate(B, PATIENCE);
     plug(&cluster, B, &foreign);
-    cluster.start(B);
+    cluster.start(B).unwrap();
     wait_for_refusal(&cluster, B);
     cluster.adm(B, &["down", RES]).ok();
     let asked = cluster.with_state(B, &["create-md", RES, "--force"]);
@@ -170,7 +171,7 @@ fn without_identity_a_secondary_refuses_a_strangers_disk_and_fills_a_blank_one()
 
 /// The data get to kvm-b's disk before or after `create-md`.
 fn with_unsigned_data(is_copied_later: bool) -> Cluster {
-    let cluster = Cluster::new(&Setup::default());
+    let cluster = Setup::default().prepare();
     if is_copied_later {
         cluster.adm_on_both(&["create-md", RES]);
     }
@@ -208,7 +209,7 @@ fn data_without_a_signature_outlast_a_first_primary_that_could_not_ask_for_them(
         cluster.start_all(&[ARBITRATOR, A]);
         cluster.adm(A, &["up", RES]).ok();
         cluster.adm(A, &["primary", RES]).ok();
-        cluster.start(B);
+        cluster.start(B).unwrap();
         cluster.adm(B, &["up", RES]).ok();
         wait_for("the operator is asked", PATIENCE, || {
             cluster
@@ -223,7 +224,7 @@ fn data_without_a_signature_outlast_a_first_primary_that_could_not_ask_for_them(
 
 #[test]
 fn data_without_a_signature_are_not_cut_off_by_the_configured_size() {
-    let cluster = Cluster::new(&Setup::default());
+    let cluster = Setup::default().prepare();
     let text = fs::read_to_string(cluster.resource_file()).unwrap();
     let lines = text.lines().filter(|line| !line.starts_with("size"));
     let text = Vec::from_iter(lines)

@@ -61,7 +61,7 @@ fn error_of(status: &Value) -> &str {
 /// could overwrite both of them.
 #[test]
 fn two_names_that_a_restart_exchanged_cost_neither_resource_its_data() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     bring_up(&cluster, OTHER);
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
@@ -71,7 +71,7 @@ fn two_names_that_a_restart_exchanged_cost_neither_resource_its_data() {
     let own = cluster.disk(A);
     let others = cluster.dir.join(format!("{}-{OTHER}.img", NAMES[A]));
     exchange(&own, &others);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.wait_status(A, "it is told whose disk that is", |status| {
         error_of(status).contains("is the disk of vm-mail")
     });
@@ -104,7 +104,7 @@ fn write_table(disk: &Path) {
 /// Makes metadata on both nodes, and starts the daemons of `nodes`.
 fn make_and_start(cluster: &mut Cluster, nodes: &[usize]) {
     cluster.adm_on_both(&["create-md", RES]);
-    nodes.iter().for_each(|node| cluster.start(*node));
+    nodes.iter().for_each(|node| cluster.start(*node).unwrap());
 }
 
 fn has_table(disk: &Path) -> bool {
@@ -118,7 +118,7 @@ fn has_table(disk: &Path) -> bool {
 /// `primary all`, on one.
 #[test]
 fn the_first_primary_does_not_copy_an_empty_disk_over_the_data() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     make_disk_of_others(&cluster.disk(B));
     make_and_start(&mut cluster, &[ARBITRATOR, A, B]);
     wait_until_they_know_each_other(&cluster);
@@ -147,7 +147,7 @@ fn wait_until_they_know_each_other(cluster: &Cluster) {
 /// Story: kvm-a is not needed for `primary all` on kvm-b, or so it seems: it reboots, and has the only copy.
 #[test]
 fn data_of_a_host_that_was_away_are_not_overwritten_when_it_returns() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     let disk = cluster.disk(B);
     make_disk_of_others(&disk);
     make_and_start(&mut cluster, &[ARBITRATOR, A, B]);
@@ -155,7 +155,7 @@ fn data_of_a_host_that_was_away_are_not_overwritten_when_it_returns() {
     cluster.adm_on_both(&["up", RES]);
     cluster.kill(B);
     cluster.adm(A, &["primary", RES]).ok();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_status(A, "it copies nothing over them", |status| {
         let why = status["peers"][0]["refused"].as_str();
         why.is_some_and(|why| why.contains("no operator has said that it may be lost"))
@@ -179,7 +179,7 @@ fn data_of_a_host_that_was_away_are_not_overwritten_when_it_returns() {
 #[test]
 fn one_force_is_enough_to_have_old_data_of_the_other_host_overwritten() {
     for is_up in [true, false] {
-        let mut cluster = Cluster::new(&Setup::default());
+        let mut cluster = Setup::default().prepare();
         let disk = cluster.disk(B);
         make_disk_of_others(&disk);
         make_and_start(&mut cluster, &[ARBITRATOR, A, B]);
@@ -199,7 +199,7 @@ fn one_force_is_enough_to_have_old_data_of_the_other_host_overwritten() {
 /// Story: the logical volume on kvm-b was made a little smaller, and the files have no `size`.
 #[test]
 fn data_are_not_cut_to_the_smaller_disk_of_the_other_host() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     write_table(&cluster.disk(A));
     let end = open_for_writing(cluster.disk(A));
     end.write_all_at(b"the end", 60 * MIB).unwrap();
@@ -234,7 +234,7 @@ fn data_are_not_cut_to_the_smaller_disk_of_the_other_host() {
 /// Story: an image was copied onto the disk after `create-md`, which had found zeroes; the other host is off so far.
 #[test]
 fn a_disk_that_was_filled_since_its_metadata_were_made_is_copied_all_the_same() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     make_and_start(&mut cluster, &[ARBITRATOR, A]);
     cluster.adm(A, &["up", RES]).ok();
     write_table(&cluster.disk(A));
@@ -254,11 +254,11 @@ fn a_disk_that_was_filled_since_its_metadata_were_made_is_copied_all_the_same() 
 /// Story: the image of kvm-b was restored from a backup, and its administrator wrongly says that it is the same.
 #[test]
 fn a_wrong_yes_about_a_disk_costs_a_comparison_and_no_data() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.kill(B);
     let disk = cluster.disk(B);
     make_disk_of_others(&disk);
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_status(B, "it is not attached", |status| {
         error_of(status).contains("partition table")
     });
@@ -273,11 +273,11 @@ fn a_wrong_yes_about_a_disk_costs_a_comparison_and_no_data() {
 /// Story: the disk of kvm-b died, and somebody wrote the path of a switched-off guest's disk into the file.
 #[test]
 fn a_disk_with_a_partition_table_is_copied_over_only_once_it_is_named() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.kill(B);
     let disk = cluster.disk(B);
     make_disk_of_others(&disk);
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_status(B, "it is not attached", |status| {
         status["volumes"][0]["disk"] == "Diskless" && error_of(status).contains("partition table")
     });

@@ -14,7 +14,7 @@ use test_common::files::sparse_file;
 use testkit::nbd::Nbd;
 
 use crate::nbd::shards::bring_up;
-use crate::support::cluster::{A, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, PATIENCE, RES, Setup};
 use crate::support::fault_disks::{FaultDisk, can_run};
 use crate::support::programs::{am_root, have, hold_for, program, wait_for};
 
@@ -69,14 +69,14 @@ fn a_hung_disk_stalls_only_its_own_resource(mkfs: &str) {
     let lower = Mount::new(&dir, "mkfs.ext4", 400 << 20);
     let upper = Mount::new(&lower.0, mkfs, 320 << 20);
     let setup = Setup::default().disk_len(DISK_LEN as u64);
-    let mut cluster = Cluster::new(&setup.shards(1).timing("relaxed"));
+    let mut cluster = setup.shards(1).timing("relaxed").prepare();
     let (image, meta) = (upper.0.join("image"), upper.0.join("meta"));
     fs::write(&image, vec![0; DISK_LEN]).unwrap();
     sparse_file(&meta, 2 << 20);
     fs::remove_file(cluster.disk(A)).unwrap();
     symlink(image, cluster.disk(A)).unwrap();
     symlink(meta, cluster.meta(A)).unwrap();
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     bring_up(&cluster, HEALTHY);
     let attach = |name| Nbd::attach(&cluster.export_socket(A, name), name, 4 * PATIENCE).unwrap();
     let [mut guest, mut neighbour] = [RES, HEALTHY].map(attach);
@@ -155,10 +155,10 @@ fn a_resize_that_waits_for_a_file_server_stalls_no_other_resource() {
         disk.is_mounted().then_some(())
     });
     let setup = Setup::default().disk_len(DISK_LEN as u64);
-    let mut cluster = Cluster::new(&setup.shards(1).timing("relaxed"));
+    let mut cluster = setup.shards(1).timing("relaxed").prepare();
     fs::remove_file(cluster.disk(A)).unwrap();
     symlink(image, cluster.disk(A)).unwrap();
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     bring_up(&cluster, HEALTHY);
     let mut neighbour = Nbd::attach(&cluster.export_socket(A, HEALTHY), HEALTHY, PATIENCE).unwrap();
     let pid = fs::read_to_string(pid_file).unwrap();

@@ -15,11 +15,11 @@ const MIB: u64 = 1 << 20;
 
 /// A resource with checksums and volumes of 4, 2 and 1 MiB.
 fn with_three_volumes() -> Cluster {
-    let mut cluster = Cluster::new(&Setup::default().disk_len(4 * MIB));
+    let mut cluster = Setup::default().disk_len(4 * MIB).prepare();
     edit(&cluster.resource_file(), |text| {
         text.replace("id = 0", "id = 0 # the system\nintegrity = \"crc32c\"")
     });
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     for node in [A, B] {
         fs::create_dir(pool(&cluster, node)).unwrap();
     }

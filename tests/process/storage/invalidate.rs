@@ -33,7 +33,7 @@ fn wait_copied(cluster: &Cluster) {
 
 #[test]
 fn a_secondary_thrown_away_is_copied_whole_while_guests_write() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     nbd.flush().unwrap();
@@ -58,7 +58,7 @@ fn a_secondary_thrown_away_is_copied_whole_while_guests_write() {
 
 #[test]
 fn the_primary_orders_it_for_its_peer() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.kill(B);
     spoil(&cluster);
     let refused = cluster.adm(A, &["invalidate-remote", RES, "--peer", NAMES[B]]);
@@ -73,7 +73,7 @@ fn the_primary_orders_it_for_its_peer() {
 
 #[test]
 fn it_is_refused_where_data_would_be_lost_and_done_once_when_asked_twice() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let on_primary = cluster.adm(A, &["invalidate", RES, "--from", NAMES[B]]);
     assert_eq!(on_primary.code, Some(4), "{on_primary:?}");
     assert_contains!(on_primary.stderr, "E0408");
@@ -113,7 +113,7 @@ fn it_is_refused_where_data_would_be_lost_and_done_once_when_asked_twice() {
     let only = cluster.adm(A, &["invalidate", RES, "--from", NAMES[B]]);
     assert_eq!(only.code, Some(4), "{only:?}");
     assert_contains!(only.stderr, "only up-to-date copy");
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.adm(A, &["primary", RES]).ok();
     cluster
         .adm(A, &["resync", RES, "--max-rate", "unlimited"])
@@ -126,10 +126,10 @@ fn it_is_refused_where_data_would_be_lost_and_done_once_when_asked_twice() {
 /// empty disk must not be served, not even by force.
 #[test]
 fn a_replica_that_never_held_anything_cannot_be_invalidated_and_then_forced() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     cluster.bring_up_alone();
     cluster.adm(A, &["disconnect", RES]).ok();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.adm(B, &["up", RES]).ok();
     cluster.wait_status(B, "it knows the volume", |status| status["view"].is_u64());
     let order = ["invalidate", RES, "--from", NAMES[A]];
@@ -150,7 +150,7 @@ fn a_replica_that_never_held_anything_cannot_be_invalidated_and_then_forced() {
 
 #[test]
 fn a_kill_at_any_moment_leaves_the_old_copy_or_one_to_be_copied_whole() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     for (round, victim) in [(0, B), (1, A), (2, B)] {
         let order = ["invalidate", RES, "--from", NAMES[A]];
         cluster.adm(B, &order).ok();
@@ -167,13 +167,13 @@ fn a_kill_at_any_moment_leaves_the_old_copy_or_one_to_be_copied_whole() {
 
 #[test]
 fn what_only_one_replica_has_is_lost_only_by_its_size() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     drop(nbd);
     cluster.fail_over_to(B);
     cluster.adm(B, &["disconnect", RES]).ok();
-    cluster.start(A);
+    cluster.start(A).unwrap();
     // A's last writes may be on its disk alone, and it is not connected.
     cluster.wait_status(A, "it knows that it is behind", |status| {
         status["volumes"][0]["disk"] == "Outdated"

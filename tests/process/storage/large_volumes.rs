@@ -7,7 +7,7 @@ use std::time::Duration;
 use nbd_frontend::ClientCommand;
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup, pair};
+use crate::support::cluster::{A, B, PATIENCE, RES, Setup, pair};
 use crate::support::programs::wait_for;
 
 const DISK_LEN: u64 = 12 << 40;
@@ -26,7 +26,10 @@ fn content(nr: u64) -> Vec<u8> {
 
 #[test]
 fn a_secondary_of_twelve_tebibytes_gets_scattered_blocks_while_the_guest_writes() {
-    let mut cluster = Cluster::serving(&Setup::default().disk_len(DISK_LEN).timing("default"));
+    let mut cluster = Setup::default()
+        .disk_len(DISK_LEN)
+        .timing("default")
+        .serving();
     cluster.terminate(B, PATIENCE);
     let mut guest = Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE).unwrap();
     for batch in 0..BLOCKS / DEPTH {
@@ -39,7 +42,7 @@ fn a_secondary_of_twelve_tebibytes_gets_scattered_blocks_while_the_guest_writes(
         (0..DEPTH).for_each(|_| drop(guest.answer().unwrap().result.unwrap()));
     }
 
-    cluster.start(B);
+    cluster.start(B).unwrap();
     let mut written = 0;
     let status = wait_for("the resync is over", LONG, || {
         written += 1;

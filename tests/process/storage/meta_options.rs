@@ -25,7 +25,7 @@ fn edit(cluster: &Cluster, change: impl FnOnce(String) -> String) {
 
 /// A cluster that does not run yet, with a volume of 63 MiB and its metadata behind it.
 fn with_internal() -> Cluster {
-    let cluster = Cluster::new(&Setup::default());
+    let cluster = Setup::default().prepare();
     let internal = "size = \"63MiB\"\nmeta = \"internal\"\n";
     edit(&cluster, |text| {
         text[..text.find("meta =").unwrap()].to_owned() + internal
@@ -56,7 +56,7 @@ fn volumes_are_equal(cluster: &Cluster, len: u64) -> bool {
 
 #[test]
 fn checksums_are_switched_on_under_a_guest_and_keep_wrong_data_from_it() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.attach(A).write(MIB, &[1; 8192]).unwrap();
     configure(
         &cluster,
@@ -110,14 +110,14 @@ fn checksums_are_switched_on_under_a_guest_and_keep_wrong_data_from_it() {
         cluster.attach(secondary).read(MIB, 4096).unwrap(),
         [2; 4096]
     );
-    cluster.start(primary);
+    cluster.start(primary).unwrap();
     cluster.wait_both_up_to_date(secondary);
     cluster.kill_and_compare_disks();
 }
 
 #[test]
 fn without_an_activity_log_everything_is_compared_after_a_crash() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     configure(&cluster, "al-extents = 0\n");
     assert!(
         cluster
@@ -125,7 +125,7 @@ fn without_an_activity_log_everything_is_compared_after_a_crash() {
             .stderr
             .contains("no activity log")
     );
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     cluster.attach(A).write(5 * MIB, &[1; 4096]).unwrap();
     assert_eq!(counted(&cluster, A, "activity_log_writes"), 0);
     cluster.kill(A);
@@ -140,7 +140,7 @@ fn without_an_activity_log_everything_is_compared_after_a_crash() {
 #[test]
 fn internal_metadata_are_out_of_a_guests_reach_and_can_be_moved_out() {
     let mut cluster = with_internal();
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let status = cluster.status(A).unwrap();
     assert_eq!(
         pair(&status)["last_resync"]["copied_bytes"],

@@ -3,7 +3,7 @@
 use test_common::files::open_for_writing;
 
 use crate::storage::foreign_disks::Qemu;
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{wait_for, wait_until};
 
 use std::fs::{File, OpenOptions};
@@ -16,7 +16,7 @@ use serde_json::Value;
 /// nothing is disturbed. After a SIGKILL the extents in use are listed.
 #[test]
 fn metadata_is_shown_while_a_guest_writes_and_after_its_daemon_died() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     for round in 0_u64..40 {
         nbd.write(round % 16 * (4 << 20), &[1; 4096]).unwrap();
@@ -49,7 +49,7 @@ fn metadata_is_shown_while_a_guest_writes_and_after_its_daemon_died() {
 /// The metadata of a replica are erased, though not while anything uses them; the peer serves on.
 #[test]
 fn metadata_is_erased_only_when_nobody_uses_it() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let wipe = &["wipe-md", RES, "--yes"];
     assert!(cluster.adm(B, wipe).exits(4).contains("twinadm down"));
     cluster.adm(B, &["detach", RES]).ok();
@@ -76,7 +76,7 @@ fn metadata_is_erased_only_when_nobody_uses_it() {
 /// KiB of the new ones; the old metadata behind that claim that this replica lacks nothing.
 #[test]
 fn metadata_that_a_removed_volume_left_do_not_speak_for_the_new_disk() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[7; 4096]).unwrap();
     nbd.flush().unwrap();
@@ -109,7 +109,7 @@ fn metadata_that_a_removed_volume_left_do_not_speak_for_the_new_disk() {
 /// Story: kvm-a founds the resource while kvm-b still has no disk for it, and no `size` says how large that must be.
 #[test]
 fn a_smaller_disk_that_comes_later_is_refused_with_the_command_that_mends_it() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     let path = cluster.disk(B);
     let len = std::fs::metadata(&path).unwrap().len();
     // Closes the file, since `create-md` refuses a disk that a process has open for writing.
@@ -138,7 +138,7 @@ fn a_smaller_disk_that_comes_later_is_refused_with_the_command_that_mends_it() {
 /// knows the size. Every command that `status` prints is run on the node that it names, and nothing else.
 #[test]
 fn a_replica_that_was_made_too_small_is_repaired_by_the_printed_commands() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     let path = cluster.disk(B);
     let len = std::fs::metadata(&path).unwrap().len();
     let set_len = |len| {
@@ -151,7 +151,7 @@ fn a_replica_that_was_made_too_small_is_repaired_by_the_printed_commands() {
     }
     set_len(len / 2);
     cluster.adm(B, &["create-md", RES]).ok();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.adm(B, &["up", RES]).ok();
     let status = cluster.wait_status(A, "it says what to do", |status| {
         let action = status["action"].as_str();
@@ -175,7 +175,7 @@ fn what_a_guest_wrote_to_its_old_disk_is_kept_until_somebody_decides() {
         bytes
     };
     for keep in [A, B] {
-        let cluster = Cluster::serving(&Setup::default());
+        let cluster = Setup::default().serving();
         let disk = cluster.disk(B);
         cluster.adm(B, &["detach", RES]).ok();
         let guest = Qemu::with(&cluster, &disk);
@@ -227,7 +227,7 @@ fn what_a_guest_wrote_to_its_old_disk_is_kept_until_somebody_decides() {
 
 #[test]
 fn metadata_stay_while_nothing_says_that_the_peer_has_their_data() {
-    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    let mut cluster = Setup::default().timing("default").serving();
     cluster.adm(B, &["down", RES]).ok();
     cluster.kill(B);
     let store = cluster.state_dir(B).join("voter-store");

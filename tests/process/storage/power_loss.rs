@@ -39,18 +39,18 @@ fn judged_blocks(cluster: &Cluster, node: usize) -> Vec<u8> {
 #[test]
 fn one_host_after_the_other_loses_power_and_no_acknowledged_write_is_lost() {
     require!(can_run());
-    let mut cluster = Cluster::serving(&Setup::default().fault_disks());
+    let mut cluster = Setup::default().fault_disks().serving();
     let guest = Writer::start(guest_on(&cluster, A)).unwrap();
     guest.wait_for_writes(500).unwrap();
     cluster.cut_power(&[B], 0);
     guest.wait_for_writes(500).unwrap();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_both_up_to_date(A);
     cluster.cut_power(&[A], 50);
     assert_eq!(guest.finish().unwrap().disconnects, 1);
     cluster.wait_primary(B);
     let found = judged_blocks(&cluster, B);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     let status = cluster.wait_both_up_to_date(B);
     assert_eq!(status["lossy"], false, "{status:#}");
     let disk = cluster.kill_and_compare_disks();
@@ -63,7 +63,7 @@ fn one_host_after_the_other_loses_power_and_no_acknowledged_write_is_lost() {
 #[test]
 fn both_hosts_lose_power_at_once_and_no_flushed_write_is_lost() {
     require!(can_run());
-    let mut cluster = Cluster::serving(&Setup::default().fault_disks());
+    let mut cluster = Setup::default().fault_disks().serving();
     let mut primary = A;
     for (percent, first, commits) in [(0, A, false), (50, B, false), (0, A, true)] {
         let mut guest = guest_on(&cluster, primary);
@@ -79,8 +79,8 @@ fn both_hosts_lose_power_at_once_and_no_flushed_write_is_lost() {
         let acknowledged = guest.finish().unwrap().acknowledged;
         journal.note(&Entry::CachesLost { acknowledged }).unwrap();
         journal.close().unwrap();
-        cluster.start(first);
-        cluster.start(1 - first);
+        cluster.start(first).unwrap();
+        cluster.start(1 - first).unwrap();
         primary = cluster.wait_any_primary();
         let found = judged_blocks(&cluster, primary);
         cluster.wait_both_up_to_date(primary);
@@ -94,7 +94,7 @@ fn both_hosts_lose_power_at_once_and_no_flushed_write_is_lost() {
 #[test]
 fn sectors_that_fail_cost_the_guest_nothing_and_status_says_why() {
     require!(can_run());
-    let mut cluster = Cluster::serving(&Setup::default().fault_disks());
+    let mut cluster = Setup::default().fault_disks().serving();
     for (node, disk, bad) in [
         (A, &cluster.fault_disks(A)[0], 1 << 16..1 << 17),
         (B, &cluster.fault_disks(B)[1], 0..usize::MAX),
@@ -225,19 +225,19 @@ fn survives_power_cuts(tier: Tier) {
         let disk = guest_disk(cluster, node);
         run(guest(&disk, tier.check, last).args(tier.fsck)).ok();
     };
-    let mut cluster = Cluster::serving(&Setup::default().fault_disks());
+    let mut cluster = Setup::default().fault_disks().serving();
     let disk = guest_disk(&cluster, A);
     let (make, options) = (tier.make[0], &tier.make[1..]);
     run(Command::new(make).args(options).arg(&disk.path)).ok();
     let last = write_until_cut(&mut cluster, disk, tier.write, 0, &[A]);
     cluster.wait_primary(B);
     check(&cluster, B, last);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.wait_both_up_to_date(B);
     let disk = guest_disk(&cluster, B);
     let last = write_until_cut(&mut cluster, disk, tier.write, last, &[A, B]);
-    cluster.start(A);
-    cluster.start(B);
+    cluster.start(A).unwrap();
+    cluster.start(B).unwrap();
     let primary = cluster.wait_any_primary();
     check(&cluster, primary, last);
     // `cargo xtask run power-cuts` reads this.

@@ -38,7 +38,10 @@ struct Site {
 
 impl Site {
     fn new() -> Self {
-        let cluster = Cluster::new(&Setup::default().timing("default").disk_len(16 << 20));
+        let cluster = Setup::default()
+            .timing("default")
+            .disk_len(16 << 20)
+            .prepare();
         let dir = TestDir::new("plug");
         let disk = FaultDisk::start(dir.join("disk"), DISK_LEN).unwrap();
         wait_until("the disk is there", PATIENCE, || disk.is_mounted());
@@ -57,7 +60,7 @@ impl Site {
         for node in [A, B] {
             fs::create_dir_all(site.pool(node)).unwrap();
         }
-        site.cluster.bring_up();
+        site.cluster.bring_up().unwrap();
         site
     }
 
@@ -163,7 +166,7 @@ impl Site {
 
     fn boot(&mut self) {
         self.cluster.lose_caches(&[B], &mut Random::new(1));
-        self.cluster.start(B);
+        self.cluster.start(B).unwrap();
     }
 
     fn wait_for_exit(&mut self, code: i32) {
@@ -292,7 +295,7 @@ fn a_disk_that_ignores_flushes_is_named_and_the_advice_repairs_what_else_it_has_
     assert_contains!(advice, &format!("mv {} ", store.display()));
     cluster.terminate(B, PATIENCE);
     fs::rename(&store, store.with_extension("old")).unwrap();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.follow(B, advice, "twinadm up all");
     cluster.wait_both_up_to_date(A);
     assert_eq!(cluster.status(A).unwrap()["without_vote"], json!([]));
@@ -321,7 +324,7 @@ fn a_clean_reboot_or_a_killed_daemon_proves_nothing() {
     site.start();
     site.cluster.kill(B);
     site.wait_told("kvm-b is gone");
-    site.cluster.start(B);
+    site.cluster.start(B).unwrap();
     let checks = site.checks(1);
     assert_eq!(verdicts(&checks), ["failed"]);
     assert_contains!(text(&checks[0], "message"), "it has not booted");

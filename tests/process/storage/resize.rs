@@ -41,9 +41,9 @@ fn configure_size(cluster: &Cluster, size: &str) {
 
 #[test]
 fn a_volume_grows_while_it_is_used_and_survives_a_failover() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     configure_size(&cluster, "64MiB");
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     let attach =
         |cluster: &Cluster, node| Nbd::attach(&cluster.nbd_socket(node), RES, LIMIT).unwrap();
     let mut old = attach(&cluster, A);

@@ -6,13 +6,13 @@ use std::time::Duration;
 use test_common::files::open_for_writing;
 
 use super::volume_del::IdleGuest;
-use crate::support::cluster::{A, B, Cluster, RES, Setup};
+use crate::support::cluster::{A, B, RES, Setup};
 use crate::support::programs::{have, program, wait_until};
 
 #[test]
 fn a_tool_reads_the_volume_of_a_guest_but_writes_only_after_the_guest_has_ended() {
     require!(have(&["qemu-io"]));
-    let cluster = Cluster::serving(&Setup::default().timing("default"));
+    let cluster = Setup::default().timing("default").serving();
     let mut earlier = cluster.attach(A);
     earlier.write(0, &[1; 4096]).unwrap();
 
@@ -36,7 +36,7 @@ fn a_tool_reads_the_volume_of_a_guest_but_writes_only_after_the_guest_has_ended(
 
 #[test]
 fn a_guest_on_the_backing_disk_of_an_attached_replica_is_reported() {
-    let cluster = Cluster::serving(&Setup::default().timing("default"));
+    let cluster = Setup::default().timing("default").serving();
     let qemu = cluster.dir.join("qemu-system-x86");
     std::os::unix::fs::symlink("/bin/sh", &qemu).unwrap();
     // It ends when its input is closed.

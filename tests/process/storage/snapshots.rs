@@ -42,7 +42,7 @@ impl Lab {
     }
 
     fn with(setup: Setup, prepare: impl FnOnce(&Cluster)) -> Option<Self> {
-        let mut cluster = Cluster::new(&setup.disk_len(2 << 20));
+        let mut cluster = setup.disk_len(2 << 20).prepare();
         let [a, b] = [A, B].map(|node| log_disk(&cluster, node));
         for disk in [&a, &b] {
             sparse_file(disk, 2 << 20);
@@ -57,7 +57,7 @@ impl Lab {
         });
         prepare(&cluster);
         let reflinks = Reflinks::under(&cluster)?;
-        cluster.bring_up();
+        cluster.bring_up().unwrap();
         Some(Self { reflinks, cluster })
     }
 
@@ -258,7 +258,7 @@ fn the_snapshots_of_a_left_over_go_without_the_other_host() {
     cluster.adm(A, &["snapshot", "remove", RES, "old"]).exits(6);
     cluster.adm(A, &["remove", RES, "--yes"]).ok();
     fs::write(cluster.resource_file(), text).unwrap();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_problem(B, "W0185", "--left-over");
     cluster.follow_refusal(A, &["remove", RES, "--left-over"], "twinadm snapshot");
     cluster.adm(B, &["status", RES]).exits(7);
@@ -428,7 +428,7 @@ impl Lab {
     /// Starts the daemon that is dead, and returns the Primary.
     fn heal(&mut self, dead: Option<usize>) -> usize {
         if let Some(dead) = dead {
-            self.cluster.start(dead);
+            self.cluster.start(dead).unwrap();
         }
         let primary = self.cluster.wait_any_primary();
         self.cluster.wait_both_up_to_date(primary);

@@ -44,7 +44,7 @@ fn attach(cluster: &Cluster, node: usize) -> [Nbd; 2] {
 
 #[test]
 fn both_volumes_are_on_the_other_node_after_a_kill_and_equal_after_the_return() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     add_log(&cluster);
     cluster.adm(A, &["create-md", &format!("{RES}/1")]).ok();
     cluster.adm(A, &["create-md", &format!("{RES}/1")]).ok();

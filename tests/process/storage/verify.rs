@@ -40,7 +40,7 @@ pub(crate) fn while_guests_write(cluster: &Cluster, during: impl FnOnce()) {
 
 #[test]
 fn silent_corruption_is_found_told_and_mended_while_guests_write() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     while_guests_write(&cluster, || {
         cluster.adm(A, &["verify", RES, "--wait"]).ok();
     });
@@ -80,7 +80,7 @@ fn silent_corruption_is_found_told_and_mended_while_guests_write() {
 /// started again: the repair command that was printed on Sunday would now copy the rot.
 #[test]
 fn what_was_found_is_remembered_and_no_repair_keeps_the_other_copy_unasked() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     spoil(&mut cluster);
     assert_eq!(cluster.adm(A, &["verify", RES, "--wait"]).code, Some(1));
     // A crash may follow as soon as the command has ended.
@@ -123,7 +123,7 @@ fn what_was_found_is_remembered_and_no_repair_keeps_the_other_copy_unasked() {
 
 #[test]
 fn a_lost_record_of_differences_permits_no_repair_and_ends_with_a_verify() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     cluster.kill(B);
     std::fs::write(cluster.state_dir(B).join("differences"), [0; 200]).unwrap();
     cluster.rejoin(B);
@@ -145,7 +145,7 @@ fn a_lost_record_of_differences_permits_no_repair_and_ends_with_a_verify() {
 
 #[test]
 fn one_that_runs_is_shown_stopped_and_ended_by_a_lost_peer() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     // All of it takes 64 s.
     cluster
         .adm(A, &["resync", RES, "--max-rate", "1MiB/s"])

@@ -70,7 +70,7 @@ pub(crate) fn bytes(path: PathBuf, len: u64) -> Vec<u8> {
 #[test]
 fn a_volume_joins_a_resource_in_use_and_fails_over_with_it() {
     let log = format!("{RES}/1");
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut guest = Nbd::attach(&cluster.nbd_socket(A), RES, LIMIT).unwrap();
     guest.write(DATA_LEN - 4096, &[1; 4096]).unwrap();
     let refused = cluster.adm(A, &["volume", "add", &log]).exits(7);
@@ -170,14 +170,14 @@ fn a_volume_joins_a_resource_in_use_and_fails_over_with_it() {
 #[test]
 fn a_node_that_dies_while_a_volume_waits_comes_up_and_lets_it_join() {
     let log = format!("{RES}/1");
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     for node in [A, B] {
         sparse_file(log_disk(&cluster, node), LOG_LEN);
     }
     name_log(&cluster, "64MiB");
     cluster.adm(A, &["adjust"]).ok();
     cluster.fail_over_to(B);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     // Both hold the first.
     cluster.wait_both_up_to_date(B);
     cluster.adm(A, &["volume", "add", &log]).ok();
@@ -189,7 +189,7 @@ fn a_node_that_dies_while_a_volume_waits_comes_up_and_lets_it_join() {
 fn an_order_that_was_given_up_is_waited_for_by_the_next() {
     const LEN: u64 = 256 << 30;
     let log = format!("{RES}/1");
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     for node in [A, B] {
         let file = File::create(log_disk(&cluster, node)).unwrap();
         file.set_len(LEN).unwrap();
@@ -208,7 +208,7 @@ fn an_order_that_was_given_up_is_waited_for_by_the_next() {
 #[test]
 fn a_volume_that_waits_is_taken_back_while_the_others_are_used() {
     let log = format!("{RES}/1");
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut guest = Nbd::attach(&cluster.nbd_socket(A), RES, LIMIT).unwrap();
     let make_disks = |cluster: &Cluster| {
         for node in [A, B] {

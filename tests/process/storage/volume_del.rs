@@ -27,7 +27,7 @@ fn make_disks(cluster: &Cluster) {
 /// A resource in use with two volumes, both with data; and the name of the second one.
 fn with_log() -> (Cluster, String) {
     let log = format!("{RES}/1");
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     make_disks(&cluster);
     name_log(&cluster, "64MiB");
     cluster.adm(A, &["volume", "add", &log]).ok();
@@ -69,11 +69,11 @@ fn a_host_that_missed_the_removal_of_the_whole_resource_is_told_to_remove_its_co
     cluster.kill(B);
     cluster.adm(A, &["remove", RES, "--yes"]).ok();
     fs::write(cluster.resource_file(), text).unwrap();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_field(B, "/problem", "W0185");
     // Now it knows of the removal before it attaches.
     cluster.kill(B);
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_status(B, "the attach has failed", |it| {
         it["volumes"][0]["disk_error"].is_string()
     });
@@ -84,7 +84,7 @@ fn a_host_that_missed_the_removal_of_the_whole_resource_is_told_to_remove_its_co
     // Whatever else keeps it from attaching.
     cluster.kill(B);
     fs::remove_file(cluster.disk(B)).unwrap();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_field(B, "/problem", "W0185");
     cluster.follow_problem(B, "W0185", "twinadm remove vm-web --left-over");
     cluster.adm(B, &["status", RES]).exits(7);
@@ -92,7 +92,10 @@ fn a_host_that_missed_the_removal_of_the_whole_resource_is_told_to_remove_its_co
 
 #[test]
 fn a_new_resource_with_wrong_metadata_is_not_taken_for_the_removed_one() {
-    let mut cluster = Cluster::serving(&Setup::default().timing("default").disk_len(8 << 20));
+    let mut cluster = Setup::default()
+        .timing("default")
+        .disk_len(8 << 20)
+        .serving();
     let text = fs::read_to_string(cluster.resource_file()).unwrap();
     cluster.demote(A);
     cluster.adm(A, &["remove", RES, "--yes"]).ok();
@@ -107,7 +110,7 @@ fn a_new_resource_with_wrong_metadata_is_not_taken_for_the_removed_one() {
     cluster.adm_on_both(&["up", RES]);
     cluster.kill(B);
     fs::copy(cluster.meta(A), cluster.meta(B)).unwrap();
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_status(B, "the attach has failed", |it| {
         it["volumes"][0]["disk_error"].is_string()
     });
@@ -214,7 +217,7 @@ fn what_cannot_leave_stays_and_so_does_what_it_held() {
     let said = refused(&cluster, A, &log, 6);
     assert_contains!(said, "E0602");
     assert_eq!(view(&cluster), before);
-    cluster.start(B);
+    cluster.start(B).unwrap();
     cluster.wait_connected(B);
     del(&cluster, A, &log);
 

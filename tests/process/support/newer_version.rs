@@ -2,13 +2,14 @@
 //! are changed on the way into what a later version would send.
 
 use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::path::Path;
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::{fs, thread};
 
 use replicator::protocol::PREAMBLE_LEN;
+use testkit::ports::bind_pair;
+use testkit::scratch::system;
 use twinblk::controller::DATAGRAM_LEN_MAX;
 use twinblk::controller::wire::header::HEADER_LEN;
 
@@ -36,7 +37,7 @@ impl Network {
         let programs = Arc::new([const { AtomicU8::new(0) }; 3]);
         for (node, name) in NAMES.iter().enumerate() {
             let own = cluster.dir.join(format!("etc-{name}"));
-            copy(&cluster.dir.join("etc"), &own);
+            system("cp -r", &[&cluster.dir.join("etc"), &own]).unwrap();
             let file = own.join("twinblk.toml");
             let mut text = fs::read_to_string(&file).unwrap();
             for other in (0..3).filter(|other| *other != node) {
@@ -55,31 +56,13 @@ impl Network {
     }
 }
 
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        match entry.file_type().unwrap().is_dir() {
-            true => copy(&entry.path(), &target),
-            false => drop(fs::copy(entry.path(), target).unwrap()),
-        }
-    }
-}
-
 /// Opens a proxy by which node `from` reaches node `other`, which listens at `to`.
 fn open_door(
     (from, other): (usize, usize),
     to: SocketAddr,
     programs: &Arc<[AtomicU8; 3]>,
 ) -> SocketAddr {
-    let (tcp, udp) = loop {
-        let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        if let Ok(udp) = UdpSocket::bind(tcp.local_addr().unwrap()) {
-            break (tcp, udp);
-        }
-    };
-    let door = tcp.local_addr().unwrap();
+    let (door, tcp, udp) = bind_pair(Ipv4Addr::LOCALHOST.into()).unwrap();
     let of_udp = Arc::clone(programs);
     thread::spawn(move || {
         let mut buffer = [0; 2 * DATAGRAM_LEN_MAX];

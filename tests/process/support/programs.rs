@@ -7,24 +7,12 @@ use std::time::Duration;
 
 pub(crate) use test_common::skip;
 pub(crate) use testkit::clock::now;
-pub(crate) use testkit::cluster::command_behind;
+pub(crate) use testkit::cluster::{command_behind, wait_for, wait_until};
 pub(crate) use testkit::process::{Ran, run};
 pub(crate) use testkit::wait::poll;
 
 /// The pause between two checks of [`hold_for`].
 const POLL_EVERY: Duration = Duration::from_millis(50);
-
-/// Calls `look` until it finds something; panics after `limit`.
-#[track_caller]
-pub(crate) fn wait_for<T>(what: &str, limit: Duration, look: impl FnMut() -> Option<T>) -> T {
-    poll(limit, look).unwrap_or_else(|| panic!("waited {limit:?} in vain until {what}"))
-}
-
-/// Like [`wait_for`], for a condition.
-#[track_caller]
-pub(crate) fn wait_until(what: &str, limit: Duration, mut holds: impl FnMut() -> bool) {
-    wait_for(what, limit, || holds().then_some(()));
-}
 
 /// Calls `look` again and again for `time`; it must panic if something happened that should not.
 pub(crate) fn hold_for(time: Duration, mut look: impl FnMut()) {

@@ -5,6 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
 use test_common::files::sparse_file;
+use testkit::scratch::entries;
 
 use crate::support::cluster::{A, B, Cluster, NAMES};
 use crate::support::programs::{am_root, have, program};
@@ -33,16 +34,15 @@ impl Reflinks {
         program(mkfs, &[options, &["-q", image_name]].concat()).ok();
         program("mount", &["-o", "loop", image_name, dir_name]).ok();
         let reflinks = Self { dir };
-        let entries: Vec<_> = fs::read_dir(&cluster.dir).unwrap().flatten().collect();
+        let files = entries(&cluster.dir).unwrap();
         for node in [A, B] {
             let pool = reflinks.dir.join(NAMES[node]);
             fs::create_dir(&pool).unwrap();
-            for entry in &entries {
-                let name = entry.file_name().into_string().unwrap();
+            for (name, path) in &files {
                 if name.contains(NAMES[node]) && name.ends_with(".img") {
-                    sparse_file(pool.join(&name), entry.metadata().unwrap().len());
-                    fs::remove_file(entry.path()).unwrap();
-                    symlink(pool.join(&name), entry.path()).unwrap();
+                    sparse_file(pool.join(name), path.symlink_metadata().unwrap().len());
+                    fs::remove_file(path).unwrap();
+                    symlink(pool.join(name), path).unwrap();
                 }
             }
         }

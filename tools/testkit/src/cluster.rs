@@ -12,19 +12,22 @@ mod memory;
 mod power;
 mod remains;
 mod startup;
+mod steps;
 mod transcript;
 mod waits;
 mod wiring;
 mod writers;
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal::{self, SIGCONT, SIGKILL, SIGSTOP, SIGTERM};
@@ -46,6 +49,7 @@ pub use control::{ask_socket, both_up_to_date, peer_volume};
 pub use faults::{Fault, all_links};
 pub use marks::{AtMark, Mark};
 pub use remains::Image;
+pub use steps::{DOMAIN, GUEST_TIMEOUT, LIMIT, wait_for, wait_until};
 pub use waits::peer_replica;
 pub use wiring::command_behind;
 pub use writers::WORKLOAD_BLOCKS;
@@ -133,6 +137,12 @@ pub struct Cluster {
     rebooted: [bool; NODES],
     /// Seeds [`Self::cut_power`], so that each cut keeps other sectors.
     power_cuts: u64,
+    /// Whether each node that was started has answered since.
+    have_answered: [AtomicBool; NODES],
+    /// The daemons may have started guests, which must end with the cluster.
+    pub has_guests: bool,
+    /// Whatever must outlive the processes, such as a directory or cgroups. It is dropped last, in this order.
+    pub guards: Vec<Box<dyn Any + Send + Sync>>,
 }
 
 impl Cluster {
@@ -183,6 +193,9 @@ impl Cluster {
             disks: Vec::new(),
             rebooted: [false; NODES],
             power_cuts: 0,
+            have_answered: Default::default(),
+            has_guests: false,
+            guards: Vec::new(),
         };
         match setup.volatile {
             true => cluster.make_volatile_disks(setup.disk_len)?,
@@ -245,10 +258,8 @@ impl Cluster {
         command.arg("--state-dir").arg(self.state_dir(node));
         command.envs(self.environment.iter().cloned());
         if self.setup.clocks != TRUE_CLOCKS {
-            command.env(
-                "TWINBLK_TEST_CLOCK_RATE",
-                self.setup.clocks[node].to_string(),
-            );
+            let rate = self.setup.clocks[node].to_string();
+            command.env("TWINBLK_TEST_CLOCK_RATE", rate);
         }
         command.stdin(Stdio::null()).stdout(Stdio::null());
         command
@@ -272,6 +283,7 @@ impl Cluster {
         command.envs(mark.map(AtMark::variable));
         self.spawn(node, &mut command)?;
         self.at_mark[node] = mark;
+        self.have_answered[node] = false.into();
         Ok(())
     }
 
@@ -444,6 +456,9 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}", self.logs());
+        }
         if self.scratch.is_some() {
             // No worker may keep the filesystem, and kvm-b must not take over meanwhile.
             self.pause(B, true);
@@ -456,7 +471,12 @@ impl Drop for Cluster {
         // without nbdfuse the kernel answers.
         self.disks.iter_mut().flatten().for_each(FaultDisk::unplug);
         self.kill_all(&[A, B, ARBITRATOR]);
-        HOSTS.into_iter().for_each(|host| self.kill_libvirt(host));
+        for host in HOSTS {
+            if self.has_guests {
+                self.kill_guests(host);
+            }
+            self.kill_libvirt(host);
+        }
         if self.setup.keep {
             drop(self.release_disks());
         } else {
@@ -494,9 +514,9 @@ fn make_dir(seed: u64) -> Result<PathBuf> {
     ))
 }
 
-/// Makes a file of `len` zeroes that takes no space, in place of any other.
+/// Makes a new file of `len` zeroes that takes no space.
 pub fn sparse_file(path: &Path, len: u64) -> io::Result<()> {
-    File::create(path)?.set_len(len)
+    File::create_new(path)?.set_len(len)
 }
 
 fn takes_direct_io(dir: &Path) -> io::Result<()> {

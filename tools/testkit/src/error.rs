@@ -1,12 +1,12 @@
 //! Why a run ended without a verdict.
 
-use std::io;
 use std::time::Duration;
+use std::{fmt, io};
 
 pub type Result<T, E = TestError> = std::result::Result<T, E>;
 
 /// An error that ends a run before its verdict.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub enum TestError {
     /// Ctrl-C.
     #[error("interrupted")]
@@ -74,6 +74,13 @@ impl TestError {
             what: what.into(),
             source,
         }
+    }
+}
+
+/// So that `unwrap` prints the message with its lines.
+impl fmt::Debug for TestError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }
 

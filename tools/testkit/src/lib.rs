@@ -5,7 +5,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`cluster`] | directory, configuration, processes, faults and transcript of two data nodes and an arbitrator |
+//! | [`cluster`] | directory, configuration, processes, faults, waits and transcript of two data nodes and an arbitrator; the steps of tests |
 //! | [`network`], [`relay`] | namespaces in which the kernel drops packets; a proxy that cuts, delays and reorders |
 //! | [`fault_disk`] | a disk with a volatile cache, which can fail, stall or lose writes |
 //! | [`libvirt`], [`guest`] | a libvirt for each host; a guest that can be paused, asleep, crashed or deaf |

@@ -57,6 +57,7 @@ impl<T: Send + 'static> Workers<T> {
     /// Stops the threads, and returns their results.
     pub fn finish(mut self) -> impl Iterator<Item = T> {
         let threads = std::mem::take(&mut self.threads).into_iter();
+        drop(self);
         threads.map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
     }
 }

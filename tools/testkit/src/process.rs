@@ -162,3 +162,14 @@ pub fn is_running(id: i32) -> bool {
     let state = stat.rsplit_once(") ");
     state.is_some_and(|(_, state)| !state.starts_with(['T', 't', 'Z', 'X']))
 }
+
+/// The processes whose command lines contain all of `words`.
+pub fn processes_with(words: &[&str]) -> Vec<i32> {
+    let entries = fs::read_dir("/proc").expect("/proc is mounted").flatten();
+    Vec::from_iter(entries.filter_map(|entry| {
+        let id = entry.file_name().to_str()?.parse().ok()?;
+        let line = fs::read(entry.path().join("cmdline")).ok()?;
+        let line = String::from_utf8_lossy(&line);
+        words.iter().all(|word| line.contains(word)).then_some(id)
+    }))
+}

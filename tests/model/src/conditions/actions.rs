@@ -109,7 +109,7 @@ pub(crate) fn check_product(
         }
         Action::Resize => {
             let info = cluster
-                .libvirt(A)?
+                .try_libvirt(A)?
                 .run(&["domblkinfo", &subject.guest.name, "vda"])?;
             let capacity = info.split_whitespace().nth(1);
             ensure(
@@ -150,7 +150,7 @@ pub(crate) fn check_product(
 /// The files or exports of the guest's disks on `kvm-a`.
 fn sources(cluster: &Cluster, subject: &Subject, options: &[&str]) -> Result<Vec<String>> {
     let list = cluster
-        .libvirt(A)?
+        .try_libvirt(A)?
         .run(&[&["domblklist", &subject.guest.name], options].concat())?;
     Ok(list
         .lines()

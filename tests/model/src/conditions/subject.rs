@@ -61,14 +61,12 @@ impl Subject {
             own_disk.clone()
         };
         let guest = Guest::new(&name, &disk, cluster.dir())?;
-        let file_disk = |target| {
+        if action == Action::Protect {
             sparse_file(&own_disk, DISK_LEN)?;
             Manner::Idle.install(&own_disk)?;
-            let source = format!("<source file='{}'/>", own_disk.display());
-            Result::<_>::Ok(format!(
-                "<disk type='file'>{source}<target dev='{target}'/></disk>"
-            ))
-        };
+        }
+        let source = format!("<source file='{}'/>", own_disk.display());
+        let file_disk = |dev| format!("<disk type='file'>{source}<target dev='{dev}'/></disk>");
         if is_managed {
             let disks = HOSTS.map(|host| cluster.replica(host, &resource));
             let metas = disks.each_ref().map(|disk| disk.with_extension("md"));
@@ -88,13 +86,13 @@ impl Subject {
                 Manner::Idle.install(&disks[host])?;
                 let mut disks = cluster.run_line(host, &format!("guest xml {resource}"))?;
                 if action == Action::Protect {
-                    disks += &file_disk("vdb")?;
+                    disks += &file_disk("vdb");
                 }
-                guest.define(cluster.libvirt(host)?, &disks)?;
+                guest.define(cluster.try_libvirt(host)?, &disks)?;
             }
         } else {
-            guest.define(cluster.libvirt(A)?, &file_disk("vda")?)?;
-            cluster.libvirt(A)?.run(&["start", &name])?;
+            guest.define(cluster.try_libvirt(A)?, &file_disk("vda"))?;
+            cluster.try_libvirt(A)?.run(&["start", &name])?;
         }
         Ok(Self {
             condition,
@@ -125,7 +123,7 @@ impl Subject {
 
     /// The daemon has been restarted before if any guest is to be disconnected.
     pub(crate) fn enter(&mut self, cluster: &Cluster) -> Result<()> {
-        let libvirt = cluster.libvirt(A)?;
+        let libvirt = cluster.try_libvirt(A)?;
         self.process = libvirt.process(&self.guest.name);
         self.before = self.guest.record()?;
         if self.action.transfer() == Some(Transfer::Live) {
@@ -188,12 +186,12 @@ impl Subject {
             (Condition::IoError, _) => {
                 self.guest.repair_disk()?;
                 if !self.is_managed {
-                    cluster.libvirt(A)?.run(&["resume", &self.guest.name])?;
+                    cluster.try_libvirt(A)?.run(&["resume", &self.guest.name])?;
                 }
             }
             (Condition::ShuttingDown, Some(&host)) if self.guest.record()?.is_shutting_down => {
                 // If it does not run, its fate shows that.
-                let pressed = self.guest.finish_shutdown(cluster.libvirt(host)?);
+                let pressed = self.guest.finish_shutdown(cluster.try_libvirt(host)?);
                 pressed.unwrap_or_else(|error| cluster.note(error));
             }
             _ => {}
@@ -223,7 +221,7 @@ impl Subject {
         let host = self.host(cluster).ok_or(unexpected("no host serves it"))?;
         let stray = cluster.guest_process(A + B - host, &self.guest.name);
         ensure(stray.is_none(), "it has a process on the other host")?;
-        let state = match self.guest.state(cluster.libvirt(host)?)?.as_str() {
+        let state = match self.guest.state(cluster.try_libvirt(host)?)?.as_str() {
             // The reason does not survive a migration.
             "paused (user)" | "paused (migrating)" => State::Paused,
             state if state.starts_with("running") => State::Running,
@@ -249,7 +247,7 @@ impl Subject {
 
     /// Resumes or wakes the guest if necessary, and has it write: it must do so without a boot, to every copy.
     pub(crate) fn check_alive(&self, cluster: &Cluster, fate: Fate) -> Result<()> {
-        let libvirt = cluster.libvirt(fate.host)?;
+        let libvirt = cluster.try_libvirt(fate.host)?;
         let before = self.guest.record()?;
         match fate.state {
             State::Running => {}

@@ -260,7 +260,7 @@ fn is_handing_over(cluster: &Cluster, resource: &str) -> bool {
 
 fn judge(cluster: &Cluster, action: Action, subject: &Subject, verdict: &mut Verdict) {
     // The host that has killed a guest must know it.
-    if subject.is_managed && cluster.libvirt(A).is_ok() {
+    if subject.is_managed && cluster.try_libvirt(A).is_ok() {
         verdict.read_history(cluster, subject);
     }
     let expected = table::fate(action, subject.condition);

@@ -57,7 +57,7 @@ impl Drop for Link {
 }
 
 fn with_tls() -> Cluster {
-    Cluster::new(&Setup::default().tls("required"))
+    Setup::default().tls("required").prepare()
 }
 
 fn edit(cluster: &Cluster, from: &str, to: &str) {
@@ -104,7 +104,7 @@ fn nodes_join_and_replicate_over_link_local_addresses() {
     set_address(&cluster, ARBITRATOR, "\"[fe80::b%right]:7003\"");
     let each = "listen = { kvm-a = \"127.0.0.1:9001\", kvm-b = \"127.0.0.1:9002\", arb = \"\" }";
     edit(&cluster, "listen = \"\"", each);
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     cluster.attach(A).write(0, &[3; 4096]).unwrap();
     assert_same_files(&cluster, B);
     let ports = |side| {
@@ -145,7 +145,7 @@ fn an_arbitrator_behind_nat_votes_with_the_same_file_as_the_hosts() {
     set_address(&cluster, A, "\"10.77.0.1:7001\"");
     set_address(&cluster, B, "\"10.77.0.1:7002\"");
     set_address(&cluster, ARBITRATOR, "\"10.77.1.99:7003\"");
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     assert_same_files(&cluster, A);
     assert_same_files(&cluster, ARBITRATOR);
     cluster.adm(ARBITRATOR, &["reexec"]).ok();
@@ -154,7 +154,7 @@ fn an_arbitrator_behind_nat_votes_with_the_same_file_as_the_hosts() {
 
 #[test]
 fn a_host_name_with_a_domain_or_capitals_gets_a_hint_that_works() {
-    let cluster = Cluster::new(&Setup::default());
+    let cluster = Setup::default().prepare();
     for name in ["KVM-A", "kvm-a.example.org"] {
         let told = run(cluster.daemon(A).args(["--node", name])).exits(3);
         assert_contains!(told, "--node kvm-a;");

@@ -4,7 +4,7 @@ use std::fs;
 
 use test_common::files::sparse_file;
 
-use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
+use crate::support::cluster::{A, B, NAMES, RES, Setup};
 use crate::support::programs::program;
 
 /// Whether the line has what `{:?}` makes of an option, a result, a struct, or an enum in a log field.
@@ -24,7 +24,7 @@ fn has_debug_output(line: &str) -> bool {
 #[test]
 fn the_life_of_a_cluster_is_told_without_debug_output() {
     assert!(has_debug_output("what it frees how=Punch") && has_debug_output("killed (Ok(()))"));
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut told = String::new();
     let pools = [A, B].map(|node| {
         let pool = cluster.dir.join(format!("pool-{}", NAMES[node]));
@@ -66,7 +66,7 @@ fn the_life_of_a_cluster_is_told_without_debug_output() {
 
 #[test]
 fn a_printed_command_works_for_a_path_with_blanks_and_quotes() {
-    let cluster = Cluster::new(&Setup::default());
+    let cluster = Setup::default().prepare();
     let disk = "Bob's disk $1.img";
     sparse_file(cluster.dir.join(disk), 1 << 20);
     let text = fs::read_to_string(cluster.resource_file()).unwrap();

@@ -39,7 +39,7 @@ fn reboot(cluster: &mut Cluster, node: usize) {
 
 #[test]
 fn both_hosts_start_and_serve_beside_wrong_files() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     let mut guest = cluster.attach(A);
     guest.write(0, &[5; 4096]).unwrap();
     guest.flush().unwrap();
@@ -97,7 +97,7 @@ fn both_hosts_start_and_serve_beside_wrong_files() {
 
 #[test]
 fn a_running_resource_outlives_its_file_until_the_host_reboots() {
-    let mut cluster = Cluster::serving(&Setup::default());
+    let mut cluster = Setup::default().serving();
     // From here on only the file of kvm-a is wrong.
     let own = cluster.dir.join(format!("etc-{}", NAMES[A]));
     fs::create_dir_all(own.join("resources.d")).unwrap();
@@ -124,7 +124,7 @@ fn a_running_resource_outlives_its_file_until_the_host_reboots() {
     // Now kvm-a has no definition, but its vote is all that kvm-b needs.
     reboot(&mut cluster, A);
     cluster.kill(ARBITRATOR);
-    cluster.start(A);
+    cluster.start(A).unwrap();
     cluster.adm(A, &["role", RES]).exits(7);
     cluster.wait_primary(B);
     assert_eq!(cluster.attach(B).read(0, 4096).unwrap(), [6; 4096]);
@@ -138,7 +138,7 @@ fn a_running_resource_outlives_its_file_until_the_host_reboots() {
 /// Protocol A with automatic failover is refused in each resource, which must not let `[net]` through.
 #[test]
 fn a_cluster_file_that_invalidates_a_running_resource_is_not_applied() {
-    let cluster = Cluster::serving(&Setup::default());
+    let cluster = Setup::default().serving();
     let path = cluster.config_file();
     let text = fs::read_to_string(&path).unwrap();
     fs::write(&path, text.replace("[net]\n", "[net]\nprotocol = \"A\"\n")).unwrap();

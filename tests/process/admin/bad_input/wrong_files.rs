@@ -43,7 +43,7 @@ fn with_each_non_text(path: &Path, judge: impl Fn(&str)) {
 
 #[test]
 fn what_is_no_text_is_named_by_every_verb_that_reads_it() {
-    let cluster = Cluster::new(&Setup::default());
+    let cluster = Setup::default().prepare();
     let wrong = cluster.resource_file();
     let path = wrong.to_str().unwrap();
     with_each_non_text(&wrong, |cause| {
@@ -61,7 +61,7 @@ fn what_is_no_text_is_named_by_every_verb_that_reads_it() {
 
 #[test]
 fn keys_that_are_a_fifo_block_no_verb() {
-    let cluster = Cluster::new(&Setup::default());
+    let cluster = Setup::default().prepare();
     cluster.with_state(A, &["init", "lab"]).ok();
     let state = cluster.state_dir(A);
     for entry in fs::read_dir(state.join("keys")).unwrap() {
@@ -82,7 +82,7 @@ fn keys_that_are_a_fifo_block_no_verb() {
 
 #[test]
 fn text_that_is_no_configuration_gets_a_short_answer() {
-    let cluster = Cluster::new(&Setup::default());
+    let cluster = Setup::default().prepare();
     let numbered = |count, line: &dyn Fn(usize) -> String| (0..count).map(line).collect::<String>();
     for (kind, text) in [
         ("prose", "not a key and no value\n".repeat(130_000)),
@@ -121,7 +121,7 @@ fn text_that_is_no_configuration_gets_a_short_answer() {
 
 #[test]
 fn a_file_means_the_same_however_it_was_saved() {
-    let cluster = Cluster::new(&Setup::default());
+    let cluster = Setup::default().prepare();
     let path = cluster.resource_file();
     let text = format!("# Büro\n{}", fs::read_to_string(&path).unwrap());
     let expected = cluster.adm(A, &["dump"]).ok();

@@ -9,9 +9,10 @@ use std::time::Duration;
 use test_common::files::{edit, open_for_writing};
 use testkit::guest::SlowExit;
 
-use super::DIRECT;
-use crate::guests::{Hosts, LIMIT};
-use crate::support::cluster::{A, B, NAMES, RES, Setup};
+use super::{DIRECT, begin_move, host_file, wait_only_on};
+use crate::guests::LIMIT;
+use crate::guests::pause::with_longest_pause;
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{hold_for, run, wait_until};
 
 /// The firmware uses both ends of the memory, and the end of its part below 4 GiB.
@@ -25,18 +26,15 @@ fn exists(pid: i32) -> bool {
 }
 
 /// Moves the guest from `kvm-a` and back, while its first process does not finish its exit.
-pub(super) fn a_slow_exit_delays_only_the_way_back(hosts: &Hosts) {
+pub(super) fn a_slow_exit_delays_only_the_way_back(hosts: &Cluster) {
     let old = hosts.process(A).unwrap();
     let delay = SlowExit::of(old).unwrap();
-    assert_contains!(
-        hosts.begin_move().join().unwrap().exits(0),
-        "and runs there"
-    );
-    hosts.wait_only_on(B, 1);
+    assert_contains!(begin_move(hosts).join().unwrap().exits(0), "and runs there");
+    wait_only_on(hosts, B, 1);
     assert!(exists(old));
     assert_eq!(hosts.guest(A).unwrap()["node"], NAMES[B]);
 
-    let mut back = hosts.cluster.adm_command(B, &["move", RES, NAMES[A]]);
+    let mut back = hosts.adm_command(B, &["move", RES, NAMES[A]]);
     let back = thread::spawn(move || run(&mut back));
     hold_for(Duration::from_secs(4), || assert!(!back.is_finished()));
     drop(delay);
@@ -45,8 +43,8 @@ pub(super) fn a_slow_exit_delays_only_the_way_back(hosts: &Hosts) {
         "has freed the memory",
         "and runs there"
     );
-    hosts.wait_only_on(A, 1);
-    let logs = hosts.cluster.logs();
+    wait_only_on(hosts, A, 1);
+    let logs = hosts.logs();
     assert!(
         !logs.contains("SIGKILL") && !logs.contains("guest killed"),
         "{logs}"
@@ -54,9 +52,9 @@ pub(super) fn a_slow_exit_delays_only_the_way_back(hosts: &Hosts) {
 }
 
 /// Boots the guest on the other host than `source` with this much memory in a memfd, and fills that.
-pub(super) fn reboot_with(hosts: &Hosts, source: usize, memory_mib: u64, boots: u32) {
+pub(super) fn reboot_with(hosts: &Cluster, source: usize, memory_mib: u64, boots: u32) {
     for node in [A, B] {
-        let file = hosts.file(node, "xml");
+        let file = host_file(hosts, node, "xml");
         edit(&file, |text| {
             let (from, to) = (text.find("<memory ").unwrap(), text.find("<vcpu").unwrap());
             format!(
@@ -72,10 +70,9 @@ pub(super) fn reboot_with(hosts: &Hosts, source: usize, memory_mib: u64, boots: 
     }
     let target = 1 - source;
     hosts
-        .cluster
         .adm(source, &["move", RES, NAMES[target], "--restart"])
         .ok();
-    hosts.wait_only_on(target, boots);
+    wait_only_on(hosts, target, boots);
     let files = fs::read_dir(format!("/proc/{}/fd", hosts.process(target).unwrap())).unwrap();
     let mut files = files.flatten().map(|it| it.path());
     let memory = files.find(|it| fs::metadata(it).is_ok_and(|it| it.len() == memory_mib << 20));
@@ -89,7 +86,7 @@ pub(super) fn reboot_with(hosts: &Hosts, source: usize, memory_mib: u64, boots: 
 #[test]
 #[ignore = "needs 17 GiB of memory, and minutes"]
 fn the_pause_of_a_migration_does_not_grow_with_the_memory() {
-    let Some(hosts) = Hosts::live(&Setup::default().timing("default"), DIRECT) else {
+    let Some(hosts) = Setup::default().timing("default").live(DIRECT) else {
         return;
     };
     let [small, large] = [(256, 2), (8192, 3)].map(|(memory_mib, boots)| {
@@ -99,11 +96,11 @@ fn the_pause_of_a_migration_does_not_grow_with_the_memory() {
                 hosts.process(source).unwrap(),
                 ["move", RES, NAMES[1 - source]],
             );
-            let (_, pause) = hosts.with_longest_pause(|| hosts.cluster.adm(source, &words).ok());
+            let (_, pause) = with_longest_pause(&hosts, || hosts.adm(source, &words).ok());
             wait_until("the memory is free", 3 * LIMIT, || !exists(old));
             pause
         });
-        hosts.wait_only_on(A, boots);
+        wait_only_on(&hosts, A, boots);
         println!("{memory_mib} MiB: the guest did not write for {pauses:.2?}");
         pauses.sort();
         pauses[1]

@@ -10,10 +10,10 @@ use test_common::files::{edit, open_for_writing};
 use testkit::nbd::Nbd;
 use testkit::network::Net;
 
-use super::{BY_URI, table};
+use super::{BY_URI, host_file, migrate_by, table, wait_only_on, with_one_definition};
 use crate::admin::adjust::write_resource;
-use crate::guests::{DOMAIN, Hosts, LIMIT};
-use crate::support::cluster::{A, B, NAMES, RES, Setup};
+use crate::guests::{DOMAIN, LIMIT};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{command_behind, now, run};
 
 const MEMORY_MIB: u64 = 512;
@@ -27,9 +27,9 @@ const NEIGHBOR: &str = "vm-db";
 const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Boots the guest with more memory, and fills that, since QEMU does not send zeroes.
-fn enlarge_guest(hosts: &Hosts) {
+fn enlarge_guest(hosts: &Cluster) {
     for node in [A, B] {
-        let file = hosts.file(node, "xml");
+        let file = host_file(hosts, node, "xml");
         edit(&file, |text| {
             text.replace(">65536<", &format!(">{}<", MEMORY_MIB << 10))
         });
@@ -38,11 +38,8 @@ fn enlarge_guest(hosts: &Hosts) {
             .virsh(&["define", file.to_str().unwrap()])
             .ok();
     }
-    hosts
-        .cluster
-        .adm(A, &["move", RES, NAMES[B], "--restart"])
-        .ok();
-    hosts.wait_only_on(B, 2);
+    hosts.adm(A, &["move", RES, NAMES[B], "--restart"]).ok();
+    wait_only_on(hosts, B, 2);
     let process = Path::new("/proc").join(hosts.process(B).unwrap().to_string());
     let maps = fs::read_to_string(process.join("maps")).unwrap();
     let start = maps.lines().find_map(|line| {
@@ -59,19 +56,16 @@ fn enlarge_guest(hosts: &Hosts) {
 }
 
 /// Seconds that both daemons have spent in user and in kernel mode.
-fn processor_time(hosts: &Hosts) -> [f64; 2] {
-    let stats = [A, B]
-        .map(|it| fs::read_to_string(format!("/proc/{}/stat", hosts.cluster.pid(it))).unwrap());
+fn processor_time(hosts: &Cluster) -> [f64; 2] {
+    let stats =
+        [A, B].map(|it| fs::read_to_string(format!("/proc/{}/stat", hosts.pid(it))).unwrap());
     let ticks = |stat: &str, field| stat.split(' ').nth(field).unwrap().parse::<f64>().unwrap();
     [13, 14].map(|field| stats.iter().map(|it| ticks(it, field)).sum::<f64>() / 100.0)
 }
 
 /// Migrates the guest from `source`, and returns the rate in MiB/s, as QEMU has measured it.
-fn migrate(hosts: &Hosts, source: usize) -> f64 {
-    hosts
-        .cluster
-        .adm(source, &["move", RES, NAMES[1 - source]])
-        .ok();
+fn migrate(hosts: &Cluster, source: usize) -> f64 {
+    hosts.adm(source, &["move", RES, NAMES[1 - source]]).ok();
     let job = hosts
         .libvirt(source)
         .virsh(&["domjobinfo", DOMAIN, "--completed", "--rawstats"])
@@ -81,7 +75,7 @@ fn migrate(hosts: &Hosts, source: usize) -> f64 {
 }
 
 /// Migrates the guest there and back, prints a line, and returns the mean rate.
-fn measure(hosts: &Hosts, neighbor: &mut Nbd, label: &str) -> f64 {
+fn measure(hosts: &Cluster, neighbor: &mut Nbd, label: &str) -> f64 {
     let (before, mut latencies) = (processor_time(hosts), Vec::new());
     let [there, back] = thread::scope(|scope| {
         let moves = scope.spawn(|| [B, A].map(|source| migrate(hosts, source)));
@@ -106,11 +100,14 @@ fn measure(hosts: &Hosts, neighbor: &mut Nbd, label: &str) -> f64 {
 #[test]
 #[ignore = "a benchmark; TWINBLK_TEST_PROGRAMS names the directory of a release build"]
 fn migration_speed() {
-    let Some(hosts) = Hosts::apart(&Setup::default().timing("default"), &table("peer", "")) else {
+    let Some(hosts) = Setup::default()
+        .timing("default")
+        .running_apart(&table("peer", ""))
+    else {
         return;
     };
-    let hosts = hosts.with_one_definition();
-    let cluster = &hosts.cluster;
+    let hosts = with_one_definition(hosts);
+    let cluster = &hosts;
     enlarge_guest(&hosts);
     write_resource(cluster, NEIGHBOR);
     for verb in ["adjust", "create-md", "up"] {
@@ -132,13 +129,13 @@ fn migration_speed() {
             }
         }
         println!("link: {}", link.unwrap_or("unlimited"));
-        hosts.migrate_by(BY_URI, "--migrateuri tcp://{address}");
+        migrate_by(&hosts, BY_URI, "--migrateuri tcp://{address}");
         let plain = measure(&hosts, &mut neighbor, "TCP");
-        hosts.migrate_by("peer", "");
+        migrate_by(&hosts, "peer", "");
         println!(
             "  ratio  {:.2}",
             measure(&hosts, &mut neighbor, "tunnel") / plain
         );
     }
-    hosts.wait_only_on(B, 2);
+    wait_only_on(&hosts, B, 2);
 }

@@ -7,9 +7,10 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
+use super::{begin_move, migrate_by, wait_only_on};
 use crate::failover::pre_promote_hook::put_hook;
-use crate::guests::{Hosts, LIMIT};
-use crate::support::cluster::{A, ARBITRATOR, B, NAMES, RES, Setup};
+use crate::guests::LIMIT;
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{have_own_hosts, wait_until};
 
 /// Resets the connections with bulk priority, once they have carried a part of the guest's memory.
@@ -18,9 +19,9 @@ const BREAK_MIDWAY: &str = "add table inet midway
     add rule inet midway out meta priority 0:2 tcp flags & rst == 0 quota over 200 kbytes reject with tcp reset";
 
 /// Has the daemon of `from` send a request to `kvm-b`. Returns the first line of the answer, and the connection.
-fn request(hosts: &Hosts, from: usize, mut request: Value) -> (String, BufReader<UnixStream>) {
+fn request(hosts: &Cluster, from: usize, mut request: Value) -> (String, BufReader<UnixStream>) {
     (request["resource"], request["node"]) = (RES.into(), NAMES[B].into());
-    let mut socket = UnixStream::connect(hosts.cluster.control_socket(from)).unwrap();
+    let mut socket = UnixStream::connect(hosts.control_socket(from)).unwrap();
     socket.set_read_timeout(Some(3 * LIMIT)).unwrap();
     writeln!(socket, "{request}").unwrap();
     let (mut line, mut reader) = (String::new(), BufReader::new(socket));
@@ -28,7 +29,7 @@ fn request(hosts: &Hosts, from: usize, mut request: Value) -> (String, BufReader
     (line, reader)
 }
 
-fn only_the_peer_is_admitted_while_it_is_awaited(hosts: &Hosts) {
+fn only_the_peer_is_admitted_while_it_is_awaited(hosts: &Cluster) {
     let open = |from, ticket: u64| {
         request(
             hosts,
@@ -50,16 +51,10 @@ fn only_the_peer_is_admitted_while_it_is_awaited(hosts: &Hosts) {
     assert_contains!(said, "kvm-b disconnected");
 }
 
-fn wait_for_no_sockets(hosts: &Hosts) {
+fn wait_for_no_sockets(hosts: &Cluster) {
     for node in [A, B] {
-        let of_libvirt = hosts
-            .cluster
-            .dir
-            .join(format!("libvirt-{node}/run/libvirt"));
-        for (dir, prefix) in [
-            (of_libvirt, "twinblk-"),
-            (hosts.cluster.run_dir(node), "tunnel-"),
-        ] {
+        let of_libvirt = hosts.dir.join(format!("libvirt-{node}/run/libvirt"));
+        for (dir, prefix) in [(of_libvirt, "twinblk-"), (hosts.run_dir(node), "tunnel-")] {
             wait_until("the tunnel's sockets are gone", LIMIT, || {
                 let mut entries = fs::read_dir(&dir).unwrap().flatten();
                 !entries.any(|it| it.file_name().to_string_lossy().starts_with(prefix))
@@ -71,15 +66,15 @@ fn wait_for_no_sockets(hosts: &Hosts) {
 #[test]
 fn the_tunnel_admits_only_an_awaited_peer_and_the_guest_survives_its_break() {
     require!(have_own_hosts());
-    let Some(hosts) = Hosts::tunnelled(&Setup::default().timing("relaxed").firewalled()) else {
+    let Some(hosts) = Setup::default().timing("relaxed").firewalled().tunnelled() else {
         return;
     };
-    let (cluster, process) = (&hosts.cluster, hosts.process(A));
+    let (cluster, process) = (&hosts, hosts.process(A));
     cluster.nft(BREAK_MIDWAY);
     let said = cluster.adm(A, &["move", RES, NAMES[B]]).exits(1);
     assert_contains!(said, "E1016", "the tunnel broke", "--restart");
     cluster.nft("delete table inet midway");
-    hosts.wait_only_on(A, 1);
+    wait_only_on(&hosts, A, 1);
     assert_eq!(hosts.process(A), process);
     wait_until("libvirt has ended the migration", LIMIT, || {
         hosts
@@ -98,7 +93,7 @@ fn the_tunnel_admits_only_an_awaited_peer_and_the_guest_survives_its_break() {
     );
 
     // The way of a guest whose name is too long for a socket.
-    hosts.migrate_by("peer", "--p2p --tunnelled");
+    migrate_by(&hosts, "peer", "--p2p --tunnelled");
     let mut watchers = Vec::new();
     wait_until(
         "watchers have taken all slots of clients",
@@ -110,16 +105,16 @@ fn the_tunnel_admits_only_an_awaited_peer_and_the_guest_survives_its_break() {
         },
     );
     cluster.adm(A, &["move", RES, NAMES[B]]).ok();
-    hosts.wait_only_on(B, 1);
+    wait_only_on(&hosts, B, 1);
     wait_for_no_sockets(&hosts);
 }
 
 #[test]
 fn backups_and_a_node_replacement_wait_for_a_live_move() {
-    let Some(hosts) = Hosts::tunnelled(&Setup::default().timing("relaxed")) else {
+    let Some(hosts) = Setup::default().timing("relaxed").tunnelled() else {
         return;
     };
-    let (cluster, dir) = (&hosts.cluster, hosts.cluster.dir.display());
+    let (cluster, dir) = (&hosts, hosts.dir.display());
     // The move stays at its beginning until all commands have met it.
     let hold =
         format!("touch {dir}/held; timeout 60 sh -c 'until [ -e {dir}/go ]; do sleep 0.1; done'");
@@ -130,7 +125,7 @@ fn backups_and_a_node_replacement_wait_for_a_live_move() {
             status.is_some_and(|it| it["cluster"]["veto_hooks"][0] == "pre-promote")
         });
     }
-    let order = hosts.begin_move();
+    let order = begin_move(&hosts);
     wait_until("the move is held", LIMIT, || {
         cluster.dir.join("held").exists()
     });
@@ -156,7 +151,7 @@ fn backups_and_a_node_replacement_wait_for_a_live_move() {
         let said = Vec::from_iter(said.map_while(Result::ok));
         assert!(child.wait().unwrap().success(), "{said:?}");
     }
-    hosts.wait_only_on(B, 1);
+    wait_only_on(&hosts, B, 1);
     let made = [1, 2].map(|it| {
         cluster
             .dir

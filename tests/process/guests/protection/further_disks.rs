@@ -50,7 +50,7 @@ pub(super) fn are_taken_in(story: &Story) {
 
     let add = |words: &[&str]| {
         let words = [&["volume", "add", "--attach", "-ojson"], words].concat();
-        ran(story.hosts.cluster.adm_command(A, &words)).ok()
+        ran(story.hosts.adm_command(A, &words)).ok()
     };
     assert_contains!(add(&["again", "--size=1MiB"]), "again/5 is vdf");
     assert_contains!(add(&["again/5"]), r#""changed":false"#);
@@ -61,11 +61,7 @@ pub(super) fn are_taken_in(story: &Story) {
 }
 
 fn the_guest_waits_for_a_peer_that_takes_no_definition(story: &Story) {
-    let obstacle = story
-        .hosts
-        .cluster
-        .state_dir(B)
-        .join("guests/again/pending.new");
+    let obstacle = story.hosts.state_dir(B).join("guests/again/pending.new");
     let script = story.path("bin/before-pivot");
     fs::write(&script, format!("mkdir '{}'", obstacle.display())).unwrap();
     let mut protect = story.protect(&[]);

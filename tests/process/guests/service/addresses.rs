@@ -84,7 +84,7 @@ fn reach_all(cluster: &Cluster, node: usize) {
 #[test]
 fn an_address_is_reachable_or_reported_and_leaves_the_hosts_traffic_alone() {
     require!(have(&["sysctl"]) && have_own_hosts());
-    let mut cluster = Cluster::new(&Setup::default().timing("default").own_hosts());
+    let mut cluster = Setup::default().timing("default").own_hosts().prepare();
     connect(&cluster);
     let file = cluster.resource_file();
     let table = format!("[resource.{RES}.service]\n{ADDRESSES}\n");
@@ -95,7 +95,7 @@ fn an_address_is_reachable_or_reported_and_leaves_the_hosts_traffic_alone() {
         ip link set net2 arp off; sysctl net.ipv4.conf.net3.arp_ignore=8 net.ipv6.conf.net4.disable_ipv6=1";
     sh(&cluster, B, faults);
     ip("link set port5-1 down");
-    cluster.bring_up();
+    cluster.bring_up().unwrap();
     reach_all(&cluster, A);
     assert_eq!(own_routes(&cluster, A), routes);
 

@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::admin::adjust::write_resource;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{am_root, have, poll, wait_for};
+use crate::support::records::reboot;
 
 /// Findings need several probes, and the machine may be busy.
 const DEADLINE: Duration = Duration::from_secs(40);
@@ -25,16 +26,17 @@ struct Watched {
 
 impl Watched {
     fn serving(setup: &Setup) -> Self {
-        let mut cluster = Cluster::new(&Setup {
+        let setup = Setup {
             timing: "default",
             ..*setup
-        });
+        };
+        let mut cluster = setup.prepare();
         // All nodes share the file, so each lets the kernel choose its port.
         let path = cluster.config_file();
         let listen = "[metrics]\nlisten = \"127.0.0.1:0\"\n";
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, text.replace("[metrics]\nlisten = \"\"\n", listen)).unwrap();
-        cluster.bring_up();
+        cluster.bring_up().unwrap();
         Self { cluster }
     }
 
@@ -310,7 +312,7 @@ fn a_host_that_was_restored_from_a_backup_is_named_on_both_hosts() {
     let restart = |cluster: &mut Cluster, change: &dyn Fn()| {
         cluster.kill(B);
         change();
-        cluster.start(B);
+        cluster.start(B).unwrap();
     };
     let backup = watched.cluster.dir.join("backup");
     restart(&mut watched.cluster, &|| {
@@ -363,7 +365,7 @@ fn one_copy_and_a_drained_peer_are_reported_on_both_hosts() {
         .write(true)
         .open(watched.cluster.disk(B));
     disk.unwrap().set_len(4096).unwrap();
-    watched.cluster.start(B);
+    watched.cluster.start(B).unwrap();
     watched.expect(B, "W0109", WARNING, "the replica on kvm-b is Diskless");
     watched.cluster.wait_connected(B);
     let states = wait_for("the peer's disk is known", DEADLINE, || {
@@ -382,7 +384,7 @@ fn the_lossy_mark_after_a_power_cut_of_all_hosts_is_explained_and_ends() {
     cluster.kill_all(&[ARBITRATOR, B, A]);
     drop(guest);
     for node in [A, B] {
-        cluster.reboot(node);
+        reboot(cluster, node);
     }
     cluster.start_all(&[ARBITRATOR, A, B]);
     let primary = cluster.wait_any_primary();
@@ -406,7 +408,7 @@ fn the_lossy_mark_after_a_power_cut_of_all_hosts_is_explained_and_ends() {
 
 #[test]
 fn doctor_asks_every_node_although_there_is_no_resource() {
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Setup::default().prepare();
     fs::remove_file(cluster.resource_file()).unwrap();
     cluster.start_all(&[ARBITRATOR, A]);
     for node in [ARBITRATOR, A] {

@@ -29,17 +29,15 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use clap::Parser;
+use testkit::clock::{fresh_seed, now};
 use testkit::cluster::{Setup, Topology};
-use testkit::parallel::lock;
-
-use figures::Figures;
-use testkit::clock::fresh_seed;
-use testkit::clock::now;
 use testkit::error::Result;
 use testkit::fault_disk;
-use trial::Bench;
+use testkit::parallel::lock;
 
 use crate::{best_topology, exit_code, in_parallel, programs_dir, say};
+use figures::Figures;
+use trial::Bench;
 
 /// How long to wait for a resync that a fault should hit: there may be nothing to resync.
 const RESYNC_WITHIN: Duration = Duration::from_millis(1500);

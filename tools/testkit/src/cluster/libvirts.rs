@@ -24,14 +24,16 @@ impl Cluster {
         self.dir.join(format!("libvirt-{host}"))
     }
 
-    pub fn libvirt(&self, host: usize) -> Result<&Libvirt> {
+    pub fn try_libvirt(&self, host: usize) -> Result<&Libvirt> {
         let is_down = || TestError::Unexpected(format!("the libvirt of {} is down", NAMES[host]));
         self.libvirts[host].as_ref().ok_or_else(is_down)
     }
 
     /// The hosts whose libvirt runs.
     pub fn hosts_on(&self) -> impl Iterator<Item = usize> {
-        HOSTS.into_iter().filter(|host| self.libvirt(*host).is_ok())
+        HOSTS
+            .into_iter()
+            .filter(|host| self.libvirts[*host].is_some())
     }
 
     pub fn guest_process(&self, host: usize, domain: &str) -> Option<i32> {

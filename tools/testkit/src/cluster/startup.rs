@@ -13,10 +13,7 @@ impl Cluster {
             return Ok(());
         }
         let dirs = [A, B, ARBITRATOR].map(|it| self.state_dir(it).display().to_string());
-        let tokens = self.run(
-            A,
-            &["init", self.setup.cluster_name, "--state-dir", &dirs[A]],
-        )?;
+        let tokens = self.run(A, &["init", self.name(), "--state-dir", &dirs[A]])?;
         self.start(A)?;
         for (node, token) in [B, ARBITRATOR].into_iter().zip(tokens.lines()) {
             self.run(node, &["join", token, "--state-dir", &dirs[node]])?;

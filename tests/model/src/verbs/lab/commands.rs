@@ -1,6 +1,5 @@
 //! Turns actions into processes and NBD requests, and records them in the transcript.
 
-use std::io;
 use std::process::Command;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -80,7 +79,7 @@ fn spawn(
     line: &str,
     command: Command,
     with_errors: bool,
-) -> io::Result<Running> {
+) -> Result<Running> {
     Ok(Running {
         host,
         begun: now(),
@@ -228,13 +227,7 @@ pub(crate) fn begin(cluster: &Cluster, action: &Action) -> Result<Running> {
         // It would wait much longer for a host that is down.
         Verb::NodeReplace { node } => format!("node replace {} --timeout 40s", NAMES[*node]),
     };
-    Ok(spawn(
-        cluster,
-        *host,
-        &line,
-        twinadm(cluster, *host, &line),
-        true,
-    )?)
+    spawn(cluster, *host, &line, twinadm(cluster, *host, &line), true)
 }
 
 fn begin_write(

@@ -96,12 +96,8 @@ pub(super) fn set_priority(
             .filter(|it| !it.starts_with("priority")),
     );
     let header = format!("[resource.{name}]\n");
-    write_file(
-        cluster,
-        host,
-        name,
-        &text.replace(&header, &format!("{header}priority = {priority}\n")),
-    )
+    let text = text.replace(&header, &format!("{header}priority = {priority}\n"));
+    write_file(cluster, host, name, &text)
 }
 
 /// Deletes the last volume from both files. Returns `false` if they have a `layout`, which forbids such edits.
@@ -148,13 +144,9 @@ pub(crate) fn create_with_checksums(cluster: &Cluster, name: &str, blocks: usize
         "size = \"{}B\"\nintegrity = \"crc32c\"\n",
         blocks * BLOCK_LEN
     );
+    let text = resource_table(name, "", &volume, &disks, &metas);
     for host in HOSTS {
-        write_file(
-            cluster,
-            host,
-            name,
-            &resource_table(name, "", &volume, &disks, &metas),
-        )?;
+        write_file(cluster, host, name, &text)?;
         provide_disks(cluster, host)?;
         for verb in ["adjust", "create-md", "up"] {
             commands::insist(cluster, host, &format!("{verb} {name}"))?;

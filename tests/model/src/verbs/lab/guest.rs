@@ -5,7 +5,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use testkit::clock::pause;
-use testkit::cluster::{A, Cluster, HOSTS, NAMES};
+use testkit::cluster::{A, Cluster, DOMAIN, HOSTS, NAMES};
 use testkit::error::{Result, ensure, unexpected};
 use testkit::guest::{Condition, Guest, Key, Manner};
 use testkit::libvirt::{Libvirt, Watcher};
@@ -14,7 +14,6 @@ use testkit::wait::wait_until;
 use super::{Status, commands, files};
 use crate::verbs::model::{Activity, SeenGuest};
 
-pub(crate) const DOMAIN: &str = "web";
 /// A deaf guest takes all of this time. Any other one must manage with it, also on a busy machine.
 const ON_DEMOTE: &str = "shutdown:20s,destroy";
 
@@ -122,20 +121,17 @@ impl RealGuest {
         name: &str,
     ) -> Result<SeenGuest> {
         let primary = status.primary(name).unwrap_or(A);
-        let (disk, shown) = (
-            files::disk(cluster, primary, name, 0),
-            status.workload(primary, name),
-        );
+        let shown = status.workload(primary, name);
         let state = shown["state"].as_str().unwrap_or("unknown");
         let is_settled = !PASSING.iter().any(|it| state.starts_with(it));
         ensure(
             is_settled,
             format!("the guest is {state}: {}", shown["why"]),
         )?;
-        self.guest.disk = disk;
+        self.guest.disk = files::disk(cluster, primary, name, 0);
         let (host, activity) = match cluster.guest_hosts(DOMAIN)[..] {
             [] => (None, Activity::Off),
-            [host] => (Some(host), self.activity(cluster.libvirt(host)?)?),
+            [host] => (Some(host), self.activity(cluster.try_libvirt(host)?)?),
             _ => return Err(unexpected("the guest has two processes")),
         };
         let agrees = (activity == Activity::Running) == (state == "running");
@@ -153,7 +149,7 @@ impl RealGuest {
     /// Makes it the managed guest of a resource that has its boot sector, and starts it.
     pub(crate) fn protect(&self, cluster: &Cluster, name: &str) -> Result<()> {
         for host in HOSTS {
-            let libvirt = cluster.libvirt(host)?;
+            let libvirt = cluster.try_libvirt(host)?;
             self.guest
                 .define(libvirt, &cluster.run(host, &["guest", "xml", name])?)?;
             let definition = libvirt.run(&["dumpxml", "--migratable", DOMAIN])?;

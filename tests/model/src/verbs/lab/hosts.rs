@@ -4,12 +4,11 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::time::Duration;
 
-use testkit::cluster::{Cluster, NAMES};
+use testkit::cluster::{Cluster, DOMAIN, NAMES};
 use testkit::error::Result;
 use testkit::scratch::entries;
 use testkit::wait::holds_within;
 
-use super::guest::DOMAIN;
 use super::{Status, commands, files, peer, system};
 
 /// A host that does not serve alone by then is taken to lack a current replica.

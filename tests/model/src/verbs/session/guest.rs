@@ -100,7 +100,7 @@ pub(super) fn enter(session: &mut Session<'_>, condition: Condition) -> Result<(
         .tracker
         .real_guest
         .as_mut()
-        .map(|it| it.enter(session.cluster.libvirt(host)?, condition, duration));
+        .map(|it| it.enter(session.cluster.try_libvirt(host)?, condition, duration));
     if let Some(Err(error)) = entered {
         // A busy machine may have cost it its lease meanwhile.
         return match session.tracker.upsets.all(session.cluster).is_empty() {

@@ -63,9 +63,8 @@ impl<'a> Session<'a> {
         self.dice = Dice::new(seed, number);
         let round = self.dice.round(deck, seed, number);
         self.cluster.note(format!("round {number}: {round:?}"));
-        let has_guest = deck.has_guest;
-        let is_about_guest = has_guest && self.dice.is_about_guest(&round);
-        if has_guest && self.tracker.guest().is_none() {
+        let is_about_guest = deck.has_guest && self.dice.is_about_guest(&round);
+        if deck.has_guest && self.tracker.guest().is_none() {
             self.choose_subject(true)?;
         }
         self.choose_subject(is_about_guest)?;
@@ -159,9 +158,8 @@ impl<'a> Session<'a> {
 
     fn draw(&mut self, kind: Kind) -> Result<Action> {
         let next_volume = files::next_volume(self.cluster, &self.subject);
-        let action = self
-            .dice
-            .action(kind, self.world(), &self.subject, next_volume);
+        let world = &self.worlds[0];
+        let action = self.dice.action(kind, world, &self.subject, next_volume);
         let mut action = action.ok_or_else(|| unexpected(format!("{kind:?} has no object")))?;
         if kind.needs_primary() {
             action.host = self.primary();
@@ -431,10 +429,8 @@ impl<'a> Session<'a> {
         // The model does not hear of this one, so the directory has to stay as it is.
         self.perform(&backup)?;
         self.settle()?;
-        let (name, dir) = (
-            &self.subject,
-            backups::backup_dir(self.cluster, &self.subject),
-        );
+        let name = &self.subject;
+        let dir = backups::backup_dir(self.cluster, name);
         if self.dice.one_in(2) {
             let adopt = format!("backup {name} --to {} --keep 1 --adopt", dir.display());
             commands::insist(self.cluster, backup.host, &adopt)?;

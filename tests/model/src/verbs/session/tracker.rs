@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use testkit::cluster::{A, Cluster, HOSTS, NAMES};
+use testkit::cluster::{A, Cluster, DOMAIN, HOSTS, NAMES};
 use testkit::error::{Result, TestError, unexpected};
 use testkit::wait::eventually;
 
 use super::judge::{DIFFERENCE_TIMEOUT, IMPOSSIBLE};
-use crate::verbs::lab::guest::{DOMAIN, RealGuest};
+use crate::verbs::lab::guest::RealGuest;
 use crate::verbs::lab::{Status, Upsets, commands};
 use crate::verbs::model::{
     Action, Guest, Outcome, Placement, SeenGuest, difference, placements_after,

@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Problem, Response, Verb};
-use testkit::advice::{Step, steps};
+use replicator::admin::Problem;
 
-use super::cluster::{Cluster, NAMES};
-use super::programs::{Ran, poll, run, wait_for};
+use crate::advice::{Step, steps};
+use crate::cluster::{Cluster, NAMES, wait_for};
+use crate::process::{Ran, run};
+use crate::wait::poll;
 
 /// Some problems are checked only every 30 s.
 const PROBLEM_TIMEOUT: Duration = Duration::from_secs(60);
@@ -15,7 +16,7 @@ const PROBLEM_TIMEOUT: Duration = Duration::from_secs(60);
 impl Cluster {
     /// Pastes the commands of `advice`, which was printed on `reader`, into shells on their nodes. All must succeed.
     #[track_caller]
-    pub(crate) fn follow(&self, reader: usize, advice: &str, start: &str) {
+    pub fn follow(&self, reader: usize, advice: &str, start: &str) {
         let steps = steps(advice, reader, start);
         assert!(!steps.is_empty(), "no `{start}` in:\n{advice}");
         for Step { node, command } in steps {
@@ -27,7 +28,7 @@ impl Cluster {
 
     /// Runs a command that must be refused, and follows the refusal. Then the command must succeed. Returns the refusal.
     #[track_caller]
-    pub(crate) fn follow_refusal(&self, node: usize, words: &[&str], start: &str) -> Ran {
+    pub fn follow_refusal(&self, node: usize, words: &[&str], start: &str) -> Ran {
         let refused = self.adm(node, words);
         assert_ne!(refused.code, Some(0), "{refused:?}");
         self.follow(node, &refused.stderr, start);
@@ -37,7 +38,7 @@ impl Cluster {
 
     /// Waits until `node` reports the problem with this advice, follows that, and waits until the problem has ended.
     #[track_caller]
-    pub(crate) fn follow_problem(&self, node: usize, id: &str, start: &str) {
+    pub fn follow_problem(&self, node: usize, id: &str, start: &str) {
         let problem = self.wait_problem(node, id, start);
         self.follow(node, &problem.next.join("\n"), start);
         self.wait_no_problem(node, id);
@@ -45,7 +46,8 @@ impl Cluster {
 
     /// Waits until `node` reports the problem with these words in its description or advice.
     #[track_caller]
-    pub(crate) fn wait_problem(&self, node: usize, id: &str, words: &str) -> Problem {
+    pub fn wait_problem(&self, node: usize, id: &str, words: &str) -> Problem {
+        let problems = || Some(self.typed_status(node, None)?.problems());
         let has_words = |it: &Problem| {
             it.next
                 .iter()
@@ -53,28 +55,21 @@ impl Cluster {
                 .any(|it| it.contains(words))
         };
         let found = poll(PROBLEM_TIMEOUT, || {
-            let mut all = self.problems(node)?.into_iter();
+            let mut all = problems()?.into_iter();
             all.find(|it| it.id == id && has_words(it))
         });
         let Some(problem) = found else {
-            panic!("no {id} with `{words}` in {:#?}", self.problems(node));
+            panic!("no {id} with `{words}` in {:#?}", problems());
         };
         problem
     }
 
     #[track_caller]
-    pub(crate) fn wait_no_problem(&self, node: usize, id: &str) {
+    pub fn wait_no_problem(&self, node: usize, id: &str) {
         let what = format!("{id} has ended on {}", NAMES[node]);
         wait_for(&what, PROBLEM_TIMEOUT, || {
-            self.problems(node)
-                .filter(|all| all.iter().all(|it| it.id != id))
+            let all = self.typed_status(node, None)?.problems();
+            all.iter().all(|problem| problem.id != id).then_some(())
         });
-    }
-
-    fn problems(&self, node: usize) -> Option<Vec<Problem>> {
-        match self.ask(node, Verb::Status { resource: None })? {
-            Response::Status(status) => Some(status.problems()),
-            _ => None,
-        }
     }
 }
