@@ -27,6 +27,8 @@ pub(crate) struct Told<'a> {
     pub(crate) migration_blocker: Option<&'a str>,
     /// When it last left this node automatically, in seconds since 1970-01-01 UTC, oldest first.
     pub(crate) went: &'a [u64],
+    /// The copies count as different only because the result of the last verify is lost.
+    pub(crate) is_verify_lost: bool,
     /// When the resource goes back, by this node's file.
     pub(crate) failback: &'a str,
     /// Result of the newest check.
@@ -214,6 +216,9 @@ fn stay_words(told: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
         Stay::Busy(Busy::Uncompared) => format!(
             "until both copies are compared: {peer}'s copy was only declared equal (create-md --assume-clean)"
         ),
+        Stay::Busy(Busy::Differs) if told.is_verify_lost => format!(
+            "{node} has lost its record of verifies, so the copies must be compared first: twinadm verify {resource}"
+        ),
         Stay::Busy(Busy::Differs) => format!(
             "the two copies differ, and {peer} would continue with the other one: twinadm verify {resource}"
         ),
@@ -282,6 +287,7 @@ mod tests {
             guest_fails: None,
             migration_blocker: None,
             went: &[],
+            is_verify_lost: false,
             failback: "when-synced",
             shown: Some(PlacementShown {
                 state,
@@ -414,5 +420,19 @@ mod tests {
         assert_eq!(word(&[now - 7_200, now - 3_600]), "not-here");
         assert_eq!(word(&[now - 9_000, now - 7_200, now - 3_600]), "flap-limit");
         assert_eq!(word(&[now - 86_400, now - 7_200, now - 3_600]), "not-here");
+    }
+
+    #[test]
+    fn a_lost_result_of_a_verify_is_not_called_a_difference() {
+        for is_verify_lost in [false, true] {
+            let differs = told(PlacementState::Stays(Stay::Busy(Busy::Differs)));
+            let text = tell(&Told {
+                is_verify_lost,
+                ..differs
+            })
+            .text;
+            assert_eq!(text.contains("copies differ"), !is_verify_lost, "{text}");
+            assert!(text.ends_with("twinadm verify vm-web"), "{text}");
+        }
     }
 }

@@ -17,7 +17,7 @@ use crate::daemon::report::placement;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::placement::{Chosen, Mark, PlacementFile};
 use crate::daemon::state::readiness::{FailedMigration, migration_blockers};
-use crate::daemon::state::replicas::serves;
+use crate::daemon::state::replicas::{is_result_lost, serves};
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::placement::Wish;
 use twinblk_control::controller::placement::reach::{Seen, lost};
@@ -193,6 +193,7 @@ pub(crate) fn place_of(
         },
         migration_blocker: blockers.first().map(|it| it.what.as_str()),
         went: &went,
+        is_verify_lost: is_result_lost(local.board, local.id()),
         failback: &placement::wish_text(&wish_of(local.settings, local.resource)),
         shown,
         now: clock::now(),
