@@ -69,6 +69,12 @@ pub struct RunIntent {
 }
 
 impl RunIntent {
+    /// Stands in for an intent whose record is lost. It may have been a stop, and every real intent is greater.
+    pub const UNKNOWN: Self = Self {
+        stamp: 0,
+        stopped: true,
+    };
+
     /// Its successor. The clock orders only those that were made without knowledge of each other.
     #[must_use]
     pub fn next(self, stopped: bool, unix_millis: u64) -> Self {
@@ -132,6 +138,9 @@ pub struct PowerReport {
     pub intents: BTreeMap<String, RunIntent>,
     /// Newer ones, which the host follows but could not store.
     pub unsaved_intents: BTreeMap<String, RunIntent>,
+    /// The resources whose intents the host has lost.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unknown_intents: Vec<String>,
     /// The files of its state directory that the host cannot write, each with the error.
     pub unsaved_files: BTreeMap<String, String>,
     /// Their states on this host.

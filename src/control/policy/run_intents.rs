@@ -46,14 +46,22 @@ impl RunIntents {
         self.current.get(resource).is_some_and(|it| it.stopped)
     }
 
+    /// Whether the workload stays off only because its intent is lost.
+    pub fn is_unknown(&self, resource: &str) -> bool {
+        self.current.get(resource) == Some(&RunIntent::UNKNOWN)
+    }
+
     /// Records an operator's `start` or `stop`.
     pub fn set(&mut self, resource: &str, stopped: bool, unix_millis: u64) {
         let intent = self.current.entry(resource.to_owned()).or_default();
         *intent = intent.next(stopped, unix_millis);
     }
 
-    /// Adopts the peer's intents that are newer.
+    /// Adopts the peer's intents that are newer. They replace the unknown ones, unless the peer has lost those, too.
     pub fn merge(&mut self, theirs: &PowerReport) {
+        self.current.retain(|resource, intent| {
+            *intent != RunIntent::UNKNOWN || theirs.unknown_intents.contains(resource)
+        });
         for (resource, intent) in theirs.intents.iter().chain(&theirs.unsaved_intents) {
             let own = self.current.entry(resource.clone()).or_default();
             *own = (*own).max(*intent);
@@ -73,6 +81,10 @@ impl RunIntents {
     /// Adds the intents to a report for the peer.
     pub fn report_in(&self, report: &mut PowerReport) {
         report.intents.clone_from(&self.stored);
+        // An older peer would take them for stops, and fail no guest over.
+        (report.intents).retain(|_, intent| *intent != RunIntent::UNKNOWN);
+        let unknown = self.current.keys().filter(|name| self.is_unknown(name));
+        report.unknown_intents = unknown.cloned().collect();
         report.unsaved_intents.clone_from(&self.current);
         (report.unsaved_intents).retain(|resource, it| self.stored.get(resource) != Some(it));
     }
@@ -99,6 +111,7 @@ impl RunIntents {
     pub fn is_unconfirmed(&self, resource: &str, offered: &Intents, theirs: &PowerReport) -> bool {
         let followed = (theirs.intents.get(resource)).max(theirs.unsaved_intents.get(resource));
         offered.get(resource) == self.current.get(resource)
+            && !self.is_unknown(resource)
             && self.receipt(resource, theirs) == Receipt::Missing
             && followed.is_some_and(|it| it.stopped) != self.stays_off(resource)
     }

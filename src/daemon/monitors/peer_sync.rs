@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use replicator::admin::PowerReport;
+
 use super::scheduler::{IDLE, Monitor};
 use crate::daemon::commands::guest::probe::end_stop_if_running;
 use crate::daemon::commands::power::Power;
@@ -18,7 +20,7 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::power::save_intents;
+use crate::daemon::state::power::{merge_intents, save_intents};
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::Input;
 
@@ -122,7 +124,12 @@ impl PeerSync {
                 .any(|record| record.is_running() && record.node != self.settings.name())
         };
         match self.records {
-            Records::Power => exchange(self.power()),
+            Records::Power => exchange(self.power()).inspect_err(|error| {
+                // Such a peer knows no stops, so it would never restore a lost intent.
+                if matches!(error, PeerError::Older) {
+                    merge_intents(&self.settings, &self.board, &PowerReport::default());
+                }
+            }),
             Records::Operations if is_peer_seen || runs_there() => {
                 reconcile::exchange(self.operations()).map(drop)
             }

@@ -42,3 +42,15 @@ pub(crate) fn needs_verify(node: &str, resource: &str, subject: &str) -> Problem
         .why("the replicas may differ although both are UpToDate")
         .steps([format!("twinadm verify {resource}")])
 }
+
+/// A workload that stays off, since `node` has lost its record of stops.
+pub(crate) fn needs_intent(node: &str, resource: &str) -> Problem {
+    let what = format!("{resource}: {node} has lost its record of stopped guests and services");
+    Problem::new(Code::StateUnreadable, what)
+        .about(resource)
+        .why("it does not start this one until the peer has restored that record")
+        .steps([
+            format!("if it is meant to run: twinadm start {resource}"),
+            format!("if it is meant to be off: twinadm stop {resource}"),
+        ])
+}

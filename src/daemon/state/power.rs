@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
-use replicator::admin::{PowerReport, StopLeftovers, StopPhase};
+use replicator::admin::{PowerReport, RunIntent, StopLeftovers, StopPhase};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
 
@@ -189,9 +189,13 @@ fn change_stop(step: &mut Step<'_, subject::Power>, change: impl FnOnce(&mut Clu
 
 /// Reads the file. To be called before any workload can start.
 ///
-/// The peer restores the intents of an unreadable file. Assumed stops would reach the peer, and prevent its failovers.
+/// An unreadable file may have had a stop for any workload. So none starts until the peer or an operator has settled that.
 pub(crate) fn recall_intents(settings: &Settings) {
-    if let Some(intents) = KIND.at(settings.state_dir(), FILE).load(Intents::new) {
+    let mut workloads = settings.resources().all();
+    workloads.retain(|resource| resource.guest.is_some());
+    let unknown = (workloads.iter()).map(|resource| (resource.name.clone(), RunIntent::UNKNOWN));
+    let file = KIND.at(settings.state_dir(), FILE);
+    if let Some(intents) = file.load(|| unknown.collect()) {
         let publisher = &settings.power().publisher;
         publisher.publish(|step| *step.intents() = RunIntents::from_file(intents));
     }
@@ -272,4 +276,60 @@ fn publish(settings: &Settings, intents: RunIntents) {
         *step.intents() = intents;
         *step.news() += 1;
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::tests::{Host, Peer, pair};
+    use replicator::admin::Code;
+
+    fn lose_intents(host: &Host) {
+        std::fs::write(host.state_file(FILE), "").unwrap();
+        host.restart_daemon();
+    }
+
+    #[test]
+    fn a_guest_that_may_be_stopped_waits_for_the_operator_while_the_peer_is_away() {
+        let (a, b) = pair();
+        a.run("stop web").assert_changed();
+        lose_intents(&b);
+        b.restart_daemon();
+        a.set(Peer::Away);
+        b.take_over();
+        assert!(!b.runs_guest() && b.warns_of(Code::StateUnreadable));
+        b.run("start web").assert_changed();
+        assert!(b.runs_guest() && !b.warns_of(Code::StateUnreadable));
+    }
+
+    #[test]
+    fn the_peer_restores_lost_intents_and_adopts_no_assumed_stop() {
+        for is_stopped in [false, true] {
+            let (a, b) = pair();
+            if is_stopped {
+                a.run("stop web").assert_changed();
+            }
+            lose_intents(&b);
+            b.sync_with_peer();
+            assert!(!b.warns_of(Code::StateUnreadable));
+            assert_eq!(a.keeps_guest_off(), is_stopped);
+            b.take_over();
+            assert_eq!(b.runs_guest(), !is_stopped);
+        }
+    }
+
+    #[test]
+    fn if_both_hosts_lose_their_intents_only_a_running_guest_counts_as_started() {
+        for is_stopped in [false, true] {
+            let (a, b) = pair();
+            if is_stopped {
+                a.run("stop web").assert_changed();
+            }
+            lose_intents(&a);
+            lose_intents(&b);
+            a.sync_with_peer();
+            assert_eq!(a.runs_guest(), !is_stopped);
+            assert_eq!(b.warns_of(Code::StateUnreadable), is_stopped);
+        }
+    }
 }

@@ -7,6 +7,7 @@ use replicator::admin::text::duration;
 use replicator::admin::{Code, Problem, ResourceStatus, Status, StopPhase, WorkloadStatus};
 
 use super::StatusContext;
+use crate::daemon::report::state_files::needs_intent;
 use crate::daemon::state::board::BoardState;
 use crate::daemon::state::power::PowerBoard;
 use twinblk_host::config::{ResourceConfig, Workloads};
@@ -56,10 +57,16 @@ pub(super) fn cluster_stop(power: &PowerBoard) -> Option<Problem> {
     })
 }
 
-/// What either host could not store, and the starts and stops that the peer has not confirmed.
+/// What either host could not store or read, and the starts and stops that the peer has not confirmed.
 pub(super) fn unagreed(context: StatusContext<'_>, board: &BoardState) -> Vec<Problem> {
     let (power, node) = (&board.power, context.node);
-    let mut all = Vec::from_iter(unsaved(context.config.node_name(node), &power.unsaved));
+    let here = context.config.node_name(node);
+    let mut all = Vec::from_iter(unsaved(here, &power.unsaved));
+    for resource in context.resources {
+        if resource.guest.is_some() && power.intents.is_unknown(&resource.name) {
+            all.push(needs_intent(here, &resource.name));
+        }
+    }
     let is_peer_seen = node.is_data()
         && (board.node.as_ref()).is_some_and(|it| it.voters[node.peer().index()].seen);
     // The peer's absence is a problem of its own.
