@@ -8,12 +8,14 @@
 //! vm-web kvm-a, where vda is /images/web.b
 //! ```
 //!
-//! Invariant: a note ends only when the guest runs, on the other host from the volume, or here because people started
+//! Invariant: a real note ends only when the guest runs, on the other host from the volume, or here because people started
 //! it. Any other news may be wrong: while a host shuts down, a guest that is off there may seem to be in order.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
+
+use replicator::admin::GuestStatus;
 
 use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
 use crate::daemon::os::stored::Stored;
@@ -25,8 +27,7 @@ pub(crate) const NAME: &str = "newer-there";
 const HEAD: &str = "twinblk-newer-there 1";
 
 /// Stands in for each place of an unreadable file.
-const UNKNOWN_PLACE: &str =
-    "the other host if it has an external snapshot there; the record of that is lost";
+const UNKNOWN_PLACE: &str = GuestStatus::UNKNOWN_PLACE;
 
 const KIND: Kind<BTreeMap<String, String>> =
     Kind::new(Format::new(text, parse), OnDamage::SetAside, OnFull::Retry);
@@ -46,6 +47,13 @@ impl NewerThere {
     /// Where the newest data of the resource's guest are, if that is not the volume.
     pub(crate) fn place(&self, resource: &str) -> Option<String> {
         self.0.get().get(resource).cloned()
+    }
+
+    /// The resources whose notes only stand in for a lost record.
+    pub(crate) fn unknown(&self) -> Vec<String> {
+        let notes = self.0.get();
+        let unknown = notes.iter().filter(|(_, place)| *place == UNKNOWN_PLACE);
+        unknown.map(|(resource, _)| resource.clone()).collect()
     }
 
     /// Whether nothing is noted, neither in memory nor in the file.

@@ -68,6 +68,14 @@ impl GuestStatus {
         (self.why.as_deref()).is_some_and(|why| why.starts_with(Self::SWITCHED_OFF))
     }
 
+    /// Stands for the place of a guest's newest data, if the record of that is lost.
+    pub const UNKNOWN_PLACE: &'static str =
+        "the other host if it has an external snapshot there; the record of that is lost";
+
+    pub(in crate::admin) fn is_place_unknown(&self) -> bool {
+        (self.why.as_deref()).is_some_and(|why| why.contains(Self::UNKNOWN_PLACE))
+    }
+
     /// The obstacle that [`why`](Self::why) names.
     #[must_use]
     pub fn obstacle(&self) -> Option<GuestObstacle> {

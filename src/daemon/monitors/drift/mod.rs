@@ -7,6 +7,7 @@
 pub(crate) mod probe;
 mod shared_findings;
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use replicator::admin::{ClusterStatus, ConfigDigest};
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId};
 
-use super::placement::newer_there::look_for_newer_data;
+use super::placement::newer_there::{LostNotes, look_for_newer_data};
 use super::scheduler::Monitor;
 use crate::daemon::commands::query::version::config_digest;
 use crate::daemon::peer::relay::PeerClient;
@@ -56,6 +57,7 @@ pub(crate) struct DriftMonitor {
     placement_file: Arc<PlacementFile>,
     compare_at: Instant,
     guests_at: Instant,
+    lost_notes: LostNotes,
     two_arbitrators: bool,
     never_heard: bool,
     /// Whether the peer was silent after the last pass.
@@ -79,6 +81,7 @@ impl DriftMonitor {
             placement_file: Arc::clone(placement_file),
             compare_at: first,
             guests_at: first,
+            lost_notes: LostNotes::default(),
             two_arbitrators: false,
             never_heard: false,
             silent: board.read(|board| peer_is_silent(settings, board)),
@@ -117,6 +120,8 @@ impl Monitor for DriftMonitor {
                 &self.peers,
                 &self.placement_file,
             );
+            let peer = LazyCell::new(|| self.peers.view(None));
+            (self.lost_notes).restore(&self.placement_file, |name| peer.guest(name));
             self.guests_at = clock::now().plus(GUESTS_EVERY);
         }
         if clock::now() >= self.compare_at {

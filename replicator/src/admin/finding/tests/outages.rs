@@ -120,13 +120,14 @@ fn guests_that_wait_for_a_failed_disk_are_helped_by_the_commands_that_are_named(
 fn advised(change: impl FnOnce(&mut ResourceStatus)) -> [String; 3] {
     let mut status = healthy();
     change(&mut status.resources[0]);
-    let it = status.concluded().resources.remove(0);
-    [it.problem, it.status, it.action].map(Option::unwrap)
+    let shown = status.concluded().resources.remove(0);
+    [shown.problem, shown.status, shown.action].map(Option::unwrap)
 }
 
 #[test]
 fn the_words_of_a_hook_are_shown_with_the_way_past_it() {
-    let [id, status, action] = advised(|it| it.hook_refusal = Some("no licence".to_owned()));
+    let [id, status, action] =
+        advised(|resource| resource.hook_refusal = Some("no licence".to_owned()));
     assert_eq!(id, "E0504");
     assert!(status.ends_with("on kvm-a refuses: no licence"), "{status}");
     assert!(
@@ -139,7 +140,7 @@ fn the_words_of_a_hook_are_shown_with_the_way_past_it() {
         why: Some(format!("{NOT_FENCED}no route")),
         ..GuestStatus::default()
     };
-    let [id, status, action] = advised(|it| it.guest = Some(guest));
+    let [id, status, action] = advised(|resource| resource.guest = Some(guest));
     assert_eq!(id, "W0145");
     assert!(status.ends_with("no route"), "{status}");
     assert!(action.ends_with("twinadm confirm-fenced kvm-b"), "{action}");
@@ -197,4 +198,17 @@ fn a_primary_whose_heartbeats_say_that_it_serves_is_no_outage() {
         (peer.last_seen_seconds, peer.serves) = (Some(0.1), Some(true));
     });
     assert!(problems[0].is(Code::PeerAway), "{problems:?}");
+}
+
+#[test]
+fn a_lost_record_of_newer_data_asks_for_no_merge() {
+    let guest = GuestStatus {
+        domain: "web".to_owned(),
+        state: "blocked".to_owned(),
+        why: Some(format!("{NEWEST_ELSEWHERE}{}", GuestStatus::UNKNOWN_PLACE)),
+        ..GuestStatus::default()
+    };
+    let [_, _, action] = advised(|resource| resource.guest = Some(guest));
+    assert!(action.contains("then: twinadm start vm-web"), "{action}");
+    assert!(action.ends_with("on kvm-a: virsh start web"), "{action}");
 }
