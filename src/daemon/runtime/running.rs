@@ -254,6 +254,7 @@ impl Running {
         node.store_status.note_loaded(id, store.records());
         node.settings.files().note_unused(unused_files);
         note_without_file(&node, &store);
+        node.shards.engines.recall_client_errors(&flags.run_dir);
         let stored = store
             .records()
             .filter(|(_, record)| record.newest().is_some_and(|view| !view.is_end()));
@@ -550,6 +551,7 @@ impl Running {
             // the leases of guests have expired by now: then all hooks are called.
             hooks.stop(with_guests && ended);
         }
+        (self.node.shards.engines).save_client_errors(settings.run_dir());
         self.node.history.flush();
         tracing::info!("stopped");
         ended

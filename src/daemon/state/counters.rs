@@ -29,6 +29,8 @@ pub struct Tally {
     pub(crate) compression: CompressionState,
     /// The last I/O error that a client has got.
     pub(crate) client_error: Option<(Instant, GuestError)>,
+    /// When a client last got one from an earlier process of this boot.
+    pub(crate) earlier_client_error: Option<Instant>,
     /// What its links have saved.
     pub(crate) saved: Savings,
     /// Of the disks that were attached last.

@@ -1,5 +1,7 @@
 //! What the engines report, and the counters of each resource.
 
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use replicator::engine::GuestError;
@@ -9,6 +11,7 @@ use super::board::{Publisher, Step, subject};
 use super::counters::FlushReasons;
 use super::shard_snapshot::ShardSnapshot;
 use super::snapshots::Question;
+use crate::daemon::os::state_file::{Format, Kind, StateFile};
 use twinblk_control::controller::Evidence;
 
 /// Publishes the reports of all shards.
@@ -82,6 +85,29 @@ impl EngineStatus {
             .publish(|step| step.tally(id).client_error = Some((at, error)));
     }
 
+    /// Reads what [`Self::save_client_errors`] has left.
+    pub(crate) fn recall_client_errors(&self, run_dir: &Path) {
+        let saved = client_errors_file(run_dir).load(BTreeMap::new);
+        self.0.publish(|step| {
+            for (id, at) in saved.unwrap_or_default() {
+                step.tally(ResourceId(id)).earlier_client_error = Some(Instant(at));
+            }
+        });
+    }
+
+    /// A guest outlives the daemon, and its filesystem stays read-only after an error.
+    pub(crate) fn save_client_errors(&self, run_dir: &Path) {
+        let times = self.0.board().read(|board| {
+            BTreeMap::from_iter(board.resources.iter().filter_map(|(id, known)| {
+                let newest = known.tally.client_error.map(|(at, _)| at);
+                Some((id.0, newest.or(known.tally.earlier_client_error)?.0))
+            }))
+        });
+        if !times.is_empty() {
+            client_errors_file(run_dir).write(&times).ok();
+        }
+    }
+
     pub(crate) fn note_flush_reasons(&self, id: ResourceId, reasons: FlushReasons) {
         self.0
             .publish(|step| step.tally(id).flush_reasons = reasons);
@@ -102,5 +128,34 @@ impl EngineStatus {
     pub(crate) fn count_activation(&self, id: ResourceId, view: &View, now: Instant) {
         self.0
             .publish(|step| step.tally(id).note_activated(view, now));
+    }
+}
+
+/// Has the time of the last error for the id of each resource.
+fn client_errors_file(run_dir: &Path) -> StateFile<BTreeMap<u64, u64>> {
+    Kind::volatile(Format::JSON).at(run_dir, "client-errors")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::state::board::Board;
+
+    #[test]
+    fn the_time_of_an_error_of_a_client_survives_restarts() {
+        let (dir, id) = (test_common::TestDir::new("client-errors"), ResourceId(1));
+        let start = || EngineStatus::new(Board::with_publishers().1.engines);
+        let mut engines = start();
+        engines.note_client_error(id, Instant(7), GuestError::NoQuorum);
+        for _ in 0..2 {
+            engines.save_client_errors(&dir);
+            engines = start();
+            engines.recall_client_errors(&dir);
+        }
+        let tally = engines
+            .0
+            .board()
+            .read(|board| board.known(id).tally.clone());
+        assert_eq!(tally.earlier_client_error, Some(Instant(7)));
     }
 }

@@ -21,15 +21,18 @@ pub(super) fn problems(
 ) -> Vec<Problem> {
     let node = context.config.node_name(context.node);
     let all = context.resources.iter().filter_map(|resource| {
-        let (at, error) = board.resources.get(&resource.id())?.tally.client_error?;
+        let tally = &board.known(resource.id()).tally;
+        let (at, error) = tally.client_error.unzip();
+        let at = at.or(tally.earlier_client_error)?;
         let severity = match moment.now.since(at).as_secs() {
-            ..ALARM_SECONDS => Severity::Critical,
-            ALARM_SECONDS..NOTE_SECONDS => Severity::Note,
+            ..ALARM_SECONDS if error.is_some() => Severity::Critical,
+            ..NOTE_SECONDS => Severity::Note,
             NOTE_SECONDS.. => return None,
         };
         let why = match error {
-            GuestError::NoQuorum => "there was no quorum, and `on-no-quorum` asks for errors",
-            GuestError::Io(DiskError::NoSpace) => "no up-to-date disk had space",
+            None => "the daemon has restarted since, which repairs no client",
+            Some(GuestError::NoQuorum) => "there was no quorum, and `on-no-quorum` asks for errors",
+            Some(GuestError::Io(DiskError::NoSpace)) => "no up-to-date disk had space",
             _ => "no up-to-date disk could complete the request",
         };
         let (name, date) = (&resource.name, moment.date_of(at));

@@ -795,3 +795,11 @@ fn an_error_of_a_client_is_an_alarm_and_then_a_note() {
         assert_eq!((found.id.as_str(), found.severity), ("W0421", severity));
     }
 }
+
+#[test]
+fn an_error_of_a_client_before_a_restart_is_a_note() {
+    let mut board = BoardState::default();
+    board.resource(vm()).tally.earlier_client_error = Some(NOW.now);
+    let found = status_of(NodeId::A, &board).cluster.self_check.remove(0);
+    assert!(found.id == "W0421" && !found.is_alarm(), "{found:?}");
+}
