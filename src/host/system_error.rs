@@ -84,11 +84,7 @@ const NOT_PERMISSIONS: [Errno; 9] = [
 /// here before it is printed. By then its cause is text, since it may come from another process or node.
 #[must_use]
 pub fn attribute(mut report: ErrorReport) -> ErrorReport {
-    let text = format!("{} {}", report.what, report.why);
-    // As the standard library and nix print it.
-    let is_named = |errno: &Errno| {
-        text.contains(&io::Error::from(*errno).to_string()) || text.contains(&errno.to_string())
-    };
+    let is_named = |errno: &Errno| report.quotes_errno(*errno as i32, &format!("{errno:?}"));
     let blames_directory = report.id == ErrorId::DirectoryUnusable.code();
     if let Some(step) = LIMITS.into_iter().find(is_named).and_then(remedy) {
         if blames_directory {
@@ -125,7 +121,12 @@ mod tests {
             (ErrorId::DaemonUnreachable, Errno::ENFILE, "fs.file-max"),
             (ErrorId::LibvirtFailed, Errno::ENOMEM, "free some memory"),
         ] {
-            for why in [io::Error::from(errno).to_string(), errno.to_string()] {
+            let of_other_libc = format!("Other words (os error {})", errno as i32);
+            for why in [
+                io::Error::from(errno).to_string(),
+                errno.to_string(),
+                of_other_libc,
+            ] {
                 let report = attribute(ErrorReport::new(id, "it failed", why));
                 assert!(
                     matches!(&report.next[..], [only] if only.contains(step)),

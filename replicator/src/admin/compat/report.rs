@@ -1,8 +1,16 @@
-//! Edits the steps of an [`ErrorReport`].
+//! Reads the cause of an [`ErrorReport`], and edits its steps.
 
 use crate::admin::ErrorReport;
 
 impl ErrorReport {
+    /// Whether it quotes this error of the system, as the standard library or nix prints it. The description does not
+    /// count, since it depends on the C library of the node that made the report.
+    #[must_use]
+    pub fn quotes_errno(&self, number: i32, symbol: &str) -> bool {
+        let text = format!("{} {}", self.what, self.why);
+        text.contains(&format!("(os error {number})")) || text.contains(&format!("{symbol}: "))
+    }
+
     /// Removes the next steps that contain `word`, unless no others are left.
     #[must_use]
     pub fn without_step(mut self, word: &str) -> Self {
