@@ -89,14 +89,14 @@ pub(crate) fn stays_off(
     let (name, domain) = (quoted(resource), quoted(&guest.domain));
     let happened = what(guest, node, exit);
     let (state, start) = match is_preserved {
-        true => ("stays in that state", "restart"),
-        false => ("stays off", "start"),
+        true => ("stays in that state", format!("twinadm restart {name}")),
+        false => ("stays off", format!("twinadm start {name}")),
     };
     let dump = is_preserved.then(|| {
         format!("to keep its memory for analysis, first on {node}: virsh dump --memory-only {domain} FILE")
     });
     let steps = [
-        format!("to run it again: twinadm {start} {name}"),
+        format!("to run it again: {start}"),
         format!("if it is meant to be off: twinadm stop {name}"),
     ];
     Some(Problem {

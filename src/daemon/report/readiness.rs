@@ -64,7 +64,7 @@ pub(crate) fn problem(finding: &Finding, subject: &Subject<'_>) -> Problem {
             );
             Problem::new(Code::DiskNotReplicated, what)
                 .why("it does not move with the guest, and the guest's backups leave it out")
-                .steps(["give the guest a new disk by `twinadm volume add --attach`, copy the data inside the guest, and detach the old one"])
+                .steps(["give the guest a new disk by `twinadm volume add RES --size SIZE --attach`, copy the data inside the guest, and detach the old one"])
         }
         Finding::NotPersistent(store) => {
             let what = format!(

@@ -132,11 +132,10 @@ pub(crate) fn problem(blocker: &Blocker, subject: &Subject<'_>, target: &str) ->
 
 /// The step that ends the warning for a guest that is to stay as it is.
 pub(crate) fn step_to_turn_off(resource: &str, how: &MigrationConfig) -> String {
-    let unset = |key| format!(" --unset {resource}.guest.{key}");
-    let options = (!how.options.is_empty()).then(|| unset("migrate-options"));
-    format!(
-        "or let every move restart it: twinadm set{}{}",
-        unset("migrate-to"),
-        options.unwrap_or_default()
-    )
+    let step =
+        format!("or let every move restart it: twinadm set --unset {resource}.guest.migrate-to");
+    match how.options.is_empty() {
+        true => step,
+        false => format!("{step} --unset {resource}.guest.migrate-options"),
+    }
 }

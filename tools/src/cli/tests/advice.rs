@@ -67,20 +67,19 @@ fn every_step_of_a_finding_is_accepted_and_the_gravest_finding_comes_first() {
     assert!(commands.is_empty(), "{commands:#?}");
 }
 
-/// The string literals of the product, each with the code after it. [`VALUE`] replaces what they format.
-fn literals() -> Vec<(String, String)> {
+/// The string literals below `dirs`, each with the code after it. [`VALUE`] replaces what they format.
+fn literals(dirs: &[&str], is_wanted: fn(&str) -> bool) -> Vec<(String, String)> {
     let root = glob::Pattern::escape(env!("CARGO_MANIFEST_DIR"));
     let files = |dir| glob::glob(&format!("{root}/{dir}/**/*.rs")).unwrap();
     let mut all = Vec::new();
-    for path in ["src", "../src", "../replicator/src/admin"]
-        .into_iter()
-        .flat_map(files)
-        .flatten()
-    {
+    for path in dirs.iter().flat_map(files).flatten() {
         if path.to_string_lossy()[env!("CARGO_MANIFEST_DIR").len()..].contains("tests") {
             continue;
         }
         let text = fs::read_to_string(&path).unwrap();
+        if !is_wanted(&text) {
+            continue;
+        }
         let lines = text
             .lines()
             .map(str::trim_start)
@@ -96,11 +95,32 @@ fn literals() -> Vec<(String, String)> {
     all
 }
 
-/// Covers the errors and the findings of monitors, too, which no generated status reaches.
+/// No generated status reaches these findings. Unlike other messages, they may only name whole command lines.
+#[test]
+fn every_step_of_a_monitor_is_a_whole_command_line() {
+    let dirs = [
+        "../src/daemon/monitors",
+        "../src/daemon/notifications",
+        "../src/daemon/readiness",
+        "../src/daemon/report",
+        "../src/daemon/workloads",
+    ];
+    let (mut parser, mut commands) = (CommandLine::command(), BTreeSet::new());
+    for (_, text) in literals(&dirs, |source| source.contains("Problem::new(")) {
+        for span in command_spans(&text, &[]) {
+            commands.insert(text[span].replace(VALUE, "web").replace("RES", "web"));
+        }
+    }
+    assert!(commands.len() > 30, "{commands:#?}");
+    commands.retain(|command| !errors(&mut parser, command).is_empty());
+    assert!(commands.is_empty(), "{commands:#?}");
+}
+
+/// Covers the errors, too, which no generated status reaches.
 #[test]
 fn every_command_in_a_message_is_accepted() {
     let (mut parser, mut commands) = (CommandLine::command(), BTreeSet::new());
-    for (code, text) in literals() {
+    for (code, text) in literals(&["src", "../src", "../replicator/src/admin"], |_| true) {
         let is_general = |id: &Code| id.next() == [&text];
         let is_lost = code.starts_with(").next(") && Code::ALL.iter().any(is_general);
         assert!(!is_lost, "the second `next` drops it; use `steps`: {text}");

@@ -15,13 +15,14 @@ pub(super) fn unprotected(
     is_mapped: bool,
 ) -> Problem {
     let (name, typed) = (&guest.name, quoted(&guest.name));
-    let (why, setting) = match guest.management {
-        Management::Managed => ("the cluster has no arbitrator", "failover manual"),
-        Management::OtherGuest => ("the resource manages another guest", "unmanaged true"),
-        Management::Unmanaged => (
-            "its data are replicated, but nothing starts it on the other host",
-            "unmanaged true",
-        ),
+    let why = match guest.management {
+        Management::Managed => "the cluster has no arbitrator",
+        Management::OtherGuest => "the resource manages another guest",
+        Management::Unmanaged => "its data are replicated, but nothing starts it on the other host",
+    };
+    let accept = match guest.management {
+        Management::Managed => format!("twinadm set {resource}.failover manual"),
+        _ => format!("twinadm set {resource}.unmanaged true"),
     };
     let remedy = match guest.management {
         Management::Managed => "add an arbitrator on a third machine (/usr/share/doc/twinblk/security.md)".to_owned(),
@@ -37,10 +38,7 @@ pub(super) fn unprotected(
         format!("{name} uses {resource} on {host}, but would not fail over"),
     )
     .why(why)
-    .steps([
-        remedy,
-        format!("or, if that is intended: twinadm set {resource}.{setting}"),
-    ])
+    .steps([remedy, format!("or, if that is intended: {accept}")])
     .about(resource)
 }
 
