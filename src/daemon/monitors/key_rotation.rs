@@ -92,12 +92,7 @@ fn look(
         tracing::info!("{}", words(security));
     }
     let missing = security.without_next_keys().unwrap_or_default();
-    if publisher
-        .board()
-        .read(|board| board.without_next_keys != missing)
-    {
-        publisher.publish(|step| *step.without_next_keys() = missing);
-    }
+    publisher.set(|step| step.without_next_keys(), missing);
     Ok(())
 }
 

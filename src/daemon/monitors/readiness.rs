@@ -145,9 +145,7 @@ impl Monitor for ReadinessMonitor {
                 self.interval = pause.clamp(INTERVAL_WITH_PROBLEM, INTERVAL);
             }
             report.warnings.extend(self.failed_migration(resource));
-            if known != report {
-                self.publisher.publish(|step| *step.readiness(id) = report);
-            }
+            self.publisher.set(|step| step.readiness(id), report);
         }
     }
 }

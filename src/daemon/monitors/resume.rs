@@ -246,10 +246,7 @@ impl ResumeMonitor {
                 ..obstacle.problem(&pause.name, resource)
             }));
         }
-        if self.board.read(|board| board.paused_guests != problems) {
-            self.publisher
-                .publish(|step| *step.paused_guests() = problems);
-        }
+        self.publisher.set(|step| step.paused_guests(), problems);
     }
 }
 

@@ -347,10 +347,7 @@ impl Notifier {
             Some(problem.steps([format!("fix that, then: twinadm notify test --node {node}")]))
         };
         let problems: Vec<_> = self.receivers().iter().filter_map(problem).collect();
-        if self.board.read(|board| board.notify_failures != problems) {
-            self.publisher
-                .publish(|step| *step.notify_failures() = problems);
-        }
+        self.publisher.set(|step| step.notify_failures(), problems);
     }
 
     /// `notify test`: one attempt for each receiver, all at once.

@@ -30,8 +30,6 @@ impl FileStatus {
 
     /// The files that were edited on both data nodes.
     pub(crate) fn note_conflicts(&self, names: Vec<String>) {
-        if self.0.board().read(|board| board.file_conflicts != names) {
-            self.0.publish(|step| *step.file_conflicts() = names);
-        }
+        self.0.set(|step| step.file_conflicts(), names);
     }
 }

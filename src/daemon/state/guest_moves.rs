@@ -43,7 +43,7 @@ impl GuestMoves {
 
     /// Shows what the placement file remembers of attempts to run the guest.
     pub(crate) fn show_trial(&self, id: ResourceId, trial: Trial) {
-        self.publisher.publish(|step| *step.trial(id) = Some(trial));
+        self.publisher.set(|step| step.trial(id), Some(trial));
     }
 
     /// Notes that the other node may have run the guest, in the step that records the activation.

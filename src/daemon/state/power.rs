@@ -152,9 +152,7 @@ impl PowerState {
 
     /// Notes the end of an exchange, which has offered these intents to the peer.
     pub(crate) fn note_offered(&self, offered: Intents) {
-        if (self.publisher.board()).read(|board| board.power.offered != offered) {
-            self.publisher.publish(|step| *step.offered() = offered);
-        }
+        self.publisher.set(|step| step.offered(), offered);
     }
 
     /// Notes an attempt to write the state file `name`. A failure is a problem on both hosts until an attempt succeeds,

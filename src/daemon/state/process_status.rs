@@ -57,9 +57,7 @@ impl ProcessStatus {
     }
 
     pub(crate) fn note_lacking(&self, lacking: Vec<Lack>) {
-        if self.0.board().read(|board| board.lacking != lacking) {
-            self.0.publish(|step| *step.lacking() = lacking);
-        }
+        self.0.set(|step| step.lacking(), lacking);
     }
 
     /// `valid` is in seconds since 1970-01-01 UTC.

@@ -187,9 +187,7 @@ fn ask_witness(
         }
     };
     let hears = silent.then(answer).flatten();
-    if board.read(|board| board.witness) != hears {
-        publisher.publish(|step| *step.witness() = hears);
-    }
+    publisher.set(|step| step.witness(), hears);
 }
 
 /// Finds out whether a second copy of the arbitrator runs, for example a clone of its virtual machine. Each host
@@ -218,9 +216,7 @@ fn count_arbitrators(
     };
     let now = are_two() == Some(true);
     let found = now && before;
-    if board.read(|board| board.two_arbitrators) != found {
-        publisher.publish(|step| *step.two_arbitrators() = found);
-    }
+    publisher.set(|step| step.two_arbitrators(), found);
     now
 }
 
@@ -248,9 +244,7 @@ fn compare_files(
             "{name} runs with other files than this node: make them the same, then run twinadm adjust on both"
         );
     }
-    if differ != known {
-        publisher.publish(|step| *step.config_drift() = differ);
-    }
+    publisher.set(|step| step.config_drift(), differ);
 }
 
 fn ask_for_digest(peers: &PeerClient, other: NodeId) -> Option<ConfigDigest> {

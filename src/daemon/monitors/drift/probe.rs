@@ -149,10 +149,9 @@ impl ProbeMonitor {
             false => ARBITRATOR_INTERVAL,
         };
         series.next_at = clock::now().plus(pause);
-        let (at, newest) = (other.index(), &series.newest);
-        if is_confirmed && board.read(|board| board.probed[at] != *newest) {
-            self.publisher
-                .publish(|step| step.probed()[at].clone_from(newest));
+        if is_confirmed {
+            let (at, newest) = (other.index(), series.newest.clone());
+            self.publisher.set(|step| &mut step.probed()[at], newest);
         }
     }
 }

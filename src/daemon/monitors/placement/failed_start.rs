@@ -185,13 +185,7 @@ fn note_attempt(
     if trial != old {
         placement_file.note_trial(&resource.name, &trial);
     }
-    let shown = |board: &BoardState| {
-        let known = board.resources.get(&id);
-        known.is_some_and(|it| it.guest.trial.as_ref() == Some(&trial))
-    };
-    if !board.read(shown) {
-        moves.show_trial(id, trial.clone());
-    }
+    moves.show_trial(id, trial);
     match look {
         Some((_, Attempt::GivenUp(why))) => Some(why),
         _ => {
@@ -295,13 +289,7 @@ fn show_way_back(
     fresh: Option<WayBackShown>,
 ) {
     let id = resource.id();
-    let is_news = publisher.board().read(|board| {
-        let known = board.resources.get(&id);
-        known.and_then(|it| it.guest.way_back.as_ref()) != fresh.as_ref()
-    });
-    if is_news {
-        publisher.publish(|step| *step.way_back(id) = fresh);
-    }
+    publisher.set(|step| step.way_back(id), fresh);
 }
 
 /// Number of the newest activation here that followed one of the other node, and how far the guest is. `None` if

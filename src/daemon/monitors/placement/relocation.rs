@@ -69,10 +69,7 @@ impl Placer<'_> {
                 });
                 plan.unwrap_or(Separation::AwaitsPeer)
             });
-            if self.rules(resource).separation != separation {
-                self.publisher
-                    .publish(|step| *step.separation(id) = separation);
-            }
+            self.publisher.set(|step| step.separation(id), separation);
             let Some(since) = since.filter(|_| self.runs_here(resource)) else {
                 continue;
             };

@@ -42,10 +42,8 @@ impl Monitor for DomainMonitor {
     }
 
     fn run(&mut self) {
-        if let Some(found) = self.lost.check(&self.settings, &self.board)
-            && self.board.read(|board| board.lost_domains != found)
-        {
-            self.publisher.publish(|step| *step.lost_domains() = found);
+        if let Some(found) = self.lost.check(&self.settings, &self.board) {
+            self.publisher.set(|step| step.lost_domains(), found);
         }
     }
 }

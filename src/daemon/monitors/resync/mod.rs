@@ -310,9 +310,7 @@ fn look_at_finding<'s>(
         }
     }
     let fresh = found.of(name);
-    if board.read(|board| board.resources.get(&id).and_then(|it| it.found.clone()) != fresh) {
-        publisher.publish(|step| *step.found(id) = fresh);
-    }
+    publisher.set(|step| step.found(id), fresh);
 }
 
 fn look_at_rounds(

@@ -103,13 +103,7 @@ impl Monitor for SnapshotHealth {
                     vec![problem.why(report.why).about(name)]
                 }
             };
-            let is_known = self.board.read(|board| {
-                let known = board.resources.get(&id);
-                known.map_or(&[][..], |it| &it.snapshots.at_risk) == found
-            });
-            if !is_known {
-                self.publisher.publish(|step| *step.at_risk(id) = found);
-            }
+            self.publisher.set(|step| step.at_risk(id), found);
         }
         if are_all_due {
             self.all_due = clock::now().plus(CHECK_INTERVAL);

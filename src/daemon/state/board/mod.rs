@@ -96,13 +96,17 @@ impl Board {
     fn change<T>(&self, change: impl FnOnce(&mut BoardState) -> T) -> T {
         let mut state = self.lock();
         let result = change(&mut state);
+        self.commit(state);
+        result
+    }
+
+    fn commit(&self, mut state: MutexGuard<'_, BoardState>) {
         state.generation += 1;
         drop(state);
         self.0.changed.notify_all();
         if let Some(wake) = self.0.watcher.get() {
             wake();
         }
-        result
     }
 
     /// Has `wake` called after each change, for a thread that waits for other things, too. It must not block. There

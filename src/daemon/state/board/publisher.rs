@@ -36,6 +36,21 @@ impl<S> Publisher<S> {
         self.board.change(|state| change(&mut self.step(state)))
     }
 
+    /// Sets one field of the subject. Nobody is woken if it has this value already.
+    pub(crate) fn set<T: PartialEq>(
+        &self,
+        field: impl for<'a> FnOnce(&'a mut Step<'_, S>) -> &'a mut T,
+        value: T,
+    ) {
+        let mut state = self.board.lock();
+        let mut step = self.step(&mut state);
+        let shown = field(&mut step);
+        if *shown != value {
+            *shown = value;
+            self.board.commit(state);
+        }
+    }
+
     /// Waits until `take` succeeds, at most `timeout`. It checks and changes in one step, which wakes nobody.
     pub(crate) fn wait_and_take<T>(
         &self,
@@ -133,5 +148,17 @@ mod tests {
         let board = Board::default();
         assert!(board.read(|state| state.known(ResourceId(1)).shard.is_none()));
         assert!(board.read(|state| state.resources.is_empty()));
+    }
+
+    #[test]
+    fn only_a_new_value_begins_a_generation() {
+        let (board, _, publishers) = Board::with_publishers();
+        for (value, generation) in [(None, 0), (Some(true), 1), (Some(true), 1), (None, 2)] {
+            publishers.drift.set(|step| step.witness(), value);
+            assert_eq!(
+                board.read(|board| (board.witness, board.generation)),
+                (value, generation)
+            );
+        }
     }
 }

@@ -219,9 +219,6 @@ impl Monitor for GuestRiskMonitor {
             .read(|board| Vec::from_iter(switching(board).cloned()));
         let problems = self.check(&switching);
         self.switching = Some(switching);
-        if self.board.read(|board| board.guest_risks != problems) {
-            self.publisher
-                .publish(|step| *step.guest_risks() = problems);
-        }
+        self.publisher.set(|step| step.guest_risks(), problems);
     }
 }

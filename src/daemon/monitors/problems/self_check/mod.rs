@@ -103,9 +103,7 @@ impl Monitor for SelfCheck {
             let again = self.check();
             found.retain(|it| again.contains(it));
         }
-        if found != known {
-            self.publisher.publish(|step| *step.self_check() = found);
-        }
+        self.publisher.set(|step| step.self_check(), found);
     }
 }
 
