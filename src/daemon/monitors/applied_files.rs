@@ -12,6 +12,7 @@ use crate::daemon::commands::apply::send::deliver;
 use crate::daemon::commands::backup::BackupSender;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::settings::Settings;
 
 /// Time between tries while a node lacks an applied file, or a conflict is shown.
@@ -49,8 +50,7 @@ impl AppliedFilesMonitor {
 }
 
 fn seen(board: &BoardState) -> [bool; 3] {
-    let node = board.node.as_ref();
-    NodeId::ALL.map(|id| node.is_some_and(|it| it.voters[id.index()].seen))
+    NodeId::ALL.map(|id| is_heard(board, id))
 }
 
 impl Monitor for AppliedFilesMonitor {

@@ -238,12 +238,7 @@ impl BackupMonitor {
         if is_new_table {
             *settled_at = now;
         }
-        let starts = |board: &BoardState| {
-            board
-                .resources
-                .get(&resource.id())
-                .is_some_and(|it| may_start(&it.guest))
-        };
+        let starts = |board: &BoardState| may_start(&board.known(resource.id()).guest);
         now < *settled_at || resource.guest.is_some() && self.board.read(starts)
     }
 }

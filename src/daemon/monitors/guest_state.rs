@@ -127,12 +127,12 @@ impl Watch {
     fn check(&mut self, transfer: &Transfer<'_>, history: &History, copies: &StateCopies) {
         let (settings, id) = (transfer.settings, transfer.resource.id());
         let (view, is_heard, is_migrating, mut copy) = transfer.board.read(|board| {
-            let guest = board.resources.get(&id).map(|it| &it.guest);
+            let guest = &board.known(id).guest;
             (
                 primary_of(board, id),
                 is_heard(board, settings.peer()),
-                guest.is_some_and(|it| it.incoming.is_some() || it.stop == Stop::Migrates),
-                guest.map(|it| it.state_copy.clone()).unwrap_or_default(),
+                guest.incoming.is_some() || guest.stop == Stop::Migrates,
+                guest.state_copy.clone(),
             )
         });
         // A migration carries the files itself.

@@ -130,15 +130,12 @@ impl Monitor for ReadinessMonitor {
                 continue;
             };
             let id = resource.id();
-            let known = self
-                .board
-                .read(|board| Some(board.resources.get(&id)?.guest.readiness.clone()))
-                .unwrap_or_default();
             // A peer that does not answer ends none either.
             if report.migration_blockers.is_none() {
-                report
-                    .migration_blockers
-                    .clone_from(&known.migration_blockers);
+                let known = self
+                    .board
+                    .read(|board| board.known(id).guest.readiness.clone());
+                report.migration_blockers = known.migration_blockers;
             }
             if readiness::problems_in(&report).next().is_some() {
                 let pause = clock::now().since(began) * PAUSE_FACTOR;

@@ -164,8 +164,7 @@ impl ReconnectMonitor {
 
     /// Returns whether the guest has the connections that it needs.
     fn attempt(&self, id: ResourceId) -> bool {
-        let all = self.settings.resources().all();
-        let Some(resource) = all.iter().find(|it| it.id() == id) else {
+        let Some(resource) = &self.settings.resources().with_id(id) else {
             return true;
         };
         let tracked = &self.guests[&id];

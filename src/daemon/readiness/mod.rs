@@ -91,9 +91,7 @@ pub(crate) fn assess_all(
             let is_wanted =
                 config.migration.is_some() || guest.defined.needs.contains(&Need::TimeZone);
             // An arriving guest takes what it needs, and its source is busy.
-            let arrives = board.read(|board| {
-                (board.resources.get(&owner.id())).is_some_and(|it| it.guest.incoming.is_some())
-            });
+            let arrives = board.read(|board| board.known(owner.id()).guest.incoming.is_some());
             (is_wanted && !arrives).then_some(config.domain.as_str())
         });
         let compared: Vec<_> = compared.collect();

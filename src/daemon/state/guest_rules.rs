@@ -75,10 +75,7 @@ pub(crate) fn is_held(
     resource: Option<&ResourceConfig>,
 ) -> bool {
     let guest = resource.and_then(|it| it.guest.as_ref());
-    let known = board.resources.get(&id).map(|it| &it.guest);
+    let known = &board.known(id).guest;
     guest.is_some_and(|it| !it.after.is_empty())
-        && known.is_none_or(|it| {
-            it.activation
-                .is_none_or(|now| now.number != it.rules.released)
-        })
+        && (known.activation).is_none_or(|now| now.number != known.rules.released)
 }

@@ -21,12 +21,6 @@ pub(crate) struct SnapshotBoard {
     pub(crate) at_risk: Vec<Problem>,
 }
 
-impl SnapshotBoard {
-    pub(crate) fn problems(&self) -> impl Iterator<Item = &Problem> {
-        self.at_risk.iter()
-    }
-}
-
 /// Publishes what commands do with named snapshots. Each change has the monitors look at the records again.
 pub(crate) struct SnapshotWork(Publisher<subject::Snapshots>);
 

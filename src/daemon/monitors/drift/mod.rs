@@ -20,6 +20,7 @@ use super::scheduler::Monitor;
 use crate::daemon::commands::query::version::config_digest;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
+use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::rpc;
@@ -145,10 +146,7 @@ impl Monitor for DriftMonitor {
 
 /// Whether this node hears the arbitrator but not its peer.
 fn peer_is_silent(settings: &Settings, board: &BoardState) -> bool {
-    let sees = |node: NodeId| {
-        let known = board.node.as_ref();
-        known.is_some_and(|it| it.voters[node.index()].seen)
-    };
+    let sees = |node| is_heard(board, node);
     settings.node().is_data() && sees(NodeId::ARBITRATOR) && !sees(settings.peer())
 }
 

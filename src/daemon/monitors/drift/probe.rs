@@ -16,6 +16,7 @@ use crate::daemon::commands::role::accept_loss::{AcceptedLosses, follow_accepted
 use crate::daemon::monitors::scheduler::Monitor;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::{Board, Probed, Publisher, subject};
+use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::rpc::{self, RpcError, Silence};
 
@@ -133,7 +134,7 @@ impl ProbeMonitor {
             reporter,
             ..
         } = self;
-        let seen = is_seen(board, other);
+        let seen = board.read(|board| is_heard(board, other));
         let has_changed = std::mem::replace(&mut series.was_seen, seen) != seen;
         if !has_changed && clock::now() < series.next_at {
             return;
@@ -156,13 +157,6 @@ impl ProbeMonitor {
     }
 }
 
-fn is_seen(board: &Board, other: NodeId) -> bool {
-    board.read(|board| {
-        let known = board.node.as_ref();
-        known.is_some_and(|it| it.voters[other.index()].seen)
-    })
-}
-
 fn probe(
     settings: &Settings,
     board: &Board,
@@ -180,7 +174,7 @@ fn probe(
         (Ok(it), Some(_)) if it.cluster.problems > 0 || lacks_files => ask(None),
         (answer, _) => answer,
     };
-    let seen = is_seen(board, other);
+    let seen = board.read(|board| is_heard(board, other));
     match answer {
         Ok(theirs) if seen && theirs.cluster.problems == 0 && !lacks_files => Probed::default(),
         Ok(theirs) => {

@@ -181,12 +181,7 @@ impl Fencer {
         };
         for one in waiting {
             // Each change of the board leads here again.
-            let is_said = |board: &BoardState| {
-                board
-                    .resources
-                    .get(&one.0)
-                    .is_some_and(|it| it.guest.fence == said)
-            };
+            let is_said = |board: &BoardState| board.known(one.0).guest.fence == said;
             if !self.board.read(is_said) {
                 self.note_unfenced(*one, why.clone());
             }

@@ -159,8 +159,7 @@ fn note_attempt(
     let old = placement_file.trial(&resource.name);
     let now = clock::now();
     let (look, past_mirror, is_used) = board.read(|board| {
-        let known = board.resources.get(&id);
-        let shown = known.and_then(|it| it.guest.shown.as_ref());
+        let shown = board.known(id).guest.shown.as_ref();
         (
             attempt(board, resource, seen, now),
             shown.is_some_and(|it| it.past_mirror),
@@ -358,8 +357,7 @@ impl Seen {
 /// by TCP does not count.
 fn is_used(board: &BoardState, resource: &ResourceConfig) -> bool {
     let shard = board.shard_state(resource.id());
-    let known = board.resources.get(&resource.id());
-    let guest = known.and_then(|it| it.guest.shown.as_ref());
+    let guest = board.known(resource.id()).guest.shown.as_ref();
     let uses = |it: &ShardSnapshot| it.nbd_clients.iter().any(|client| !client.only_reads);
     shard.is_some_and(uses) && !guest.is_some_and(|it| it.is_made)
 }

@@ -454,19 +454,15 @@ fn show_place(
         state,
         at: clocks.now,
     };
-    let is_news = publisher.board().read(|board| {
-        let shown = board.resources.get(&id).and_then(|it| it.placement);
-        shown.is_none_or(|old| !old.still_tells(&fresh))
-    });
-    if is_news {
+    let shown = publisher.board().read(|board| board.known(id).placement);
+    if shown.is_none_or(|old| !old.still_tells(&fresh)) {
         publisher.publish(|step| *step.placement(id) = Some(fresh));
     }
 }
 
 /// Whether the guest shut down only after the order that had asked it to had given up.
 fn went_late(board: &BoardState, resource: &ResourceConfig) -> bool {
-    let known = board.resources.get(&resource.id());
-    let shown = known.and_then(|it| it.guest.shown.as_ref());
+    let shown = board.known(resource.id()).guest.shown.as_ref();
     shown.is_some_and(|it| it.went_late)
 }
 
@@ -492,11 +488,11 @@ fn follows_failback(guest: &GuestConfig, condition: Option<Condition>) -> bool {
 
 /// Collects the facts for [`Placement`]. `own`: a failback is under way, and its own effects do not count.
 fn facts(board: &BoardState, resource: &ResourceConfig, by_hand: bool, own: bool) -> Facts {
-    let known = board.resources.get(&resource.id());
+    let known = board.known(resource.id());
     let controller = board.controller_state(resource.id());
     let shard = board.shard_state(resource.id());
     let engine = shard.map(|it| &it.engine);
-    let guest = known.and_then(|it| it.guest.shown.as_ref());
+    let guest = known.guest.shown.as_ref();
     // A client that is not the configured guest would lose its disk, and nobody would start it on the other host.
     // With `forward`, too: its connection is older than this node's role as Secondary would be.
     let clients = shard.map(|it| &it.nbd_clients);
@@ -506,13 +502,10 @@ fn facts(board: &BoardState, resource: &ResourceConfig, by_hand: bool, own: bool
         serves: serves(board, resource),
         by_hand,
         maintenance: board.automation.keeps_places(),
-        lossy: known.is_some_and(|it| it.unaccepted_loss().is_some()),
+        lossy: known.unaccepted_loss().is_some(),
         peer_well_since: controller.and_then(|it| it.peer_well_since),
         blocker: controller.and_then(|it| it.move_blocker),
-        busy: match known
-            .zip(engine)
-            .and_then(|(known, engine)| busy(known, engine, own))
-        {
+        busy: match engine.and_then(|engine| busy(known, engine, own)) {
             busy if busy.is_none_or(Busy::may_be_interrupted)
                 && pins_primary(&board.operations.records, &resource.name) =>
             {
@@ -525,8 +518,7 @@ fn facts(board: &BoardState, resource: &ResourceConfig, by_hand: bool, own: bool
             && resource.guest.as_ref().is_some_and(|configured| {
                 // Nor may it move while libvirt here does not answer: the guest could not be asked to shut down.
                 let asked = |it: &GuestShown| it.can_start || !configured.start_on_failover;
-                let follows =
-                    known.is_some_and(|it| follows_failback(configured, it.guest.condition));
+                let follows = follows_failback(configured, known.guest.condition);
                 !guest.is_some_and(|it| (it.runs || follows || it.went_late) && asked(it))
             }),
     }

@@ -98,10 +98,8 @@ impl Placer<'_> {
     }
 
     fn rules(&self, resource: &ResourceConfig) -> RulesBoard {
-        let rules = self
-            .board
-            .read(|it| Some(it.resources.get(&resource.id())?.guest.rules.clone()));
-        rules.unwrap_or_default()
+        self.board
+            .read(|board| board.known(resource.id()).guest.rules.clone())
     }
 
     fn runs_here(&self, resource: &ResourceConfig) -> bool {

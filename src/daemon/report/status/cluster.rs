@@ -25,6 +25,7 @@ pub(super) fn cluster_status(
     let arbitrator_seen = board.node.as_ref().is_some_and(|node| {
         context.node == NodeId::ARBITRATOR || node.voters[NodeId::ARBITRATOR.index()].seen
     });
+    let resources = || board.resources.values();
     let stays_off = |it: &Arc<_>| exits::stays_off(board, it, config.node_name(context.node));
     ClusterStatus {
         name: config.cluster.clone(),
@@ -42,24 +43,14 @@ pub(super) fn cluster_status(
             .chain(board.lacking.iter().flat_map(|it| &it.problem))
             .chain(&board.evacuation)
             .chain(&board.lost_domains)
-            .chain(
-                board
-                    .resources
-                    .values()
-                    .flat_map(|known| &known.guest.state_copy.problem),
-            )
+            .chain(resources().flat_map(|known| &known.guest.state_copy.problem))
             .chain(&board.paused_guests)
             .chain(&board.guest_risks)
             .chain((board.operations.problems.iter()).filter(|it| !locks_left_over(board, it)))
             .chain(&board.operations.stalled_commands)
             .chain(&board.notify_failures)
             .chain(board.probed.iter().flat_map(|it| &it.notify_failures))
-            .chain(
-                board
-                    .resources
-                    .values()
-                    .flat_map(|it| it.snapshots.problems()),
-            )
+            .chain(resources().flat_map(|it| &it.snapshots.at_risk))
             .chain(readiness::problems(board))
             .chain(alarms_of_peer(board))
             .cloned()

@@ -14,14 +14,11 @@ pub(crate) fn durability(
 ) -> Vec<DurabilityStatus> {
     let mut all = Vec::new();
     for resource in &status.resources {
-        let known = board.resources.get(&ResourceId::of_name(&resource.name));
-        let attached = known.filter(|known| {
-            known
-                .shard
-                .as_ref()
-                .is_some_and(|shard| shard.devices.is_some())
-        });
-        for (volume, found) in attached.iter().flat_map(|known| &known.tally.flush_reasons) {
+        let known = board.known(ResourceId::of_name(&resource.name));
+        if known.shard.iter().all(|shard| shard.devices.is_none()) {
+            continue;
+        }
+        for (volume, found) in &known.tally.flush_reasons {
             let reason = match is_enabled {
                 true => found.as_ref().map(FlushReason::to_string),
                 false => Some(FlushReason::Disabled.to_string()),

@@ -90,7 +90,6 @@ pub fn assemble(
     moment: Moment,
     resource: Option<&str>,
 ) -> Status {
-    let nobody = ResourceBoard::default();
     let configured = if context.node.is_data() {
         context.resources
     } else {
@@ -98,15 +97,7 @@ pub fn assemble(
     };
     let all: Vec<_> = configured
         .iter()
-        .map(|it| {
-            resource_status(
-                context,
-                it,
-                board,
-                board.resources.get(&it.id()).unwrap_or(&nobody),
-                moment,
-            )
-        })
+        .map(|resource| resource_status(context, resource, board, moment))
         .collect();
     let mut status = Status {
         schema: SCHEMA.to_owned(),
@@ -135,10 +126,9 @@ fn resource_status(
     context: StatusContext<'_>,
     resource: &ResourceConfig,
     board: &BoardState,
-    known: &ResourceBoard,
     moment: Moment,
 ) -> ResourceStatus {
-    let config = context.config;
+    let (config, known) = (context.config, board.known(resource.id()));
     let controller = known.controller.as_ref();
     let up = known.presence != Presence::Away || controller.is_some_and(|it| it.up);
     let engine = known.shard.as_ref().filter(|_| up).map(|it| &it.engine);

@@ -9,6 +9,7 @@ use replicator::admin::{Code, Problem, ResourceStatus, Status, StopPhase, Worklo
 use super::StatusContext;
 use crate::daemon::report::state_files::needs_intent;
 use crate::daemon::state::board::BoardState;
+use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::power::PowerBoard;
 use twinblk_host::config::{ResourceConfig, Workloads};
 
@@ -67,10 +68,8 @@ pub(super) fn unagreed(context: StatusContext<'_>, board: &BoardState) -> Vec<Pr
             all.push(needs_intent(here, &resource.name));
         }
     }
-    let is_peer_seen = node.is_data()
-        && (board.node.as_ref()).is_some_and(|it| it.voters[node.peer().index()].seen);
     // The peer's absence is a problem of its own.
-    if !is_peer_seen {
+    if !node.is_data() || !is_heard(board, node.peer()) {
         return all;
     }
     let peer = context.config.node_name(node.peer());

@@ -151,11 +151,7 @@ impl Board {
 
     /// Whether the shard has the resource.
     pub(crate) fn presence(&self, resource: &ResourceConfig) -> Presence {
-        let id = resource.id();
-        self.read(|board| {
-            let known = board.resources.get(&id);
-            known.map_or(Presence::Away, |it| it.presence)
-        })
+        self.read(|board| board.known(resource.id()).presence)
     }
 
     /// Whether the newest snapshot of the engine satisfies `is_so`.
@@ -183,8 +179,7 @@ impl Board {
 
     /// What the voter store has recorded about the replica here: whether it failed, and which one it was.
     pub(crate) fn marks(&self, resource: ResourceId) -> StoredMarks {
-        self.read(|state| state.resources.get(&resource).map(|it| it.marks))
-            .unwrap_or_default()
+        self.read(|board| board.known(resource).marks)
     }
 
     fn lock(&self) -> MutexGuard<'_, BoardState> {
