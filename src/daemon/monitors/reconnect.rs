@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use replicator::engine::HeldReason;
@@ -14,6 +13,7 @@ use replicator::io::clock;
 use replicator::types::{GuestPhase, Instant, ResourceId, Role, VolumeId};
 
 use super::scheduler::{IDLE, Monitor};
+use crate::daemon::os::threads::in_parallel;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::guest_disks::Unconnected;
@@ -242,16 +242,9 @@ impl Monitor for ReconnectMonitor {
             .iter()
             .filter(|(_, it)| it.attempt_at.is_some_and(|at| at <= now));
         let due = Vec::from_iter(due.map(|(id, _)| *id).take(PARALLEL_MAX));
-        let this = &*self;
-        let results: Vec<bool> = thread::scope(|scope| {
-            let start = |&id| thread::Builder::new().spawn_scoped(scope, move || this.attempt(id));
-            let threads = Vec::from_iter(due.iter().map(start));
-            let results = threads
-                .into_iter()
-                .map(|thread| thread.is_ok_and(|it| it.join().unwrap_or(false)));
-            results.collect()
-        });
-        for (id, is_done) in due.iter().zip(results) {
+        let results = in_parallel("reconnect", &due, |id| self.attempt(*id));
+        for (id, result) in due.iter().zip(results) {
+            let is_done = result.unwrap_or(false);
             if let Some(tracked) = self.guests.get_mut(id) {
                 tracked.delay = DELAY_MAX.min(tracked.delay * 2);
                 tracked.attempt_at = (!is_done).then(|| clock::now().plus(tracked.delay));

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use replicator::admin::{Code, Command, Problem, Severity};
@@ -15,6 +14,7 @@ use super::reconnect::may_reconnect;
 use super::scheduler::Monitor;
 use crate::daemon::operations::guest_pause::PARALLEL_MAX;
 use crate::daemon::operations::guest_pause::record::{Pause, Pauses};
+use crate::daemon::os::threads::in_parallel;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
@@ -287,17 +287,13 @@ impl Monitor for ResumeMonitor {
 
     fn run(&mut self) {
         self.forwarded_count = self.board.read(forwarded_count);
-        let (all, this, mut left) = (self.pauses.all(), &*self, Vec::new());
+        let (all, mut left) = (self.pauses.all(), Vec::new());
         for batch in all.chunks(PARALLEL_MAX) {
-            thread::scope(|scope| {
-                let start =
-                    |pause| thread::Builder::new().spawn_scoped(scope, move || this.resume(pause));
-                for (pause, thread) in batch.iter().zip(Vec::from_iter(batch.iter().map(start))) {
-                    let result = thread.ok().and_then(|thread| thread.join().ok());
-                    let obstacle = result.map_or(Some(Obstacle::NotConnected), Result::err);
-                    left.extend(obstacle.map(|obstacle| (pause, obstacle)));
-                }
-            });
+            let results = in_parallel("resume", batch, |pause| self.resume(pause));
+            for (pause, result) in batch.iter().zip(results) {
+                let obstacle = result.map_or(Some(Obstacle::NotConnected), Result::err);
+                left.extend(obstacle.map(|obstacle| (pause, obstacle)));
+            }
         }
         self.publish(&left);
     }

@@ -28,7 +28,7 @@ use crate::daemon::net::accept::ConnectionPermit;
 use crate::daemon::net::request::Asker;
 use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
 use crate::daemon::os::stored::Stored;
-use crate::daemon::os::threads::{STACK_LEN, are_gone, spawn_named};
+use crate::daemon::os::threads::{STACK_LEN, are_gone, in_parallel, spawn_named};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::operations::Guarded;
@@ -361,19 +361,10 @@ impl Notifier {
             );
         }
         let message = Message::new(&self.settings, &Notice::Test);
-        let attempts = Vec::from_iter(receivers.into_iter().map(|receiver| {
-            let (name, message) = (receiver.to_string(), message.clone());
-            (
-                name,
-                spawn_named("notify-send", STACK_LEN, move || receiver.deliver(&message)),
-            )
-        }));
+        let deliver = |receiver: &Receiver| receiver.deliver(&message);
+        let results = in_parallel("notify-send", &receivers, deliver);
         let mut deliveries = Vec::new();
-        for (name, attempt) in attempts {
-            let result = attempt.and_then(|it| {
-                it.join()
-                    .map_err(|_| io::Error::other("its thread panicked"))
-            });
+        for (name, result) in receivers.iter().map(Receiver::to_string).zip(results) {
             let result = result.unwrap_or_else(|it| Err(it.into()));
             let error = result.as_ref().err().map(ToString::to_string);
             self.state()

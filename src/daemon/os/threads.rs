@@ -28,6 +28,24 @@ pub(crate) fn spawn_named<T: Send + 'static>(
         .spawn(run)
 }
 
+/// Runs `work` for all `items` at once, each on a thread of its own. An error is that of the thread.
+pub(crate) fn in_parallel<T: Sync, R: Send>(
+    name: &str,
+    items: &[T],
+    work: impl Fn(&T) -> R + Sync,
+) -> Vec<io::Result<R>> {
+    let work = &work;
+    thread::scope(|scope| {
+        let start = |item| {
+            let builder = thread::Builder::new().name(name.to_owned());
+            (builder.stack_size(STACK_LEN)).spawn_scoped(scope, move || work(item))
+        };
+        let threads = Vec::from_iter(items.iter().map(start)).into_iter();
+        let panicked = || io::Error::other("its thread panicked");
+        Vec::from_iter(threads.map(|thread| thread?.join().map_err(|_| panicked())))
+    })
+}
+
 /// Waits until all these threads are gone, also for the kernel. `false`: that took longer than `patience`.
 pub(crate) fn are_gone(threads: Vec<JoinHandle<()>>, patience: Duration) -> bool {
     let (gone, all_gone) = channel();
