@@ -2,7 +2,8 @@
 
 use replicator::admin::HistoryEntry;
 use replicator::io::clock;
-use replicator::types::{BLOCK_LEN, ResourceId, View, ViewCause, ViewNumber};
+use replicator::types::{BLOCK_LEN, ResourceId, View, ViewCause};
+use tracing::Level;
 
 use super::transitions::Transition;
 use crate::daemon::os::log::message_ids;
@@ -12,64 +13,97 @@ use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::{ControllerEvent, Evidence, StepDownReason};
 use twinblk_control::policy::fencing::Witness;
 
-/// Log level of a decision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Level {
-    Info,
-    Warn,
-    Error,
-}
-
-/// A decision about a resource in words.
-struct Decision {
-    resource: ResourceId,
-    level: Level,
-    kind: &'static str,
-    view: Option<ViewNumber>,
-    /// The node that decided, where it is not this one.
-    by: Option<String>,
-    text: String,
-}
-
 /// Logs an event, and adds it to `history` if it is a decision.
+#[deny(clippy::wildcard_enum_match_arm)]
 pub(crate) fn note_event(settings: &Settings, history: &History, event: &ControllerEvent) {
-    match event {
+    let mut by = settings.name();
+    let (id, level, kind, view, text) = match event {
         ControllerEvent::NodeSeen { node } => {
             let (message_id, peer) = (message_ids::NODE, settings.node_name(*node));
-            tracing::info!(message_id, peer, "{peer} answers");
+            return tracing::info!(message_id, peer, "{peer} answers");
         }
         ControllerEvent::NodeLost { node } => {
             let (message_id, peer) = (message_ids::NODE, settings.node_name(*node));
-            tracing::warn!(message_id, peer, "{peer} does not answer");
+            return tracing::warn!(message_id, peer, "{peer} does not answer");
         }
-        _ => {
-            if let Some(decision) = decision(settings, event) {
-                note_decision(settings, history, decision);
-            }
+        ControllerEvent::Activated { resource, view } => {
+            let number = view.number;
+            let text = format!("Primary here in view {number}");
+            (resource, Level::INFO, "primary", Some(number), text)
         }
+        ControllerEvent::SteppedDown { resource, reason } => {
+            let text = format!("no longer Primary here: {}", step_down_words(*reason));
+            (resource, Level::WARN, "secondary", None, text)
+        }
+        ControllerEvent::ViewChanged { resource, view } => {
+            by = settings.node_name(view.primary);
+            let text = view_words(settings, view);
+            (resource, Level::INFO, "view", Some(view.number), text)
+        }
+        ControllerEvent::LeaseLapsed { resource } => {
+            let text = "the lease is over, requests are held".to_owned();
+            (resource, Level::WARN, "lease", None, text)
+        }
+        ControllerEvent::LeaseReturned { resource } => {
+            let text = "the lease is back".to_owned();
+            (resource, Level::INFO, "lease", None, text)
+        }
+        ControllerEvent::Sealed {
+            resource,
+            seal,
+            evidence,
+        } => {
+            let peer = settings.peer_name();
+            let why = match evidence {
+                Evidence::HandedOver => format!("{peer} reported that it no longer serves"),
+                Evidence::Fenced => format!("{peer} was confirmed as dead"),
+                Evidence::Silence => {
+                    format!("{peer} was silent until its lease had expired")
+                }
+            };
+            let text = format!("taking over, because {why}; views up to {seal} are refused");
+            (resource, Level::INFO, "takeover", Some(*seal), text)
+        }
+        ControllerEvent::Vetoed { resource } => {
+            let text = "the replica here is marked as unfit for promotion".to_owned();
+            (resource, Level::ERROR, "refused", None, text)
+        }
+        ControllerEvent::Aborted {
+            resource,
+            kind,
+            reason,
+        } => {
+            let text = format!("{kind} cancelled: {reason}");
+            (resource, Level::INFO, "refused", None, text)
+        }
+        ControllerEvent::StoreFailed { resource } => {
+            let text = "the voter store failed, so this node has no vote".to_owned();
+            (resource, Level::ERROR, "store", None, text)
+        }
+        ControllerEvent::StoreReturned { resource } => {
+            let text = "the voter store can be written again".to_owned();
+            (resource, Level::INFO, "store", None, text)
+        }
+        ControllerEvent::Contradiction { resource, view } => {
+            let text = format!("voters contradict each other about view {view}");
+            (resource, Level::ERROR, "alarm", Some(*view), text)
+        }
+        ControllerEvent::RoundsExhausted { resource } => {
+            let text = "no further vote is possible: a forged or damaged ballot has used the highest number";
+            (resource, Level::ERROR, "alarm", None, text.to_owned())
+        }
+        ControllerEvent::PeerRestart { .. } | ControllerEvent::ConsentWanted { .. } => return,
+        _ => return,
+    };
+    let (resource, message_id) = (settings.resource_name(*id), message_id(kind));
+    let view = view.map(|view| view.0);
+    match level {
+        Level::ERROR => tracing::error!(message_id, resource, view, "{text}"),
+        Level::WARN => tracing::warn!(message_id, resource, view, "{text}"),
+        _ => tracing::info!(message_id, resource, view, "{text}"),
     }
-}
-
-fn note_decision(settings: &Settings, history: &History, decision: Decision) {
-    let resource = settings.resource_name(decision.resource);
-    let text = decision.text;
-    let message_id = message_id(decision.kind);
-    let view = decision.view.map(|view| view.0);
-    match decision.level {
-        Level::Info => tracing::info!(message_id, resource, view, "{text}"),
-        Level::Warn => tracing::warn!(message_id, resource, view, "{text}"),
-        Level::Error => tracing::error!(message_id, resource, view, "{text}"),
-    }
-    let by = decision.by.unwrap_or_else(|| settings.name().to_owned());
-    note_history(
-        settings,
-        history,
-        decision.resource,
-        decision.kind,
-        view,
-        Some(by),
-        text,
-    );
+    let by = Some(by.to_owned());
+    note_history(settings, history, *id, kind, view, by, text);
 }
 
 /// Logs that a state of a resource changed.
@@ -111,100 +145,6 @@ pub(crate) fn note_history(
         text,
     };
     history.note(&resource, entry);
-}
-
-#[deny(clippy::wildcard_enum_match_arm)]
-fn decision(settings: &Settings, event: &ControllerEvent) -> Option<Decision> {
-    use Level::{Error, Info, Warn};
-    let said = |resource: &ResourceId, level, kind, view, text: String| {
-        Some(Decision {
-            resource: *resource,
-            level,
-            kind,
-            view,
-            by: None,
-            text,
-        })
-    };
-    match event {
-        ControllerEvent::Activated { resource, view } => {
-            let number = view.number;
-            let text = format!("Primary here in view {number}");
-            said(resource, Info, "primary", Some(number), text)
-        }
-        ControllerEvent::SteppedDown { resource, reason } => {
-            let text = format!("no longer Primary here: {}", step_down_words(*reason));
-            said(resource, Warn, "secondary", None, text)
-        }
-        ControllerEvent::ViewChanged { resource, view } => Some(Decision {
-            resource: *resource,
-            level: Info,
-            kind: "view",
-            view: Some(view.number),
-            by: Some(settings.node_name(view.primary).to_owned()),
-            text: view_words(settings, view),
-        }),
-        ControllerEvent::LeaseLapsed { resource } => {
-            let text = "the lease is over, requests are held".to_owned();
-            said(resource, Warn, "lease", None, text)
-        }
-        ControllerEvent::LeaseReturned { resource } => said(
-            resource,
-            Info,
-            "lease",
-            None,
-            "the lease is back".to_owned(),
-        ),
-        ControllerEvent::Sealed {
-            resource,
-            seal,
-            evidence,
-        } => {
-            let peer = settings.peer_name();
-            let why = match evidence {
-                Evidence::HandedOver => format!("{peer} reported that it no longer serves"),
-                Evidence::Fenced => format!("{peer} was confirmed as dead"),
-                Evidence::Silence => {
-                    format!("{peer} was silent until its lease had expired")
-                }
-            };
-            let text = format!("taking over, because {why}; views up to {seal} are refused");
-            said(resource, Info, "takeover", Some(*seal), text)
-        }
-        ControllerEvent::Vetoed { resource } => {
-            let text = "the replica here is marked as unfit for promotion".to_owned();
-            said(resource, Error, "refused", None, text)
-        }
-        ControllerEvent::Aborted {
-            resource,
-            kind,
-            reason,
-        } => {
-            let text = format!("{kind} cancelled: {reason}");
-            said(resource, Info, "refused", None, text)
-        }
-        ControllerEvent::StoreFailed { resource } => {
-            let text = "the voter store failed, so this node has no vote".to_owned();
-            said(resource, Error, "store", None, text)
-        }
-        ControllerEvent::StoreReturned { resource } => {
-            let text = "the voter store can be written again".to_owned();
-            said(resource, Info, "store", None, text)
-        }
-        ControllerEvent::Contradiction { resource, view } => {
-            let text = format!("voters contradict each other about view {view}");
-            said(resource, Error, "alarm", Some(*view), text)
-        }
-        ControllerEvent::RoundsExhausted { resource } => {
-            let text = "no further vote is possible: a forged or damaged ballot has used the highest number";
-            said(resource, Error, "alarm", None, text.to_owned())
-        }
-        ControllerEvent::NodeSeen { .. }
-        | ControllerEvent::NodeLost { .. }
-        | ControllerEvent::PeerRestart { .. }
-        | ControllerEvent::ConsentWanted { .. } => None,
-        _ => None,
-    }
 }
 
 /// Describes a view, such as `view 7 (TookOver), Primary kvm-b: kvm-b serves instead of kvm-a, alone`.
@@ -289,27 +229,23 @@ pub(crate) fn note_alive(settings: &Settings, history: &History, witness: Witnes
     };
     tracing::error!(message_id = message_ids::ALARM, peer, "{text}");
     for id in settings.resources().ids() {
-        note_history(
-            settings,
-            history,
-            id,
-            "alarm",
-            None,
-            Some(settings.name().to_owned()),
-            text.clone(),
-        );
+        note_local(settings, history, id, "alarm", text.clone());
     }
 }
 
 /// Adds what a hook did to the history of a resource.
 pub(crate) fn note_hook(settings: &Settings, history: &History, id: ResourceId, text: String) {
-    note_history(
-        settings,
-        history,
-        id,
-        "hook",
-        None,
-        Some(settings.name().to_owned()),
-        text,
-    );
+    note_local(settings, history, id, "hook", text);
+}
+
+/// Adds what this node did by itself to the history of a resource.
+pub(crate) fn note_local(
+    settings: &Settings,
+    history: &History,
+    id: ResourceId,
+    kind: &str,
+    text: String,
+) {
+    let by = Some(settings.name().to_owned());
+    note_history(settings, history, id, kind, None, by, text);
 }

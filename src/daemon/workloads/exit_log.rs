@@ -5,7 +5,7 @@ use replicator::io::clock;
 use replicator::types::ResourceId;
 
 use crate::daemon::os::log::message_ids;
-use crate::daemon::report::decisions::note_history;
+use crate::daemon::report::decisions::note_local;
 use crate::daemon::report::exits::sentence;
 use crate::daemon::state::exits::{ExitBoard, UnexpectedExit};
 use crate::daemon::state::history::History;
@@ -66,7 +66,6 @@ impl ExitLog<'_> {
             Exit::Killed(_) => "kill",
             _ => "exit",
         };
-        let by = Some(settings.name().to_owned());
-        note_history(settings, history, self.resource, kind, None, by, text);
+        note_local(settings, history, self.resource, kind, text);
     }
 }

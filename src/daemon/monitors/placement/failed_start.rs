@@ -16,7 +16,7 @@ use crate::daemon::commands::role::manual_placement::wish_of;
 use crate::daemon::os::log::message_ids;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::peer::view::PeerView;
-use crate::daemon::report::decisions::note_history;
+use crate::daemon::report::decisions::note_local;
 use crate::daemon::report::errors::names_of;
 use crate::daemon::report::refusals::Names;
 use crate::daemon::state::board::{Board, BoardState, Publisher, WayBackShown, subject};
@@ -135,15 +135,7 @@ impl Placer<'_> {
             Err(report) => format!("did not go back to {peer}, {}: {}", report.id, report.why),
         };
         tracing::warn!(message_id, resource = name, "{text}");
-        note_history(
-            self.settings,
-            self.history,
-            resource.id(),
-            "guest",
-            None,
-            Some(here.to_owned()),
-            text,
-        );
+        note_local(self.settings, self.history, resource.id(), "guest", text);
     }
 }
 

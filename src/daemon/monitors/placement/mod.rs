@@ -26,7 +26,7 @@ use crate::daemon::commands::role::move_resource::Mover;
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::decisions::note_history;
+use crate::daemon::report::decisions::note_local;
 use crate::daemon::report::progress::{Nobody, Voice};
 use crate::daemon::state::board::{
     Board, BoardState, GuestShown, PlacementShown, Publisher, ResourceBoard, subject,
@@ -207,8 +207,7 @@ impl Placer<'_> {
             Ok(_) => tracing::info!(message_id, resource = name, "{text}"),
             Err(_) => tracing::warn!(message_id, resource = name, "{text}"),
         }
-        let by = Some(self.settings.name().to_owned());
-        note_history(self.settings, self.history, id, "failback", None, by, text);
+        note_local(self.settings, self.history, id, "failback", text);
     }
 
     /// Moves the resource to the other node, as an operator would; `stop` says how its guest is stopped. `still` is

@@ -20,7 +20,7 @@ use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::destination::Destination;
 use crate::daemon::commands::role::manual_placement::{lost_addresses, reached, wish_of};
 use crate::daemon::os::log::message_ids;
-use crate::daemon::report::decisions::note_history;
+use crate::daemon::report::decisions::note_local;
 use crate::daemon::report::progress::{Nobody, Voice};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::replicas::serves;
@@ -211,9 +211,9 @@ impl Placer<'_> {
                 format!("not moved to {peer}, which reaches {addresses}, {id}: {why}")
             }
         };
-        let (message_id, id, by) = (message_ids::PLACEMENT, resource.id(), Some(here.to_owned()));
+        let (message_id, id) = (message_ids::PLACEMENT, resource.id());
         tracing::warn!(message_id, resource = resource.name, "{text}");
-        note_history(self.settings, self.history, id, "network", None, by, text);
+        note_local(self.settings, self.history, id, "network", text);
     }
 
     /// Whether the resource may be moved away. `own`: a move under way asks this, and its own effects do not count.

@@ -18,7 +18,7 @@ use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::destination::Destination;
 use crate::daemon::commands::role::manual_placement::wish_of;
 use crate::daemon::peer::view::PeerView;
-use crate::daemon::report::decisions::note_history;
+use crate::daemon::report::decisions::note_local;
 use crate::daemon::state::guest_rules::{Departure, RulesBoard};
 use crate::daemon::state::replicas::serves;
 use twinblk_control::controller::placement::Placement;
@@ -225,16 +225,7 @@ impl Placer<'_> {
             ),
         };
         tracing::info!(resource = name, "{text}");
-        let by = Some(self.settings.name().to_owned());
-        note_history(
-            self.settings,
-            self.history,
-            resource.id(),
-            "guest",
-            None,
-            by,
-            text,
-        );
+        note_local(self.settings, self.history, resource.id(), "guest", text);
     }
 }
 
