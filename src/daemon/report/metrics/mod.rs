@@ -12,6 +12,7 @@
 //! | `/readyz` | 200 with a majority of the voters, else 503 |
 //! | `/` | the resources as a table |
 
+mod exposition;
 mod page;
 mod text;
 
