@@ -11,12 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{MappedDevice, MappingState};
 use replicator::types::{ResourceId, Role, VolumeId};
 
+use crate::daemon::os::guarded::Guarded;
 use crate::daemon::os::nbd_device::{self, Device, stable_path};
 use crate::daemon::os::nbd_driver::Driver;
 use crate::daemon::shard::api::{DeviceAction, DeviceRefusal, Shards};
@@ -58,7 +59,7 @@ pub(crate) struct Mapper {
     shards: Arc<Shards>,
     /// Held while devices or claims change, and never while something waits for I/O on a device. Has the failed
     /// devices that this process has disconnected.
-    changing: Mutex<Vec<Device>>,
+    changing: Guarded<Vec<Device>>,
 }
 
 impl Mapper {
@@ -73,7 +74,7 @@ impl Mapper {
             board: board.clone(),
             publisher,
             shards: Arc::clone(shards),
-            changing: Mutex::default(),
+            changing: Guarded::default(),
         }
     }
 
@@ -83,7 +84,7 @@ impl Mapper {
         let is_taken = |it: &MapError| matches!(it, MapError::Refused(DeviceRefusal::Taken(_)));
         let (device, is_new) = self.retry(is_taken, || {
             self.reconcile();
-            let _changing = self.lock();
+            let _changing = self.changing.lock();
             match nbd_device::find(self.run_dir(), resource, volume) {
                 Some(device) => Ok((device, false)),
                 None => Ok((self.create(&driver, (resource, volume))?, true)),
@@ -110,7 +111,7 @@ impl Mapper {
                 probe::user(device)?.map_or(Ok(()), |user| Err(MapError::InUse(user)))
             })?;
         }
-        let changing = self.lock();
+        let changing = self.changing.lock();
         self.revoke((resource, volume))?;
         drop(changing);
         self.reconcile();
@@ -119,7 +120,7 @@ impl Mapper {
 
     /// Takes each device a step towards its volume's state, and publishes the devices. Returns whether there are any.
     pub(crate) fn reconcile(&self) -> bool {
-        let mut disconnected = self.lock();
+        let mut disconnected = self.changing.lock();
         let devices = nbd_device::all(self.run_dir());
         let (live, failed): (Vec<_>, Vec<_>) = devices.iter().partition(|it| it.is_live());
         let mut names: BTreeSet<_> = devices
@@ -286,10 +287,6 @@ impl Mapper {
 
     fn run_dir(&self) -> &Path {
         self.settings.run_dir()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Device>> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

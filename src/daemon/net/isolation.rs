@@ -8,11 +8,12 @@
 //! resource has no connection, and datagrams lose the parts that concern it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use replicator::admin::QUALIFY_RESOURCE;
 use replicator::types::{Instant, ResourceId};
+
+use crate::daemon::os::guarded::Guarded;
 
 /// From when until when this node is cut off from the others.
 #[derive(Debug, Default)]
@@ -21,7 +22,7 @@ pub struct Isolation {
     node: Span,
     scratch: Span,
     /// Until when another node is cut off, as it announced. Two at once would leave no majority.
-    other: Mutex<Instant>,
+    other: Guarded<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -101,7 +102,7 @@ impl Isolation {
     }
 
     fn if_free(&self, now: Instant, begin: impl FnOnce(&mut Instant)) -> bool {
-        let mut other = self.other.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut other = self.other.lock();
         let is_free = self.node.end().max(self.scratch.end()).max(*other) <= now;
         if is_free {
             begin(&mut other);

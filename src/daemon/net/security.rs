@@ -7,8 +7,8 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
@@ -21,6 +21,8 @@ use twinblk_host::identity::files::{self, KeysError, KeysStamp, NodeKeys};
 use twinblk_host::identity::peers::PeerTls;
 use twinblk_host::identity::sealing::{DatagramKeys, Seals, split};
 
+use crate::daemon::os::guarded::Guarded;
+
 /// TLS mode and keys of this node. There is none with `tls = "off"`.
 pub struct Security {
     mode: Tls,
@@ -31,8 +33,8 @@ pub struct Security {
     state_dir: PathBuf,
     cluster_id: u128,
     /// Held while the files are read, so that what was read last is in force in the end.
-    reading: Mutex<()>,
-    in_force: Mutex<InForce>,
+    reading: Guarded<()>,
+    in_force: Guarded<InForce>,
 }
 
 /// The keys in force, as they were read from the files.
@@ -76,8 +78,8 @@ impl Security {
             others: NodeId::ALL.into_iter().filter(is_other).collect(),
             state_dir: state_dir.to_owned(),
             cluster_id,
-            reading: Mutex::new(()),
-            in_force: Mutex::new(in_force),
+            reading: Guarded::new(()),
+            in_force: Guarded::new(in_force),
         })))
     }
 
@@ -87,15 +89,11 @@ impl Security {
         self.mode == Tls::Required
     }
 
-    fn in_force(&self) -> MutexGuard<'_, InForce> {
-        self.in_force.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The keys for a new TLS connection with `other`. That node is shown the next certificate once it has the next
     /// keys, since it may have deleted the old ones.
     #[must_use]
     pub fn peers(&self, other: NodeId) -> Arc<PeerTls> {
-        let keys = self.in_force();
+        let keys = self.in_force.lock();
         match &keys.next_peers {
             Some(next) if keys.datagrams.has_next(other, clock::now()) => Arc::clone(next),
             _ => Arc::clone(&keys.peers),
@@ -105,12 +103,12 @@ impl Security {
     /// The keys that seal datagrams.
     #[must_use]
     pub fn datagrams(&self) -> Arc<Seals> {
-        Arc::clone(&self.in_force().datagrams)
+        Arc::clone(&self.in_force.lock().datagrams)
     }
 
     /// The other nodes that have not used the next keys lately. `None` if the keys are not being replaced.
     pub(crate) fn without_next_keys(&self) -> Option<Vec<NodeId>> {
-        let keys = self.in_force();
+        let keys = self.in_force.lock();
         keys.next_peers.as_ref()?;
         let now = clock::now();
         let lacks = |id: &NodeId| !keys.datagrams.has_next(*id, now);
@@ -120,7 +118,7 @@ impl Security {
     /// Whether a replacement of the keys has begun or ended in the files since they were read. Other changes wait for
     /// SIGHUP.
     pub(crate) fn is_outdated(&self) -> bool {
-        let known = self.in_force().stamp;
+        let known = self.in_force.lock().stamp;
         let now = KeysStamp::of(&self.state_dir);
         let follows = now.present == known.present || now.present == known.next;
         now != known && now.present.is_some() && follows
@@ -131,14 +129,14 @@ impl Security {
     /// # Errors
     /// If they cannot be used, or are of another cluster: the earlier ones stay in use.
     pub fn reload(&self, cluster: &str) -> Result<(), ErrorReport> {
-        let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let _reading = self.reading.lock();
         let (cluster_id, in_force) = read(cluster, self.node, &self.names, &self.state_dir)?;
         if cluster_id != self.cluster_id {
             let what = "the new keys are not used";
             let why = "they belong to a new authority: the daemons of all nodes must be restarted";
             return Err(ErrorReport::new(ErrorId::KeysUnusable, what, why));
         }
-        *self.in_force() = in_force;
+        *self.in_force.lock() = in_force;
         Ok(())
     }
 }
@@ -405,8 +403,8 @@ pub(crate) mod tests {
             others: NodeId::ALL.into_iter().filter(|id| *id != node).collect(),
             state_dir: PathBuf::new(),
             cluster_id,
-            reading: Mutex::new(()),
-            in_force: Mutex::new(InForce {
+            reading: Guarded::new(()),
+            in_force: Guarded::new(InForce {
                 datagrams: Arc::new(Seals::new(
                     DatagramKeys::new(&keys.secret, cluster_id, node),
                     None,

@@ -13,7 +13,7 @@ mod webhook;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, MutexGuard};
 
 use replicator::admin::{
     Code, ErrorReport, NodeIntent, NotifyDigest, Problem, Reply, TestDelivery,
@@ -26,12 +26,12 @@ use self::message::Message;
 use self::receiver::{DeliveryError, Receiver};
 use crate::daemon::net::accept::ConnectionPermit;
 use crate::daemon::net::request::Asker;
+use crate::daemon::os::guarded::Guarded;
 use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
 use crate::daemon::os::stored::Stored;
 use crate::daemon::os::threads::{STACK_LEN, are_gone, in_parallel, spawn_named};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
-use crate::daemon::state::operations::Guarded;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::notify::incidents::{Incidents, Ledger, Notice, Observation};
 use twinblk_control::policy::notify::outbox::{Attempt, Failure, Outbox};
@@ -81,7 +81,7 @@ pub(crate) struct Notifier {
     board: Board,
     publisher: Publisher<subject::Notifications>,
     peers: Arc<PeerClient>,
-    state: Mutex<State>,
+    state: Guarded<State>,
     saved: Stored<Record>,
     /// By [`NodeId`]: the intent that it has acknowledged. Locked during a call, so that no older one overtakes.
     announced: [Guarded<Option<NodeIntent>>; 3],
@@ -109,13 +109,13 @@ impl Notifier {
             publisher,
             peers: Arc::clone(peers),
             saved,
-            state: Mutex::new(state),
+            state: Guarded::new(state),
             announced: Default::default(),
         })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn is_switched_off(&self) -> bool {

@@ -20,7 +20,6 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
@@ -32,6 +31,7 @@ use nix::sys::socket::{
 use replicator::io::inherited;
 
 use super::sd_notify;
+use crate::daemon::os::guarded::Guarded;
 
 /// Environment variable for the next run: the process that the descriptors are for, then `;NUMBER=NAME` for each.
 const VARIABLE: &str = "TWINBLK_LISTENERS";
@@ -343,7 +343,7 @@ pub struct KeptListeners {
     manager: Option<OsString>,
     /// Whether the service manager keeps what it is sent, as far as is known.
     manager_keeps: bool,
-    kept: Mutex<Kept>,
+    kept: Guarded<Kept>,
 }
 
 #[derive(Debug, Default)]
@@ -365,7 +365,7 @@ impl KeptListeners {
         Self {
             manager: std::env::var_os(sd_notify::VARIABLE),
             manager_keeps: kept_some || places.parse().is_ok_and(|places: u64| places > 0),
-            kept: Mutex::default(),
+            kept: Guarded::default(),
         }
     }
 
@@ -394,7 +394,7 @@ impl KeptListeners {
     }
 
     fn keep(&self, what: String, name: String, fd: OwnedFd) {
-        let mut kept = self.lock();
+        let mut kept = self.kept.lock();
         // The service manager has the sockets of its own units anyway.
         if let Some(manager) = self.manager.as_ref().filter(|_| name != GIVEN) {
             match sd_notify::keep(manager, &name, fd.as_fd()) {
@@ -407,7 +407,7 @@ impl KeptListeners {
 
     /// Stops keeping the NBD socket of a resource. One that we did not create is still kept.
     pub fn forget(&self, resource: &str) {
-        let mut kept = self.lock();
+        let mut kept = self.kept.lock();
         if kept.closed {
             return;
         }
@@ -434,25 +434,20 @@ impl KeptListeners {
     /// Whether the next run will receive the sockets from the service manager.
     #[must_use]
     pub fn manager_has_some(&self) -> bool {
-        self.manager_keeps && self.lock().sent
+        self.manager_keeps && self.kept.lock().sent
     }
 
     /// Makes [`Self::forget`] do nothing from now on: all sockets kept now are for the next run.
     pub fn close(&self) {
-        self.lock().closed = true;
+        self.kept.lock().closed = true;
     }
 
     /// Takes all sockets that are kept, with their names.
     #[must_use]
     pub fn take(&self) -> Vec<(String, OwnedFd)> {
-        std::mem::take(&mut self.lock().sockets)
+        std::mem::take(&mut self.kept.lock().sockets)
             .into_values()
             .collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Kept> {
-        // Its values are consistent even if a thread panicked.
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -562,7 +557,7 @@ mod tests {
         let kept = KeptListeners {
             manager: None,
             manager_keeps: true,
-            kept: Mutex::default(),
+            kept: Guarded::default(),
         };
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let fd = || listener.as_fd().try_clone_to_owned().unwrap();

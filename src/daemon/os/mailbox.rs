@@ -2,14 +2,15 @@
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nix::sys::eventfd::{EfdFlags, EventFd};
+
+use crate::daemon::os::guarded::Guarded;
 
 /// Many writers, one reader.
 #[derive(Debug)]
 pub struct Mailbox<T> {
-    queue: Mutex<VecDeque<T>>,
+    queue: Guarded<VecDeque<T>>,
     capacity: usize,
     ready: EventFd,
 }
@@ -22,7 +23,7 @@ impl<T> Mailbox<T> {
     pub fn new(capacity: usize) -> std::io::Result<Self> {
         let ready = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
         Ok(Self {
-            queue: Mutex::new(VecDeque::new()),
+            queue: Guarded::new(VecDeque::new()),
             capacity,
             ready,
         })
@@ -33,7 +34,7 @@ impl<T> Mailbox<T> {
     /// # Errors
     /// Gives the item back when the mailbox is full.
     pub fn push(&self, item: T) -> Result<(), T> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         if queue.len() >= self.capacity {
             return Err(item);
         }
@@ -52,7 +53,7 @@ impl<T> Mailbox<T> {
         if items.is_empty() {
             return;
         }
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         let room = self.capacity.saturating_sub(queue.len());
         queue.extend(items.drain(..room.min(items.len())));
         drop(queue);
@@ -68,7 +69,7 @@ impl<T> Mailbox<T> {
     /// Whether no item waits.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.lock().is_empty()
+        self.queue.lock().is_empty()
     }
 
     /// Takes everything, in order, and rearms the wake-up.
@@ -76,12 +77,7 @@ impl<T> Mailbox<T> {
         // Rearmed before the queue is emptied: an item added in between wakes once too often
         // rather than never. Fails with EAGAIN when nothing woke us.
         self.ready.read().ok();
-        core::mem::take(&mut *self.lock())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<T>> {
-        // The queue is consistent even if a writer panicked: a push is a single step.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        core::mem::take(&mut *self.queue.lock())
     }
 }
 

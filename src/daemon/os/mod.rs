@@ -2,6 +2,7 @@
 
 pub(crate) mod emergency_log;
 pub(crate) mod greeting;
+pub(crate) mod guarded;
 pub(crate) mod listeners;
 pub(crate) mod log;
 pub(crate) mod mailbox;

@@ -6,16 +6,16 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::state_file::{OnDamage, OnFull, StateFile};
+use crate::daemon::os::guarded::Guarded;
 
 /// The default has no file.
 #[derive(Debug, Default)]
 pub(crate) struct Stored<T> {
-    value: Mutex<T>,
+    value: Guarded<T>,
     /// Locked during a change.
-    file: Mutex<Option<StateFile<T>>>,
+    file: Guarded<Option<StateFile<T>>>,
     is_unsaved: AtomicBool,
 }
 
@@ -28,15 +28,15 @@ impl<T: Clone + Default + PartialEq> Stored<T> {
             assume()
         });
         Self {
-            value: Mutex::new(value.unwrap_or_default()),
-            file: Mutex::new((!is_preserved).then_some(file)),
+            value: Guarded::new(value.unwrap_or_default()),
+            file: Guarded::new((!is_preserved).then_some(file)),
             is_unsaved: AtomicBool::new(false),
         }
     }
 
     /// The value, which is locked while the result lives.
     pub(crate) fn get(&self) -> impl Deref<Target = T> {
-        lock(&self.value)
+        self.value.lock()
     }
 
     /// Whether the last write has failed, so that the file may differ from the value.
@@ -49,19 +49,19 @@ impl<T: Clone + Default + PartialEq> Stored<T> {
     /// # Errors
     /// If the value is not durable. The change has then taken effect only under [`OnFull::Retry`].
     pub(crate) fn update<R>(&self, change: impl FnOnce(&mut T) -> R) -> io::Result<R> {
-        let file = lock(&self.file);
+        let file = self.file.lock();
         let mut next = self.get().clone();
         let result = change(&mut next);
         let is_due = next != *self.get() || self.is_unsaved();
         if let Some(file) = file.as_ref().filter(|_| is_due) {
             if file.kind.on_full == OnFull::Retry {
-                lock(&self.value).clone_from(&next);
+                self.value.lock().clone_from(&next);
             }
             let written = file.write(&next);
             self.is_unsaved.store(written.is_err(), Ordering::Relaxed);
             written?;
         }
-        *lock(&self.value) = next;
+        *self.value.lock() = next;
         Ok(result)
     }
 
@@ -82,11 +82,6 @@ impl<V: Clone + PartialEq> Stored<BTreeMap<String, V>> {
             None => drop(all.remove(resource)),
         })
     }
-}
-
-/// The value is replaced as a whole, so it is consistent even if another thread has panicked.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
@@ -20,6 +19,7 @@ use replicator::io::clock;
 
 use crate::daemon::net::request::Answers;
 use crate::daemon::net::wire::Wire;
+use crate::daemon::os::guarded::Guarded;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::outcome::{Outcome, done};
 use crate::daemon::report::progress::Voice;
@@ -102,8 +102,8 @@ pub(super) fn fetch(
     voice: &mut Voice<'_>,
 ) -> io::Result<()> {
     // Two guests may have the same image.
-    static COPYING: Mutex<()> = Mutex::new(());
-    let _alone = COPYING.lock().unwrap_or_else(PoisonError::into_inner);
+    static COPYING: Guarded<()> = Guarded::new(());
+    let _alone = COPYING.lock();
     let (target, len) = (Path::new(path), source.len);
     if target.exists() {
         return Ok(());

@@ -12,7 +12,7 @@
 use std::io;
 use std::path::Path;
 
-use super::operations::Guarded;
+use crate::daemon::os::guarded::Guarded;
 use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
 use crate::daemon::os::stored::Stored;
 use twinblk_control::controller::Automation;

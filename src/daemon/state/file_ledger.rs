@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use replicator::admin::{ErrorReport, FileState, Operation, OperationKind, OperationState};
 use replicator::types::NodeId;
 use ring::digest::SHA256;
 
+use crate::daemon::os::guarded::Guarded;
 use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
 use crate::daemon::os::stored::Stored;
 
@@ -95,8 +96,8 @@ pub(crate) struct FileLedger {
     /// By the [`NodeId`] of the other node.
     nodes: Stored<[FileStates; 3]>,
     /// How the last delivery to each node failed.
-    refusals: Mutex<[Option<ErrorReport>; 3]>,
-    sending: Mutex<()>,
+    refusals: Guarded<[Option<ErrorReport>; 3]>,
+    sending: Guarded<()>,
     has_changed: AtomicBool,
 }
 
@@ -106,8 +107,8 @@ impl FileLedger {
         Self {
             state_dir: state_dir.to_owned(),
             nodes: Stored::open(KIND.at(state_dir, NAME), Default::default),
-            refusals: Mutex::default(),
-            sending: Mutex::default(),
+            refusals: Guarded::default(),
+            sending: Guarded::default(),
             has_changed: AtomicBool::new(false),
         }
     }
@@ -127,8 +128,7 @@ impl FileLedger {
 
     /// Why `other` has not taken them.
     pub(crate) fn refusal(&self, other: NodeId) -> Option<ErrorReport> {
-        let refusal =
-            self.refusals.lock().unwrap_or_else(PoisonError::into_inner)[other.index()].clone();
+        let refusal = self.refusals.lock()[other.index()].clone();
         refusal.filter(|_| !self.owed(other).is_empty())
     }
 
@@ -156,7 +156,7 @@ impl FileLedger {
     }
 
     pub(crate) fn note_refusal(&self, other: NodeId, refusal: Option<ErrorReport>) {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)[other.index()] = refusal;
+        self.refusals.lock()[other.index()] = refusal;
     }
 
     /// Changes the record. If that cannot be made durable, it still counts in this process.
@@ -185,7 +185,7 @@ impl FileLedger {
 
     /// Keeps other threads from sending files. Receiving does not need it, so two nodes can send to each other at once.
     pub(crate) fn lock_for_sending(&self) -> MutexGuard<'_, ()> {
-        self.sending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sending.lock()
     }
 }
 

@@ -8,12 +8,13 @@ use std::fs;
 use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use replicator::types::{Instant, ResourceId};
 
 use twinblk_control::guests::ProcessId;
+
+use crate::daemon::os::guarded::Guarded;
 
 /// Most guardians of one resource: one for the guest's process, and those of processes that are just ending.
 const LINKS_MAX: usize = 4;
@@ -24,7 +25,7 @@ pub(crate) const RELEASE: &[u8] = b"release";
 /// The guardians of one resource.
 #[derive(Debug, Default)]
 pub(crate) struct GuardLinks {
-    state: Mutex<State>,
+    state: Guarded<State>,
 }
 
 #[derive(Debug, Default)]
@@ -73,14 +74,14 @@ impl Link {
 impl GuardLinks {
     /// Until when guests may run; `None` while this node is not active.
     pub(crate) fn until(&self) -> Option<Instant> {
-        self.lock().until
+        self.state.lock().until
     }
 
     /// Sets until when guests may run, and tells the guardians if that has changed; returns whether they were told. A
     /// node that is no longer active tells them nothing: the last value counts. Never blocks: a guardian that does not
     /// run hears of it when it continues, and until then the daemon alone answers for the guest.
     pub(crate) fn set_until(&self, until: Option<Instant>) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.until == until {
             return false;
         }
@@ -96,7 +97,7 @@ impl GuardLinks {
     /// Makes the guardians end without killing their guests, also one that is only being started. That holds until
     /// the next [`Self::find`].
     pub(crate) fn release(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.released = true;
         state
             .links
@@ -105,13 +106,13 @@ impl GuardLinks {
 
     /// Whether the guests of this resource may run whatever becomes of its lease.
     pub(crate) fn is_released(&self) -> bool {
-        self.lock().released
+        self.state.lock().released
     }
 
     /// Tells the last value again to guardians that have missed it. It may not change for long: *for ever* is said only
     /// once.
     pub(crate) fn repeat(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let released = state.released;
         if let Some(until) = state.last_word() {
             state
@@ -122,7 +123,7 @@ impl GuardLinks {
 
     /// Looks for guardians that the previous daemon process left behind.
     pub(crate) fn find(&self, dir: &Path, resource: &str) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if core::mem::take(&mut state.released) {
             // Those that are still there have to hear of the lease again.
             state.links.clear();
@@ -145,12 +146,12 @@ impl GuardLinks {
 
     /// Forgets a guardian that does not listen any more.
     pub(crate) fn forget(&self, path: &Path) {
-        self.lock().links.retain(|link| link.path != path);
+        self.state.lock().links.retain(|link| link.path != path);
     }
 
     /// Connects to the guardian at `path` and tells it the last value; returns whether there is one.
     pub(crate) fn add(&self, path: &Path) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.links.iter().any(|link| link.path == path) {
             return true;
         }
@@ -176,11 +177,6 @@ impl GuardLinks {
         }
         state.links.push(link);
         true
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Each value is set as a whole, so the state is valid even after a panic.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -299,7 +295,7 @@ mod tests {
         let links = GuardLinks::default();
         assert!(links.add(&guardian.dir.join("vm-web.7.8.500")));
         let mut refused = 0;
-        while !links.lock().links[0].missed {
+        while !links.state.lock().links[0].missed {
             refused += 1;
             links.set_until(Some(Instant(refused)));
         }

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use replicator::admin::HistoryEntry;
 use replicator::types::ResourceId;
 
 use super::history_file::{HistoryFile, Line};
+use crate::daemon::os::guarded::Guarded;
 use crate::daemon::os::threads::spawn_named;
 use twinblk_control::controller::RESOURCES_MAX;
 use twinblk_host::config::ResourceConfig;
@@ -34,7 +34,7 @@ enum Request {
 
 /// The decisions of all resources.
 pub(crate) struct History {
-    rings: Mutex<BTreeMap<ResourceId, VecDeque<HistoryEntry>>>,
+    rings: Guarded<BTreeMap<ResourceId, VecDeque<HistoryEntry>>>,
     /// Names of resources that an earlier process wrote about: the voter store has only their ids.
     names: BTreeMap<ResourceId, String>,
     disk: Option<SyncSender<Request>>,
@@ -44,7 +44,7 @@ impl History {
     /// A history in memory only: for tests, and if the state directory takes no file.
     pub(crate) fn in_memory() -> Self {
         Self {
-            rings: Mutex::default(),
+            rings: Guarded::default(),
             names: BTreeMap::new(),
             disk: None,
         }
@@ -90,7 +90,7 @@ impl History {
     }
 
     fn keep(&self, resource: ResourceId, entry: HistoryEntry) {
-        let mut rings = self.lock();
+        let mut rings = self.rings.lock();
         // Limits memory, since resources that were removed are kept, too. Beyond it a decision is only in the files.
         if rings.len() >= RESOURCES_MAX && !rings.contains_key(&resource) {
             return;
@@ -104,7 +104,7 @@ impl History {
 
     /// The newest `count`, oldest first, and whether there were more.
     pub(crate) fn newest(&self, resource: ResourceId, count: usize) -> (Vec<HistoryEntry>, bool) {
-        let rings = self.lock();
+        let rings = self.rings.lock();
         let Some(ring) = rings.get(&resource) else {
             return (Vec::new(), false);
         };
@@ -120,11 +120,6 @@ impl History {
         if disk.try_send(Request::Stop(sender)).is_ok() {
             Wait::new(Timeout::Brief).recv(&ended).known();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ResourceId, VecDeque<HistoryEntry>>> {
-        // Whole entries are pushed: a panic elsewhere leaves nothing half done.
-        self.rings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

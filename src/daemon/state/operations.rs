@@ -1,12 +1,13 @@
 //! The state of `daemon::operations`, which alone changes it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use replicator::admin::{Operation, Problem};
 use replicator::types::{Instant, ResourceId, VolumeId};
 
 use super::board::{Publisher, subject};
+use crate::daemon::os::guarded::Guarded;
 use twinblk_control::controller::EngineReport;
 
 /// What other threads may read without waiting for a disk.
@@ -91,19 +92,5 @@ impl OperationClaims {
     pub(crate) fn note_peer_older(&self, is_older: bool) {
         self.publisher
             .publish(|step| step.operations().is_peer_older = is_older);
-    }
-}
-
-/// A value that stays consistent if a thread panics.
-#[derive(Debug, Default)]
-pub(crate) struct Guarded<T>(Mutex<T>);
-
-impl<T> Guarded<T> {
-    pub(crate) fn new(value: T) -> Self {
-        Self(Mutex::new(value))
-    }
-
-    pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -28,7 +28,7 @@ use replicator::io::clock;
 use replicator::types::Instant;
 
 use super::newer_there::{self, NewerThere};
-use super::operations::Guarded;
+use crate::daemon::os::guarded::Guarded;
 use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
 use crate::daemon::os::stored::Stored;
 use twinblk_control::controller::placement::FAILBACKS_MAX;

@@ -10,8 +10,8 @@ use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
 
 use super::board::{Board, BoardState, Publisher, Step, subject};
-use super::operations::Guarded;
 use super::settings::Settings;
+use crate::daemon::os::guarded::Guarded;
 use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
 use twinblk_control::guests::Hold;
 use twinblk_control::policy::cluster_stop::ClusterStop;

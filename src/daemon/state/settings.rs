@@ -1,7 +1,7 @@
 //! Who this node is, and the configuration that it runs with.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use replicator::admin::Operation;
@@ -14,6 +14,7 @@ use super::operations::OperationClaims;
 use super::power::PowerState;
 use super::resources::Resources;
 use super::workload_handle::WorkloadHandle;
+use crate::daemon::os::guarded::Guarded;
 use twinblk_control::controller::Timing;
 use twinblk_host::config::{
     Config, Extensions, ResourceConfig, ResyncConfig, TimingProfile, VerifyConfig,
@@ -66,11 +67,11 @@ pub(crate) struct Settings {
     started: f64,
     node: NodeId,
     config: Config,
-    live: Mutex<LiveKeys>,
-    resync: Mutex<ResyncConfig>,
-    extensions: Mutex<Arc<Extensions>>,
+    live: Guarded<LiveKeys>,
+    resync: Guarded<ResyncConfig>,
+    extensions: Guarded<Arc<Extensions>>,
     resources: Resources,
-    adjusting: Mutex<()>,
+    adjusting: Guarded<()>,
     ledger: FileLedger,
     operations: OperationClaims,
     files: FileStatus,
@@ -97,11 +98,11 @@ impl Settings {
             invocation,
             started: Duration::from_millis(clock::unix_millis()).as_secs_f64(),
             node,
-            live: Mutex::new(LiveKeys::of(&config)),
-            resync: Mutex::new(config.resync),
+            live: Guarded::new(LiveKeys::of(&config)),
+            resync: Guarded::new(config.resync),
             resources: Resources::new(std::mem::take(&mut config.resources)),
-            extensions: Mutex::default(),
-            adjusting: Mutex::new(()),
+            extensions: Guarded::default(),
+            adjusting: Guarded::new(()),
             config,
         }
     }
@@ -211,29 +212,24 @@ impl Settings {
         )
     }
 
-    fn live(&self) -> MutexGuard<'_, LiveKeys> {
-        // Replaced as a whole, so consistent even if a thread panicked.
-        self.live.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn net_protocol(&self) -> ReplicationProtocol {
-        self.live().protocol
+        self.live.lock().protocol
     }
 
     pub(crate) fn verify(&self) -> VerifyConfig {
-        self.live().verify
+        self.live.lock().verify
     }
 
     /// How many bytes of memory the guests of `node` may have together; `None`: any number.
     pub(crate) fn guest_memory(&self, node: NodeId) -> Option<u64> {
-        self.live().guest_memory_bytes[node.index()]
+        self.live.lock().guest_memory_bytes[node.index()]
     }
 
     /// [`Self::config`] with the keys that have changed since the start.
     pub(crate) fn live_config(&self) -> Config {
         let mut config = self.config.clone();
         config.resync = *self.resync();
-        let live = self.live();
+        let live = self.live.lock();
         config.net.protocol = live.protocol;
         config.verify = live.verify;
         config.log.level.clone_from(&live.log_level);
@@ -255,16 +251,11 @@ impl Settings {
     /// Current `[resync]`, locked. Keep the lock until a new engine has been given these values: a later change
     /// then reaches that engine, too.
     pub(crate) fn resync(&self) -> MutexGuard<'_, ResyncConfig> {
-        self.resync.lock().unwrap_or_else(PoisonError::into_inner)
+        self.resync.lock()
     }
 
     pub(crate) fn extensions(&self) -> Arc<Extensions> {
-        Arc::clone(
-            &self
-                .extensions
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        )
+        Arc::clone(&self.extensions.lock())
     }
 
     pub(crate) fn set_extensions(&self, new: Extensions) {
@@ -272,10 +263,7 @@ impl Settings {
         if self.node().is_data() {
             set_scale(new.timeout_scale());
         }
-        *self
-            .extensions
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
+        *self.extensions.lock() = Arc::new(new);
     }
 
     /// The protocol that a resource is configured with.
@@ -284,13 +272,11 @@ impl Settings {
     }
 
     pub(crate) fn set_live_keys(&self, new: &Config) {
-        *self.live() = LiveKeys::of(new);
+        *self.live.lock() = LiveKeys::of(new);
     }
 
     /// Keeps other threads from changing the settings for as long as the guard lives.
     pub(crate) fn lock_for_adjust(&self) -> MutexGuard<'_, ()> {
-        self.adjusting
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.adjusting.lock()
     }
 }

@@ -11,8 +11,8 @@ use std::time::Duration;
 use replicator::types::ResourceId;
 
 use super::board::{BoardState, GuestBoard, Incoming, Publisher, Received, Step, subject};
-use super::operations::Guarded;
 use super::power::PowerState;
+use crate::daemon::os::guarded::Guarded;
 use twinblk_control::guests::{Arrival, Hold, Stop};
 
 /// What a command can ask of the supervisor.

@@ -1,21 +1,22 @@
 //! The memory that this host has for guests. Drivers claim it; the thread of the guests gives it back.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
+use crate::daemon::os::guarded::Guarded;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::Room;
 
 /// The one [`Room`] of this host. Nobody waits for anything while holding its lock.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SharedRoom(Arc<Mutex<Room>>);
+pub(super) struct SharedRoom(Arc<Guarded<Room>>);
 
 impl SharedRoom {
     pub(super) fn new(limit_bytes: Option<u64>) -> Self {
-        Self(Arc::new(Mutex::new(Room::new(limit_bytes))))
+        Self(Arc::new(Guarded::new(Room::new(limit_bytes))))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Room> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::PIVOTED_EXTENSION;
@@ -14,6 +14,7 @@ use replicator::io::pidfd::PidFd;
 use replicator::types::Instant;
 
 use super::service::RecordFile;
+use crate::daemon::os::guarded::Guarded;
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::state_file;
 use twinblk_control::guests::definition::check_disk;
@@ -199,9 +200,9 @@ fn may_use(pid: i32, socket: &Path) -> bool {
 
 /// The processes that may be a QEMU, as they were at most `age_max` ago. All guests share the answer.
 fn qemus(age_max: Duration) -> io::Result<Arc<[ProcessId]>> {
-    static LAST: Mutex<Option<(Instant, Arc<[ProcessId]>)>> = Mutex::new(None);
+    static LAST: Guarded<Option<(Instant, Arc<[ProcessId]>)>> = Guarded::new(None);
     let asked = clock::now();
-    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = LAST.lock();
     if let Some((began, known)) = &*last
         && began.plus(age_max) >= asked
     {

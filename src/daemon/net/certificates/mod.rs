@@ -10,8 +10,8 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use replicator::io::clock;
@@ -22,6 +22,8 @@ use rustls::server::{
 };
 use rustls::{RootCertStore, crypto, version};
 use twinblk_host::input_file::{self, Cause};
+
+use crate::daemon::os::guarded::Guarded;
 
 pub(crate) use subject::subject_of;
 
@@ -71,7 +73,7 @@ pub enum CertificateError {
 /// The set in force, and the directory that it is reloaded from.
 pub struct Certificates {
     dir: PathBuf,
-    current: Mutex<InForce>,
+    current: Guarded<InForce>,
     /// The last attempt to read the directory again has failed.
     must_retry: AtomicBool,
 }
@@ -96,7 +98,7 @@ impl Certificates {
             .with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
         Self {
             dir: dir.to_owned(),
-            current: Mutex::new(InForce {
+            current: Guarded::new(InForce {
                 config: Arc::new(config),
                 chain: Vec::new(),
                 valid: None,
@@ -118,16 +120,12 @@ impl Certificates {
     }
 
     pub(crate) fn is_unread(&self) -> bool {
-        self.in_force().chain.is_empty()
+        self.current.lock().chain.is_empty()
     }
 
     /// Why clients refuse the set in force, if they do.
     pub(crate) fn doubt(&self) -> Option<String> {
-        self.in_force().doubt.clone()
-    }
-
-    fn in_force(&self) -> MutexGuard<'_, InForce> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock().doubt.clone()
     }
 
     /// Reads the directory again. Connections that exist keep the set that they have.
@@ -156,7 +154,7 @@ impl Certificates {
 
     fn replace(&self) -> Result<Option<CertificateError>, CertificateError> {
         let set = read(&self.dir)?;
-        let mut current = self.in_force();
+        let mut current = self.current.lock();
         match set.doubt {
             // The first set is taken in any case: the clock may be wrong, and there is no better one to keep.
             Some(doubt) if set.chain != current.chain && !current.chain.is_empty() => Err(doubt),
@@ -175,14 +173,14 @@ impl Certificates {
     /// The TLS configuration in force.
     #[must_use]
     pub fn current(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.in_force().config)
+        Arc::clone(&self.current.lock().config)
     }
 
     /// When the server's certificate is valid, and those between it and its authority, in seconds since 1970-01-01
     /// UTC. `None` if clients refuse it at any time.
     #[must_use]
     pub fn valid(&self) -> Option<Range<u64>> {
-        self.in_force().valid.clone()
+        self.current.lock().valid.clone()
     }
 }
 

@@ -22,7 +22,6 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use nix::sys::signal::Signal;
 use replicator::admin::WatchdogStatus;
@@ -33,6 +32,7 @@ use replicator::types::{Instant, ResourceId};
 use super::GUARDIANS;
 use super::guardian::START_PATIENCE;
 use crate::daemon::os::greeting::{NotReady, await_greeting};
+use crate::daemon::os::guarded::Guarded;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::daemon::state::guardian_links::GuardLinks;
 use crate::daemon::state::settings::timing;
@@ -69,7 +69,7 @@ pub(crate) struct Warden {
     wanted: WatchdogMode,
     /// The warden's settings, or why no watchdog is armed.
     terms: Result<Terms, String>,
-    link: Mutex<Option<UnixDatagram>>,
+    link: Guarded<Option<UnixDatagram>>,
     /// A warden runs, or did so a moment ago.
     expected: AtomicBool,
     /// A message has not reached the warden.
@@ -131,7 +131,7 @@ impl Warden {
             state_dir,
             wanted,
             terms,
-            link: Mutex::default(),
+            link: Guarded::default(),
             expected: AtomicBool::new(false),
             missed: AtomicBool::new(false),
         };
@@ -328,7 +328,7 @@ impl Warden {
     }
 
     fn send(&self, word: &Word) -> io::Result<()> {
-        let mut link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut link = self.link.lock();
         let socket = match link.take() {
             Some(socket) => socket,
             None => {

@@ -8,14 +8,15 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+use std::sync::MutexGuard;
 use std::sync::mpsc::sync_channel;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 use nix::unistd::{Gid, User, getgrouplist};
 
 use super::kernel::{entries, text};
+use crate::daemon::os::guarded::Guarded;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use twinblk_control::guests::definition::needs::Need;
 use twinblk_control::policy::readiness::guest::{Fact, Lack, Supply};
@@ -71,8 +72,8 @@ pub(super) fn changed_at(path: &str) -> Option<i64> {
 
 /// The paths whose threads have missed their time, and still wait.
 fn hung() -> MutexGuard<'static, BTreeSet<String>> {
-    static HUNG: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    HUNG.lock().unwrap_or_else(PoisonError::into_inner)
+    static HUNG: Guarded<BTreeSet<String>> = Guarded::new(BTreeSet::new());
+    HUNG.lock()
 }
 
 fn unless_hung<T: Send + 'static>(
