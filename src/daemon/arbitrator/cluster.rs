@@ -14,11 +14,11 @@ use super::control::Entrance;
 use super::ports::{Port, Ports};
 use super::shared::lock;
 use crate::daemon::Program;
+use crate::daemon::monitors::key_rotation::KeyMonitor;
 use crate::daemon::monitors::listeners::ListenerMonitor;
 use crate::daemon::monitors::problems::self_check::SelfCheck;
 use crate::daemon::monitors::scheduler::Monitor;
 use crate::daemon::net::binding::How;
-use crate::daemon::net::security::LogRateLimiter;
 use crate::daemon::net::udp::Carrier;
 use crate::daemon::os::listeners::{InheritedSockets, KeptListeners};
 use crate::daemon::os::log;
@@ -30,10 +30,9 @@ use crate::daemon::rpc::control_socket::CONTROL_SOCKET;
 use crate::daemon::runtime::args::Flags;
 use crate::daemon::runtime::handles::Handles;
 use crate::daemon::runtime::running::{
-    addresses_of_others, controller_settings, failed, listener_monitor, make_controller,
+    addresses_of_others, controller_settings, failed, make_controller,
 };
 use crate::daemon::runtime::start::{NodeFiles, log_warnings, site};
-use crate::daemon::state::board::{Publisher, subject};
 
 /// A cluster that is served.
 pub(super) struct Cluster {
@@ -47,9 +46,7 @@ pub(super) struct Cluster {
     /// Locked by the thread that writes to it.
     pub(super) store: Mutex<Watched>,
     pub(super) entrance: Entrance,
-    /// Limits how often it is logged that its keys cannot be replaced.
-    pub(super) keys_logged: LogRateLimiter,
-    pub(super) keys: Publisher<subject::Keys>,
+    keys: Option<KeyMonitor>,
     /// Has the metrics, which only the first cluster serves. `None` once the cluster is closed.
     listeners: Mutex<Option<ListenerMonitor>>,
     /// With the time of its next pass.
@@ -103,24 +100,17 @@ impl Cluster {
         let entrance = Entrance::new(&node, further.clone())
             .map_err(|error| errors::directory_refusal(&flags.run_dir, &error))?;
         let publishers = node.monitor_publishers.take();
-        let listeners = listener_monitor(&node, optional);
-        let self_check = SelfCheck::new(
-            &node.settings,
-            &node.board,
-            publishers.self_check,
-            &node.quorum,
-            &node.reporter,
-            &node.peers,
-        );
+        let listeners = ListenerMonitor::new(&node.for_monitors(), &node.process, optional);
+        let self_check = SelfCheck::new(&node.settings, publishers.self_check);
         let cluster = Self {
             key: node.settings.cluster(),
             further,
-            keys: publishers.keys,
+            keys: (node.security.clone())
+                .map(|security| KeyMonitor::new(publishers.keys, security)),
             node,
             ports,
             store: Mutex::new(Watched::new(store)),
             entrance,
-            keys_logged: LogRateLimiter::new(),
             listeners: Mutex::new(Some(listeners)),
             self_check: Mutex::new((self_check, clock::now())),
             _run_lock: run_lock,
@@ -130,12 +120,16 @@ impl Cluster {
 
     /// Runs the monitors that an arbitrator has in common with a data node. It may wait for a disk.
     pub(super) fn monitor(&self) {
+        let node = self.node.for_monitors();
+        if let Some(keys) = &self.keys {
+            keys.check(&node.settings);
+        }
         if let Some(listeners) = &mut *lock(&self.listeners) {
-            listeners.run();
+            listeners.run(&node);
         }
         let (self_check, due) = &mut *lock(&self.self_check);
         if clock::now() >= *due {
-            self_check.run();
+            self_check.run(&node);
             *due = clock::now().plus(self_check.interval());
         }
     }

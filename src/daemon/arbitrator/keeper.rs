@@ -21,7 +21,6 @@ use super::ports::Ports;
 use super::shared::{CLUSTERS_MAX, Shared};
 use super::stores::try_if_due;
 use crate::daemon::Program;
-use crate::daemon::monitors::key_rotation;
 use crate::daemon::net::security::LogRateLimiter;
 use crate::daemon::os::log::about_cluster;
 use crate::daemon::os::polling::poll_until;
@@ -221,14 +220,6 @@ impl Keeper {
                     findings: findings::of_arbitrator(&notifier.silent_nodes()),
                     ..Observation::default()
                 });
-                if let Some(security) = &cluster.node.security {
-                    key_rotation::check(
-                        &cluster.node.settings,
-                        &cluster.keys,
-                        security,
-                        &cluster.keys_logged,
-                    );
-                }
                 cluster.monitor();
             });
         }

@@ -1,17 +1,15 @@
 //! Brings applied files and backup events to nodes that were away, and learns in which files the nodes agree.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
 
-use super::scheduler::Monitor;
+use super::scheduler::{Monitor, Node};
 use crate::daemon::commands::apply::files::{note_versions, others};
 use crate::daemon::commands::apply::send::deliver;
 use crate::daemon::commands::backup::BackupSender;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::BoardState;
 use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::settings::Settings;
 
@@ -22,10 +20,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Compares the files with each other node while they may differ.
+#[derive(Default)]
 pub(crate) struct AppliedFilesMonitor {
-    settings: Arc<Settings>,
-    board: Board,
-    peers: Arc<PeerClient>,
     /// Which nodes were heard at the last pass.
     seen: [bool; 3],
     is_pending: bool,
@@ -35,17 +31,9 @@ pub(crate) struct AppliedFilesMonitor {
 }
 
 impl AppliedFilesMonitor {
-    pub(crate) fn new(settings: &Arc<Settings>, board: &Board, peers: &Arc<PeerClient>) -> Self {
+    pub(crate) fn new(settings: &Settings) -> Self {
         note_versions(settings);
-        Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
-            peers: Arc::clone(peers),
-            seen: [false; 3],
-            is_pending: false,
-            logged: Default::default(),
-            backups: BackupSender::default(),
-        }
+        Self::default()
     }
 }
 
@@ -54,10 +42,6 @@ fn seen(board: &BoardState) -> [bool; 3] {
 }
 
 impl Monitor for AppliedFilesMonitor {
-    fn name(&self) -> &'static str {
-        "applied-files"
-    }
-
     fn interval(&self) -> Duration {
         match self.is_pending {
             true => RETRY_INTERVAL,
@@ -65,23 +49,23 @@ impl Monitor for AppliedFilesMonitor {
         }
     }
 
-    fn has_news(&self, board: &BoardState) -> bool {
-        self.settings.ledger().has_changed() || seen(board) != self.seen
+    fn has_news(&self, settings: &Settings, board: &BoardState) -> bool {
+        settings.ledger().has_changed() || seen(board) != self.seen
     }
 
-    fn run(&mut self) {
-        let (settings, ledger) = (&*self.settings, self.settings.ledger());
+    fn run(&mut self, node: &Node) {
+        let (settings, ledger) = (&*node.settings, node.settings.ledger());
         let alone = ledger.lock_for_sending();
         ledger.note_compared();
-        self.seen = self.board.read(seen);
-        self.is_pending = self.board.read(|board| !board.file_conflicts.is_empty());
+        self.seen = node.board.read(seen);
+        self.is_pending = node.board.read(|board| !board.file_conflicts.is_empty());
         for other in others(settings).filter(|it| self.seen[it.index()]) {
             let files = ledger.of(other);
             let has_offers = files.values().any(|it| it.offer.is_some());
             if !has_offers && !self.is_pending && files.values().all(|it| it.bases.len() <= 1) {
                 continue;
             }
-            let refusal = deliver(settings, &self.board, &self.peers, other).err();
+            let refusal = deliver(settings, &node.board, &node.peers, other).err();
             let refusal = refusal.filter(|_| has_offers);
             // A version that cannot receive files refuses them until it is upgraded.
             let is_older = |it: &ErrorReport| it.id == ErrorId::BadRequest.code();
@@ -96,7 +80,7 @@ impl Monitor for AppliedFilesMonitor {
         }
         drop(alone);
         match self.seen[settings.peer().index()] {
-            true => self.is_pending |= self.backups.send(settings, &self.peers),
+            true => self.is_pending |= self.backups.send(settings, &node.peers),
             // It may return with an empty state directory.
             false => self.backups = BackupSender::default(),
         }

@@ -16,12 +16,11 @@ use replicator::io::clock;
 use replicator::types::{DiskState, GuestPhase, Instant, Role, ViewNumber};
 
 use self::worker::{BackupWorker, WorkerState};
-use super::scheduler::{IDLE, Monitor};
+use super::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::commands::backup::{self, Pending};
 use crate::daemon::operations::report::is_scratch;
 use crate::daemon::operations::store;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::{Board, BoardState, GuestBoard};
+use crate::daemon::state::board::{BoardState, GuestBoard};
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::{Extensions, ResourceConfig, shortest_interval};
@@ -68,9 +67,6 @@ struct Attempt {
 }
 
 pub(crate) struct BackupMonitor {
-    settings: Arc<Settings>,
-    board: Board,
-    peers: Arc<PeerClient>,
     /// The tables at the last pass.
     tables: Arc<Extensions>,
     /// Of the resources with a pending backup.
@@ -82,11 +78,8 @@ pub(crate) struct BackupMonitor {
 }
 
 impl BackupMonitor {
-    pub(crate) fn new(settings: &Arc<Settings>, board: &Board, peers: &Arc<PeerClient>) -> Self {
+    pub(crate) fn new(settings: &Settings) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
-            peers: Arc::clone(peers),
             tables: settings.extensions(),
             attempts: BTreeMap::new(),
             stalled: BTreeMap::new(),
@@ -95,22 +88,22 @@ impl BackupMonitor {
     }
 
     /// `None` unless a backup is pending, and this host has the data for it.
-    fn situation(&self, resource: &ResourceConfig) -> Option<Situation> {
+    fn situation(&self, node: &Node, resource: &ResourceConfig) -> Option<Situation> {
         let (name, id) = (&resource.name, resource.id());
-        if is_scratch(&self.board, name) {
+        if is_scratch(&node.board, name) {
             return None;
         }
-        let (schedule, plan) = self
+        let (schedule, plan) = node
             .settings
             .extensions()
             .backup_of(Some(name))
             .plan(name)?;
-        let view = self
+        let view = node
             .board
             .read(|board| board.controller_state(id)?.view)
             .filter(|it| !it.is_end())?;
-        let pending = backup::pending(&self.settings, name, schedule)?;
-        self.board.read(|board| {
+        let pending = backup::pending(&node.settings, name, schedule)?;
+        node.board.read(|board| {
             let engine = &board.shard_state(id)?.engine;
             (engine.disk == DiskState::UpToDate && !board.stopping).then_some(Situation {
                 plan,
@@ -124,8 +117,8 @@ impl BackupMonitor {
     }
 
     /// Whether the host or the cluster shuts down. A backup that ends meanwhile has not failed.
-    fn is_shutting_down(&self) -> bool {
-        self.board.read(|board| {
+    fn is_shutting_down(&self, node: &Node) -> bool {
+        node.board.read(|board| {
             let held_until = board.operations.backups_held_until;
             board.power.is_stopped() || held_until.is_some_and(|it| clock::now() < it)
         })
@@ -134,21 +127,26 @@ impl BackupMonitor {
     /// Returns the attempt to remember; none while its worker is stalled.
     fn try_backup(
         &mut self,
+        node: &Node,
         resource: &ResourceConfig,
         earlier: Option<Attempt>,
     ) -> Option<Attempt> {
-        let (name, situation, now) = (&resource.name, self.situation(resource)?, clock::now());
+        let (name, situation, now) = (
+            &resource.name,
+            self.situation(node, resource)?,
+            clock::now(),
+        );
         let due_unix_seconds = situation.pending.due_unix_seconds;
         // The Secondary's time does not begin anew with each due time, or a Primary would never step in for an hourly one.
         let first = (earlier.as_ref())
             .filter(|it| it.situation.has_same_roles(&situation))
             .map_or(now, |it| it.first);
         let repeated = earlier.as_ref().filter(|it| it.situation == situation);
-        let records = store::records(&self.board);
+        let records = store::records(&node.board);
         let due = (name.as_str(), due_unix_seconds);
         if repeated.is_some_and(|it| now.since(it.last) < it.pause)
-            || must_wait(&records, self.settings.name(), due, clock::unix_millis())
-            || self.is_shutting_down()
+            || must_wait(&records, node.settings.name(), due, clock::unix_millis())
+            || self.is_shutting_down(node)
         {
             return earlier;
         }
@@ -164,12 +162,12 @@ impl BackupMonitor {
             last: now,
             pause,
         };
-        let mut worker = match BackupWorker::start(&self.settings, &self.board, &job) {
+        let mut worker = match BackupWorker::start(&node.settings, &node.board, &job) {
             Ok(worker) => worker,
-            Err(report) => return self.conclude(name, attempt, Err(report)),
+            Err(report) => return self.conclude(node, name, attempt, Err(report)),
         };
         loop {
-            match worker.poll(WORKER_POLL_INTERVAL, self.is_shutting_down()) {
+            match worker.poll(WORKER_POLL_INTERVAL, self.is_shutting_down(node)) {
                 WorkerState::Works => {}
                 WorkerState::Stalled => {
                     self.stalled.insert(name.clone(), (worker, attempt));
@@ -179,16 +177,17 @@ impl BackupMonitor {
             }
         }
         attempt.pause = pause_after(pause, clock::now().since(now));
-        self.conclude(name, attempt, worker.finish())
+        self.conclude(node, name, attempt, worker.finish())
     }
 
     fn conclude(
         &self,
+        node: &Node,
         resource: &str,
         mut attempt: Attempt,
         result: Result<(), ErrorReport>,
     ) -> Option<Attempt> {
-        if self.is_shutting_down() {
+        if self.is_shutting_down(node) {
             return None;
         }
         if let Err(report) = result {
@@ -198,8 +197,8 @@ impl BackupMonitor {
                 report.what,
                 report.why
             );
-            let event = BackupEvent::failed(self.settings.name(), &report);
-            backup::announce(&self.settings, &self.peers, resource, event);
+            let event = BackupEvent::failed(node.settings.name(), &report);
+            backup::announce(&node.settings, &node.peers, resource, event);
             attempt.situation.pending.has_failed = true;
         }
         attempt.last = clock::now();
@@ -207,10 +206,10 @@ impl BackupMonitor {
     }
 
     /// Concludes the attempts whose workers were stalled, and have ended since.
-    fn collect_stalled(&mut self) {
+    fn collect_stalled(&mut self, node: &Node) {
         for (name, (mut worker, attempt)) in std::mem::take(&mut self.stalled) {
-            if worker.poll(Duration::ZERO, self.is_shutting_down()) == WorkerState::Over {
-                let attempt = self.conclude(&name, attempt, worker.finish());
+            if worker.poll(Duration::ZERO, self.is_shutting_down(node)) == WorkerState::Over {
+                let attempt = self.conclude(node, &name, attempt, worker.finish());
                 self.attempts.extend(attempt.map(|it| (name, it)));
             } else {
                 self.stalled.insert(name, (worker, attempt));
@@ -220,14 +219,14 @@ impl BackupMonitor {
 
     /// Whether this host has become Primary, and the resource's users may not have opened it yet. On disks without
     /// snapshots, a backup that began now would keep them out until its end. A cluster stop counts, too.
-    fn awaits_users(&mut self, resource: &ResourceConfig, is_new_table: bool) -> bool {
-        if self.board.read(|board| board.power.is_stopped()) {
+    fn awaits_users(&mut self, node: &Node, resource: &ResourceConfig, is_new_table: bool) -> bool {
+        if node.board.read(|board| board.power.is_stopped()) {
             self.settled_at.remove(&resource.name);
             return true;
         }
-        if !self.board.read(|board| serves(board, resource)) {
+        if !node.board.read(|board| serves(board, resource)) {
             self.settled_at.remove(&resource.name);
-            return self.board.engine(resource, |it| it.role == Role::Primary);
+            return node.board.engine(resource, |it| it.role == Role::Primary);
         }
         let now = clock::now();
         let settled_at = self
@@ -239,7 +238,7 @@ impl BackupMonitor {
             *settled_at = now;
         }
         let starts = |board: &BoardState| may_start(&board.known(resource.id()).guest);
-        now < *settled_at || resource.guest.is_some() && self.board.read(starts)
+        now < *settled_at || resource.guest.is_some() && node.board.read(starts)
     }
 }
 
@@ -289,10 +288,6 @@ fn may_start(guest: &GuestBoard) -> bool {
 }
 
 impl Monitor for BackupMonitor {
-    fn name(&self) -> &'static str {
-        "backups"
-    }
-
     fn interval(&self) -> Duration {
         match *self.tables == Extensions::default() && self.stalled.is_empty() {
             true => IDLE,
@@ -300,26 +295,27 @@ impl Monitor for BackupMonitor {
         }
     }
 
-    fn has_news(&self, _board: &BoardState) -> bool {
-        !Arc::ptr_eq(&self.tables, &self.settings.extensions())
+    fn has_news(&self, settings: &Settings, _board: &BoardState) -> bool {
+        !Arc::ptr_eq(&self.tables, &settings.extensions())
     }
 
-    fn run(&mut self) {
-        let old = std::mem::replace(&mut self.tables, self.settings.extensions());
-        let mut resources = self.settings.resources().all();
+    fn run(&mut self, node: &Node) {
+        let old = std::mem::replace(&mut self.tables, node.settings.extensions());
+        let mut resources = node.settings.resources().all();
         resources.sort_by_key(|it| it.priority);
-        self.collect_stalled();
+        self.collect_stalled(node);
         let mut earlier = std::mem::take(&mut self.attempts);
         for resource in resources {
             let name = Some(resource.name.as_str());
             if self.awaits_users(
+                node,
                 &resource,
                 old.backup_of(name) != self.tables.backup_of(name),
             ) || self.stalled.contains_key(&resource.name)
             {
                 continue;
             }
-            let attempt = self.try_backup(&resource, earlier.remove(&resource.name));
+            let attempt = self.try_backup(node, &resource, earlier.remove(&resource.name));
             self.attempts
                 .extend(attempt.map(|it| (resource.name.clone(), it)));
         }

@@ -11,11 +11,10 @@ use replicator::admin::{Problem, rfc3339_seconds};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId, ViewNumber};
 
-use super::scheduler::{IDLE, Monitor};
+use super::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::commands::guest::start_guard::record_state;
 use crate::daemon::commands::guest::state::{GuestState, Stamp, Transfer};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::BoardState;
 use crate::daemon::state::guest_state::{StateCopies, is_heard, primary_of};
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
@@ -33,11 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Keeps the state of guests with `replicate-state` equal on both hosts.
 pub(crate) struct GuestStateMonitor {
-    settings: Arc<Settings>,
-    board: Board,
     copies: Arc<StateCopies>,
-    peers: Arc<PeerClient>,
-    history: Arc<History>,
     watches: BTreeMap<(ResourceId, String), Watch>,
     /// The version of the configured resources at the last pass.
     followed: Option<u64>,
@@ -65,19 +60,9 @@ struct Watch {
 }
 
 impl GuestStateMonitor {
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
-        copies: &Arc<StateCopies>,
-        peers: &Arc<PeerClient>,
-        history: &Arc<History>,
-    ) -> Self {
+    pub(crate) fn new(copies: &Arc<StateCopies>) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             copies: Arc::clone(copies),
-            peers: Arc::clone(peers),
-            history: Arc::clone(history),
             watches: BTreeMap::new(),
             followed: None,
         }
@@ -85,10 +70,6 @@ impl GuestStateMonitor {
 }
 
 impl Monitor for GuestStateMonitor {
-    fn name(&self) -> &'static str {
-        "guest-state"
-    }
-
     fn interval(&self) -> Duration {
         match self.watches.is_empty() {
             true => IDLE,
@@ -96,27 +77,27 @@ impl Monitor for GuestStateMonitor {
         }
     }
 
-    fn has_news(&self, _board: &BoardState) -> bool {
-        self.followed != Some(self.settings.resources().version())
+    fn has_news(&self, settings: &Settings, _board: &BoardState) -> bool {
+        self.followed != Some(settings.resources().version())
     }
 
-    fn run(&mut self) {
+    fn run(&mut self, node: &Node) {
         // Before the resources, so that a change in between is followed next time.
-        self.followed = Some(self.settings.resources().version());
+        self.followed = Some(node.settings.resources().version());
         let mut known = core::mem::take(&mut self.watches);
-        for resource in self.settings.resources().all() {
+        for resource in node.settings.resources().all() {
             if let Some(transfer) =
-                Transfer::of(&self.settings, &self.board, &self.peers, &resource)
+                Transfer::of(&node.settings, &node.board, &node.peers, &resource)
             {
                 let key = (resource.id(), transfer.domain.to_owned());
                 let mut watch = known.remove(&key).unwrap_or_default();
-                watch.report_failover(&transfer, &self.history);
-                watch.check(&transfer, &self.history, &self.copies);
+                watch.report_failover(&transfer, &node.history);
+                watch.check(&transfer, &node.history, &self.copies);
                 self.watches.insert(key, watch);
             }
         }
         for (id, _) in known.into_keys() {
-            if self.board.read(|board| board.resources.contains_key(&id)) {
+            if node.board.read(|board| board.resources.contains_key(&id)) {
                 self.copies.note_problem(id, None);
             }
         }

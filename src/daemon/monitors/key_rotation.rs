@@ -9,7 +9,7 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
 
-use super::scheduler::Monitor;
+use super::scheduler::{Monitor, Node};
 use crate::daemon::net::security::{LogRateLimiter, Security};
 use crate::daemon::state::board::{Publisher, subject};
 use crate::daemon::state::settings::Settings;
@@ -23,77 +23,58 @@ const TELL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Follows a replacement of the keys.
 pub(crate) struct KeyMonitor {
-    settings: Arc<Settings>,
     publisher: Publisher<subject::Keys>,
     security: Arc<Security>,
     told: LogRateLimiter,
 }
 
 impl KeyMonitor {
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        publisher: Publisher<subject::Keys>,
-        security: Arc<Security>,
-    ) -> Self {
+    pub(crate) fn new(publisher: Publisher<subject::Keys>, security: Arc<Security>) -> Self {
         Self {
-            settings: Arc::clone(settings),
             publisher,
             security,
             told: LogRateLimiter::new(),
         }
     }
+
+    /// Checks once.
+    pub(crate) fn check(&self, settings: &Settings) {
+        if let Err(report) = self.look(settings)
+            && self.told.is_due(clock::now(), TELL_INTERVAL)
+        {
+            tracing::error!(id = report.id, "{} ({})", report.what, report.why);
+        }
+    }
+
+    fn look(&self, settings: &Settings) -> Result<(), ErrorReport> {
+        if self.security.is_outdated() {
+            self.security.reload(&settings.config().cluster)?;
+            tracing::info!("{}", words(&self.security));
+        }
+        let missing = self.security.without_next_keys();
+        if missing.as_ref().is_some_and(Vec::is_empty) {
+            match files::replace(settings.state_dir()) {
+                // An operator was faster.
+                Ok(()) | Err(KeysError::Missing(_)) => {}
+                Err(error) => return Err(unreplaced(&error)),
+            }
+            self.security.reload(&settings.config().cluster)?;
+            tracing::info!("{}", words(&self.security));
+        }
+        let missing = self.security.without_next_keys().unwrap_or_default();
+        self.publisher.set(|step| step.without_next_keys(), missing);
+        Ok(())
+    }
 }
 
 impl Monitor for KeyMonitor {
-    fn name(&self) -> &'static str {
-        "keys"
-    }
-
     fn interval(&self) -> Duration {
         LOOK_EVERY
     }
 
-    fn run(&mut self) {
-        check(&self.settings, &self.publisher, &self.security, &self.told);
+    fn run(&mut self, node: &Node) {
+        self.check(&node.settings);
     }
-}
-
-/// Checks once. `told` limits how often a failure is logged.
-pub(crate) fn check(
-    settings: &Settings,
-    publisher: &Publisher<subject::Keys>,
-    security: &Security,
-    told: &LogRateLimiter,
-) {
-    if let Err(report) = look(settings, publisher, security)
-        && told.is_due(clock::now(), TELL_INTERVAL)
-    {
-        tracing::error!(id = report.id, "{} ({})", report.what, report.why);
-    }
-}
-
-fn look(
-    settings: &Settings,
-    publisher: &Publisher<subject::Keys>,
-    security: &Security,
-) -> Result<(), ErrorReport> {
-    if security.is_outdated() {
-        security.reload(&settings.config().cluster)?;
-        tracing::info!("{}", words(security));
-    }
-    let missing = security.without_next_keys();
-    if missing.as_ref().is_some_and(Vec::is_empty) {
-        match files::replace(settings.state_dir()) {
-            // An operator was faster.
-            Ok(()) | Err(KeysError::Missing(_)) => {}
-            Err(error) => return Err(unreplaced(&error)),
-        }
-        security.reload(&settings.config().cluster)?;
-        tracing::info!("{}", words(security));
-    }
-    let missing = security.without_next_keys().unwrap_or_default();
-    publisher.set(|step| step.without_next_keys(), missing);
-    Ok(())
 }
 
 fn unreplaced(error: &KeysError) -> ErrorReport {

@@ -7,15 +7,12 @@ use std::time::Duration;
 use replicator::admin::{Code, Problem, Severity};
 use replicator::types::Role;
 
-use super::scheduler::Monitor;
-use crate::daemon::commands::query::status::Reporter;
+use super::scheduler::{Monitor, Node};
 use crate::daemon::net::binding;
 use crate::daemon::preflight::listener::{OptionalListener, Purpose, Shortfall};
 use crate::daemon::preflight::start::Optional;
 use crate::daemon::report::metrics::Server;
-use crate::daemon::state::board::Board;
 use crate::daemon::state::process_status::{Lack, ProcessStatus};
-use crate::daemon::state::settings::Settings;
 
 /// The first pause between attempts: a killed predecessor releases its addresses within moments. It doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
@@ -26,10 +23,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Owns the listeners until they are open, and then the server of the metrics.
 pub(crate) struct ListenerMonitor {
-    settings: Arc<Settings>,
-    board: Board,
     process: Arc<ProcessStatus>,
-    reporter: Arc<Reporter>,
     closed: Vec<OptionalListener>,
     /// What else the start has lacked. It has problems of its own.
     others: Vec<Lack>,
@@ -40,10 +34,8 @@ pub(crate) struct ListenerMonitor {
 impl ListenerMonitor {
     /// Publishes what the start has lacked. Call it before the first `status` can be asked.
     pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
+        node: &Node,
         process: &Arc<ProcessStatus>,
-        reporter: &Arc<Reporter>,
         Optional {
             listeners,
             shortfalls,
@@ -64,40 +56,37 @@ impl ListenerMonitor {
             problem: None,
         };
         let mut monitor = Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             process: Arc::clone(process),
-            reporter: Arc::clone(reporter),
             closed: listeners,
             others: shortfalls.into_iter().map(lack).collect(),
             metrics: None,
             pause: PAUSE_MIN,
         };
-        monitor.publish();
+        monitor.publish(node);
         monitor
     }
 
     /// Puts the listeners that have opened to use, and reports the others.
-    fn publish(&mut self) {
+    fn publish(&mut self, node: &Node) {
         let mut lacking = self.others.clone();
         for listener in std::mem::take(&mut self.closed) {
             if listener.shortfalls().is_empty() {
-                self.put_to_use(listener);
+                self.put_to_use(node, listener);
                 continue;
             }
             lacking.extend(listener.shortfalls().iter().map(|it| Lack {
                 need: it.need.clone(),
-                problem: Some(self.problem(&listener, it)),
+                problem: Some(self.problem(node, &listener, it)),
             }));
             self.closed.push(listener);
         }
         self.process.note_lacking(lacking);
     }
 
-    fn put_to_use(&mut self, listener: OptionalListener) {
+    fn put_to_use(&mut self, node: &Node, listener: OptionalListener) {
         let address = listener.address();
         if matches!(listener.purpose(), Purpose::Metrics { .. }) {
-            let source = Arc::clone(&self.reporter);
+            let source = Arc::clone(&node.reporter);
             match listener
                 .into_socket()
                 .map(|it| Server::start(it, source))
@@ -121,14 +110,15 @@ impl ListenerMonitor {
 
     fn problem(
         &self,
+        node: &Node,
         listener: &OptionalListener,
         Shortfall { need, cause }: &Shortfall,
     ) -> Problem {
         let serves = || {
-            let resources = self.settings.resources().all();
+            let resources = node.settings.resources().all();
             resources
                 .iter()
-                .any(|it| self.board.engine(it, |it| it.role == Role::Primary))
+                .any(|it| node.board.engine(it, |it| it.role == Role::Primary))
         };
         let severity = match listener.purpose() {
             Purpose::Metrics { is_default: true } => Severity::Note,
@@ -136,7 +126,7 @@ impl ListenerMonitor {
             Purpose::Nbd { .. } if serves() => Severity::Critical,
             Purpose::Metrics { .. } | Purpose::Nbd { .. } => Severity::Warning,
         };
-        let (name, consequence) = (self.settings.name(), need.consequence());
+        let (name, consequence) = (node.settings.name(), need.consequence());
         let what = format!("{name} does {consequence}: {}: {}", cause.what, cause.why);
         let problem = Problem::new(Code::ListenerClosed, what).steps(&cause.next);
         Problem {
@@ -147,10 +137,6 @@ impl ListenerMonitor {
 }
 
 impl Monitor for ListenerMonitor {
-    fn name(&self) -> &'static str {
-        "listeners"
-    }
-
     fn interval(&self) -> Duration {
         match self.closed.is_empty() {
             true => IDLE_INTERVAL,
@@ -158,7 +144,7 @@ impl Monitor for ListenerMonitor {
         }
     }
 
-    fn run(&mut self) {
+    fn run(&mut self, node: &Node) {
         if self.closed.is_empty() {
             return;
         }
@@ -166,6 +152,6 @@ impl Monitor for ListenerMonitor {
             listener.open(binding::listen_at);
         }
         self.pause = PAUSE_MAX.min(self.pause * 2);
-        self.publish();
+        self.publish(node);
     }
 }

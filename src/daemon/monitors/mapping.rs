@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use replicator::types::{ResourceId, VolumeId};
 
-use super::scheduler::{IDLE, Monitor};
+use super::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::mapping::{Mapper, claims};
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::BoardState;
+use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::mapping::Volume;
 
 /// For what the board does not show: a step that failed, or a device that was closed or disconnected by others.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct MappingMonitor {
-    board: Board,
     mapper: Arc<Mapper>,
     /// As they were before the last pass.
     claims: Vec<(ResourceId, VolumeId, Volume)>,
@@ -22,9 +22,8 @@ pub(crate) struct MappingMonitor {
 }
 
 impl MappingMonitor {
-    pub(crate) fn new(board: &Board, mapper: &Arc<Mapper>) -> Self {
+    pub(crate) fn new(mapper: &Arc<Mapper>) -> Self {
         Self {
-            board: board.clone(),
             mapper: Arc::clone(mapper),
             claims: Vec::new(),
             interval: Duration::ZERO,
@@ -33,20 +32,16 @@ impl MappingMonitor {
 }
 
 impl Monitor for MappingMonitor {
-    fn name(&self) -> &'static str {
-        "mapping"
-    }
-
     fn interval(&self) -> Duration {
         self.interval
     }
 
-    fn has_news(&self, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
         claims(board) != self.claims
     }
 
-    fn run(&mut self) {
-        self.claims = self.board.read(claims);
+    fn run(&mut self, node: &Node) {
+        self.claims = node.board.read(claims);
         self.interval = match self.mapper.reconcile() {
             true => INTERVAL,
             false => IDLE,

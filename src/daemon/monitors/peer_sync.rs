@@ -3,12 +3,11 @@
 //! A guest is stopped while the peer reboots, and the peer must know that before it takes over. The rules for merging
 //! are in `operations/reconcile.rs` and `commands/power/exchange.rs`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::PowerReport;
 
-use super::scheduler::{IDLE, Monitor};
+use super::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::commands::guest::probe::end_stop_if_running;
 use crate::daemon::commands::power::Power;
 use crate::daemon::commands::power::exchange::exchange;
@@ -16,10 +15,7 @@ use crate::daemon::operations::reconcile::{self, PeerError, is_peer_seen};
 use crate::daemon::operations::{
     Operations, incomplete, record_half_written, store, unlock_in_use,
 };
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::BoardState;
 use crate::daemon::state::power::{merge_intents, save_intents};
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::Input;
@@ -36,11 +32,6 @@ pub(crate) enum Records {
 
 pub(crate) struct PeerSync {
     records: Records,
-    settings: Arc<Settings>,
-    board: Board,
-    quorum: Arc<QuorumHandle>,
-    shards: Arc<Shards>,
-    peers: Arc<PeerClient>,
     /// As of the last pass.
     seen: Option<Trigger>,
     is_pending: bool,
@@ -56,28 +47,16 @@ struct Trigger {
 }
 
 impl PeerSync {
-    pub(crate) fn new(
-        records: Records,
-        settings: &Arc<Settings>,
-        board: &Board,
-        quorum: &Arc<QuorumHandle>,
-        shards: &Arc<Shards>,
-        peers: &Arc<PeerClient>,
-    ) -> Self {
+    pub(crate) fn new(records: Records) -> Self {
         Self {
             records,
-            settings: Arc::clone(settings),
-            board: board.clone(),
-            quorum: Arc::clone(quorum),
-            shards: Arc::clone(shards),
-            peers: Arc::clone(peers),
             // Only operations may have left work from before the daemon's start.
             seen: (records == Records::Power).then(Trigger::default),
             is_pending: false,
         }
     }
 
-    fn trigger(&self, board: &BoardState) -> Trigger {
+    fn trigger(&self, settings: &Settings, board: &BoardState) -> Trigger {
         let (news, needs_polling) = match self.records {
             Records::Power => (board.power.news, false),
             Records::Operations => {
@@ -91,14 +70,14 @@ impl PeerSync {
         };
         Trigger {
             news,
-            is_peer_seen: is_peer_seen(&self.settings, board),
+            is_peer_seen: is_peer_seen(settings, board),
             needs_polling,
         }
     }
 
     /// Brings this host's records up to date, and stores them. Returns whether that is complete.
-    fn settle(&self) -> bool {
-        let (settings, board) = (&*self.settings, &self.board);
+    fn settle(&self, node: &Node) -> bool {
+        let (settings, board) = (&*node.settings, &node.board);
         match self.records {
             Records::Power => {
                 for resource in settings.resources().all() {
@@ -110,84 +89,35 @@ impl PeerSync {
                 if board.read(|board| board.operations.store_error.is_some()) {
                     store::save_again(settings, board);
                 }
-                record_half_written(settings, board, &self.shards);
-                unlock_in_use(settings, board, &self.shards);
-                self.deliver_adds()
+                record_half_written(settings, board, &node.shards);
+                unlock_in_use(settings, board, &node.shards);
+                deliver_adds(node)
             }
         }
     }
 
-    fn exchange(&self, is_peer_seen: bool) -> Result<(), PeerError> {
+    fn exchange(&self, node: &Node, is_peer_seen: bool) -> Result<(), PeerError> {
         let runs_there = || {
-            store::records(&self.board)
+            store::records(&node.board)
                 .iter()
-                .any(|record| record.is_running() && record.node != self.settings.name())
+                .any(|record| record.is_running() && record.node != node.settings.name())
         };
         match self.records {
-            Records::Power => exchange(self.power()).inspect_err(|error| {
+            Records::Power => exchange(power(node)).inspect_err(|error| {
                 // Such a peer knows no stops, so it would never restore a lost intent.
                 if matches!(error, PeerError::Older) {
-                    merge_intents(&self.settings, &self.board, &PowerReport::default());
+                    merge_intents(&node.settings, &node.board, &PowerReport::default());
                 }
             }),
             Records::Operations if is_peer_seen || runs_there() => {
-                reconcile::exchange(self.operations()).map(drop)
+                reconcile::exchange(operations(node)).map(drop)
             }
             Records::Operations => Err(PeerError::Away),
-        }
-    }
-
-    /// Tells the peer what it must know before it joins `in_sync`, and then lets it join. Returns whether it did.
-    fn deliver_adds(&self) -> bool {
-        let (settings, board) = (&self.settings, &self.board);
-        let deferred = &settings.operations().deferred_adds;
-        let adds = std::mem::take(&mut *deferred.lock());
-        let mut names = adds.keys().map(|id| settings.resource_name(*id));
-        if names.any(|name| board.read(|board| board.power.has_unheard_start(&name))) {
-            // A second copy matters more than the start of a guest, so a failure is only a problem in `status`.
-            exchange(self.power()).ok();
-        }
-        let mut are_delivered = true;
-        for (resource, report) in adds {
-            let name = settings.resource_name(resource);
-            if incomplete(board, &name).is_none()
-                || reconcile::send_lock(self.operations(), &name).is_ok()
-            {
-                self.quorum.tell(Input::Engine { resource, report });
-            } else {
-                deferred.lock().entry(resource).or_insert(report);
-                are_delivered = false;
-            }
-        }
-        are_delivered
-    }
-
-    fn power(&self) -> Power<'_> {
-        Power {
-            settings: &self.settings,
-            board: &self.board,
-            peers: &self.peers,
-        }
-    }
-
-    fn operations(&self) -> Operations<'_> {
-        Operations {
-            settings: &self.settings,
-            board: &self.board,
-            shards: &self.shards,
-            peers: &self.peers,
         }
     }
 }
 
 impl Monitor for PeerSync {
-    fn name(&self) -> &'static str {
-        match self.records {
-            Records::Operations => "task-sync",
-            Records::Power => "power-sync",
-        }
-    }
-
     fn interval(&self) -> Duration {
         match self.is_pending {
             true => RETRY_INTERVAL,
@@ -195,18 +125,60 @@ impl Monitor for PeerSync {
         }
     }
 
-    fn has_news(&self, board: &BoardState) -> bool {
-        self.seen != Some(self.trigger(board))
+    fn has_news(&self, settings: &Settings, board: &BoardState) -> bool {
+        self.seen != Some(self.trigger(settings, board))
     }
 
-    fn run(&mut self) {
-        let trigger = self.board.read(|board| self.trigger(board));
+    fn run(&mut self, node: &Node) {
+        let trigger = node.board.read(|board| self.trigger(&node.settings, board));
         self.seen = Some(trigger);
-        let is_settled = self.settle();
+        let is_settled = self.settle(node);
         let is_unheard = matches!(
-            self.exchange(trigger.is_peer_seen),
+            self.exchange(node, trigger.is_peer_seen),
             Err(PeerError::NoAnswer(_))
         );
         self.is_pending = trigger.needs_polling || !is_settled || is_unheard;
+    }
+}
+
+/// Tells the peer what it must know before it joins `in_sync`, and then lets it join. Returns whether it did.
+fn deliver_adds(node: &Node) -> bool {
+    let (settings, board) = (&node.settings, &node.board);
+    let deferred = &settings.operations().deferred_adds;
+    let adds = std::mem::take(&mut *deferred.lock());
+    let mut names = adds.keys().map(|id| settings.resource_name(*id));
+    if names.any(|name| board.read(|board| board.power.has_unheard_start(&name))) {
+        // A second copy matters more than the start of a guest, so a failure is only a problem in `status`.
+        exchange(power(node)).ok();
+    }
+    let mut are_delivered = true;
+    for (resource, report) in adds {
+        let name = settings.resource_name(resource);
+        if incomplete(board, &name).is_none()
+            || reconcile::send_lock(operations(node), &name).is_ok()
+        {
+            node.quorum.tell(Input::Engine { resource, report });
+        } else {
+            deferred.lock().entry(resource).or_insert(report);
+            are_delivered = false;
+        }
+    }
+    are_delivered
+}
+
+fn power(node: &Node) -> Power<'_> {
+    Power {
+        settings: &node.settings,
+        board: &node.board,
+        peers: &node.peers,
+    }
+}
+
+fn operations(node: &Node) -> Operations<'_> {
+    Operations {
+        settings: &node.settings,
+        board: &node.board,
+        shards: &node.shards,
+        peers: &node.peers,
     }
 }

@@ -1,18 +1,16 @@
 //! Keeps asking whether this host could run each guest and service, whether it serves them or not.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{Code, Problem};
 use replicator::io::clock;
 use replicator::types::ResourceId;
 
-use super::scheduler::{IDLE, Monitor};
+use super::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::commands::guest::check::reaches_peer;
-use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::readiness::{HostCheck, assess_all};
-use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
+use crate::daemon::state::board::{BoardState, Publisher, subject};
 use crate::daemon::state::guest_state::primary_of;
 use crate::daemon::state::readiness::{self, FailedMigration};
 use crate::daemon::state::settings::Settings;
@@ -29,10 +27,7 @@ const INTERVAL_WITH_PROBLEM: Duration = Duration::from_secs(3);
 const PAUSE_FACTOR: u32 = 20;
 
 pub(crate) struct ReadinessMonitor {
-    settings: Arc<Settings>,
-    board: Board,
     publisher: Publisher<subject::Readiness>,
-    peers: Arc<PeerClient>,
     check: HostCheck,
     interval: Duration,
     /// The version of the configured resources at the last pass.
@@ -42,17 +37,9 @@ pub(crate) struct ReadinessMonitor {
 }
 
 impl ReadinessMonitor {
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
-        publisher: Publisher<subject::Readiness>,
-        peers: &Arc<PeerClient>,
-    ) -> Self {
+    pub(crate) fn new(settings: &Settings, publisher: Publisher<subject::Readiness>) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             publisher,
-            peers: Arc::clone(peers),
             check: HostCheck::new(settings),
             interval: IDLE,
             followed: None,
@@ -61,18 +48,18 @@ impl ReadinessMonitor {
     }
 
     /// The last live migration, if it has failed for a reason that is not known to be gone.
-    fn failed_migration(&mut self, resource: &ResourceConfig) -> Option<Problem> {
-        let (settings, id, name) = (&*self.settings, resource.id(), &resource.name);
+    fn failed_migration(&mut self, node: &Node, resource: &ResourceConfig) -> Option<Problem> {
+        let (settings, id, name) = (&*node.settings, resource.id(), &resource.name);
         let record = FailedMigration::of(settings, name);
         let was_unreached = self.unreached.remove(&id);
         let (guest, why) = (resource.guest.as_ref()?, record.why()?);
-        let has_left = (self.board.read(|board| primary_of(board, id)))
-            .is_some_and(|(_, node)| node != settings.node());
+        let has_left = (node.board.read(|board| primary_of(board, id)))
+            .is_some_and(|(_, primary)| primary != settings.node());
         let reaches = guest
             .migration
             .as_ref()
             .filter(|_| !has_left)
-            .map(|it| reaches_peer(settings, &self.peers, name, it));
+            .map(|it| reaches_peer(settings, &node.peers, name, it));
         if reaches.is_none_or(|reaches| reaches && was_unreached) {
             record.forget();
             return None;
@@ -95,21 +82,17 @@ impl ReadinessMonitor {
 }
 
 impl Monitor for ReadinessMonitor {
-    fn name(&self) -> &'static str {
-        "readiness"
-    }
-
     fn interval(&self) -> Duration {
         self.interval
     }
 
-    fn has_news(&self, _board: &BoardState) -> bool {
-        self.followed != Some(self.settings.resources().version())
+    fn has_news(&self, settings: &Settings, _board: &BoardState) -> bool {
+        self.followed != Some(settings.resources().version())
     }
 
-    fn run(&mut self) {
-        self.followed = Some(self.settings.resources().version());
-        let all = self.settings.resources().all();
+    fn run(&mut self, node: &Node) {
+        self.followed = Some(node.settings.resources().version());
+        let all = node.settings.resources().all();
         let all: Vec<_> = all.iter().map(|it| &**it).collect();
         self.interval = if all.iter().any(|it| it.guest.is_some()) {
             INTERVAL
@@ -118,9 +101,9 @@ impl Monitor for ReadinessMonitor {
         };
         let began = clock::now();
         let assessments = assess_all(
-            &self.settings,
-            &self.board,
-            Some(&self.peers),
+            &node.settings,
+            &node.board,
+            Some(&node.peers),
             &mut self.check,
             &all,
         );
@@ -132,7 +115,7 @@ impl Monitor for ReadinessMonitor {
             let id = resource.id();
             // A peer that does not answer ends none either.
             if report.migration_blockers.is_none() {
-                let known = self
+                let known = node
                     .board
                     .read(|board| board.known(id).guest.readiness.clone());
                 report.migration_blockers = known.migration_blockers;
@@ -141,7 +124,9 @@ impl Monitor for ReadinessMonitor {
                 let pause = clock::now().since(began) * PAUSE_FACTOR;
                 self.interval = pause.clamp(INTERVAL_WITH_PROBLEM, INTERVAL);
             }
-            report.warnings.extend(self.failed_migration(resource));
+            report
+                .warnings
+                .extend(self.failed_migration(node, resource));
             self.publisher.set(|step| step.readiness(id), report);
         }
     }

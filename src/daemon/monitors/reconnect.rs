@@ -5,17 +5,16 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::engine::HeldReason;
 use replicator::io::clock;
 use replicator::types::{GuestPhase, Instant, ResourceId, Role, VolumeId};
 
-use super::scheduler::{IDLE, Monitor};
+use super::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::os::threads::in_parallel;
 use crate::daemon::report::errors::guest_fault;
-use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
+use crate::daemon::state::board::{BoardState, Publisher, subject};
 use crate::daemon::state::guest_disks::Unconnected;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::running_guest::Control;
@@ -37,8 +36,6 @@ const DELAY_MAX: Duration = Duration::from_secs(60);
 const PARALLEL_MAX: usize = 8;
 
 pub(crate) struct ReconnectMonitor {
-    settings: Arc<Settings>,
-    board: Board,
     publisher: Publisher<subject::Reconnect>,
     guests: BTreeMap<ResourceId, Tracked>,
 }
@@ -122,22 +119,16 @@ fn nodes_to_reconnect(
 }
 
 impl ReconnectMonitor {
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
-        publisher: Publisher<subject::Reconnect>,
-    ) -> Self {
+    pub(crate) fn new(publisher: Publisher<subject::Reconnect>) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             publisher,
             guests: BTreeMap::new(),
         }
     }
 
     /// Begins anew with each guest whose connections have changed.
-    fn follow_board(&mut self) {
-        let all: BTreeMap<_, _> = self.board.read(|board| {
+    fn follow_board(&mut self, node: &Node) {
+        let all: BTreeMap<_, _> = node.board.read(|board| {
             let ids = board.resources.keys();
             ids.filter_map(|id| Some((*id, unconnected(board, *id)?)))
                 .collect()
@@ -163,12 +154,12 @@ impl ReconnectMonitor {
     }
 
     /// Returns whether the guest has the connections that it needs.
-    fn attempt(&self, id: ResourceId) -> bool {
-        let Some(resource) = &self.settings.resources().with_id(id) else {
+    fn attempt(&self, node: &Node, id: ResourceId) -> bool {
+        let Some(resource) = &node.settings.resources().with_id(id) else {
             return true;
         };
         let tracked = &self.guests[&id];
-        self.reconnect(resource, &tracked.unconnected)
+        self.reconnect(node, resource, &tracked.unconnected)
             .unwrap_or_else(|fault| {
                 // Only once, and not for a guest that was merely ending.
                 if (DELAY_MAX / 2..DELAY_MAX).contains(&tracked.delay) {
@@ -179,7 +170,12 @@ impl ReconnectMonitor {
             })
     }
 
-    fn reconnect(&self, resource: &ResourceConfig, lacking: &Unconnected) -> Result<bool, Fault> {
+    fn reconnect(
+        &self,
+        node: &Node,
+        resource: &ResourceConfig,
+        lacking: &Unconnected,
+    ) -> Result<bool, Fault> {
         let id = resource.id();
         let note_harmless = |places: Vec<usize>| {
             let harmless = (!places.is_empty()).then_some(Unconnected { places, ..*lacking });
@@ -190,7 +186,7 @@ impl ReconnectMonitor {
             note_harmless(lacking.places.clone());
             return Ok(true);
         };
-        let monitor = Control::of(guest, &self.settings.libvirt());
+        let monitor = Control::of(guest, &node.settings.libvirt());
         let nodes = nodes_to_reconnect(&monitor, resource, lacking)?;
         let others = lacking.places.iter().copied();
         note_harmless(
@@ -204,14 +200,14 @@ impl ReconnectMonitor {
                 .is_some_and(|it| it.pid == lacking.pid && it.places.contains(place))
         };
         for _ in 0..READS_TO_CONNECT {
-            for (place, node) in &nodes {
-                if self.board.read(|board| is_lacking(board, place)) {
-                    read_node(&monitor, node)?;
+            for (place, name) in &nodes {
+                if node.board.read(|board| is_lacking(board, place)) {
+                    read_node(&monitor, name)?;
                 }
             }
         }
         let is_done = |board: &BoardState| nodes.iter().all(|(place, _)| !is_lacking(board, place));
-        let done = self
+        let done = node
             .board
             .wait(Timeout::Brief, |board| is_done(board).then_some(()));
         Ok(done.is_some())
@@ -219,30 +215,26 @@ impl ReconnectMonitor {
 }
 
 impl Monitor for ReconnectMonitor {
-    fn name(&self) -> &'static str {
-        "reconnect"
-    }
-
     fn interval(&self) -> Duration {
         let next = self.guests.values().filter_map(|it| it.attempt_at).min();
         next.map_or(IDLE, |at| at.since(clock::now()))
     }
 
-    fn has_news(&self, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
         let tracked = |id| self.guests.get(id).map(|it| &it.unconnected);
         let mut ids = board.resources.keys();
         ids.any(|id| unconnected(board, *id).as_ref() != tracked(id))
     }
 
-    fn run(&mut self) {
-        self.follow_board();
+    fn run(&mut self, node: &Node) {
+        self.follow_board(node);
         let now = clock::now();
         let due = self
             .guests
             .iter()
             .filter(|(_, it)| it.attempt_at.is_some_and(|at| at <= now));
         let due = Vec::from_iter(due.map(|(id, _)| *id).take(PARALLEL_MAX));
-        let results = in_parallel("reconnect", &due, |id| self.attempt(*id));
+        let results = in_parallel("reconnect", &due, |id| self.attempt(node, *id));
         for (id, result) in due.iter().zip(results) {
             let is_done = result.unwrap_or(false);
             if let Some(tracked) = self.guests.get_mut(id) {

@@ -3,7 +3,6 @@
 //! Being served is not enough: without a reconnect delay, QEMU fails the first two requests after any interruption.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{Code, Command, Problem, Severity};
@@ -11,13 +10,12 @@ use replicator::io::clock;
 use replicator::types::{ConnectionState, Instant, Role, VolumeId};
 
 use super::reconnect::may_reconnect;
-use super::scheduler::Monitor;
+use super::scheduler::{Monitor, Node};
 use crate::daemon::operations::guest_pause::PARALLEL_MAX;
 use crate::daemon::operations::guest_pause::record::{Pause, Pauses};
 use crate::daemon::os::threads::in_parallel;
-use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::errors::guest_fault;
-use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
+use crate::daemon::state::board::{BoardState, Publisher, subject};
 use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::Condition;
@@ -35,9 +33,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const OVERDUE_AFTER: Duration = Duration::from_secs(20);
 
 pub(crate) struct ResumeMonitor {
-    settings: Arc<Settings>,
-    board: Board,
-    peers: Arc<PeerClient>,
     publisher: Publisher<subject::Resume>,
     pauses: Pauses,
     /// By process.
@@ -66,16 +61,8 @@ enum Obstacle {
 }
 
 impl ResumeMonitor {
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
-        peers: &Arc<PeerClient>,
-        publisher: Publisher<subject::Resume>,
-    ) -> Self {
+    pub(crate) fn new(settings: &Settings, publisher: Publisher<subject::Resume>) -> Self {
         let mut monitor = Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
-            peers: Arc::clone(peers),
             publisher,
             pauses: Pauses::of(settings.run_dir()),
             overdue_at: BTreeMap::new(),
@@ -90,17 +77,17 @@ impl ResumeMonitor {
     }
 
     /// Whether this node forwards clients to a Primary that is not about to interrupt them.
-    fn is_forwarded(&self, resource: &ResourceConfig) -> bool {
+    fn is_forwarded(&self, node: &Node, resource: &ResourceConfig) -> bool {
         resource.forward
             && !self.pauses.is_held(&resource.name)
-            && self.board.engine(resource, |engine| {
+            && node.board.engine(resource, |engine| {
                 engine.peer_role == Role::Primary && engine.connection == ConnectionState::Connected
             })
     }
 
     /// Whether the Primary serves as many clients as this node forwards. Only the Primary sees a handshake end.
-    fn is_attached_on_peer(&self, resource: &ResourceConfig) -> bool {
-        let count = self.board.read(|board| {
+    fn is_attached_on_peer(&self, node: &Node, resource: &ResourceConfig) -> bool {
+        let count = node.board.read(|board| {
             board
                 .shard_state(resource.id())
                 .map_or(0, |shard| shard.nbd_clients.len())
@@ -109,12 +96,12 @@ impl ResumeMonitor {
             resource: resource.name.clone(),
             count,
         };
-        match self.peers.ask(rpc::command(check)) {
+        match node.peers.ask(rpc::command(check)) {
             // It tells only the number of all its clients.
             Err(RpcError::Older(_)) => {}
             answer => return answer.is_ok(),
         }
-        self.peers
+        node.peers
             .view(Some(&resource.name))
             .status()
             .is_ok_and(|status| {
@@ -129,17 +116,17 @@ impl ResumeMonitor {
             })
     }
 
-    fn resume(&self, pause: &Pause) -> Result<(), Obstacle> {
+    fn resume(&self, node: &Node, pause: &Pause) -> Result<(), Obstacle> {
         let resources = Vec::from_iter(
             pause
                 .resources
                 .iter()
-                .filter_map(|name| self.settings.resources().named(name)),
+                .filter_map(|name| node.settings.resources().named(name)),
         );
         let forwarded = Vec::from_iter(
             resources
                 .iter()
-                .filter(|resource| self.is_forwarded(resource)),
+                .filter(|resource| self.is_forwarded(node, resource)),
         );
         let is_forwarded = |id| forwarded.iter().any(|resource| resource.id() == id);
         let is_served = |board: &BoardState| {
@@ -150,15 +137,15 @@ impl ResumeMonitor {
                     is_forwarded(resource.id()) || may_reconnect(board, resource.id())
                 })
         };
-        if !self.board.read(is_served) {
+        if !node.board.read(is_served) {
             return Err(Obstacle::NotServed);
         }
         let nodes = nbd_nodes(&pause.control).map_err(Obstacle::Hypervisor)?;
-        let disks = Vec::from_iter(nodes.iter().filter_map(|node| {
+        let disks = Vec::from_iter(nodes.iter().filter_map(|disk| {
             resources.iter().find_map(|resource| {
                 let row = resource.row();
-                let volume = node.export.volume_in(&resource.name, row.first().0)?;
-                Some((node, resource.id(), row.place(VolumeId(volume))?))
+                let volume = disk.export.volume_in(&resource.name, row.first().0)?;
+                Some((disk, resource.id(), row.place(VolumeId(volume))?))
             })
         }));
         let is_connected = |board: &BoardState| {
@@ -180,24 +167,26 @@ impl ResumeMonitor {
         let read_all = || {
             disks
                 .iter()
-                .try_for_each(|(node, ..)| read_node(&pause.control, &node.name))
+                .try_for_each(|(disk, ..)| read_node(&pause.control, &disk.name))
                 .map_err(Obstacle::Hypervisor)
         };
         (0..READS_TO_CONNECT).try_for_each(|_| read_all())?;
-        self.board
+        node.board
             .wait(Timeout::Brief, |board| is_connected(board).then_some(()))
             .ok_or(Obstacle::NotConnected)?;
         if !forwarded
             .iter()
-            .all(|resource| self.is_attached_on_peer(resource))
+            .all(|resource| self.is_attached_on_peer(node, resource))
         {
             return Err(Obstacle::NotConnected);
         }
         // QEMU connects in the background, and takes the connection up with its next request.
         read_all()?;
         let may_run = || {
-            forwarded.iter().all(|resource| self.is_forwarded(resource))
-                && self
+            forwarded
+                .iter()
+                .all(|resource| self.is_forwarded(node, resource))
+                && node
                     .board
                     .read(|board| is_served(board) && is_connected(board))
         };
@@ -215,7 +204,7 @@ impl ResumeMonitor {
                 pause.name
             );
             // A move would take this pause for the administrator's, and keep it.
-            self.board.wait(Timeout::Thread, |board| {
+            node.board.wait(Timeout::Thread, |board| {
                 let mut conditions = resources
                     .iter()
                     .map(|resource| board.known(resource.id()).guest.condition);
@@ -270,10 +259,6 @@ impl Obstacle {
 }
 
 impl Monitor for ResumeMonitor {
-    fn name(&self) -> &'static str {
-        "resume"
-    }
-
     fn interval(&self) -> Duration {
         match self.overdue_at.values().any(|at| clock::now() < *at) {
             true => RETRY_INTERVAL,
@@ -281,15 +266,15 @@ impl Monitor for ResumeMonitor {
         }
     }
 
-    fn has_news(&self, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
         forwarded_count(board) != self.forwarded_count
     }
 
-    fn run(&mut self) {
-        self.forwarded_count = self.board.read(forwarded_count);
+    fn run(&mut self, node: &Node) {
+        self.forwarded_count = node.board.read(forwarded_count);
         let (all, mut left) = (self.pauses.all(), Vec::new());
         for batch in all.chunks(PARALLEL_MAX) {
-            let results = in_parallel("resume", batch, |pause| self.resume(pause));
+            let results = in_parallel("resume", batch, |pause| self.resume(node, pause));
             for (pause, result) in batch.iter().zip(results) {
                 let obstacle = result.map_or(Some(Obstacle::NotConnected), Result::err);
                 left.extend(obstacle.map(|obstacle| (pause, obstacle)));

@@ -5,67 +5,89 @@
 //! loop, so monitors go on when the host can start no more threads.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::Instant;
 
+use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::quorum::handle::QuorumHandle;
+use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::history::History;
+use crate::daemon::state::placement::PlacementFile;
+use crate::daemon::state::settings::Settings;
 
 /// Longest sleep of the loop. It is woken for everything that it waits for.
 pub(super) const IDLE: Duration = Duration::from_secs(3600);
 
+/// The handles that monitors have in common. Each pass borrows them, so a monitor holds only its own state, and the
+/// publishers and handles that no other monitor may use.
+pub(crate) struct Node {
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) board: Board,
+    pub(crate) peers: Arc<PeerClient>,
+    pub(crate) quorum: Arc<QuorumHandle>,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) history: Arc<History>,
+    pub(crate) placement_file: Arc<PlacementFile>,
+}
+
 /// Something that is checked from time to time.
 pub(crate) trait Monitor: Send + 'static {
-    /// Name of its worker, as `top -H` shows it.
-    fn name(&self) -> &'static str;
-
     /// Time until the next pass. Asked at the start and after each pass.
     fn interval(&self) -> Duration;
 
     /// Whether a pass is due before that. Asked at each change of the board, which is locked meanwhile.
-    fn has_news(&self, _board: &BoardState) -> bool {
+    fn has_news(&self, _settings: &Settings, _board: &BoardState) -> bool {
         false
     }
 
     /// One pass. It may block.
-    fn run(&mut self);
+    fn run(&mut self, node: &Node);
 }
 
-/// Starts the loop. It ends when the node stops, which waits neither for it nor for a pass.
-pub(crate) fn start(board: &Board, monitors: Vec<Box<dyn Monitor>>) -> io::Result<()> {
-    let (done, finished) = mpsc::channel();
-    let mut idle = Vec::new();
-    for monitor in monitors {
-        let worker = start_worker(monitor.name(), board.clone(), done.clone())?;
-        idle.push(Scheduled::new(monitor, worker));
+/// The monitors of a node, each with the name of its worker, as `top -H` shows it.
+#[derive(Default)]
+pub(crate) struct Monitors(Vec<(&'static str, Box<dyn Monitor>)>);
+
+impl Monitors {
+    pub(crate) fn add(&mut self, name: &'static str, monitor: impl Monitor) {
+        self.0.push((name, Box::new(monitor)));
     }
-    let scheduler = Scheduler {
-        board: board.clone(),
-        idle,
-        finished,
-    };
-    spawn_named("monitors", STACK_LEN, move || scheduler.run()).map(drop)
+
+    /// Starts the loop. It ends when the node stops, which waits neither for it nor for a pass.
+    pub(crate) fn start(self, node: Arc<Node>) -> io::Result<()> {
+        let (done, finished) = mpsc::channel();
+        let mut idle = Vec::new();
+        for (name, monitor) in self.0 {
+            let (worker, passes) = mpsc::channel();
+            let (node, done) = (Arc::clone(&node), done.clone());
+            spawn_named(name, STACK_LEN, move || work(&node, passes, &done))?;
+            idle.push(Scheduled::new(monitor, worker));
+        }
+        let scheduler = Scheduler {
+            node,
+            idle,
+            finished,
+        };
+        spawn_named("monitors", STACK_LEN, move || scheduler.run()).map(drop)
+    }
 }
 
-/// Starts a thread that runs one pass of the monitor that it is sent, and sends it back. It ends with the monitor.
-fn start_worker(
-    name: &'static str,
-    board: Board,
-    done: Sender<Scheduled>,
-) -> io::Result<Sender<Scheduled>> {
-    let (worker, passes) = mpsc::channel::<Scheduled>();
-    spawn_named(name, STACK_LEN, move || {
-        for mut one in passes {
-            one.monitor.run();
-            // Fails only if the loop has ended.
-            done.send(Scheduled::new(one.monitor, one.worker)).ok();
-            board.wake_waiters();
-        }
-    })?;
-    Ok(worker)
+/// A worker runs one pass of the monitor that it is sent, and sends it back. It ends with the monitor.
+fn work(node: &Node, passes: Receiver<Scheduled>, done: &Sender<Scheduled>) {
+    for mut one in passes {
+        one.monitor.run(node);
+        // Fails only if the loop has ended.
+        done.send(Scheduled::new(one.monitor, one.worker)).ok();
+        node.board.wake_waiters();
+    }
 }
 
 /// A monitor with the time of its next pass.
@@ -83,14 +105,10 @@ impl Scheduled {
             worker,
         }
     }
-
-    fn is_due(&self, now: Instant, board: &BoardState) -> bool {
-        now >= self.due || self.monitor.has_news(board)
-    }
 }
 
 struct Scheduler {
-    board: Board,
+    node: Arc<Node>,
     idle: Vec<Scheduled>,
     /// A monitor comes back this way after its pass, so it holds each at most once.
     finished: Receiver<Scheduled>,
@@ -109,16 +127,16 @@ impl Scheduler {
     fn wait(&mut self) -> Option<Vec<Scheduled>> {
         let next = self.idle.iter().map(|it| it.due).min();
         let timeout = next.map_or(IDLE, |at| at.since(clock::now()));
-        let woken = self.board.wait(timeout, |board| {
+        let woken = self.node.board.wait(timeout, |board| {
             if board.stopping {
                 return Some(None);
             }
             self.idle.extend(self.finished.try_iter());
             let now = clock::now();
-            let due: Vec<_> = self
-                .idle
-                .extract_if(.., |it| it.is_due(now, board))
-                .collect();
+            let is_due = |one: &mut Scheduled| {
+                now >= one.due || one.monitor.has_news(&self.node.settings, board)
+            };
+            let due: Vec<_> = self.idle.extract_if(.., is_due).collect();
             let is_sooner = self.idle.iter().any(|it| next.is_none_or(|at| it.due < at));
             (is_sooner || !due.is_empty()).then_some(Some(due))
         });
@@ -131,6 +149,7 @@ mod tests {
     use std::sync::mpsc::RecvTimeoutError;
 
     use super::*;
+    use crate::daemon::tests::pair;
 
     const TIMEOUT: Duration = Duration::from_secs(60);
     const OFTEN: Duration = Duration::from_millis(1);
@@ -141,19 +160,15 @@ mod tests {
     }
 
     impl<F: FnMut() + Send + 'static> Monitor for Scripted<F> {
-        fn name(&self) -> &'static str {
-            "scripted"
-        }
-
         fn interval(&self) -> Duration {
             self.interval
         }
 
-        fn has_news(&self, board: &BoardState) -> bool {
+        fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
             board.cut_off
         }
 
-        fn run(&mut self) {
+        fn run(&mut self, _: &Node) {
             (self.pass)();
         }
     }
@@ -180,11 +195,14 @@ mod tests {
 
     #[test]
     fn a_pass_that_hangs_delays_only_its_own_monitor() {
-        let board = Board::default();
+        let (a, _b) = pair();
+        let board = a.for_monitors().board.clone();
         let (release, released) = mpsc::channel::<()>();
         let (hanging, hung) = reporting(OFTEN, move || released.recv().unwrap_or_default());
         let (healthy, passes) = reporting(OFTEN, || {});
-        start(&board, vec![hanging, healthy]).unwrap();
+        Monitors(vec![("hanging", hanging), ("healthy", healthy)])
+            .start(a.for_monitors())
+            .unwrap();
         hung.recv_timeout(TIMEOUT).unwrap();
         passes.try_iter().for_each(drop);
         for _ in 0..5 {
@@ -198,10 +216,13 @@ mod tests {
 
     #[test]
     fn news_on_the_board_bring_a_pass_forward() {
-        let board = Board::default();
+        let (a, _b) = pair();
+        let board = a.for_monitors().board.clone();
         let writer = board.clone();
         let (monitor, passes) = reporting(IDLE, move || writer.update(|it| it.cut_off = false));
-        start(&board, vec![monitor]).unwrap();
+        Monitors(vec![("scripted", monitor)])
+            .start(a.for_monitors())
+            .unwrap();
         for _ in 0..3 {
             board.update(|board| board.cut_off = true);
             passes.recv_timeout(TIMEOUT).unwrap();

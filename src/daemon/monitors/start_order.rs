@@ -2,16 +2,14 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::{GuestPhase, Instant, ResourceId};
 
-use super::scheduler::{IDLE, Monitor};
-use crate::daemon::peer::relay::PeerClient;
+use super::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::peer::view::PeerView;
-use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
+use crate::daemon::state::board::{BoardState, Publisher, subject};
 use crate::daemon::state::guest_rules::is_held;
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
@@ -19,61 +17,48 @@ use twinblk_control::policy::workloads::{Progress, waits};
 use twinblk_host::config::{ResourceConfig, Workloads};
 
 pub(crate) struct StartOrderMonitor {
-    settings: Arc<Settings>,
-    board: Board,
     publisher: Publisher<subject::StartOrder>,
-    peers: Arc<PeerClient>,
     /// Since when each guest waits.
     waiting: BTreeMap<ResourceId, Instant>,
     /// The version of the configured resources at the last pass.
     followed: Option<u64>,
+    interval: Duration,
 }
 
 impl StartOrderMonitor {
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
-        publisher: Publisher<subject::StartOrder>,
-        peers: &Arc<PeerClient>,
-    ) -> Self {
+    pub(crate) fn new(publisher: Publisher<subject::StartOrder>) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             publisher,
-            peers: Arc::clone(peers),
             waiting: BTreeMap::new(),
             followed: None,
+            interval: IDLE,
         }
     }
 }
 
 impl Monitor for StartOrderMonitor {
-    fn name(&self) -> &'static str {
-        "start-order"
+    fn interval(&self) -> Duration {
+        self.interval
     }
 
-    fn interval(&self) -> Duration {
-        let all = self.settings.resources().all();
-        let mut guests = all.iter().filter_map(|it| it.guest.as_ref());
-        match guests.all(|it| it.after.is_empty()) {
+    fn has_news(&self, settings: &Settings, _board: &BoardState) -> bool {
+        self.followed != Some(settings.resources().version())
+    }
+
+    fn run(&mut self, node: &Node) {
+        // Before the resources, so that a change in between is followed next time.
+        self.followed = Some(node.settings.resources().version());
+        let all = node.settings.resources().all();
+        let mut guests = all.iter().filter_map(|resource| resource.guest.as_ref());
+        self.interval = match guests.all(|guest| guest.after.is_empty()) {
             true => IDLE,
             false => Duration::from_millis(500),
-        }
-    }
-
-    fn has_news(&self, _board: &BoardState) -> bool {
-        self.followed != Some(self.settings.resources().version())
-    }
-
-    fn run(&mut self) {
-        // Before the resources, so that a change in between is followed next time.
-        self.followed = Some(self.settings.resources().version());
-        let all = self.settings.resources().all();
-        let peer = LazyCell::new(|| self.peers.view(None));
+        };
+        let peer = LazyCell::new(|| node.peers.view(None));
         let earlier = core::mem::take(&mut self.waiting);
         for resource in &all {
             let id = resource.id();
-            let held = self.board.read(|board| {
+            let held = node.board.read(|board| {
                 let is_held = is_held(board, id, Some(resource)) && serves(board, resource);
                 let guest = &board.resources.get(&id).filter(|_| is_held)?.guest;
                 let is_here = guest.shown.as_ref().is_some_and(|it| it.here);
@@ -97,7 +82,7 @@ impl Monitor for StartOrderMonitor {
                     .iter()
                     .find(|it| it.guest.iter().any(|it| it.domain == *name));
                 other.filter(|_| !is_here).is_some_and(|other| {
-                    let known = self.board.read(|board| progress_here(board, other));
+                    let known = node.board.read(|board| progress_here(board, other));
                     let progress = known.unwrap_or_else(|| progress_there(&peer, other));
                     waits(progress, clock::now().since(since), count)
                 })

@@ -11,6 +11,7 @@ use crate::daemon::commands::role::accept_loss::AcceptedLosses;
 use crate::daemon::commands::role::move_resource::Mover;
 use crate::daemon::commands::role::pre_promote::PrePromoteCalls;
 use crate::daemon::mapping::Mapper;
+use crate::daemon::monitors::scheduler::Node;
 use crate::daemon::net::incoming::{INCOMING_CALLS_MAX, IncomingCall};
 use crate::daemon::net::isolation::Isolation;
 use crate::daemon::net::security::Security;
@@ -204,6 +205,19 @@ impl Handles {
             kept_listeners,
 
             incoming_calls: Arc::new(Mailbox::new(INCOMING_CALLS_MAX)?),
+        })
+    }
+
+    pub(crate) fn for_monitors(&self) -> Arc<Node> {
+        Arc::new(Node {
+            settings: Arc::clone(&self.settings),
+            board: self.board.clone(),
+            peers: Arc::clone(&self.peers),
+            quorum: Arc::clone(&self.quorum),
+            shards: Arc::clone(&self.shards),
+            reporter: Arc::clone(&self.reporter),
+            history: Arc::clone(&self.history),
+            placement_file: Arc::clone(&self.placement_file),
         })
     }
 

@@ -35,7 +35,6 @@ use crate::daemon::monitors::backups::BackupMonitor;
 use crate::daemon::monitors::drift::DriftMonitor;
 use crate::daemon::monitors::drift::probe::ProbeMonitor;
 use crate::daemon::monitors::guest_state::GuestStateMonitor;
-use crate::daemon::monitors::hooks::fence::Fencer;
 use crate::daemon::monitors::hooks::{self, HooksThread};
 use crate::daemon::monitors::key_rotation::KeyMonitor;
 use crate::daemon::monitors::listeners::ListenerMonitor;
@@ -55,7 +54,7 @@ use crate::daemon::monitors::readiness::ReadinessMonitor;
 use crate::daemon::monitors::reconnect::ReconnectMonitor;
 use crate::daemon::monitors::resume::ResumeMonitor;
 use crate::daemon::monitors::resync::{self, ResyncMonitor};
-use crate::daemon::monitors::scheduler::{self, Monitor};
+use crate::daemon::monitors::scheduler::Monitors;
 use crate::daemon::monitors::snapshots::SnapshotMonitor;
 use crate::daemon::monitors::snapshots::health::SnapshotHealth;
 use crate::daemon::monitors::snapshots::peer::SnapshotPeer;
@@ -179,22 +178,13 @@ impl DataThreads {
             )
             .map_err(failed("thread for the guests"))?,
             hooks: hooks::start(
-                &node.settings,
-                &node.board,
-                &node.quorum,
-                &node.reporter,
+                node.for_monitors(),
+                Arc::clone(&node.fences),
                 PrePromoteRunner::new(
                     &node.settings,
                     &node.board,
                     &node.pre_promote_calls,
                     &node.quorum,
-                    &node.history,
-                ),
-                Fencer::new(
-                    &node.settings,
-                    &node.board,
-                    &node.fences,
-                    &node.peers,
                     &node.history,
                 ),
             )
@@ -306,8 +296,7 @@ impl Running {
     /// Serves until a signal or a failure, then stops in order.
     pub(crate) fn serve(self, run_dir: &Path, signals: &SignalFd) -> Result<End, Failure> {
         // They read the state directory, which must not delay a node that is ready.
-        let mut monitors = monitors(&self.node, self.monitor_publishers.take(), &self.stored);
-        monitors.push(Box::new(listener_monitor(&self.node, self.optional.take())));
+        let monitors = self.monitors();
         let ups = self.start_what_was_up();
         let handler = Arc::new(
             self.node
@@ -319,7 +308,9 @@ impl Running {
             .map_err(|error| directory_refusal(run_dir, &error))?;
         tell_ready();
         log_running(&self.node);
-        scheduler::start(&self.node.board, monitors).map_err(failed("thread for the monitors"))?;
+        monitors
+            .start(self.node.for_monitors())
+            .map_err(failed("thread for the monitors"))?;
         let again = match self.wait_for_the_end(signals) {
             EndReason::Stop => false,
             EndReason::Restart => true,
@@ -365,6 +356,70 @@ impl Running {
             program: node.settings.program_path().to_owned(),
             sockets: node.kept_listeners.take(),
         })
+    }
+
+    /// The monitors of a data node. Can be called once, since each gets its own publisher.
+    fn monitors(&self) -> Monitors {
+        let (handles, own) = (&self.node, self.monitor_publishers.take());
+        let (settings, node) = (&handles.settings, &handles.for_monitors());
+        let mut all = Monitors::default();
+        all.add(
+            "placement",
+            PlacementMonitor::new(own.placement, &handles.mover),
+        );
+        all.add("task-sync", PeerSync::new(Records::Operations));
+        all.add("task-recovery", OperationRecovery::default());
+        all.add("task-watch", TaskMonitor::new(settings, &node.board));
+        all.add(
+            "resync",
+            ResyncMonitor::new(settings, &handles.resync_priorities, own.differences),
+        );
+        all.add(
+            "snapshots",
+            SnapshotMonitor::new(node, own.resync_snapshots),
+        );
+        all.add("snapshot-health", SnapshotHealth::new(own.snapshot_health));
+        all.add(
+            "snapshot-peer",
+            SnapshotPeer::new(&handles.claims, &handles.snapshots),
+        );
+        all.add("drift", DriftMonitor::new(node, own.drift));
+        all.add(
+            "probe",
+            ProbeMonitor::new(settings, &handles.losses, own.probes),
+        );
+        all.add("self-check", SelfCheck::new(settings, own.self_check));
+        all.add("domains", DomainMonitor::new(own.domains));
+        all.add("backups", BackupMonitor::new(settings));
+        all.add("applied-files", AppliedFilesMonitor::new(settings));
+        all.add("guest-state", GuestStateMonitor::new(&handles.state_copies));
+        all.add("power-sync", PeerSync::new(Records::Power));
+        all.add(
+            "cluster-stop",
+            ClusterStopMonitor::new(&handles.automation_file),
+        );
+        all.add("start-order", StartOrderMonitor::new(own.start_order));
+        all.add("readiness", ReadinessMonitor::new(settings, own.readiness));
+        all.add("reconnect", ReconnectMonitor::new(own.reconnect));
+        all.add("resume", ResumeMonitor::new(settings, own.resume));
+        all.add(
+            "guest-risks",
+            GuestRiskMonitor::new(settings, own.guest_risks, &self.stored),
+        );
+        all.add("mapping", MappingMonitor::new(&handles.mapper));
+        all.add("notify", NotifyMonitor::new(&handles.notifier));
+        all.add("problems", ProblemMonitor::default());
+        if let Some(security) = handles.security.clone() {
+            all.add("keys", KeyMonitor::new(own.keys, security));
+        }
+        if let Some(ping) = PingMonitor::new(settings, own.ping) {
+            all.add("ping", ping);
+        }
+        all.add(
+            "listeners",
+            ListenerMonitor::new(node, &handles.process, self.optional.take()),
+        );
+        all
     }
 
     /// Brings up what was up before, on one thread per resource: a slow disk delays only its own.
@@ -556,175 +611,6 @@ impl Running {
         tracing::info!("stopped");
         ended
     }
-}
-
-/// The monitors of a data node.
-fn monitors(
-    node: &Handles,
-    publishers: MonitorPublishers,
-    stored: &BTreeSet<ResourceId>,
-) -> Vec<Box<dyn Monitor>> {
-    let mut all: Vec<Box<dyn Monitor>> = vec![
-        Box::new(PlacementMonitor::new(
-            &node.settings,
-            &node.board,
-            publishers.placement,
-            &node.peers,
-            &node.mover,
-            &node.history,
-            &node.placement_file,
-        )),
-        Box::new(PeerSync::new(
-            Records::Operations,
-            &node.settings,
-            &node.board,
-            &node.quorum,
-            &node.shards,
-            &node.peers,
-        )),
-        Box::new(OperationRecovery::new(&node.settings, &node.board)),
-        Box::new(TaskMonitor::new(&node.settings, &node.board)),
-        Box::new(ResyncMonitor::new(
-            &node.settings,
-            &node.board,
-            &node.resync_priorities,
-            publishers.differences,
-            &node.shards,
-            &node.peers,
-        )),
-        Box::new(SnapshotMonitor::new(
-            &node.settings,
-            &node.board,
-            publishers.resync_snapshots,
-            &node.shards,
-        )),
-        Box::new(SnapshotHealth::new(
-            &node.settings,
-            &node.board,
-            publishers.snapshot_health,
-        )),
-        Box::new(SnapshotPeer::new(
-            &node.settings,
-            &node.board,
-            &node.claims,
-            &node.snapshots,
-            &node.shards,
-            &node.peers,
-        )),
-        Box::new(DriftMonitor::new(
-            &node.settings,
-            &node.board,
-            publishers.drift,
-            &node.peers,
-            &node.placement_file,
-        )),
-        Box::new(ProbeMonitor::new(
-            &node.settings,
-            &node.board,
-            &node.losses,
-            publishers.probes,
-            &node.peers,
-            &node.reporter,
-        )),
-        Box::new(SelfCheck::new(
-            &node.settings,
-            &node.board,
-            publishers.self_check,
-            &node.quorum,
-            &node.reporter,
-            &node.peers,
-        )),
-        Box::new(DomainMonitor::new(
-            &node.settings,
-            &node.board,
-            publishers.domains,
-        )),
-        Box::new(BackupMonitor::new(&node.settings, &node.board, &node.peers)),
-        Box::new(AppliedFilesMonitor::new(
-            &node.settings,
-            &node.board,
-            &node.peers,
-        )),
-        Box::new(GuestStateMonitor::new(
-            &node.settings,
-            &node.board,
-            &node.state_copies,
-            &node.peers,
-            &node.history,
-        )),
-        Box::new(PeerSync::new(
-            Records::Power,
-            &node.settings,
-            &node.board,
-            &node.quorum,
-            &node.shards,
-            &node.peers,
-        )),
-        Box::new(ClusterStopMonitor::new(
-            &node.settings,
-            &node.board,
-            &node.quorum,
-            &node.peers,
-            &node.automation_file,
-        )),
-        Box::new(StartOrderMonitor::new(
-            &node.settings,
-            &node.board,
-            publishers.start_order,
-            &node.peers,
-        )),
-        Box::new(ReadinessMonitor::new(
-            &node.settings,
-            &node.board,
-            publishers.readiness,
-            &node.peers,
-        )),
-        Box::new(ReconnectMonitor::new(
-            &node.settings,
-            &node.board,
-            publishers.reconnect,
-        )),
-        Box::new(ResumeMonitor::new(
-            &node.settings,
-            &node.board,
-            &node.peers,
-            publishers.resume,
-        )),
-        Box::new(GuestRiskMonitor::new(
-            &node.settings,
-            &node.board,
-            publishers.guest_risks,
-            stored,
-        )),
-        Box::new(MappingMonitor::new(&node.board, &node.mapper)),
-        Box::new(NotifyMonitor::new(
-            &node.settings,
-            &node.board,
-            &node.notifier,
-        )),
-        Box::new(ProblemMonitor::new(&node.board, &node.reporter)),
-    ];
-    if let Some(security) = node.security.clone() {
-        all.push(Box::new(KeyMonitor::new(
-            &node.settings,
-            publishers.keys,
-            security,
-        )));
-    }
-    if let Some(ping) = PingMonitor::new(&node.settings, publishers.ping) {
-        all.push(Box::new(ping));
-    }
-    all
-}
-
-pub(crate) fn listener_monitor(node: &Handles, optional: Optional) -> ListenerMonitor {
-    ListenerMonitor::new(
-        &node.settings,
-        &node.board,
-        &node.process,
-        &node.reporter,
-        optional,
-    )
 }
 
 /// Reads the keys and the configuration again, after SIGHUP.

@@ -21,7 +21,7 @@ use crate::daemon::commands::guest::stop::ask_guest;
 use crate::daemon::commands::local::Local;
 use crate::daemon::monitors::peer_sync::{PeerSync, Records};
 use crate::daemon::monitors::placement::PlacementMonitor;
-use crate::daemon::monitors::scheduler::Monitor;
+use crate::daemon::monitors::scheduler::{self, Monitor};
 use crate::daemon::net::request::Asker;
 use crate::daemon::operations::stalls::StallWatch;
 use crate::daemon::operations::{reconcile, undo};
@@ -191,17 +191,14 @@ impl Host {
 impl Host {
     /// Runs one pass of the monitors that exchange tasks and stopped workloads with the peer.
     pub(crate) fn sync_with_peer(&self) {
-        let Handles {
-            settings,
-            board,
-            quorum,
-            shards,
-            peers,
-            ..
-        } = &*self.handles();
+        let node = self.for_monitors();
         for records in [Records::Operations, Records::Power] {
-            PeerSync::new(records, settings, board, quorum, shards, peers).run();
+            PeerSync::new(records).run(&node);
         }
+    }
+
+    pub(crate) fn for_monitors(&self) -> Arc<scheduler::Node> {
+        self.handles().for_monitors()
     }
 
     /// Sets whether the gateway, which once answered, has been reachable for a long time.
@@ -219,17 +216,10 @@ impl Host {
 
     /// Runs the first pass of the monitor that moves resources. The guests that it has asked to stop react to that.
     pub(crate) fn run_placement(&self) {
-        let node = self.handles();
-        let mut monitor = PlacementMonitor::new(
-            &node.settings,
-            &node.board,
-            node.monitor_publishers.take().placement,
-            &node.peers,
-            &node.mover,
-            &node.history,
-            &node.placement_file,
-        );
-        monitor.run();
+        let (handles, node) = (self.handles(), self.for_monitors());
+        let publisher = handles.monitor_publishers.take().placement;
+        let mut monitor = PlacementMonitor::new(publisher, &handles.mover);
+        monitor.run(&node);
         drop(self.cluster.settled());
     }
 

@@ -8,7 +8,6 @@ pub(crate) mod probe;
 mod shared_findings;
 
 use std::cell::LazyCell;
-use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{ClusterStatus, ConfigDigest};
@@ -16,12 +15,11 @@ use replicator::io::clock;
 use replicator::types::{Instant, NodeId};
 
 use super::placement::newer_there::{LostNotes, look_for_newer_data};
-use super::scheduler::Monitor;
+use super::scheduler::{Monitor, Node};
 use crate::daemon::commands::query::version::config_digest;
 use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
+use crate::daemon::state::board::{BoardState, Publisher, subject};
 use crate::daemon::state::guest_state::is_heard;
-use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::rpc;
 
@@ -51,50 +49,108 @@ fn heard_since(ago: f64, silent_for: Duration) -> bool {
 
 /// Asks the other nodes about their files, their guests and each other, each at its own interval.
 pub(crate) struct DriftMonitor {
-    settings: Arc<Settings>,
-    board: Board,
     publisher: Publisher<subject::Drift>,
-    peers: Arc<PeerClient>,
-    placement_file: Arc<PlacementFile>,
     compare_at: Instant,
     guests_at: Instant,
     lost_notes: LostNotes,
     two_arbitrators: bool,
+    /// The arbitrator's last answer was that it has not heard the peer since its own start.
     never_heard: bool,
     /// Whether the peer was silent after the last pass.
     silent: bool,
 }
 
 impl DriftMonitor {
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
-        publisher: Publisher<subject::Drift>,
-        peers: &Arc<PeerClient>,
-        placement_file: &Arc<PlacementFile>,
-    ) -> Self {
+    pub(crate) fn new(node: &Node, publisher: Publisher<subject::Drift>) -> Self {
         let first = clock::now().plus(ASK_FIRST);
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             publisher,
-            peers: Arc::clone(peers),
-            placement_file: Arc::clone(placement_file),
             compare_at: first,
             guests_at: first,
             lost_notes: LostNotes::default(),
             two_arbitrators: false,
             never_heard: false,
-            silent: board.read(|board| peer_is_silent(settings, board)),
+            silent: node
+                .board
+                .read(|board| peer_is_silent(&node.settings, board)),
         }
+    }
+
+    /// Asks the arbitrator about a silent peer. People first want to know whether the peer is dead, or only the link
+    /// to it.
+    fn ask_witness(&mut self, node: &Node) {
+        let said_so_before = core::mem::take(&mut self.never_heard);
+        let silent = node
+            .board
+            .read(|board| peer_is_silent(&node.settings, board));
+        let peer = node.settings.peer_name();
+        let answer = || {
+            let report = node.peers.query(NodeId::ARBITRATOR, rpc::quorum()).ok()?;
+            let voter = report.voters.iter().find(|it| it.node == peer)?;
+            // `None` if this process has never heard the peer.
+            let silent_for = node.board.read(|board| peer_silence(&node.settings, board));
+            match (voter.seen, voter.last_seen_seconds) {
+                // It may have started a moment ago.
+                (false, None) => {
+                    self.never_heard = true;
+                    said_so_before.then_some(false)
+                }
+                (false, Some(_)) => Some(false),
+                (true, ago) => heard_since(ago?, silent_for?).then_some(true),
+            }
+        };
+        let hears = silent.then(answer).flatten();
+        self.publisher.set(|step| step.witness(), hears);
+    }
+
+    /// Finds out whether a second copy of the arbitrator runs, for example a clone of its virtual machine. Each host
+    /// may then reach another one, and get a majority with it. The result counts only if it was the
+    /// same before, since nodes that have just lost each other look alike.
+    fn count_arbitrators(&mut self, node: &Node) {
+        let ask = |other, resource: Option<&str>| {
+            Some(node.peers.query(other, rpc::status(resource)).ok()?.cluster)
+        };
+        let are_two = || {
+            node.settings.config().arbitrator()?;
+            let known = node.board.read(|board| board.node.clone())?;
+            // The answer need not list all resources.
+            let resource = node.settings.resources().all().first()?.name.clone();
+            if known.voters_seen < known.voters_total {
+                return None;
+            }
+            let peer = ask(node.settings.peer(), Some(&resource))?;
+            let arbitrator = ask(NodeId::ARBITRATOR, None)?;
+            Some(are_two_arbitrators(&peer, &arbitrator))
+        };
+        let now = are_two() == Some(true);
+        let found = std::mem::replace(&mut self.two_arbitrators, now) && now;
+        self.publisher.set(|step| step.two_arbitrators(), found);
+    }
+
+    fn compare_files(&self, node: &Node) {
+        let own = config_digest(&node.settings);
+        let known = node.board.read(|board| board.config_drift.clone());
+        let others = NodeId::ALL.into_iter().filter(|it| {
+            let configured = node.settings.config().node(*it).is_some();
+            configured && *it != node.settings.node()
+        });
+        let differ = others.filter(|other| match ask_for_digest(&node.peers, *other) {
+            Some(theirs) => own.differs(&theirs),
+            // Without an answer its last one still counts.
+            None => known.contains(other),
+        });
+        let differ: Vec<_> = differ.collect();
+        for other in differ.iter().filter(|it| !known.contains(it)) {
+            let name = node.settings.node_name(*other);
+            tracing::warn!(
+                "{name} runs with other files than this node: make them the same, then run twinadm adjust on both"
+            );
+        }
+        self.publisher.set(|step| step.config_drift(), differ);
     }
 }
 
 impl Monitor for DriftMonitor {
-    fn name(&self) -> &'static str {
-        "drift"
-    }
-
     fn interval(&self) -> Duration {
         match self.silent {
             true => WITNESS_EVERY,
@@ -102,45 +158,28 @@ impl Monitor for DriftMonitor {
         }
     }
 
-    fn has_news(&self, board: &BoardState) -> bool {
-        peer_is_silent(&self.settings, board) != self.silent
+    fn has_news(&self, settings: &Settings, board: &BoardState) -> bool {
+        peer_is_silent(settings, board) != self.silent
     }
 
-    fn run(&mut self) {
-        ask_witness(
-            &self.settings,
-            &self.board,
-            &self.publisher,
-            &self.peers,
-            &mut self.never_heard,
-        );
+    fn run(&mut self, node: &Node) {
+        self.ask_witness(node);
         if !self.silent && clock::now() >= self.guests_at {
-            look_for_newer_data(
-                &self.settings,
-                &self.board,
-                &self.peers,
-                &self.placement_file,
-            );
-            let peer = LazyCell::new(|| self.peers.view(None));
-            (self.lost_notes).restore(&self.placement_file, |name| peer.guest(name));
+            look_for_newer_data(node);
+            let peer = LazyCell::new(|| node.peers.view(None));
+            (self.lost_notes).restore(&node.placement_file, |name| peer.guest(name));
             self.guests_at = clock::now().plus(GUESTS_EVERY);
         }
         if clock::now() >= self.compare_at {
-            compare_files(&self.settings, &self.board, &self.publisher, &self.peers);
-            self.two_arbitrators = count_arbitrators(
-                &self.settings,
-                &self.board,
-                &self.publisher,
-                &self.peers,
-                self.two_arbitrators,
-            );
-            let differ = self.board.read(|board| !board.config_drift.is_empty());
+            self.compare_files(node);
+            self.count_arbitrators(node);
+            let differ = node.board.read(|board| !board.config_drift.is_empty());
             let is_urgent = differ && !self.two_arbitrators;
             self.compare_at = clock::now().plus(if is_urgent { ASK_AGAIN } else { ASK_EVERY });
         }
-        self.silent = self
+        self.silent = node
             .board
-            .read(|board| peer_is_silent(&self.settings, board));
+            .read(|board| peer_is_silent(&node.settings, board));
     }
 }
 
@@ -155,94 +194,6 @@ fn peer_silence(settings: &Settings, board: &BoardState) -> Option<Duration> {
     let told = clock::now().since(board.node_at?);
     let last_seen = board.node.as_ref()?.voters[settings.peer().index()].last_seen?;
     Some(last_seen + told)
-}
-
-/// Asks the arbitrator about a silent peer. People first want to know whether the peer is dead, or only the link
-/// to it. `never_heard`: whether its last answer was that it has not heard the peer since its own start.
-fn ask_witness(
-    settings: &Settings,
-    board: &Board,
-    publisher: &Publisher<subject::Drift>,
-    peers: &PeerClient,
-    never_heard: &mut bool,
-) {
-    let said_so_before = core::mem::take(never_heard);
-    let silent = board.read(|board| peer_is_silent(settings, board));
-    let peer = settings.peer_name();
-    let answer = || {
-        let report = peers.query(NodeId::ARBITRATOR, rpc::quorum()).ok()?;
-        let voter = report.voters.iter().find(|it| it.node == peer)?;
-        // `None` if this process has never heard the peer.
-        let silent_for = board.read(|board| peer_silence(settings, board));
-        match (voter.seen, voter.last_seen_seconds) {
-            // It may have started a moment ago.
-            (false, None) => {
-                *never_heard = true;
-                said_so_before.then_some(false)
-            }
-            (false, Some(_)) => Some(false),
-            (true, ago) => heard_since(ago?, silent_for?).then_some(true),
-        }
-    };
-    let hears = silent.then(answer).flatten();
-    publisher.set(|step| step.witness(), hears);
-}
-
-/// Finds out whether a second copy of the arbitrator runs, for example a clone of its virtual machine. Each host
-/// may then reach another one, and get a majority with it. Returns what was found; that counts only if it was the
-/// same `before`, since nodes that have just lost each other look alike.
-fn count_arbitrators(
-    settings: &Settings,
-    board: &Board,
-    publisher: &Publisher<subject::Drift>,
-    peers: &PeerClient,
-    before: bool,
-) -> bool {
-    let ask =
-        |node, resource: Option<&str>| Some(peers.query(node, rpc::status(resource)).ok()?.cluster);
-    let are_two = || {
-        settings.config().arbitrator()?;
-        let node = board.read(|board| board.node.clone())?;
-        // The answer need not list all resources.
-        let resource = settings.resources().all().first()?.name.clone();
-        if node.voters_seen < node.voters_total {
-            return None;
-        }
-        let peer = ask(settings.peer(), Some(&resource))?;
-        let arbitrator = ask(NodeId::ARBITRATOR, None)?;
-        Some(are_two_arbitrators(&peer, &arbitrator))
-    };
-    let now = are_two() == Some(true);
-    let found = now && before;
-    publisher.set(|step| step.two_arbitrators(), found);
-    now
-}
-
-fn compare_files(
-    settings: &Settings,
-    board: &Board,
-    publisher: &Publisher<subject::Drift>,
-    peers: &PeerClient,
-) {
-    let own = config_digest(settings);
-    let known = board.read(|board| board.config_drift.clone());
-    let others = NodeId::ALL.into_iter().filter(|it| {
-        let configured = settings.config().node(*it).is_some();
-        configured && *it != settings.node()
-    });
-    let differ = others.filter(|other| match ask_for_digest(peers, *other) {
-        Some(theirs) => own.differs(&theirs),
-        // Without an answer its last one still counts.
-        None => known.contains(other),
-    });
-    let differ: Vec<_> = differ.collect();
-    for other in differ.iter().filter(|it| !known.contains(it)) {
-        let name = settings.node_name(*other);
-        tracing::warn!(
-            "{name} runs with other files than this node: make them the same, then run twinadm adjust on both"
-        );
-    }
-    publisher.set(|step| step.config_drift(), differ);
 }
 
 fn ask_for_digest(peers: &PeerClient, other: NodeId) -> Option<ConfigDigest> {

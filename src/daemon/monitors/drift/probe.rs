@@ -11,11 +11,9 @@ use replicator::io::clock;
 use replicator::types::{Instant, NodeId, Role};
 
 use super::shared_findings;
-use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::role::accept_loss::{AcceptedLosses, follow_accepted_losses};
-use crate::daemon::monitors::scheduler::Monitor;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::{Board, Probed, Publisher, subject};
+use crate::daemon::monitors::scheduler::{Monitor, Node};
+use crate::daemon::state::board::{Probed, Publisher, subject};
 use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::rpc::{self, RpcError, Silence};
@@ -74,75 +72,54 @@ impl Series {
 
 /// Probes each other node when that is due.
 pub(crate) struct ProbeMonitor {
-    settings: Arc<Settings>,
-    board: Board,
     losses: Arc<AcceptedLosses>,
     publisher: Publisher<subject::Probes>,
-    peers: Arc<PeerClient>,
-    reporter: Arc<Reporter>,
     others: Vec<(NodeId, Series)>,
 }
 
 impl ProbeMonitor {
     pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
+        settings: &Settings,
         losses: &Arc<AcceptedLosses>,
         publisher: Publisher<subject::Probes>,
-        peers: &Arc<PeerClient>,
-        reporter: &Arc<Reporter>,
     ) -> Self {
         let is_other =
             |id: &NodeId| *id != settings.node() && settings.config().node(*id).is_some();
         let others = NodeId::ALL.into_iter().filter(is_other);
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             losses: Arc::clone(losses),
             publisher,
-            peers: Arc::clone(peers),
-            reporter: Arc::clone(reporter),
             others: others.map(|id| (id, Series::default())).collect(),
         }
     }
 }
 
 impl Monitor for ProbeMonitor {
-    fn name(&self) -> &'static str {
-        "probe"
-    }
-
     fn interval(&self) -> Duration {
         TICK
     }
 
-    fn run(&mut self) {
+    fn run(&mut self, node: &Node) {
         let mut others = core::mem::take(&mut self.others);
         for (other, series) in &mut others {
-            self.probe_if_due(*other, series);
+            self.probe_if_due(node, *other, series);
         }
         self.others = others;
     }
 }
 
 impl ProbeMonitor {
-    fn probe_if_due(&self, other: NodeId, series: &mut Series) {
-        let Self {
-            settings,
-            board,
-            peers,
-            reporter,
-            ..
-        } = self;
+    fn probe_if_due(&self, node: &Node, other: NodeId, series: &mut Series) {
+        let (settings, board) = (&node.settings, &node.board);
         let seen = board.read(|board| is_heard(board, other));
         let has_changed = std::mem::replace(&mut series.was_seen, seen) != seen;
         if !has_changed && clock::now() < series.next_at {
             return;
         }
         if seen && other.is_data() && settings.node().is_data() {
-            follow_accepted_losses(settings, board, &self.losses, peers);
+            follow_accepted_losses(settings, board, &self.losses, &node.peers);
         }
-        let is_confirmed = series.confirms(probe(settings, board, peers, reporter, other));
+        let is_confirmed = series.confirms(probe(node, other));
         let pause = match other.is_data() {
             _ if !is_confirmed => Duration::ZERO,
             _ if !seen || !series.is_clean() => SUSPECT_INTERVAL,
@@ -157,29 +134,23 @@ impl ProbeMonitor {
     }
 }
 
-fn probe(
-    settings: &Settings,
-    board: &Board,
-    peers: &PeerClient,
-    reporter: &Reporter,
-    other: NodeId,
-) -> Probed {
-    let ask = |resource: Option<&str>| peers.query(other, rpc::status(resource));
+fn probe(node: &Node, other: NodeId) -> Probed {
+    let ask = |resource: Option<&str>| node.peers.query(other, rpc::status(resource));
     // The status of hundreds of resources is costly, and that of one counts the problems of all.
-    let first = settings.resources().all().first().map(|it| it.name.clone());
+    let first = node.settings.resources().all().into_iter().next();
     let brief = first.filter(|_| other.is_data());
-    let lacks_files = board.read(|board| !board.without_file.is_empty());
-    let answer = match (ask(brief.as_deref()), brief) {
+    let lacks_files = node.board.read(|board| !board.without_file.is_empty());
+    let answer = match (ask(brief.as_ref().map(|first| &*first.name)), brief) {
         (Err(RpcError::Refused(_)), Some(_)) => ask(None),
         (Ok(it), Some(_)) if it.cluster.problems > 0 || lacks_files => ask(None),
         (answer, _) => answer,
     };
-    let seen = board.read(|board| is_heard(board, other));
+    let seen = node.board.read(|board| is_heard(board, other));
     match answer {
         Ok(theirs) if seen && theirs.cluster.problems == 0 && !lacks_files => Probed::default(),
         Ok(theirs) => {
-            let is_mismatched = board.read(|board| board.mismatched.contains(&other));
-            compare(&reporter.status(None), &theirs, seen, is_mismatched)
+            let is_mismatched = node.board.read(|board| board.mismatched.contains(&other));
+            compare(&node.reporter.status(None), &theirs, seen, is_mismatched)
         }
         Err(RpcError::Unknown(Silence::Unreachable, report))
             if seen && report.id != ErrorId::Busy.code() =>

@@ -7,18 +7,16 @@ use std::sync::Arc;
 
 use replicator::admin::Status;
 use replicator::io::clock;
-use replicator::types::{Instant, NodeId};
+use replicator::types::{Instant, NodeId, ResourceId};
 use twinblk_host::wait::fixed;
 
 use crate::daemon::hooks::ask::{Said, Subject, ask_hook};
+use crate::daemon::monitors::scheduler::Node;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_hook;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::BoardState;
 use crate::daemon::state::fences::Fences;
-use crate::daemon::state::history::History;
 use crate::daemon::state::hook_state::{FENCE, Waiting};
-use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::Fence;
 use twinblk_control::policy::evidence::Fact;
 use twinblk_control::policy::fencing::{ArbitratorReport, Contact, Method, Step};
@@ -69,49 +67,30 @@ impl BoardState {
 }
 
 /// Ends the wait of guests that owe a fence.
-pub(crate) struct Fencer {
-    settings: Arc<Settings>,
-    board: Board,
+pub(super) struct Fencer {
+    pub(super) node: Arc<Node>,
     pub(super) fences: Arc<Fences>,
-    peers: Arc<PeerClient>,
-    history: Arc<History>,
 }
 
 impl Fencer {
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
-        fences: &Arc<Fences>,
-        peers: &Arc<PeerClient>,
-        history: &Arc<History>,
-    ) -> Self {
-        Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
-            fences: Arc::clone(fences),
-            peers: Arc::clone(peers),
-            history: Arc::clone(history),
-        }
-    }
-
     /// Starts a try if guests wait for one.
     pub(super) fn look_at_fence(self: &Arc<Self>, status: &Arc<Status>) {
         self.fences.end_void_debts();
-        let (peer, now) = (self.settings.peer(), clock::now());
-        let (method, waiting) = match self.board.read(|board| board.next_step(peer, now)) {
+        let (peer, now) = (self.node.settings.peer(), clock::now());
+        let (method, waiting) = match self.node.board.read(|board| board.next_step(peer, now)) {
             None | Some((Step::Wait, _)) => return,
             Some((Step::Spare, waiting)) => return self.note_spared(&waiting),
             Some((Step::Attempt(method), waiting)) => (method, waiting),
         };
         self.fences.begin_attempt(method);
-        let end = move |node: &Self, has_failed| node.fences.end_attempt(method, has_failed);
-        let (node, status) = (Arc::clone(self), Arc::clone(status));
+        let end = move |fencer: &Self, has_failed| fencer.fences.end_attempt(method, has_failed);
+        let (fencer, status) = (Arc::clone(self), Arc::clone(status));
         let run = move || match method {
-            Method::Hook => end(&node, !node.call_fence(&waiting, &status, now)),
+            Method::Hook => end(&fencer, !fencer.call_fence(&waiting, &status, now)),
             Method::Query => {
-                node.ask_peer_about(&waiting);
+                fencer.ask_peer_about(&waiting);
                 // A question costs little, so its pauses do not grow.
-                end(&node, false);
+                end(&fencer, false);
             }
         };
         if let Err(error) = spawn_named("hooks-ask", STACK_LEN, run) {
@@ -122,7 +101,7 @@ impl Fencer {
 
     /// Runs the hook for a peer that was silent at `begun`. Returns whether it succeeded.
     fn call_fence(&self, waiting: &[Waiting], status: &Status, begun: Instant) -> bool {
-        let peer = self.settings.peer_name();
+        let peer = self.node.settings.peer_name();
         let subject = Subject {
             hook: NAME,
             resource: None,
@@ -130,22 +109,23 @@ impl Fencer {
         };
         tracing::warn!(peer, "guests wait for the hook {NAME}");
         self.fences.begin_hook(waiting);
-        let why = match ask_hook(&self.settings, subject, status, fixed::FENCE_HOOK) {
+        let why = match ask_hook(&self.node.settings, subject, status, fixed::FENCE_HOOK) {
             Said::No(why) | Said::Nothing(why) => format!("the hook {NAME} failed: {why}"),
             Said::Yes => {
-                self.fences
-                    .confirm_by_hook(|board| board.was_silent_since(self.settings.peer(), begun));
+                self.fences.confirm_by_hook(|board| {
+                    board.was_silent_since(self.node.settings.peer(), begun)
+                });
                 let text = format!("the hook {NAME} reports that {peer} is fenced");
                 tracing::info!(peer, "{text}");
                 for (id, _) in waiting {
-                    note_hook(&self.settings, &self.history, *id, text.clone());
+                    self.note(*id, text.clone());
                 }
                 return true;
             }
         };
         tracing::warn!(peer, "{why}");
         // Also those that have begun to wait meanwhile.
-        for one in self.board.read(BoardState::guests_that_wait) {
+        for one in self.node.board.read(BoardState::guests_that_wait) {
             self.note_unfenced(one, why.clone());
         }
         false
@@ -153,28 +133,23 @@ impl Fencer {
 
     /// Releases the guests of which the peer says that they are not there.
     fn ask_peer_about(&self, waiting: &[Waiting]) {
-        let said = self.peers.view(None);
-        let peer = self.settings.peer_name();
+        let said = self.node.peers.view(None);
+        let (here, peer) = (self.node.settings.name(), self.node.settings.peer_name());
         for one in waiting {
-            let name = self.settings.resource_name(one.0);
-            if said.fact(|status| lacks_guest(status, &name, self.settings.name())) != Fact::Yes {
+            let name = self.node.settings.resource_name(one.0);
+            if said.fact(|status| lacks_guest(status, &name, here)) != Fact::Yes {
                 let why =
                     format!("{peer} answers, but has not reported that the guest has ended there");
                 self.note_unfenced(*one, why);
             } else if self.fences.settle(*one, Fence::Proved) {
-                note_hook(
-                    &self.settings,
-                    &self.history,
-                    one.0,
-                    format!("{peer} answers, and does not run the guest"),
-                );
+                self.note(one.0, format!("{peer} answers, and does not run the guest"));
             }
         }
     }
 
     /// Says why the hook is not run for these guests, unless they have that reason already.
     fn note_spared(&self, waiting: &[Waiting]) {
-        let peer = self.settings.peer_name();
+        let peer = self.node.settings.peer_name();
         let why = format!("{peer} is not fenced while the arbitrator may still hear it");
         let said = Fence::Owed {
             failure: Some(why.clone()),
@@ -182,16 +157,20 @@ impl Fencer {
         for one in waiting {
             // Each change of the board leads here again.
             let is_said = |board: &BoardState| board.known(one.0).guest.fence == said;
-            if !self.board.read(is_said) {
+            if !self.node.board.read(is_said) {
                 self.note_unfenced(*one, why.clone());
             }
         }
     }
 
+    fn note(&self, id: ResourceId, text: String) {
+        note_hook(&self.node.settings, &self.node.history, id, text);
+    }
+
     fn note_unfenced(&self, one: Waiting, why: String) {
         let failure = Some(why.clone());
         if self.fences.settle(one, Fence::Owed { failure }) {
-            note_hook(&self.settings, &self.history, one.0, why);
+            self.note(one.0, why);
         }
     }
 }

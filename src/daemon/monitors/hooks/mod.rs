@@ -8,7 +8,7 @@
 //! Only two hooks are asked, and may say no: `pre_promote` and `fence`. The thread that watches starts a thread for each
 //! of their calls (`hooks::ask`); what they need to know is on the board (`state::hook_state`). No hook can delay a write.
 
-pub(crate) mod fence;
+mod fence;
 mod triggers;
 
 use std::io;
@@ -25,17 +25,16 @@ use twinblk_host::wait::{Wait, fixed};
 
 use self::fence::Fencer;
 use self::triggers::{Call, Observer};
-use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::role::pre_promote::PrePromoteRunner;
 use crate::daemon::hooks::{DIRECTORY, Hook, SCHEMA, defect, run};
+use crate::daemon::monitors::scheduler::Node;
 use crate::daemon::operations::report::without_scratch;
 use crate::daemon::os::subprocess;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::fences::Fences;
 use crate::daemon::state::hook_state::Installed;
-use crate::daemon::state::settings::{Settings, timing};
+use crate::daemon::state::settings::timing;
 use twinblk_control::controller::Input;
 
 /// Most calls that wait in a queue; further ones are dropped, which is logged. A hundred resources that change their
@@ -134,26 +133,25 @@ impl Queues {
 
 /// Starts the threads. To be called before this node can be activated: that may need the consent of a hook.
 pub(crate) fn start(
-    settings: &Arc<Settings>,
-    board: &Board,
-    quorum: &Arc<QuorumHandle>,
-    reporter: &Arc<Reporter>,
+    node: Arc<Node>,
+    fences: Arc<Fences>,
     pre_promote: PrePromoteRunner,
-    fencer: Fencer,
 ) -> io::Result<HooksThread> {
-    note_installed(
-        board,
-        &fencer.fences,
-        quorum,
-        Installed::within(&settings.config_dir().join(DIRECTORY)),
-    );
+    let board = node.board.clone();
+    let directory = node.settings.config_dir().join(DIRECTORY);
+    let watcher = HookWatcher {
+        node: Arc::clone(&node),
+        pre_promote: Arc::new(pre_promote),
+        fencer: Arc::new(Fencer { node, fences }),
+    };
+    watcher.note_installed(Installed::within(&directory));
     let (ending_sender, ended) = mpsc::channel();
     let (ending, barrier) = (Arc::<AtomicBool>::default(), Arc::<Barrier>::default());
     let progress = Arc::<Progress>::default();
     let queue = || {
         let (errands, queue) = mpsc::sync_channel(CALLS_MAX);
         let runner = Runner {
-            directory: settings.config_dir().join(DIRECTORY),
+            directory: directory.clone(),
             barrier: Arc::clone(&barrier),
         };
         // Dropped when the thread ends, which is what an orderly stop waits for.
@@ -175,20 +173,12 @@ pub(crate) fn start(
         roles: queue()?,
         others: queue()?,
     };
-    let watcher = HookWatcher {
-        settings: Arc::clone(settings),
-        board: board.clone(),
-        quorum: Arc::clone(quorum),
-        reporter: Arc::clone(reporter),
-        pre_promote: Arc::new(pre_promote),
-        fencer: Arc::new(fencer),
-    };
     let ends = Arc::clone(&ending);
     spawn_named("hooks-look", STACK_LEN, move || {
         watcher.look_for_hooks(&ends, &queues);
     })?;
     Ok(HooksThread {
-        board: board.clone(),
+        board,
         progress,
         ending,
         barrier,
@@ -232,50 +222,38 @@ impl HooksThread {
 
 /// Follows the status, and starts or queues the hooks that are due.
 struct HookWatcher {
-    settings: Arc<Settings>,
-    board: Board,
-    quorum: Arc<QuorumHandle>,
-    reporter: Arc<Reporter>,
+    node: Arc<Node>,
     pre_promote: Arc<PrePromoteRunner>,
     fencer: Arc<Fencer>,
 }
 
 impl HookWatcher {
     fn look_for_hooks(&self, ending: &AtomicBool, queues: &Queues) {
-        let directory = self.settings.config_dir().join(DIRECTORY);
+        let node = &self.node;
+        let directory = node.settings.config_dir().join(DIRECTORY);
         let mut observer = None;
         let mut seen = 0;
         // A peer that lives has answered by then.
-        let fences_from = clock::now().plus(timing(self.settings.config().quorum.timing).suspicion);
+        let fences_from = clock::now().plus(timing(node.settings.config().quorum.timing).suspicion);
         loop {
             let last = ending.load(Ordering::Acquire);
             // One that cannot be looked at may hold a hook `fence`.
             let found = std::fs::metadata(&directory).map_err(|error| error.kind());
             if found.map_or_else(|kind| kind == io::ErrorKind::NotFound, |it| !it.is_dir()) {
                 observer = None;
-                note_installed(
-                    &self.board,
-                    &self.fencer.fences,
-                    &self.quorum,
-                    Installed::default(),
-                );
+                self.note_installed(Installed::default());
                 // Without hooks no call is ever due.
                 queues.progress.seen.store(u64::MAX, Ordering::Release);
             } else {
-                note_installed(
-                    &self.board,
-                    &self.fencer.fences,
-                    &self.quorum,
-                    Installed::within(&directory),
-                );
+                self.note_installed(Installed::within(&directory));
                 // Read before the status: a change in between is only seen twice.
-                seen = self.board.read(|board| board.generation);
-                let status = Arc::new(self.reporter.status(None));
+                seen = node.board.read(|board| board.generation);
+                let status = Arc::new(node.reporter.status(None));
                 self.pre_promote.ask_pre_promote(&status);
                 if clock::now() >= fences_from {
                     self.fencer.look_at_fence(&status);
                 }
-                let status = Arc::new(without_scratch(&self.board, Arc::unwrap_or_clone(status)));
+                let status = Arc::new(without_scratch(&node.board, Arc::unwrap_or_clone(status)));
                 let observer = observer.get_or_insert_with(Observer::default);
                 for call in observer.look(clock::now(), &status) {
                     let errand = Errand {
@@ -297,19 +275,20 @@ impl HookWatcher {
             let deadline = observer.as_ref().and_then(Observer::next_deadline);
             let wait = deadline.map_or(LOOK_EVERY, |at| at.since(clock::now()).min(LOOK_EVERY));
             let follows = observer.is_some();
-            self.board.wait(wait, |board| {
+            node.board.wait(wait, |board| {
                 let changed = follows && board.generation != seen;
                 (changed || ending.load(Ordering::Acquire)).then_some(())
             });
         }
     }
-}
 
-/// Tells the controller and the board which of the hooks that may say no are there, if that has changed.
-fn note_installed(board: &Board, fences: &Fences, quorum: &QuorumHandle, installed: Installed) {
-    if board.read(|board| board.hooks.installed) != installed {
-        quorum.tell(Input::Asks(installed.pre_promote));
-        fences.note_installed(installed);
+    /// Tells the controller and the board which of the hooks that may say no are there, if that has changed.
+    fn note_installed(&self, installed: Installed) {
+        let node = &self.node;
+        if node.board.read(|board| board.hooks.installed) != installed {
+            node.quorum.tell(Input::Asks(installed.pre_promote));
+            self.fencer.fences.note_installed(installed);
+        }
     }
 }
 

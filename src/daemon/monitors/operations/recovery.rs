@@ -9,7 +9,7 @@ use replicator::admin::{Job, Operation, UndoAction};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId, Role, ViewNumber};
 
-use crate::daemon::monitors::scheduler::{IDLE, Monitor};
+use crate::daemon::monitors::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::operations::{store, undo, worker};
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::board::{Board, BoardState};
@@ -22,9 +22,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause after an attempt that did not succeed. It doubles up to [`Remedy::pause_max`].
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
+#[derive(Default)]
 pub(crate) struct OperationRecovery {
-    settings: Arc<Settings>,
-    board: Board,
     /// The count of changes to the records at the last pass.
     seen: Option<u64>,
     has_work: bool,
@@ -71,19 +70,9 @@ impl Remedy {
 }
 
 impl OperationRecovery {
-    pub(crate) fn new(settings: &Arc<Settings>, board: &Board) -> Self {
-        Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
-            seen: None,
-            has_work: false,
-            attempts: BTreeMap::new(),
-        }
-    }
-
-    fn remedy(&self, record: &Operation, all: &[Operation]) -> Option<Remedy> {
+    fn remedy(&self, node: &Node, record: &Operation, all: &[Operation]) -> Option<Remedy> {
         let owes = |action| {
-            record.node == self.settings.name() && record.undo.iter().any(|it| it.action == action)
+            record.node == node.settings.name() && record.undo.iter().any(|it| it.action == action)
         };
         if owes(UndoAction::Thaw) || owes(UndoAction::Resume) {
             return Some(Remedy::Undo);
@@ -92,7 +81,7 @@ impl OperationRecovery {
             return Some(Remedy::RecoverGuest);
         }
         lock_of(all, &record.resource).filter(|it| it.id == record.id)?;
-        self.board.read(|board| {
+        node.board.read(|board| {
             let engine = &board
                 .shard_state(ResourceId::of_name(&record.resource))?
                 .engine;
@@ -102,10 +91,6 @@ impl OperationRecovery {
 }
 
 impl Monitor for OperationRecovery {
-    fn name(&self) -> &'static str {
-        "task-recovery"
-    }
-
     fn interval(&self) -> Duration {
         match self.has_work {
             true => CHECK_INTERVAL,
@@ -113,21 +98,21 @@ impl Monitor for OperationRecovery {
         }
     }
 
-    fn has_news(&self, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
         self.seen != Some(board.operations.changes)
     }
 
-    fn run(&mut self) {
+    fn run(&mut self, node: &Node) {
         if self.seen.is_none() {
-            undo::import_released(&self.settings, &self.board);
+            undo::import_released(&node.settings, &node.board);
         }
-        store::reap(&self.settings, &self.board);
-        self.seen = Some(self.board.read(|board| board.operations.changes));
-        let all = store::records(&self.board);
+        store::reap(&node.settings, &node.board);
+        self.seen = Some(node.board.read(|board| board.operations.changes));
+        let all = store::records(&node.board);
         self.has_work = all.iter().any(|it| it.is_running() || it.needs_recovery());
         let mut earlier = std::mem::take(&mut self.attempts);
         for record in all.iter().filter(|it| it.needs_recovery()) {
-            let Some(remedy) = self.remedy(record, &all) else {
+            let Some(remedy) = self.remedy(node, record, &all) else {
                 continue;
             };
             let key = (record.resource.clone(), record.started_unix_millis, remedy);
@@ -139,8 +124,8 @@ impl Monitor for OperationRecovery {
                 || remedy != Remedy::Undo && obstacle(&recovery, &all, &[]).is_some();
             if attempts.is_due(remedy) && !is_busy {
                 let (settings, board, record) = (
-                    Arc::clone(&self.settings),
-                    self.board.clone(),
+                    Arc::clone(&node.settings),
+                    node.board.clone(),
                     record.clone(),
                 );
                 let apply = move || remedy.apply(&settings, &board, record);

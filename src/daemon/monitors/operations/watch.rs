@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 
-use crate::daemon::monitors::scheduler::{IDLE, Monitor};
+use crate::daemon::monitors::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::operations::cancel::{Cause, end_backups};
 use crate::daemon::operations::stalls::StallWatch;
 use crate::daemon::report::progress::{Nobody, Voice};
@@ -17,8 +17,6 @@ use twinblk_control::policy::operations::stall::SAMPLE_INTERVAL;
 const STOP_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) struct TaskMonitor {
-    settings: Arc<Settings>,
-    board: Board,
     stalls: StallWatch,
     /// The count of news at the last pass.
     seen: Option<u64>,
@@ -29,8 +27,6 @@ pub(crate) struct TaskMonitor {
 impl TaskMonitor {
     pub(crate) fn new(settings: &Arc<Settings>, board: &Board) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             stalls: StallWatch::new(settings, board),
             seen: None,
             has_tasks: false,
@@ -40,10 +36,6 @@ impl TaskMonitor {
 }
 
 impl Monitor for TaskMonitor {
-    fn name(&self) -> &'static str {
-        "task-watch"
-    }
-
     fn interval(&self) -> Duration {
         match (self.is_stopping, self.has_tasks) {
             (true, _) => STOP_INTERVAL,
@@ -52,21 +44,21 @@ impl Monitor for TaskMonitor {
         }
     }
 
-    fn has_news(&self, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
         !self.has_tasks && self.seen != Some(board.operations.news)
             || !self.is_stopping && board.power.stop.is_under_way()
     }
 
-    fn run(&mut self) {
-        let (news, stop) = self
+    fn run(&mut self, node: &Node) {
+        let (news, stop) = node
             .board
             .read(|board| (board.operations.news, board.power.stop));
         (self.seen, self.is_stopping) = (Some(news), stop.is_under_way());
         if self.is_stopping {
             let cause = Cause::ClusterStop(stop.deadline().since(clock::now()));
             end_backups(
-                &self.settings,
-                &self.board,
+                &node.settings,
+                &node.board,
                 cause,
                 &mut Voice::new(&mut Nobody),
             );

@@ -5,7 +5,6 @@ mod echo;
 
 use std::io;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -14,7 +13,7 @@ use replicator::io::clock;
 use replicator::types::Instant;
 use ring::rand::{SecureRandom, SystemRandom};
 
-use super::scheduler::Monitor;
+use super::scheduler::{Monitor, Node};
 use crate::daemon::state::board::{Publisher, subject};
 use crate::daemon::state::settings::Settings;
 use echo::{Echo, Token};
@@ -30,10 +29,7 @@ pub(crate) struct PingMonitor {
 
 impl PingMonitor {
     /// `None` if there is nothing to ping, or this process may not.
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        publisher: Publisher<subject::Ping>,
-    ) -> Option<Self> {
+    pub(crate) fn new(settings: &Settings, publisher: Publisher<subject::Ping>) -> Option<Self> {
         let addresses = &settings.config().quorum.ping;
         if addresses.is_empty() {
             return None;
@@ -58,15 +54,11 @@ impl PingMonitor {
 }
 
 impl Monitor for PingMonitor {
-    fn name(&self) -> &'static str {
-        "ping"
-    }
-
     fn interval(&self) -> Duration {
         self.rest
     }
 
-    fn run(&mut self) {
+    fn run(&mut self, _: &Node) {
         let begin = clock::now();
         if self.watch.round(begin) {
             self.watch.tell(&self.publisher);

@@ -14,16 +14,12 @@ use replicator::types::{Instant, ResourceId};
 use super::{Placer, facts};
 use crate::daemon::commands::role::manual_placement::wish_of;
 use crate::daemon::os::log::message_ids;
-use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::peer::view::PeerView;
 use crate::daemon::report::decisions::note_local;
 use crate::daemon::report::errors::names_of;
 use crate::daemon::report::refusals::Names;
-use crate::daemon::state::board::{Board, BoardState, Publisher, WayBackShown, subject};
-use crate::daemon::state::guest_moves::GuestMoves;
-use crate::daemon::state::placement::PlacementFile;
+use crate::daemon::state::board::{BoardState, WayBackShown};
 use crate::daemon::state::replicas::serves;
-use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::ShardSnapshot;
 use twinblk_control::controller::placement::{Facts, Placement, Wish};
 use twinblk_control::guests::{Attempt, Obstacle, PeerSays, SETTLED, Stop, Trial, WayBack};
@@ -69,27 +65,12 @@ impl Placer<'_> {
                 continue;
             }
             let seen = trials.0.entry(resource.id()).or_default();
-            let Some(why) = note_attempt(
-                self.board,
-                &self.mover.moves,
-                self.placement_file,
-                &resource,
-                seen,
-            ) else {
-                show_way_back(self.publisher, &resource, None);
+            let Some(why) = self.note_attempt(&resource, seen) else {
+                self.show_way_back(&resource, None);
                 continue;
             };
-            let obstacle = obstacle(
-                self.settings,
-                self.board,
-                self.peers,
-                self.placement_file,
-                &resource,
-                placement,
-                seen,
-            );
-            show_way_back(
-                self.publisher,
+            let obstacle = self.obstacle(&resource, placement, seen);
+            self.show_way_back(
                 &resource,
                 tell(obstacle.as_ref(), &names_of(self.settings, &resource)),
             );
@@ -117,15 +98,7 @@ impl Placer<'_> {
             Stop::KeptOff,
             resource,
             placement,
-            |placement| {
-                check_still_off(
-                    self.settings,
-                    self.board,
-                    self.placement_file,
-                    resource,
-                    placement,
-                )
-            },
+            |placement| self.check_still_off(resource, placement),
         );
         let text = match &outcome {
             Ok(Response::Done { message, .. }) => {
@@ -137,150 +110,137 @@ impl Placer<'_> {
         tracing::warn!(message_id, resource = name, "{text}");
         note_local(self.settings, self.history, resource.id(), "guest", text);
     }
-}
 
-/// Records how far the guest is. Returns why it was given up here, if it was.
-fn note_attempt(
-    board: &Board,
-    moves: &GuestMoves,
-    placement_file: &PlacementFile,
-    resource: &ResourceConfig,
-    seen: &mut Seen,
-) -> Option<String> {
-    let id = resource.id();
-    let old = placement_file.trial(&resource.name);
-    let now = clock::now();
-    let (look, past_mirror, is_used) = board.read(|board| {
-        let shown = board.known(id).guest.shown.as_ref();
-        (
-            attempt(board, resource, seen, now),
-            shown.is_some_and(|it| it.past_mirror),
-            is_used(board, resource),
-        )
-    });
-    let is_given_up = matches!(look, Some((_, Attempt::GivenUp(_))));
-    seen.used = match is_given_up && is_used {
-        true => seen.used.saturating_add(1),
-        false => 0,
-    };
-    let mut trial = match &look {
-        Some((taken, attempt)) => {
-            let arrived = *taken > core::mem::replace(&mut seen.taken, *taken);
-            remember(&old, arrived, attempt, past_mirror)
+    /// Records how far the guest is. Returns why it was given up here, if it was.
+    fn note_attempt(&self, resource: &ResourceConfig, seen: &mut Seen) -> Option<String> {
+        let id = resource.id();
+        let old = self.placement_file.trial(&resource.name);
+        let now = clock::now();
+        let (look, past_mirror, is_used) = self.board.read(|board| {
+            let shown = board.known(id).guest.shown.as_ref();
+            (
+                attempt(board, resource, seen, now),
+                shown.is_some_and(|it| it.past_mirror),
+                is_used(board, resource),
+            )
+        });
+        let is_given_up = matches!(look, Some((_, Attempt::GivenUp(_))));
+        seen.used = match is_given_up && is_used {
+            true => seen.used.saturating_add(1),
+            false => 0,
+        };
+        let mut trial = match &look {
+            Some((taken, attempt)) => {
+                let arrived = *taken > core::mem::replace(&mut seen.taken, *taken);
+                remember(&old, arrived, attempt, past_mirror)
+            }
+            None => old.clone(),
+        };
+        // Somebody restores or repairs the guest. What follows is for that operator to decide, also between two
+        // steps of the work.
+        trial.came &= seen.used < LOOKS_IN_HAND;
+        if trial != old {
+            self.placement_file.note_trial(&resource.name, &trial);
         }
-        None => old.clone(),
-    };
-    // Somebody restores or repairs the guest. What follows is for that operator to decide, also between two
-    // steps of the work.
-    trial.came &= seen.used < LOOKS_IN_HAND;
-    if trial != old {
-        placement_file.note_trial(&resource.name, &trial);
-    }
-    moves.show_trial(id, trial);
-    match look {
-        Some((_, Attempt::GivenUp(why))) => Some(why),
-        _ => {
-            seen.said = None;
-            None
+        self.mover.moves.show_trial(id, trial);
+        match look {
+            Some((_, Attempt::GivenUp(why))) => Some(why),
+            _ => {
+                seen.said = None;
+                None
+            }
         }
     }
-}
 
-/// What keeps the resource here. The other node is asked only if nothing else does.
-fn obstacle(
-    settings: &Settings,
-    board: &Board,
-    peers: &PeerClient,
-    placement_file: &PlacementFile,
-    resource: &ResourceConfig,
-    placement: &Placement,
-    seen: &mut Seen,
-) -> Option<Obstacle> {
-    let said = |seen: &Seen| seen.said.as_ref().map(|(_, said)| said.clone());
-    let way = way_back(settings, board, placement_file, resource, placement, false);
-    let is_due = |(at, _): &(Instant, PeerSays)| clock::now().since(*at) >= ASK_EVERY;
-    let alone = WayBack {
-        peer: PeerSays::Takes,
-        ..way.clone()
-    };
-    if alone.obstacle().is_none() && seen.said.as_ref().is_none_or(is_due) {
-        let says = says(
-            &peers.view(Some(&resource.name)),
-            &resource.name,
-            settings.peer_name(),
-        );
-        seen.said = Some((clock::now(), says));
+    /// What keeps the resource here. The other node is asked only if nothing else does.
+    fn obstacle(
+        &self,
+        resource: &ResourceConfig,
+        placement: &Placement,
+        seen: &mut Seen,
+    ) -> Option<Obstacle> {
+        let said = |seen: &Seen| seen.said.as_ref().map(|(_, said)| said.clone());
+        let way = self.way_back(resource, placement, false);
+        let is_due = |(at, _): &(Instant, PeerSays)| clock::now().since(*at) >= ASK_EVERY;
+        let alone = WayBack {
+            peer: PeerSays::Takes,
+            ..way.clone()
+        };
+        if alone.obstacle().is_none() && seen.said.as_ref().is_none_or(is_due) {
+            let says = says(
+                &self.peers.view(Some(&resource.name)),
+                &resource.name,
+                self.settings.peer_name(),
+            );
+            seen.said = Some((clock::now(), says));
+        }
+        let peer = said(seen).unwrap_or(PeerSays::Nothing);
+        WayBack { peer, ..way }.obstacle()
     }
-    let peer = said(seen).unwrap_or(PeerSays::Nothing);
-    WayBack { peer, ..way }.obstacle()
-}
 
-/// What this node knows about a way back. `own`: the move under way asks this, and its own effects do not
-/// count.
-fn way_back(
-    settings: &Settings,
-    board: &Board,
-    placement_file: &PlacementFile,
-    resource: &ResourceConfig,
-    placement: &Placement,
-    own: bool,
-) -> WayBack {
-    let wish = wish_of(settings, resource);
-    let (facts, is_used) =
-        board.read(|board| (facts(board, resource, false, own), is_used(board, resource)));
-    let now = clock::now();
-    let moves = Facts {
-        guest_idle: false,
-        ..facts.clone()
-    };
-    // Whether only an operator may decide is a separate fact (`manual`).
-    let always = Wish {
-        manual: false,
-        ..wish
-    };
-    WayBack {
-        came: (placement_file.trial(&resource.name)).may_leave(service_of(resource).is_some()),
-        manual: wish.manual,
-        still: facts.maintenance,
-        lossy: facts.lossy,
-        peer_ready: facts.peer_well_since.is_some() && facts.blocker.is_none(),
-        paused: is_used || !placement.may_return(resource.id(), &always, &moves, now),
-        peer: PeerSays::Nothing,
+    /// What this node knows about a way back. `own`: the move under way asks this, and its own effects do not
+    /// count.
+    fn way_back(&self, resource: &ResourceConfig, placement: &Placement, own: bool) -> WayBack {
+        let wish = wish_of(self.settings, resource);
+        let (facts, is_used) = self
+            .board
+            .read(|board| (facts(board, resource, false, own), is_used(board, resource)));
+        let now = clock::now();
+        let moves = Facts {
+            guest_idle: false,
+            ..facts.clone()
+        };
+        // Whether only an operator may decide is a separate fact (`manual`).
+        let always = Wish {
+            manual: false,
+            ..wish
+        };
+        WayBack {
+            came: (self.placement_file.trial(&resource.name))
+                .may_leave(service_of(resource).is_some()),
+            manual: wish.manual,
+            still: facts.maintenance,
+            lossy: facts.lossy,
+            peer_ready: facts.peer_well_since.is_some() && facts.blocker.is_none(),
+            paused: is_used || !placement.may_return(resource.id(), &always, &moves, now),
+            peer: PeerSays::Nothing,
+        }
     }
-}
 
-/// Checks again right before the step that cannot be undone: somebody may be working on the guest.
-fn check_still_off(
-    settings: &Settings,
-    board: &Board,
-    placement_file: &PlacementFile,
-    resource: &ResourceConfig,
-    placement: &Placement,
-) -> Result<(), ErrorReport> {
-    let given_up = board.read(|board| {
-        let look = attempt(board, resource, &mut Seen::default(), clock::now());
-        matches!(look, Some((_, Attempt::GivenUp(_)))) && !board.stopping
-    });
-    let way = WayBack {
-        peer: PeerSays::Takes,
-        ..way_back(settings, board, placement_file, resource, placement, true)
-    };
-    if given_up && way.obstacle().is_none() {
-        return Ok(());
+    /// Checks again right before the step that cannot be undone: somebody may be working on the guest.
+    fn check_still_off(
+        &self,
+        resource: &ResourceConfig,
+        placement: &Placement,
+    ) -> Result<(), ErrorReport> {
+        let given_up = self.board.read(|board| {
+            let look = attempt(board, resource, &mut Seen::default(), clock::now());
+            matches!(look, Some((_, Attempt::GivenUp(_)))) && !board.stopping
+        });
+        let way = WayBack {
+            peer: PeerSays::Takes,
+            ..way_back(
+                self.settings,
+                self.board,
+                self.placement_file,
+                resource,
+                placement,
+                true,
+            )
+        };
+        if given_up && way.obstacle().is_none() {
+            return Ok(());
+        }
+        let what = format!("{} stays on {}", resource.name, self.settings.name());
+        let why = "the situation changed while the move was being prepared";
+        Err(ErrorReport::new(ErrorId::Busy, what, why))
     }
-    let what = format!("{} stays on {}", resource.name, settings.name());
-    let why = "the situation changed while the move was being prepared";
-    Err(ErrorReport::new(ErrorId::Busy, what, why))
-}
 
-/// Puts the way back on the board, if it is news.
-fn show_way_back(
-    publisher: &Publisher<subject::Placement>,
-    resource: &ResourceConfig,
-    fresh: Option<WayBackShown>,
-) {
-    let id = resource.id();
-    publisher.set(|step| step.way_back(id), fresh);
+    /// Puts the way back on the board, if it is news.
+    fn show_way_back(&self, resource: &ResourceConfig, fresh: Option<WayBackShown>) {
+        let id = resource.id();
+        self.publisher.set(|step| step.way_back(id), fresh);
+    }
 }
 
 /// Number of the newest activation here that followed one of the other node, and how far the guest is. `None` if

@@ -15,7 +15,7 @@ use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::engine::{Equality, Snapshot};
 use replicator::io::clock;
 
-use super::scheduler::Monitor;
+use super::scheduler::{Monitor, Node};
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::local::Local;
@@ -59,13 +59,8 @@ const CLOCK_MIN: u64 = 1_700_000_000;
 
 /// Fails resources back, and moves them away from a host on which their guests cannot run or be reached.
 pub(crate) struct PlacementMonitor {
-    settings: Arc<Settings>,
-    board: Board,
     publisher: Publisher<subject::Placement>,
-    peers: Arc<PeerClient>,
     mover: Arc<Mover>,
-    history: Arc<History>,
-    placement_file: Arc<PlacementFile>,
     placement: Placement,
     loss: Loss,
     trials: Trials,
@@ -73,15 +68,8 @@ pub(crate) struct PlacementMonitor {
 }
 
 impl PlacementMonitor {
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
-        publisher: Publisher<subject::Placement>,
-        peers: &Arc<PeerClient>,
-        mover: &Arc<Mover>,
-        history: &Arc<History>,
-        placement_file: &Arc<PlacementFile>,
-    ) -> Self {
+    pub(crate) fn new(publisher: Publisher<subject::Placement>, mover: &Arc<Mover>) -> Self {
+        let (settings, placement_file) = (&mover.settings, &mover.placement_file);
         mover.moves.recall_departures(settings);
         let mut placement = Placement::default();
         for resource in settings.resources().all() {
@@ -91,13 +79,8 @@ impl PlacementMonitor {
             }
         }
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             publisher,
-            peers: Arc::clone(peers),
             mover: Arc::clone(mover),
-            history: Arc::clone(history),
-            placement_file: Arc::clone(placement_file),
             placement,
             loss: Loss::default(),
             trials: Trials::default(),
@@ -107,33 +90,23 @@ impl PlacementMonitor {
 }
 
 impl Monitor for PlacementMonitor {
-    fn name(&self) -> &'static str {
-        "placement"
-    }
-
     fn interval(&self) -> Duration {
         LOOK_EVERY
     }
 
-    fn run(&mut self) {
+    fn run(&mut self, node: &Node) {
         let placer = Placer {
-            settings: &self.settings,
-            board: &self.board,
+            settings: &node.settings,
+            board: &node.board,
             publisher: &self.publisher,
-            peers: &self.peers,
+            peers: &node.peers,
             mover: &self.mover,
-            history: &self.history,
-            placement_file: &self.placement_file,
+            history: &node.history,
+            placement_file: &node.placement_file,
         };
         placer.look_at_guests(&mut self.placement, &mut self.trials);
         placer.look_at_network(&mut self.placement, &mut self.loss);
-        let next = look_at_places(
-            &self.settings,
-            &self.board,
-            &self.publisher,
-            &self.placement_file,
-            &mut self.placement,
-        );
+        let next = placer.look_at_places(&mut self.placement);
         // A failback waits for its guest to shut down, which may take minutes. Guests that are off already, and
         // only have to start on the other node, must not wait for that.
         if let Some(resource) = next.filter(|_| !self.loss.is_leaving()) {
@@ -188,13 +161,7 @@ impl Placer<'_> {
             Stop::Wished,
         );
         let outcome = self.move_over(Reason::Failback, stop, resource, placement, |placement| {
-            check_still_due(
-                self.settings,
-                self.board,
-                self.placement_file,
-                name,
-                placement,
-            )
+            self.check_still_due(name, placement)
         });
         let text = match &outcome {
             Ok(Response::Done { message, .. }) => {
@@ -258,96 +225,142 @@ impl Placer<'_> {
         }
         outcome
     }
-}
 
-/// Notes how each resource stands to its preferred node. Returns the one that should go back now.
-fn look_at_places(
-    settings: &Settings,
-    board: &Board,
-    publisher: &Publisher<subject::Placement>,
-    placement_file: &PlacementFile,
-    placement: &mut Placement,
-) -> Option<Arc<ResourceConfig>> {
-    let resources = settings.resources().all();
-    let mut due = Vec::new();
-    placement_file.forget_ended(clock::now());
-    for (name, saved) in placement_file.write_all_again() {
-        settings.power().note_saved(name, &saved);
-    }
-    for resource in &resources {
-        end_mark(settings, board, placement_file, resource);
-        let clocks = clocks();
-        mend_clock(placement_file, resource, placement, clocks);
-        let (serves, went_late) =
-            board.read(|board| (serves(board, resource), went_late(board, resource)));
-        if !serves {
-            placement.note_gone(resource.id());
+    /// Notes how each resource stands to its preferred node. Returns the one that should go back now.
+    fn look_at_places(&self, placement: &mut Placement) -> Option<Arc<ResourceConfig>> {
+        let resources = self.settings.resources().all();
+        let mut due = Vec::new();
+        self.placement_file.forget_ended(clock::now());
+        for (name, saved) in self.placement_file.write_all_again() {
+            self.settings.power().note_saved(name, &saved);
         }
-        placement.note_late(resource.id(), went_late, clocks.now);
-        let state = state_of(
-            settings,
-            board,
-            placement_file,
-            resource,
-            placement,
-            clocks,
-            false,
-        );
-        if state == PlacementState::Due {
-            due.push((resource.id(), resource.priority));
+        for resource in &resources {
+            self.end_mark(resource);
+            let clocks = clocks();
+            mend_clock(self.placement_file, resource, placement, clocks);
+            let (serves, went_late) = self
+                .board
+                .read(|board| (serves(board, resource), went_late(board, resource)));
+            if !serves {
+                placement.note_gone(resource.id());
+            }
+            placement.note_late(resource.id(), went_late, clocks.now);
+            let state = self.state_of(resource, placement, clocks, false);
+            if state == PlacementState::Due {
+                due.push((resource.id(), resource.priority));
+            }
+            self.show_place(resource, state, clocks);
         }
-        show_place(publisher, resource, state, clocks);
+        let next = placement.next(due.into_iter(), clock::now());
+        resources.into_iter().find(|it| Some(it.id()) == next)
     }
-    let next = placement.next(due.into_iter(), clock::now());
-    resources.into_iter().find(|it| Some(it.id()) == next)
-}
 
-/// How the resource stands to its preferred node. `own`: a failback under way asks this, and its own effects do
-/// not count.
-fn state_of(
-    settings: &Settings,
-    board: &Board,
-    placement_file: &PlacementFile,
-    resource: &ResourceConfig,
-    placement: &mut Placement,
-    clocks: Clocks,
-    own: bool,
-) -> PlacementState {
-    let id = resource.id();
-    let wish = wish_of(settings, resource);
-    placement.note_wish(id, &wish, clocks.now);
-    let mut facts = facts_of(board, placement_file, resource, own);
-    // This runs every second, and other resources stay here in any case.
-    if resource.prefer == Some(settings.peer()) {
-        count_idle_clients(settings, board, resource, &mut facts);
+    /// How the resource stands to its preferred node. `own`: a failback under way asks this, and its own effects do
+    /// not count.
+    fn state_of(
+        &self,
+        resource: &ResourceConfig,
+        placement: &mut Placement,
+        clocks: Clocks,
+        own: bool,
+    ) -> PlacementState {
+        let id = resource.id();
+        let wish = wish_of(self.settings, resource);
+        placement.note_wish(id, &wish, clocks.now);
+        let mut facts = self.facts_of(resource, own);
+        // This runs every second, and other resources stay here in any case.
+        if resource.prefer == Some(self.settings.peer()) {
+            self.count_idle_clients(resource, &mut facts);
+        }
+        placement.state(self.settings.node(), id, &wish, &facts, clocks)
     }
-    placement.state(settings.node(), id, &wish, &facts, clocks)
-}
 
-/// The facts on the board: clients without a connection are not among them.
-fn facts_of(
-    board: &Board,
-    placement_file: &PlacementFile,
-    resource: &ResourceConfig,
-    own: bool,
-) -> Facts {
-    let by_hand = held_here(placement_file, resource);
-    board.read(|board| facts(board, resource, by_hand, own))
-}
+    /// The facts on the board: clients without a connection are not among them.
+    fn facts_of(&self, resource: &ResourceConfig, own: bool) -> Facts {
+        let by_hand = held_here(self.placement_file, resource);
+        self.board
+            .read(|board| facts(board, resource, by_hand, own))
+    }
 
-/// Adds clients without a connection: an idle guest would lose its disk.
-fn count_idle_clients(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-    facts: &mut Facts,
-) {
-    let is_free = facts.serves && facts.busy.is_none_or(Busy::may_be_interrupted);
-    if is_free
-        && resource.guest.is_none()
-        && !idle_clients(Local::new(settings, board, resource)).is_empty()
-    {
-        facts.busy = Some(Busy::Clients);
+    /// Adds clients without a connection: an idle guest would lose its disk.
+    fn count_idle_clients(&self, resource: &ResourceConfig, facts: &mut Facts) {
+        let is_free = facts.serves && facts.busy.is_none_or(Busy::may_be_interrupted);
+        if is_free
+            && resource.guest.is_none()
+            && !idle_clients(Local::new(self.settings, self.board, resource)).is_empty()
+        {
+            facts.busy = Some(Busy::Clients);
+        }
+    }
+
+    /// Checks again right before the step that cannot be undone. A guest may have taken a minute to stop, and
+    /// operators may have given orders meanwhile.
+    fn check_still_due(&self, name: &str, placement: &mut Placement) -> Result<(), ErrorReport> {
+        let stays = |why: String| {
+            let what = format!("{name} stays on {}", self.settings.name());
+            Err(ErrorReport::new(ErrorId::Busy, what, why))
+        };
+        let Some(resource) = self.settings.resources().named(name) else {
+            return stays("it is no longer configured".to_owned());
+        };
+        let state = self.state_of(&resource, placement, clocks(), true);
+        if self.board.read(|board| board.stopping) {
+            return stays("the daemon is stopping".to_owned());
+        }
+        match state {
+            PlacementState::Due => Ok(()),
+            state => stays(format!(
+                "the situation changed while the move was being prepared: {}",
+                state.word()
+            )),
+        }
+    }
+
+    /// Ends an order by hand once the resource is back where it was sent away from, however it got there.
+    fn end_mark(&self, resource: &ResourceConfig) {
+        let name = &resource.name;
+        let Some(mark) = self.placement_file.mark(name) else {
+            return;
+        };
+        // Use only what was heard since the daemon started: a view that was read from the disk may be old.
+        let (here, there) = self.board.read(|board| {
+            let controller = board.controller_state(resource.id());
+            let primary = controller.and_then(|it| Some(it.view?.primary));
+            let here = controller.is_some_and(|it| it.activated);
+            let there = controller.is_some_and(|it| it.peer.is_some_and(|it| it.active));
+            (
+                here && primary == Some(self.settings.node()),
+                there && primary == Some(self.settings.peer()),
+            )
+        });
+        let over = match mark.chosen {
+            Chosen::Away => here,
+            Chosen::Here => there,
+            Chosen::Unknown => false,
+        };
+        if over
+            && !self.placement_file.is_under_way(name, clock::now())
+            && let Err(error) = self.placement_file.end_mark(name)
+        {
+            tracing::warn!(%error, resource = name, "the end of an operator's choice of node cannot be recorded");
+        }
+    }
+
+    /// Puts the state on the board, if it is news.
+    fn show_place(&self, resource: &ResourceConfig, state: PlacementState, clocks: Clocks) {
+        let id = resource.id();
+        let fresh = PlacementShown {
+            state,
+            at: clocks.now,
+        };
+        let shown = self
+            .publisher
+            .board()
+            .read(|board| board.known(id).placement);
+        if shown.is_none_or(|old| !old.still_tells(&fresh)) {
+            self.publisher
+                .publish(|step| *step.placement(id) = Some(fresh));
+        }
     }
 }
 
@@ -363,100 +376,10 @@ fn mend_clock(
     }
 }
 
-/// Checks again right before the step that cannot be undone. A guest may have taken a minute to stop, and
-/// operators may have given orders meanwhile.
-fn check_still_due(
-    settings: &Settings,
-    board: &Board,
-    placement_file: &PlacementFile,
-    name: &str,
-    placement: &mut Placement,
-) -> Result<(), ErrorReport> {
-    let stays = |why: String| {
-        let what = format!("{name} stays on {}", settings.name());
-        Err(ErrorReport::new(ErrorId::Busy, what, why))
-    };
-    let Some(resource) = settings.resources().named(name) else {
-        return stays("it is no longer configured".to_owned());
-    };
-    let state = state_of(
-        settings,
-        board,
-        placement_file,
-        &resource,
-        placement,
-        clocks(),
-        true,
-    );
-    if board.read(|board| board.stopping) {
-        return stays("the daemon is stopping".to_owned());
-    }
-    match state {
-        PlacementState::Due => Ok(()),
-        state => stays(format!(
-            "the situation changed while the move was being prepared: {}",
-            state.word()
-        )),
-    }
-}
-
 /// Whether an operator chose this node although the other one is preferred, or may have.
 fn held_here(placement_file: &PlacementFile, resource: &ResourceConfig) -> bool {
     let mark = placement_file.mark(&resource.name);
     mark.is_some_and(|mark| mark.chosen != Chosen::Away)
-}
-
-/// Ends an order by hand once the resource is back where it was sent away from, however it got there.
-fn end_mark(
-    settings: &Settings,
-    board: &Board,
-    placement_file: &PlacementFile,
-    resource: &ResourceConfig,
-) {
-    let name = &resource.name;
-    let Some(mark) = placement_file.mark(name) else {
-        return;
-    };
-    // Use only what was heard since the daemon started: a view that was read from the disk may be old.
-    let (here, there) = board.read(|board| {
-        let controller = board.controller_state(resource.id());
-        let primary = controller.and_then(|it| Some(it.view?.primary));
-        let here = controller.is_some_and(|it| it.activated);
-        let there = controller.is_some_and(|it| it.peer.is_some_and(|it| it.active));
-        (
-            here && primary == Some(settings.node()),
-            there && primary == Some(settings.peer()),
-        )
-    });
-    let over = match mark.chosen {
-        Chosen::Away => here,
-        Chosen::Here => there,
-        Chosen::Unknown => false,
-    };
-    if over
-        && !placement_file.is_under_way(name, clock::now())
-        && let Err(error) = placement_file.end_mark(name)
-    {
-        tracing::warn!(%error, resource = name, "the end of an operator's choice of node cannot be recorded");
-    }
-}
-
-/// Puts the state on the board, if it is news.
-fn show_place(
-    publisher: &Publisher<subject::Placement>,
-    resource: &ResourceConfig,
-    state: PlacementState,
-    clocks: Clocks,
-) {
-    let id = resource.id();
-    let fresh = PlacementShown {
-        state,
-        at: clocks.now,
-    };
-    let shown = publisher.board().read(|board| board.known(id).placement);
-    if shown.is_none_or(|old| !old.still_tells(&fresh)) {
-        publisher.publish(|step| *step.placement(id) = Some(fresh));
-    }
 }
 
 /// Whether the guest shut down only after the order that had asked it to had given up.

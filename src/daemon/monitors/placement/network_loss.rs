@@ -14,7 +14,7 @@ use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
 
-use super::{Placer, clocks, count_idle_clients, facts_of};
+use super::{Placer, clocks};
 use crate::daemon::commands::guest::stop::{GuestStopped, ask_guest, time_to_stop};
 use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::destination::Destination;
@@ -218,8 +218,8 @@ impl Placer<'_> {
 
     /// Whether the resource may be moved away. `own`: a move under way asks this, and its own effects do not count.
     fn may_leave(&self, resource: &ResourceConfig, placement: &Placement, own: bool) -> bool {
-        let mut facts = facts_of(self.board, self.placement_file, resource, own);
-        count_idle_clients(self.settings, self.board, resource, &mut facts);
+        let mut facts = self.facts_of(resource, own);
+        self.count_idle_clients(resource, &mut facts);
         let wish = wish_of(self.settings, resource);
         placement.may_leave(resource.id(), &wish, &facts, clocks())
     }

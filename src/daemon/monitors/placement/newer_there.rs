@@ -7,10 +7,8 @@ use replicator::admin::{GuestObstacle, GuestStatus, NEWEST_ELSEWHERE, Status};
 use replicator::types::Role;
 
 use crate::daemon::commands::role::move_resource::peer_claim;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::Board;
+use crate::daemon::monitors::scheduler::Node;
 use crate::daemon::state::placement::PlacementFile;
-use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::Trial;
 use twinblk_control::policy::evidence::Fact;
 use twinblk_control::policy::newer_data::{self, GuestReport, NewestData};
@@ -29,26 +27,22 @@ fn is_blamed(trial: &Trial) -> bool {
 }
 
 /// Asks the peer, for the guests that it runs, where their newest data are.
-pub(crate) fn look_for_newer_data(
-    settings: &Settings,
-    board: &Board,
-    peers: &PeerClient,
-    placement_file: &PlacementFile,
-) {
-    let mut theirs = settings.resources().all();
-    let is_there = |it: &ResourceConfig| peer_claim(board, it).is_some_and(|claim| claim.active);
+pub(crate) fn look_for_newer_data(node: &Node) {
+    let mut theirs = node.settings.resources().all();
+    let is_there =
+        |it: &ResourceConfig| peer_claim(&node.board, it).is_some_and(|claim| claim.active);
     theirs.retain(|it| it.guest.is_some() && is_there(it));
     let Some(first) = theirs.first() else {
         return;
     };
-    let mut trials = theirs.iter().map(|it| placement_file.trial(&it.name));
-    let is_noted = !placement_file.newer_there().is_empty() || trials.any(|it| is_blamed(&it));
+    let mut trials = theirs.iter().map(|it| node.placement_file.trial(&it.name));
+    let is_noted = !node.placement_file.newer_there().is_empty() || trials.any(|it| is_blamed(&it));
     // The whole status of hundreds of resources costs much more.
-    if !is_noted && peers.view(Some(&first.name)).fact(is_quiet) != Fact::No {
+    if !is_noted && node.peers.view(Some(&first.name)).fact(is_quiet) != Fact::No {
         return;
     }
-    let view = peers.view(None);
-    let peer = settings.peer_name();
+    let view = node.peers.view(None);
+    let peer = node.settings.peer_name();
     for resource in theirs {
         let name = &resource.name;
         let shown = view
@@ -62,11 +56,11 @@ pub(crate) fn look_for_newer_data(
             Some(NewestData::OnPeer) => {
                 let place = format!("{peer}, where {}", guest.unmirrored_disk());
                 let text = format!("its guest is not started here: {NEWEST_ELSEWHERE}{place}");
-                if placement_file.newer_there().note(name, Some(place)) {
+                if node.placement_file.newer_there().note(name, Some(place)) {
                     tracing::warn!(resource = name, "{text}");
                 }
             }
-            Some(NewestData::Mirrored) => end_note(placement_file, name),
+            Some(NewestData::Mirrored) => end_note(&node.placement_file, name),
             None => {}
         }
     }

@@ -16,14 +16,12 @@ use crate::daemon::commands::guest::state::Transfer;
 use crate::daemon::commands::local::Local;
 use crate::daemon::commands::power::cluster::is_on_here;
 use crate::daemon::commands::resource::idle_clients::idle_clients;
-use crate::daemon::monitors::scheduler::{IDLE, Monitor};
+use crate::daemon::monitors::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::operations::reconcile::is_peer_seen;
 use crate::daemon::operations::store;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::progress::{Nobody, Voice};
 use crate::daemon::state::automation::AutomationFile;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::BoardState;
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::Order;
@@ -35,10 +33,6 @@ use twinblk_host::wait::Timeout;
 const INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) struct ClusterStopMonitor {
-    settings: Arc<Settings>,
-    board: Board,
-    quorum: Arc<QuorumHandle>,
-    peers: Arc<PeerClient>,
     automation_file: Arc<AutomationFile>,
     /// `Some` during a stop.
     shutdowns: Option<Shutdowns>,
@@ -55,55 +49,45 @@ enum Obstacle {
 }
 
 impl ClusterStopMonitor {
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
-        quorum: &Arc<QuorumHandle>,
-        peers: &Arc<PeerClient>,
-        automation_file: &Arc<AutomationFile>,
-    ) -> Self {
+    pub(crate) fn new(automation_file: &Arc<AutomationFile>) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
-            quorum: Arc::clone(quorum),
-            peers: Arc::clone(peers),
             automation_file: Arc::clone(automation_file),
             shutdowns: None,
             busy_at: Instant::ZERO,
         }
     }
 
-    fn set_maintenance(&self, on: bool) {
-        let told = |automation| self.quorum.set_automation(automation);
+    fn set_maintenance(&self, node: &Node, on: bool) {
+        let told = |automation| node.quorum.set_automation(automation);
         self.automation_file.set_transient_maintenance(on, told);
     }
 
-    fn advance(&mut self, stop: &ClusterStop) {
+    fn advance(&mut self, node: &Node, stop: &ClusterStop) {
         if self.shutdowns.is_none() {
             tracing::info!("the cluster is being stopped");
-            self.settings.power().note_failover_off(true);
-            self.set_maintenance(true);
+            node.settings.power().note_failover_off(true);
+            self.set_maintenance(node, true);
         }
         let shutdowns = self.shutdowns.get_or_insert_default();
-        let are_off = shutdowns.advance(&self.settings, &self.board, stop);
+        let are_off = shutdowns.advance(&node.settings, &node.board, stop);
         let (mut leftovers, now) = (StopLeftovers::default(), clock::now());
         leftovers.killed = shutdowns.killed();
         if !are_off {
             self.busy_at = now;
         }
         let may_park = (are_off || now >= stop.kill_at())
-            && self.board.read(|board| {
+            && node.board.read(|board| {
                 stop.may_park(
                     now,
-                    is_peer_seen(&self.settings, board),
+                    is_peer_seen(&node.settings, board),
                     &board.power.peer.stop,
                 )
             });
         if may_park {
-            self.park(stop);
+            self.park(node, stop);
         }
-        for resource in self.served() {
-            let list = match self.obstacle(&resource, stop) {
+        for resource in self.served(node) {
+            let list = match self.obstacle(node, &resource, stop) {
                 Some(Obstacle::Clients)
                     if resource.guest.is_none()
                         || now.since(self.busy_at) >= Timeout::Brief.get() =>
@@ -115,8 +99,8 @@ impl ClusterStopMonitor {
             list.push(resource.name.clone());
         }
         // Another monitor ends them.
-        for backup in store::records(&self.board).iter().filter(|it| {
-            it.kind == OperationKind::Backup && it.is_running() && it.node == self.settings.name()
+        for backup in store::records(&node.board).iter().filter(|it| {
+            it.kind == OperationKind::Backup && it.is_running() && it.node == node.settings.name()
         }) {
             if !leftovers.unfinished.contains(&backup.resource) {
                 leftovers.unfinished.push(backup.resource.clone());
@@ -128,8 +112,8 @@ impl ClusterStopMonitor {
             true => StopPhase::Idle,
             false => StopPhase::Stopping,
         };
-        let mut unmirrored = self.settings.resources().all();
-        self.settings
+        let mut unmirrored = node.settings.resources().all();
+        node.settings
             .power()
             .advance_cluster_stop(stop, phase, |board| {
                 unmirrored.retain(|it| board.known(it.id()).guest.left_out().is_some());
@@ -138,9 +122,9 @@ impl ClusterStopMonitor {
             });
     }
 
-    fn served(&self) -> Vec<Arc<ResourceConfig>> {
-        let mut all = self.settings.resources().all();
-        self.board.read(|board| {
+    fn served(&self, node: &Node) -> Vec<Arc<ResourceConfig>> {
+        let mut all = node.settings.resources().all();
+        node.board.read(|board| {
             all.retain(|it| {
                 serves(board, it)
                     || board
@@ -151,9 +135,14 @@ impl ClusterStopMonitor {
         all
     }
 
-    fn obstacle(&self, resource: &ResourceConfig, stop: &ClusterStop) -> Option<Obstacle> {
-        let has_idle = !idle_clients(Local::new(&self.settings, &self.board, resource)).is_empty();
-        self.board.read(|board| {
+    fn obstacle(
+        &self,
+        node: &Node,
+        resource: &ResourceConfig,
+        stop: &ClusterStop,
+    ) -> Option<Obstacle> {
+        let has_idle = !idle_clients(Local::new(&node.settings, &node.board, resource)).is_empty();
+        node.board.read(|board| {
             let shard = board.shard_state(resource.id())?;
             let view = board.controller_state(resource.id())?.view?;
             let catches_up = view.in_sync != InSync::BOTH
@@ -169,29 +158,29 @@ impl ClusterStopMonitor {
         })
     }
 
-    fn park(&self, stop: &ClusterStop) {
-        self.quorum.set_parked(true);
-        let mut ready = self.served();
-        ready.retain(|it| self.obstacle(it, stop).is_none());
+    fn park(&self, node: &Node, stop: &ClusterStop) {
+        node.quorum.set_parked(true);
+        let mut ready = self.served(node);
+        ready.retain(|it| self.obstacle(node, it, stop).is_none());
         let begin = |resource: &Arc<ResourceConfig>| {
-            self.send_guest_state(resource, stop);
-            self.quorum
+            self.send_guest_state(node, resource, stop);
+            node.quorum
                 .begin_order(resource, Order::HandOver, Timeout::Thread.get())
         };
         let orders: Vec<_> = ready.iter().map(begin).collect();
         for (resource, order) in ready.iter().zip(orders) {
-            if matches!(self.quorum.end_order(order, || true), Some(Ok(_))) {
-                self.board
+            if matches!(node.quorum.end_order(order, || true), Some(Ok(_))) {
+                node.board
                     .wait_engine(resource, INTERVAL, |it| it.role != Role::Primary);
             }
         }
     }
 
     /// A guest writes UEFI variables and TPM state while it shuts down, and may boot next on the peer.
-    fn send_guest_state(&self, resource: &ResourceConfig, stop: &ClusterStop) {
+    fn send_guest_state(&self, node: &Node, resource: &ResourceConfig, stop: &ClusterStop) {
         if clock::now() < stop.deadline()
-            && self.board.read(|board| is_peer_seen(&self.settings, board))
-            && let Some(transfer) = Transfer::of(&self.settings, &self.board, &self.peers, resource)
+            && node.board.read(|board| is_peer_seen(&node.settings, board))
+            && let Some(transfer) = Transfer::of(&node.settings, &node.board, &node.peers, resource)
             && let Err(report) = transfer.before_move(Stop::Asked, &mut Voice::new(&mut Nobody))
         {
             tracing::warn!(
@@ -203,10 +192,10 @@ impl ClusterStopMonitor {
     }
 
     /// All leases have expired, so with failover on at once the faster host would take everything.
-    fn resume(&self) {
+    fn resume(&self, node: &Node) {
         tracing::info!("the cluster starts again");
-        self.quorum.set_parked(false);
-        self.board.wait(Timeout::Disk, |board| {
+        node.quorum.set_parked(false);
+        node.board.wait(Timeout::Disk, |board| {
             let mut all = board
                 .resources
                 .values()
@@ -217,21 +206,17 @@ impl ClusterStopMonitor {
                     || it.activated
                     || it.peer.is_some_and(|it| it.active)
             });
-            (is_settled || board.power.stop.is_on() || !is_peer_seen(&self.settings, board))
+            (is_settled || board.power.stop.is_on() || !is_peer_seen(&node.settings, board))
                 .then_some(())
         });
-        if !self.board.read(|board| board.power.stop.is_on()) {
-            self.set_maintenance(false);
-            self.settings.power().note_failover_off(false);
+        if !node.board.read(|board| board.power.stop.is_on()) {
+            self.set_maintenance(node, false);
+            node.settings.power().note_failover_off(false);
         }
     }
 }
 
 impl Monitor for ClusterStopMonitor {
-    fn name(&self) -> &'static str {
-        "cluster-stop"
-    }
-
     fn interval(&self) -> Duration {
         if self.shutdowns.is_some() {
             INTERVAL
@@ -240,19 +225,19 @@ impl Monitor for ClusterStopMonitor {
         }
     }
 
-    fn has_news(&self, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
         self.shutdowns.is_none() && board.power.is_stopped()
     }
 
-    fn run(&mut self) {
-        let (stop, is_failover_off) = self
+    fn run(&mut self, node: &Node) {
+        let (stop, is_failover_off) = node
             .board
             .read(|board| (board.power.stop, board.power.is_failover_off));
         if stop.is_on() {
-            self.advance(&stop);
+            self.advance(node, &stop);
         } else if is_failover_off {
             self.shutdowns = None;
-            self.resume();
+            self.resume(node);
         }
     }
 }

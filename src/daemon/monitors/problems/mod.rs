@@ -6,17 +6,14 @@ pub(crate) mod notify;
 pub(crate) mod self_check;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{Code, ErrorId, Problem, Status};
 use replicator::io::clock;
 use replicator::types::Instant;
 
-use super::scheduler::Monitor;
-use crate::daemon::commands::query::status::Reporter;
+use super::scheduler::{Monitor, Node};
 use crate::daemon::os::log::message_ids;
-use crate::daemon::state::board::Board;
 
 /// How long a problem must last, or be gone, before it is reported: a `move`, a restart and a short resync are not
 /// worth a page at night.
@@ -27,41 +24,25 @@ const PROBLEM_LASTS: Duration = Duration::from_secs(3);
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// Logs problems that have lasted, and their ends.
+#[derive(Default)]
 pub(crate) struct ProblemMonitor {
-    board: Board,
-    reporter: Arc<Reporter>,
     problems: ProblemLog,
     /// The generation of the board that was last examined.
     seen: u64,
 }
 
-impl ProblemMonitor {
-    pub(crate) fn new(board: &Board, reporter: &Arc<Reporter>) -> Self {
-        Self {
-            board: board.clone(),
-            reporter: Arc::clone(reporter),
-            problems: ProblemLog::default(),
-            seen: 0,
-        }
-    }
-}
-
 impl Monitor for ProblemMonitor {
-    fn name(&self) -> &'static str {
-        "problems"
-    }
-
     fn interval(&self) -> Duration {
         let next = self.problems.next_deadline();
         next.map_or(LOOK_EVERY, |at| at.since(clock::now()).min(LOOK_EVERY))
     }
 
-    fn run(&mut self) {
-        let generation = self.board.read(|board| board.generation);
+    fn run(&mut self, node: &Node) {
+        let generation = node.board.read(|board| board.generation);
         let now = clock::now();
         if generation != self.seen || self.problems.next_deadline().is_some_and(|at| at <= now) {
             self.seen = generation;
-            self.problems.log(now, &self.reporter.status(None));
+            self.problems.log(now, &node.reporter.status(None));
         }
     }
 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 use replicator::admin::{Urgency, rfc3339_seconds};
 use replicator::types::{NodeId, ResourceId};
 
-use crate::daemon::monitors::scheduler::{IDLE, Monitor};
+use crate::daemon::monitors::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::notifications::{Notifier, is_cluster_stopping};
 use crate::daemon::operations::report::{is_scratch, without_scratch};
 use crate::daemon::report::current::board_status;
 use crate::daemon::report::exits;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::BoardState;
 use crate::daemon::state::exits::UnexpectedExit;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::notify::exits::ExitReport;
@@ -24,8 +24,6 @@ const PASSES_PER_DELAY: u32 = 4;
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) struct NotifyMonitor {
-    settings: Arc<Settings>,
-    board: Board,
     notifier: Arc<Notifier>,
     /// These four are as of the last pass.
     tables: Arc<Extensions>,
@@ -35,10 +33,8 @@ pub(crate) struct NotifyMonitor {
 }
 
 impl NotifyMonitor {
-    pub(crate) fn new(settings: &Arc<Settings>, board: &Board, notifier: &Arc<Notifier>) -> Self {
+    pub(crate) fn new(notifier: &Arc<Notifier>) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             notifier: Arc::clone(notifier),
             tables: Arc::default(),
             failovers: BTreeMap::new(),
@@ -61,46 +57,51 @@ impl NotifyMonitor {
         })
     }
 
-    fn take_exits(&mut self) -> Vec<ExitReport> {
-        let new: Vec<_> = self.board.read(|board| {
+    fn take_exits(&mut self, node: &Node) -> Vec<ExitReport> {
+        let new: Vec<_> = node.board.read(|board| {
             let new = self.new_exits(board);
             new.map(|(id, it, count)| (id, it.clone(), count)).collect()
         });
         let report = |(id, newest, count): (ResourceId, UnexpectedExit, u64)| {
             self.exit_numbers.insert(id, newest.number);
-            let resource = self.settings.resources().with_id(id)?;
+            let resource = node.settings.resources().with_id(id)?;
             let guest = resource.guest.as_ref()?;
             Some(ExitReport {
                 resource: resource.name.clone(),
                 count,
                 cause: newest.exit.word().to_owned(),
                 time: rfc3339_seconds(newest.unix_millis),
-                what: exits::what(guest, self.settings.name(), newest.exit),
+                what: exits::what(guest, node.settings.name(), newest.exit),
                 why: exits::why(guest, newest.exit, newest.failure.as_deref()),
             })
         };
         new.into_iter().filter_map(report).collect()
     }
 
-    fn observe(&self, mut failovers: Vec<String>, mut exits: Vec<ExitReport>) -> Observation {
+    fn observe(
+        &self,
+        node: &Node,
+        mut failovers: Vec<String>,
+        mut exits: Vec<ExitReport>,
+    ) -> Observation {
         self.notifier.exchange(NodeId::ARBITRATOR);
-        let peer = self.notifier.exchange(self.settings.peer());
-        let status = board_status(&self.settings, &self.board, None);
-        let status = without_scratch(&self.board, status);
-        failovers.retain(|resource| !is_scratch(&self.board, resource));
-        exits.retain(|exit| !is_scratch(&self.board, &exit.resource));
-        let operations = self
+        let peer = self.notifier.exchange(node.settings.peer());
+        let status = board_status(&node.settings, &node.board, None);
+        let status = without_scratch(&node.board, status);
+        failovers.retain(|resource| !is_scratch(&node.board, resource));
+        exits.retain(|exit| !is_scratch(&node.board, &exit.resource));
+        let operations = node
             .board
             .read(|board| Arc::clone(&board.operations.records));
         let silent = self.notifier.silent_nodes();
-        let mut findings = findings::of_host(self.settings.node(), &silent, &status, &operations);
+        let mut findings = findings::of_host(node.settings.node(), &silent, &status, &operations);
         // In a drill this host plays dead.
         for finding in findings.values_mut().filter(|_| status.cluster.cut_off) {
             finding.urgency = Urgency::Transient;
         }
         exits.retain(|_| !status.cluster.cut_off);
-        let is_peer_mute = self.board.read(|board| {
-            let probed = &board.probed[self.settings.peer().index()];
+        let is_peer_mute = node.board.read(|board| {
+            let probed = &board.probed[node.settings.peer().index()];
             !probed.notify_failures.is_empty()
         });
         Observation {
@@ -132,10 +133,6 @@ fn failover_counts(board: &BoardState) -> BTreeMap<ResourceId, u64> {
 }
 
 impl Monitor for NotifyMonitor {
-    fn name(&self) -> &'static str {
-        "notify"
-    }
-
     fn interval(&self) -> Duration {
         match self.notifier.is_enabled() {
             true => (self.tables.notify().delay / PASSES_PER_DELAY).min(INTERVAL_MAX),
@@ -143,16 +140,16 @@ impl Monitor for NotifyMonitor {
         }
     }
 
-    fn has_news(&self, board: &BoardState) -> bool {
-        !Arc::ptr_eq(&self.tables, &self.settings.extensions())
+    fn has_news(&self, settings: &Settings, board: &BoardState) -> bool {
+        !Arc::ptr_eq(&self.tables, &settings.extensions())
             || self.is_cluster_stopping != is_cluster_stopping(board)
             || self.new_exits(board).next().is_some()
     }
 
-    fn run(&mut self) {
-        let old = std::mem::replace(&mut self.tables, self.settings.extensions());
-        self.is_cluster_stopping = self.board.read(is_cluster_stopping);
-        let before = std::mem::replace(&mut self.failovers, self.board.read(failover_counts));
+    fn run(&mut self, node: &Node) {
+        let old = std::mem::replace(&mut self.tables, node.settings.extensions());
+        self.is_cluster_stopping = node.board.read(is_cluster_stopping);
+        let before = std::mem::replace(&mut self.failovers, node.board.read(failover_counts));
         // Failovers from before the first receiver was configured are history.
         let was_enabled = !(old.notify().mail.is_empty() && old.notify().webhooks.is_empty());
         let new = self
@@ -160,9 +157,9 @@ impl Monitor for NotifyMonitor {
             .iter()
             .filter(|(id, count)| was_enabled && before.get(*id) != Some(*count));
         let failovers = new
-            .map(|(id, _)| self.settings.resource_name(*id))
+            .map(|(id, _)| node.settings.resource_name(*id))
             .collect();
-        let exits = self.take_exits();
-        self.notifier.pass(|| self.observe(failovers, exits));
+        let exits = self.take_exits(node);
+        self.notifier.pass(|| self.observe(node, failovers, exits));
     }
 }

@@ -22,14 +22,12 @@ use self::differences::{Found, found_there, is_settled};
 use self::first_verify::Proofs;
 use self::queue::{Resync, Turns};
 use self::verify_schedule::{Looked, Rounds};
-use super::scheduler::Monitor;
+use super::scheduler::{Monitor, Node};
 use crate::daemon::commands::local::Local;
 use crate::daemon::commands::resync::control::{ResyncPriorities, resyncs_take_turns};
 use crate::daemon::commands::resync::verify::{Compare, found_by_peer, verify};
 use crate::daemon::operations::report::is_scratch;
-use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::status::{Moment, last_verify};
-use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::granted_timing::Answered;
 use crate::daemon::state::replicas::{Copies, copies, is_finding_unrecorded, is_target, learnt_at};
@@ -41,12 +39,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Schedules resyncs and verifies, and tracks the differences that were found.
 pub(crate) struct ResyncMonitor {
-    settings: Arc<Settings>,
-    board: Board,
     priorities: Arc<ResyncPriorities>,
     publisher: Publisher<subject::Differences>,
-    shards: Arc<Shards>,
-    peers: Arc<PeerClient>,
     turns: Turns,
     rounds: Rounds,
     proofs: Proofs,
@@ -61,20 +55,13 @@ pub(crate) struct ResyncMonitor {
 
 impl ResyncMonitor {
     pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
+        settings: &Settings,
         priorities: &Arc<ResyncPriorities>,
         publisher: Publisher<subject::Differences>,
-        shards: &Arc<Shards>,
-        peers: &Arc<PeerClient>,
     ) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             priorities: Arc::clone(priorities),
             publisher,
-            shards: Arc::clone(shards),
-            peers: Arc::clone(peers),
             turns: Turns::default(),
             rounds: Rounds::default(),
             proofs: Proofs::default(),
@@ -88,47 +75,24 @@ impl ResyncMonitor {
 }
 
 impl Monitor for ResyncMonitor {
-    fn name(&self) -> &'static str {
-        "resync"
-    }
-
     fn interval(&self) -> Duration {
         LOOK_EVERY
     }
 
-    fn has_news(&self, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
         targets(board) != self.targets || unrecorded(board) != self.unrecorded
     }
 
-    fn run(&mut self) {
-        self.targets = self.board.read(targets);
-        self.unrecorded = self.board.read(unrecorded);
+    fn run(&mut self, node: &Node) {
+        self.targets = node.board.read(targets);
+        self.unrecorded = node.board.read(unrecorded);
         self.answered.look(
-            self.board.read(has_other_timing),
+            node.board.read(has_other_timing),
             clock::now().since(self.begin),
         );
-        look_at_resyncs(
-            &self.settings,
-            &self.board,
-            &self.priorities,
-            &self.shards,
-            &mut self.turns,
-        );
-        look_at_findings(
-            &self.settings,
-            &self.board,
-            &self.publisher,
-            &self.peers,
-            &mut self.found,
-        );
-        look_at_rounds(
-            &self.settings,
-            &self.board,
-            &self.shards,
-            &self.peers,
-            &mut self.rounds,
-            &mut self.proofs,
-        );
+        look_at_resyncs(node, &self.priorities, &mut self.turns);
+        look_at_findings(node, &self.publisher, &mut self.found);
+        look_at_rounds(node, &mut self.rounds, &mut self.proofs);
     }
 }
 
@@ -165,15 +129,9 @@ fn is_held(engine: &Snapshot) -> bool {
     engine.sync_paused || engine.peer_sync_paused
 }
 
-fn look_at_resyncs(
-    settings: &Settings,
-    board: &Board,
-    priorities: &ResyncPriorities,
-    shards: &Shards,
-    turns: &mut Turns,
-) {
-    let resources = settings.resources().all();
-    let engines: Vec<_> = board.read(|board| {
+fn look_at_resyncs(node: &Node, priorities: &ResyncPriorities, turns: &mut Turns) {
+    let resources = node.settings.resources().all();
+    let engines: Vec<_> = node.board.read(|board| {
         let engine = |id| {
             let known = board.resources.get(&id)?;
             Some((known.shard.as_ref()?.engine.clone(), known.sync_first))
@@ -198,9 +156,9 @@ fn look_at_resyncs(
         })
     });
     let running: Vec<_> = running.collect();
-    let parallel = usize::try_from(settings.resync().parallel).unwrap_or(usize::MAX);
+    let parallel = usize::try_from(node.settings.resync().parallel).unwrap_or(usize::MAX);
     let waiting = turns.waiting(&running, parallel, clock::now());
-    let take_turns = resyncs_take_turns(settings);
+    let take_turns = resyncs_take_turns(&node.settings);
     for (resource, engine) in each() {
         let Some((engine, first)) = engine else {
             continue;
@@ -218,26 +176,21 @@ fn look_at_resyncs(
             priorities.end(resource.id());
         }
         if engine.sync_waits != waits {
-            shards.admin(resource, AdminRequest::Resync(ResyncOrder::Wait(waits)));
+            node.shards
+                .admin(resource, AdminRequest::Resync(ResyncOrder::Wait(waits)));
         }
     }
 }
 
-fn look_at_findings(
-    settings: &Settings,
-    board: &Board,
-    publisher: &Publisher<subject::Differences>,
-    peers: &PeerClient,
-    found: &mut Found,
-) {
-    forget_removed(board, found);
+fn look_at_findings(node: &Node, publisher: &Publisher<subject::Differences>, found: &mut Found) {
+    forget_removed(&node.board, found);
     // One question for all resources: a peer that does not answer holds this monitor up.
     let said = OnceCell::new();
-    let ask = || said.get_or_init(|| peers.view(None)).status().ok();
-    for resource in settings.resources().all() {
-        look_at_finding(board, publisher, &resource, found, ask);
+    let ask = || said.get_or_init(|| node.peers.view(None)).status().ok();
+    for resource in node.settings.resources().all() {
+        look_at_finding(&node.board, publisher, &resource, found, ask);
     }
-    found.save(settings);
+    found.save(&node.settings);
 }
 
 /// Forgets what was found on removed resources: it does not concern the next ones of their names.
@@ -313,17 +266,14 @@ fn look_at_finding<'s>(
     publisher.set(|step| step.found(id), fresh);
 }
 
-fn look_at_rounds(
-    settings: &Settings,
-    board: &Board,
-    shards: &Shards,
-    peers: &PeerClient,
-    rounds: &mut Rounds,
-    proofs: &mut Proofs,
-) {
-    let configured = settings.resources().all();
-    let resources = Vec::from_iter(configured.iter().filter(|it| !is_scratch(board, &it.name)));
-    let all: Vec<_> = board.read(|board| {
+fn look_at_rounds(node: &Node, rounds: &mut Rounds, proofs: &mut Proofs) {
+    let configured = node.settings.resources().all();
+    let resources = Vec::from_iter(
+        configured
+            .iter()
+            .filter(|it| !is_scratch(&node.board, &it.name)),
+    );
+    let all: Vec<_> = node.board.read(|board| {
         let looked = resources.iter().filter_map(|resource| {
             let engine = &board.shard_state(resource.id())?.engine;
             Some(Looked {
@@ -339,7 +289,7 @@ fn look_at_rounds(
         looked.collect()
     });
     let clocks = (clock::now(), clock::unix_millis() / 1000);
-    let schedule = settings.verify().schedule;
+    let schedule = node.settings.verify().schedule;
     let proof = proofs.next(clocks.0, &all);
     let round = || schedule.and_then(|it| rounds.next(&it, clocks, &all));
     let Some(next) = proof.or_else(round) else {
@@ -356,18 +306,19 @@ fn look_at_rounds(
     // that block would hide it.
     let assumed = all.iter().any(|it| it.id == next && it.assumed);
     // Nor may a repair overwrite the copy that guests used when the other node found the difference.
-    let repair =
-        settings.verify().repair_from_primary && !assumed && !found_by_peer(peers, resource);
+    let repair = node.settings.verify().repair_from_primary
+        && !assumed
+        && !found_by_peer(&node.peers, resource);
     let name = &resource.name;
     let work = match repair {
         // The configuration asks for that, whichever node is Primary.
-        true => Compare::Repair(Some(settings.name().to_owned())),
+        true => Compare::Repair(Some(node.settings.name().to_owned())),
         false => Compare::Only,
     };
     match verify(
-        Local::new(settings, board, resource),
-        shards,
-        peers,
+        Local::new(&node.settings, &node.board, resource),
+        &node.shards,
+        &node.peers,
         work,
         None,
     ) {

@@ -1,6 +1,5 @@
 //! Reports named snapshots that are filling up or cannot be used. Without snapshots it runs no program, and sleeps.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, Problem, SnapshotInfo, SnapshotKind, SnapshotState};
@@ -9,8 +8,8 @@ use replicator::types::Instant;
 
 use crate::daemon::commands::snapshot::local::inspect;
 use crate::daemon::commands::snapshot::records::Records;
-use crate::daemon::monitors::scheduler::{IDLE, Monitor};
-use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
+use crate::daemon::monitors::scheduler::{IDLE, Monitor, Node};
+use crate::daemon::state::board::{BoardState, Publisher, subject};
 use crate::daemon::state::settings::Settings;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -19,8 +18,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const TAKING_MAX: Duration = Duration::from_secs(900);
 
 pub(crate) struct SnapshotHealth {
-    settings: Arc<Settings>,
-    board: Board,
     publisher: Publisher<subject::SnapshotHealth>,
     /// `snapshot_changes` of the board at the last pass.
     seen: Option<u64>,
@@ -30,14 +27,8 @@ pub(crate) struct SnapshotHealth {
 }
 
 impl SnapshotHealth {
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
-        publisher: Publisher<subject::SnapshotHealth>,
-    ) -> Self {
+    pub(crate) fn new(publisher: Publisher<subject::SnapshotHealth>) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             publisher,
             seen: None,
             has_snapshots: false,
@@ -46,19 +37,15 @@ impl SnapshotHealth {
     }
 
     /// Whether it may still be being taken.
-    fn is_new(&self, info: &SnapshotInfo) -> bool {
+    fn is_new(&self, node: &Node, info: &SnapshotInfo) -> bool {
         let at = Duration::from_millis(info.unix_millis);
         info.state == SnapshotState::Incomplete
-            && at.as_secs_f64() > self.settings.started()
+            && at.as_secs_f64() > node.settings.started()
             && at.saturating_add(TAKING_MAX) > Duration::from_millis(clock::unix_millis())
     }
 }
 
 impl Monitor for SnapshotHealth {
-    fn name(&self) -> &'static str {
-        "snapshot-health"
-    }
-
     fn interval(&self) -> Duration {
         match self.has_snapshots {
             true => self.all_due.since(clock::now()),
@@ -66,35 +53,35 @@ impl Monitor for SnapshotHealth {
         }
     }
 
-    fn has_news(&self, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
         self.seen != Some(board.snapshot_changes)
     }
 
-    fn run(&mut self) {
+    fn run(&mut self, node: &Node) {
         let seen = self
             .seen
-            .replace(self.board.read(|board| board.snapshot_changes));
+            .replace(node.board.read(|board| board.snapshot_changes));
         let are_all_due = clock::now() >= self.all_due;
         self.has_snapshots = false;
-        for resource in self.settings.resources().all() {
+        for resource in node.settings.resources().all() {
             let (id, name) = (resource.id(), &resource.name);
-            let recorded = Records::new(&self.settings, name).snapshots();
+            let recorded = Records::new(&node.settings, name).snapshots();
             self.has_snapshots |= !recorded.as_ref().is_ok_and(Vec::is_empty);
-            let changed = self
+            let changed = node
                 .board
                 .read(|it| Some(it.resources.get(&id)?.snapshots.changed));
             // LVM runs one command at a time, and a guest may be waiting for the other one.
             if !are_all_due && changed <= seen
-                || recorded.iter().flatten().any(|it| self.is_new(it))
+                || recorded.iter().flatten().any(|it| self.is_new(node, it))
             {
                 continue;
             }
             // Without a timeout, so that processes do not pile up while LVM hangs.
-            let found: Vec<_> = match inspect(&self.settings, name, Duration::MAX) {
+            let found: Vec<_> = match inspect(&node.settings, name, Duration::MAX) {
                 Ok(all) => {
-                    let old = all.iter().filter(|it| !self.is_new(it));
-                    let node = self.settings.name();
-                    old.filter_map(|it| problem(node, name, it)).collect()
+                    let old = all.iter().filter(|it| !self.is_new(node, it));
+                    let here = node.settings.name();
+                    old.filter_map(|it| problem(here, name, it)).collect()
                 }
                 Err(report) => {
                     let what =

@@ -15,7 +15,6 @@ pub(crate) mod health;
 pub(crate) mod peer;
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{ErrorReport, Job, Response, ResyncSnapshotStep as Step};
@@ -23,10 +22,9 @@ use replicator::engine::AdminRequest;
 use replicator::io::clock;
 use replicator::types::{BlockCount, NodeId, ResourceId, Role, View};
 
-use super::scheduler::Monitor;
+use super::scheduler::{Monitor, Node};
 use crate::daemon::operations::worker;
-use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
+use crate::daemon::state::board::{BoardState, Publisher, subject};
 use crate::daemon::state::replicas::is_target;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::snapshots::{Kept, KeptFile, Question, open_kept};
@@ -58,10 +56,7 @@ enum StepError {
 
 /// Takes the snapshots that engines ask for, and removes them when they are no longer needed.
 pub(crate) struct SnapshotMonitor {
-    settings: Arc<Settings>,
-    board: Board,
     publisher: Publisher<subject::ResyncSnapshots>,
-    shards: Arc<Shards>,
     file: KeptFile,
     /// A `twinadm` that did not end in time. It is not killed: LVM may have suspended a volume just then.
     late: Option<Running>,
@@ -70,62 +65,50 @@ pub(crate) struct SnapshotMonitor {
 }
 
 impl Monitor for SnapshotMonitor {
-    fn name(&self) -> &'static str {
-        "snapshots"
-    }
-
     fn interval(&self) -> Duration {
         LOOK_EVERY
     }
 
-    fn has_news(&self, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
         board
             .resources
             .values()
             .any(|it| it.snapshot_wanted.is_some())
     }
 
-    fn run(&mut self) {
-        match self.shards.engines.take_snapshot_question() {
-            Some((id, question)) => self.answer(id, question),
-            None => self.look(),
+    fn run(&mut self, node: &Node) {
+        match node.shards.engines.take_snapshot_question() {
+            Some((id, question)) => self.answer(node, id, question),
+            None => self.look(node),
         }
     }
 }
 
 impl SnapshotMonitor {
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
-        publisher: Publisher<subject::ResyncSnapshots>,
-        shards: &Arc<Shards>,
-    ) -> Self {
+    pub(crate) fn new(node: &Node, publisher: Publisher<subject::ResyncSnapshots>) -> Self {
         let monitor = Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             publisher,
-            shards: Arc::clone(shards),
-            file: open_kept(settings.state_dir()),
+            file: open_kept(node.settings.state_dir()),
             late: None,
             hangs: false,
         };
-        monitor.show();
+        monitor.show(node);
         monitor
     }
 
-    fn answer(&mut self, id: ResourceId, question: Question) {
-        let Some(resource) = self.settings.resources().with_id(id) else {
+    fn answer(&mut self, node: &Node, id: ResourceId, question: Question) {
+        let Some(resource) = node.settings.resources().with_id(id) else {
             return;
         };
         let name = &resource.name;
-        let taken = self.take(&resource, question);
+        let taken = self.take(node, &resource, question);
         let at = clock::unix_millis() / 1000;
         let request = AdminRequest::SnapshotDone {
             asked: question.asked,
         };
-        self.shards.admin(&resource, request);
+        node.shards.admin(&resource, request);
         // If the replica did not wait the whole time, it may have been written to while LVM took the snapshot.
-        let taken = taken.and_then(|()| match self.is_accepted(id, question) {
+        let taken = taken.and_then(|()| match self.is_accepted(node, id, question) {
             true => Ok(at),
             false => Err(StepError::NotAwaited),
         });
@@ -144,18 +127,23 @@ impl SnapshotMonitor {
             taken: taken.as_ref().ok().copied(),
             why: taken.err().map(|error| error.to_string()),
         };
-        self.note(name, Some(kept));
+        self.note(node, name, Some(kept));
     }
 
-    fn is_accepted(&self, id: ResourceId, question: Question) -> bool {
-        let accepted = self.board.wait(Timeout::Thread, |board| {
+    fn is_accepted(&self, node: &Node, id: ResourceId, question: Question) -> bool {
+        let accepted = node.board.wait(Timeout::Thread, |board| {
             let engine = &board.shard_state(id)?.engine;
             (engine.snapshot_accepted == question.asked).then_some(())
         });
         accepted.is_some()
     }
 
-    fn take(&mut self, resource: &ResourceConfig, question: Question) -> Result<(), StepError> {
+    fn take(
+        &mut self,
+        node: &Node,
+        resource: &ResourceConfig,
+        question: Question,
+    ) -> Result<(), StepError> {
         let begun = Kept {
             view: question.view.0,
             taken: None,
@@ -165,28 +153,28 @@ impl SnapshotMonitor {
         let noted = self.file.set(&resource.name, Some(begun));
         noted.map_err(StepError::NotRecorded)?;
         let bytes = BlockCount(question.blocks).bytes().0;
-        self.errand(resource, Step::Take { bytes }).map(drop)
+        self.errand(node, resource, Step::Take { bytes }).map(drop)
     }
 
     /// Removes snapshots that are not needed any more, and notes those that are of no use.
-    fn look(&mut self) {
+    fn look(&mut self, node: &Node) {
         let all = self.file.get().clone();
         for (name, kept) in all {
-            let Some(resource) = self.settings.resources().named(&name) else {
+            let Some(resource) = node.settings.resources().named(&name) else {
                 continue;
             };
             let id = resource.id();
-            let board = &self.board;
+            let board = &node.board;
             let view = board.read(|board| board.controller_state(id)?.view);
-            let is_over = view.is_some_and(|view| is_over(&view, &kept, self.settings.node()));
+            let is_over = view.is_some_and(|view| is_over(&view, &kept, node.settings.node()));
             let step = step(is_over, &kept);
-            match self.errand(&resource, step) {
+            match self.errand(node, &resource, step) {
                 Ok(answer) if is_over || answer == "gone" => {
                     tracing::info!(
                         resource = name,
                         "the snapshot from before its resync was removed"
                     );
-                    self.note(&name, None);
+                    self.note(node, &name, None);
                 }
                 Ok(answer) if answer == "overflowed" => {
                     let why = "the snapshot had no room for everything that was overwritten";
@@ -195,9 +183,9 @@ impl SnapshotMonitor {
                         "this resync can no longer be undone: {why}"
                     );
                     let why = Some(why.to_owned());
-                    self.note(&name, Some(Kept { why, ..kept }));
+                    self.note(node, &name, Some(Kept { why, ..kept }));
                 }
-                Ok(answer) if answer == "crowded" => self.make_room(&resource, kept),
+                Ok(answer) if answer == "crowded" => self.make_room(node, &resource, kept),
                 Ok(_) => {}
                 // Logged once. A merge that LVM has put off to the next activation would overwrite a valid replica
                 // with old data.
@@ -207,7 +195,7 @@ impl SnapshotMonitor {
                         "the snapshot from before its resync could not be removed: {why}"
                     );
                     let why = Some(why.to_string());
-                    self.note(&name, Some(Kept { why, ..kept }));
+                    self.note(node, &name, Some(Kept { why, ..kept }));
                 }
                 Err(why) => tracing::debug!(resource = name, "{step:?} of its snapshot: {why}"),
             }
@@ -217,8 +205,8 @@ impl SnapshotMonitor {
     /// Gives up a snapshot if its thin pool is nearly full: a full pool stops all its volumes, also those of guests
     /// here. While the source of the resync is there, the way back can be given up; afterwards it may be all that
     /// is left. It is also given up if the replica is served: guests have gone on from another state.
-    fn make_room(&mut self, resource: &ResourceConfig, kept: Kept) {
-        let may_go = self.board.read(|board| {
+    fn make_room(&mut self, node: &Node, resource: &ResourceConfig, kept: Kept) {
+        let may_go = node.board.read(|board| {
             let engine = &board.shard_state(resource.id())?.engine;
             Some(is_target(engine) || engine.role == Role::Primary)
         });
@@ -226,7 +214,7 @@ impl SnapshotMonitor {
             return;
         }
         let name = &resource.name;
-        match self.errand(resource, Step::Drop) {
+        match self.errand(node, resource, Step::Drop) {
             Ok(_) => {
                 let why = "its thin pool is nearly full";
                 tracing::warn!(
@@ -234,7 +222,7 @@ impl SnapshotMonitor {
                     "this resync can no longer be undone: {why}"
                 );
                 let why = Some(why.to_owned());
-                self.note(name, Some(Kept { why, ..kept }));
+                self.note(node, name, Some(Kept { why, ..kept }));
             }
             Err(why) => tracing::warn!(
                 resource = name,
@@ -243,27 +231,32 @@ impl SnapshotMonitor {
         }
     }
 
-    fn note(&mut self, name: &str, kept: Option<Kept>) {
+    fn note(&mut self, node: &Node, name: &str, kept: Option<Kept>) {
         if let Err(error) = self.file.set(name, kept) {
             tracing::warn!(
                 resource = name,
                 "the state of its snapshot cannot be recorded: {error}"
             );
         }
-        self.show();
+        self.show(node);
     }
 
     /// Puts the records on the board, for `status`.
-    fn show(&self) {
+    fn show(&self, node: &Node) {
         self.publisher.publish(|step| {
-            for resource in self.settings.resources().all() {
+            for resource in node.settings.resources().all() {
                 *step.snapshot(resource.id()) = self.file.get().get(&resource.name).cloned();
             }
         });
     }
 
     /// Runs this node's own `twinadm` for one step, and returns its answer within [`Timeout::Cluster`].
-    fn errand(&mut self, resource: &ResourceConfig, step: Step) -> Result<String, StepError> {
+    fn errand(
+        &mut self,
+        node: &Node,
+        resource: &ResourceConfig,
+        step: Step,
+    ) -> Result<String, StepError> {
         // Less than LVM gets elsewhere: the resync waits meanwhile, and only the other node has a good copy.
         let end = Deadline::after(Timeout::Cluster);
         if let Some(late) = &mut self.late {
@@ -278,9 +271,9 @@ impl SnapshotMonitor {
         }
         // The disks in force: the files may say something else by now.
         let volumes = resource.volumes.iter();
-        let disks = volumes.map(|it| &it.replica(self.settings.node()).disk);
+        let disks = volumes.map(|it| &it.replica(node.settings.node()).disk);
         let disks = disks.cloned().collect();
-        let mut child = worker::start(&self.settings, &Job::ResyncSnapshot { step, disks })?;
+        let mut child = worker::start(&node.settings, &Job::ResyncSnapshot { step, disks })?;
         if !child.ends_within(end.left()) {
             self.late = Some(child);
             return Err(StepError::TimedOut(Timeout::Cluster.get()));

@@ -8,24 +8,18 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::{ConnectionState, ResourceId, Role};
 
 use crate::daemon::commands::snapshot::{Subject, compat, generations};
-use crate::daemon::monitors::scheduler::{IDLE, Monitor};
+use crate::daemon::monitors::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::operations::claims::Claims;
 use crate::daemon::operations::{self, is_peer_older};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::BoardState;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::snapshot_board::SnapshotWork;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct SnapshotPeer {
-    settings: Arc<Settings>,
-    board: Board,
     claims: Arc<Claims>,
     snapshots: Arc<SnapshotWork>,
-    shards: Arc<Shards>,
-    peers: Arc<PeerClient>,
     /// The [`news`] of the last pass.
     seen: Option<(u64, bool)>,
     /// The resources that the peer must hear of, each with whether it was connected then.
@@ -34,21 +28,10 @@ pub(crate) struct SnapshotPeer {
 }
 
 impl SnapshotPeer {
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
-        claims: &Arc<Claims>,
-        snapshots: &Arc<SnapshotWork>,
-        shards: &Arc<Shards>,
-        peers: &Arc<PeerClient>,
-    ) -> Self {
+    pub(crate) fn new(claims: &Arc<Claims>, snapshots: &Arc<SnapshotWork>) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             claims: Arc::clone(claims),
             snapshots: Arc::clone(snapshots),
-            shards: Arc::clone(shards),
-            peers: Arc::clone(peers),
             seen: None,
             watched: BTreeMap::new(),
             has_work: false,
@@ -57,10 +40,6 @@ impl SnapshotPeer {
 }
 
 impl Monitor for SnapshotPeer {
-    fn name(&self) -> &'static str {
-        "snapshot-peer"
-    }
-
     fn interval(&self) -> Duration {
         match self.has_work {
             true => RETRY_INTERVAL,
@@ -68,7 +47,7 @@ impl Monitor for SnapshotPeer {
         }
     }
 
-    fn has_news(&self, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
         let is_connected = |id| {
             board
                 .shard_state(id)
@@ -81,18 +60,18 @@ impl Monitor for SnapshotPeer {
                 .any(|(id, was)| is_connected(*id) != *was)
     }
 
-    fn run(&mut self) {
-        self.seen = Some(self.board.read(news));
+    fn run(&mut self, node: &Node) {
+        self.seen = Some(node.board.read(news));
         self.watched.clear();
         self.has_work = false;
-        for resource in self.settings.resources().all() {
+        for resource in node.settings.resources().all() {
             let it = Subject {
-                settings: &self.settings,
-                board: &self.board,
+                settings: &node.settings,
+                board: &node.board,
                 claims: &self.claims,
                 snapshots: &self.snapshots,
-                shards: &self.shards,
-                peers: &self.peers,
+                shards: &node.shards,
+                peers: &node.peers,
                 resource: &resource,
             };
             let has_removals = !it

@@ -12,23 +12,20 @@ use replicator::admin::{OperationKind, Problem, Severity};
 use replicator::types::{Failover, ResourceId, Role};
 
 use self::exempt::Exempt;
-use crate::daemon::monitors::scheduler::Monitor;
+use crate::daemon::monitors::scheduler::{Monitor, Node};
 use crate::daemon::operations::guest_pause::VolumeUse;
 use crate::daemon::shard;
-use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
+use crate::daemon::state::board::{BoardState, Publisher, subject};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
 use crate::daemon::workloads::qemus_on_device;
 use twinblk_control::guests::risk::{FailoverIntent, Management, OnDisconnect, is_unprotected};
 use twinblk_host::config::ResourceConfig;
-use twinblk_host::libvirt::Libvirt;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) struct GuestRiskMonitor {
-    settings: Arc<Settings>,
-    board: Board,
     publisher: Publisher<subject::GuestRisks>,
     exempt: Exempt,
     disks: BTreeMap<(ResourceId, i32), Disks>,
@@ -59,14 +56,11 @@ fn switching(board: &BoardState) -> impl Iterator<Item = &String> {
 impl GuestRiskMonitor {
     /// `stored`: the resources that the voter store knew when the daemon started.
     pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
+        settings: &Settings,
         publisher: Publisher<subject::GuestRisks>,
         stored: &BTreeSet<ResourceId>,
     ) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             publisher,
             exempt: Exempt::load(settings.state_dir(), stored),
             disks: BTreeMap::new(),
@@ -74,9 +68,15 @@ impl GuestRiskMonitor {
         }
     }
 
-    fn disks_of(&self, guest: &RunningGuest, used: &VolumeUse, known: Option<Disks>) -> Disks {
+    fn disks_of(
+        &self,
+        node: &Node,
+        guest: &RunningGuest,
+        used: &VolumeUse,
+        known: Option<Disks>,
+    ) -> Disks {
         let resource = &used.resource;
-        let clients = self
+        let clients = node
             .board
             .read(|board| Some(Arc::clone(&board.shard_state(resource.id())?.nbd_clients)))
             .unwrap_or_default();
@@ -97,12 +97,12 @@ impl GuestRiskMonitor {
             })
     }
 
-    fn is_unprotected(&self, guest: &RunningGuest, resource: &ResourceConfig) -> bool {
+    fn is_unprotected(&self, node: &Node, guest: &RunningGuest, resource: &ResourceConfig) -> bool {
         let is_left_off = guest.management == Management::Managed
             && resource.guest.iter().any(|table| !table.start_on_failover);
         let intent = if resource.failover == Failover::Manual || is_left_off {
             FailoverIntent::Manual
-        } else if self.settings.extensions().is_unmanaged(&resource.name) {
+        } else if node.settings.extensions().is_unmanaged(&resource.name) {
             FailoverIntent::Unmanaged
         } else {
             FailoverIntent::Automatic
@@ -110,13 +110,13 @@ impl GuestRiskMonitor {
         is_unprotected(
             guest.management,
             intent,
-            self.settings.config().arbitrator().is_some(),
+            node.settings.config().arbitrator().is_some(),
         )
     }
 
     /// The guests that have opened a mapped volume.
-    fn on_devices(&self, resource: &ResourceConfig) -> BTreeSet<i32> {
-        let mapped = self
+    fn on_devices(&self, node: &Node, resource: &ResourceConfig) -> BTreeSet<i32> {
+        let mapped = node
             .board
             .read(|board| board.known(resource.id()).mapped.clone());
         let users = mapped
@@ -125,14 +125,11 @@ impl GuestRiskMonitor {
         users.filter(|pid| shard::is_guest(*pid)).collect()
     }
 
-    fn check(&mut self, switching: &[String]) -> Vec<Problem> {
-        let settings = Arc::clone(&self.settings);
-        let (host, libvirt) = (
-            settings.name(),
-            Libvirt::of(settings.config().node(settings.node())),
-        );
+    fn check(&mut self, node: &Node, switching: &[String]) -> Vec<Problem> {
+        let settings = &node.settings;
+        let (host, libvirt) = (settings.name(), settings.libvirt());
         let (mut known, mut problems) = (std::mem::take(&mut self.disks), Vec::new());
-        for used in VolumeUse::all(&settings, &self.board) {
+        for used in VolumeUse::all(settings, &node.board) {
             let (resource, key) = (&used.resource, (used.resource.id(), used.pid));
             let Some(guest) = RunningGuest::of(used.pid, resource, &libvirt) else {
                 continue;
@@ -140,7 +137,7 @@ impl GuestRiskMonitor {
             if switching.contains(&resource.name) && guest.management == Management::Unmanaged {
                 continue;
             }
-            if self.is_unprotected(&guest, resource) {
+            if self.is_unprotected(node, &guest, resource) {
                 problems.push(self.ranked(
                     &guest,
                     text::unprotected(host, &guest, &resource.name, false),
@@ -148,10 +145,10 @@ impl GuestRiskMonitor {
                 ));
             }
             let is_forwarded = resource.forward
-                && self
+                && node
                     .board
                     .engine(resource, |engine| engine.role == Role::Secondary);
-            let disks = self.disks_of(&guest, &used, known.remove(&key));
+            let disks = self.disks_of(node, &guest, &used, known.remove(&key));
             problems.extend(
                 text::fragile(host, &guest, &resource.name, &disks, is_forwarded).map(|problem| {
                     match guest.management {
@@ -164,10 +161,10 @@ impl GuestRiskMonitor {
         }
         for resource in settings.resources().all() {
             let guests = self
-                .on_devices(&resource)
+                .on_devices(node, &resource)
                 .into_iter()
                 .filter_map(|pid| RunningGuest::of(pid, &resource, &libvirt));
-            for guest in guests.filter(|guest| self.is_unprotected(guest, &resource)) {
+            for guest in guests.filter(|guest| self.is_unprotected(node, guest, &resource)) {
                 problems.push(self.ranked(
                     &guest,
                     text::unprotected(host, &guest, &resource.name, true),
@@ -192,32 +189,28 @@ impl GuestRiskMonitor {
 }
 
 impl Monitor for GuestRiskMonitor {
-    fn name(&self) -> &'static str {
-        "guest-risks"
-    }
-
     fn interval(&self) -> Duration {
         CHECK_INTERVAL
     }
 
-    fn has_news(&self, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
         self.switching
             .as_ref()
             .is_none_or(|seen| !switching(board).eq(seen))
     }
 
-    fn run(&mut self) {
-        let has_arbitrator = self.settings.config().arbitrator().is_some();
-        let resources = self.settings.resources().all().into_iter();
+    fn run(&mut self, node: &Node) {
+        let has_arbitrator = node.settings.config().arbitrator().is_some();
+        let resources = node.settings.resources().all().into_iter();
         self.exempt.update(
             resources
                 .map(|resource| (resource.id(), has_arbitrator && resource.guest.is_some()))
                 .collect(),
         );
-        let switching = self
+        let switching = node
             .board
             .read(|board| Vec::from_iter(switching(board).cloned()));
-        let problems = self.check(&switching);
+        let problems = self.check(node, &switching);
         self.switching = Some(switching);
         self.publisher.set(|step| step.guest_risks(), problems);
     }

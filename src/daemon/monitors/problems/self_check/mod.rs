@@ -14,7 +14,6 @@ mod storage;
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, Problem, Severity};
@@ -27,9 +26,8 @@ use crate::daemon::commands::node::reexec::restart_harms;
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::{apply, backup};
 use crate::daemon::hooks::findings::fence_hook_finding;
-use crate::daemon::monitors::scheduler::Monitor;
+use crate::daemon::monitors::scheduler::{Monitor, Node};
 use crate::daemon::os::state_file;
-use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::report::state_files;
 use crate::daemon::state::board::{Board, Publisher, subject};
@@ -51,56 +49,35 @@ const LEGACY_WATCHDOG: &str = "/dev/watchdog";
 
 /// Publishes what would go wrong at a restart.
 pub(crate) struct SelfCheck {
-    settings: Arc<Settings>,
-    board: Board,
     publisher: Publisher<subject::SelfCheck>,
-    quorum: Arc<QuorumHandle>,
-    reporter: Arc<Reporter>,
     next_start: NextStart,
     storage: StorageCheck,
     direct_writes: DirectWrites,
-    peers: Arc<PeerClient>,
 }
 
 impl SelfCheck {
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
-        publisher: Publisher<subject::SelfCheck>,
-        quorum: &Arc<QuorumHandle>,
-        reporter: &Arc<Reporter>,
-        peers: &Arc<PeerClient>,
-    ) -> Self {
+    pub(crate) fn new(settings: &Settings, publisher: Publisher<subject::SelfCheck>) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
             publisher,
-            quorum: Arc::clone(quorum),
-            reporter: Arc::clone(reporter),
             next_start: NextStart::new(settings),
             storage: StorageCheck::default(),
             direct_writes: DirectWrites::load(settings),
-            peers: Arc::clone(peers),
         }
     }
 }
 
 impl Monitor for SelfCheck {
-    fn name(&self) -> &'static str {
-        "self-check"
-    }
-
     fn interval(&self) -> Duration {
         CHECK_INTERVAL
     }
 
-    fn run(&mut self) {
-        forget_removed(&self.settings, &self.board, &self.quorum);
-        let known = self.board.read(|board| board.self_check.clone());
-        let mut found = self.check();
+    fn run(&mut self, node: &Node) {
+        forget_removed(&node.settings, &node.board, &node.quorum);
+        let known = node.board.read(|board| board.self_check.clone());
+        let mut found = self.check(node);
         if found.iter().any(|it| !known.contains(it)) {
             sleep(RECHECK_DELAY);
-            let again = self.check();
+            let again = self.check(node);
             found.retain(|it| again.contains(it));
         }
         self.publisher.set(|step| step.self_check(), found);
@@ -121,47 +98,47 @@ fn forget_removed(settings: &Settings, board: &Board, quorum: &QuorumHandle) {
 }
 
 impl SelfCheck {
-    fn check(&mut self) -> Vec<Problem> {
-        let mut of_node = self.next_start.check(&self.settings, &self.board);
-        of_node.extend(caches::unflushed(&self.settings, &self.board));
+    fn check(&mut self, node: &Node) -> Vec<Problem> {
+        let mut of_node = self.next_start.check(&node.settings, &node.board);
+        of_node.extend(caches::unflushed(&node.settings, &node.board));
         of_node.extend(
             self.storage
-                .check(&self.settings, &self.board, &mut self.direct_writes),
+                .check(&node.settings, &node.board, &mut self.direct_writes),
         );
-        of_node.extend(of_lost_records(&self.settings, &self.board));
-        if !self.settings.node().is_data() {
+        of_node.extend(of_lost_records(&node.settings, &node.board));
+        if !node.settings.node().is_data() {
             return of_node;
         }
         self.direct_writes.settle(|| {
-            let of_peer = self.peers.view(None).status().ok().cloned();
-            Vec::from_iter(of_peer.into_iter().chain([self.reporter.status(None)]))
+            let of_peer = node.peers.view(None).status().ok().cloned();
+            Vec::from_iter(of_peer.into_iter().chain([node.reporter.status(None)]))
         });
-        self.direct_writes.save(&self.settings);
-        for resource in self.settings.resources().all() {
+        self.direct_writes.save(&node.settings);
+        for resource in node.settings.resources().all() {
             of_node.extend(
                 self.direct_writes
-                    .problem(&resource.name, self.settings.name()),
+                    .problem(&resource.name, node.settings.name()),
             );
         }
         let files = self.next_start.files();
-        let mut found = disks::unlinked(&self.settings, &self.board, files);
-        found.extend(former_paths::problems(&self.settings, &self.board));
+        let mut found = disks::unlinked(&node.settings, &node.board, files);
+        found.extend(former_paths::problems(&node.settings, &node.board));
         found.extend(of_node);
         let harms = files
             .into_iter()
-            .flat_map(|it| restart_harms(&self.settings, &self.board, it));
+            .flat_map(|it| restart_harms(&node.settings, &node.board, it));
         found.extend(harms.map(|harm| {
             let what = format!(
                 "a restart of {} would apply files that differ from what runs: {}",
-                self.settings.name(),
+                node.settings.name(),
                 harm.why
             );
             Problem::new(ErrorId::RestartUnsafe, what).steps([harm.next])
         }));
-        found.extend(of_watchdog(&self.settings, &self.reporter));
-        found.extend(apply::send::problems(&self.settings));
-        found.extend(of_fence_hook(&self.settings));
-        found.extend(backup::problems(&self.settings));
+        found.extend(of_watchdog(&node.settings, &node.reporter));
+        found.extend(apply::send::problems(&node.settings));
+        found.extend(of_fence_hook(&node.settings));
+        found.extend(backup::problems(&node.settings));
         found
     }
 }
