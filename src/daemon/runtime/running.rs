@@ -74,7 +74,7 @@ use crate::daemon::os::program_pages;
 use crate::daemon::os::sd_notify;
 use crate::daemon::os::threads::are_gone;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::preflight::prepare::system;
+use crate::daemon::preflight::prepare::{own_addresses, system};
 use crate::daemon::preflight::start::Optional;
 use crate::daemon::quorum::beacon;
 use crate::daemon::quorum::handle::ControllerRequest;
@@ -734,13 +734,9 @@ fn shard_setup(
     peer_addresses: Vec<SocketAddr>,
     nbd_sockets: NbdSockets,
 ) -> Result<ShardSetup, ErrorReport> {
-    let own = node
-        .settings
-        .config()
-        .node(node.settings.node())
-        .map(|it| it.addresses.clone());
+    let config = node.settings.config();
     let caller = Caller {
-        own: own.unwrap_or_default(),
+        own: own_addresses(config, settings.node).to_vec(),
         peer: peer_addresses.clone(),
         security: node.security.clone(),
     };
@@ -755,8 +751,7 @@ fn shard_setup(
         isolation: Arc::clone(&node.isolation),
         boot_id: settings.boot_id,
         incarnation: clock::random_id().map_err(failed("randomness"))?,
-        nbd_connections_max: usize::try_from(node.settings.config().nbd.max_connections)
-            .unwrap_or(usize::MAX),
+        nbd_connections_max: usize::try_from(config.nbd.max_connections).unwrap_or(usize::MAX),
         nbd_tcp: nbd_sockets.tcp,
         inherited_sockets: nbd_sockets.inherited,
         security: node.security.clone(),
@@ -765,27 +760,14 @@ fn shard_setup(
 
 /// Creates the policy by which calls of the configured nodes are accepted.
 pub(crate) fn call_policy(node: &Handles) -> CallPolicy {
+    let config = node.settings.config();
+    let host_of = |address: &SocketAddr| address.ip().to_canonical();
+    let name_of = |id| config.node(id).map(|other| other.name.clone());
     CallPolicy {
         node: node.settings.node(),
         cluster: node.settings.cluster(),
-        addresses: NodeId::ALL.map(|other| {
-            let known = node
-                .settings
-                .config()
-                .node(other)
-                .map(|it| it.addresses.iter());
-            known
-                .into_iter()
-                .flatten()
-                .map(|address| address.ip().to_canonical())
-                .collect()
-        }),
-        names: NodeId::ALL.map(|id| {
-            node.settings
-                .config()
-                .node(id)
-                .map_or_else(String::new, |it| it.name.clone())
-        }),
+        addresses: NodeId::ALL.map(|id| own_addresses(config, id).iter().map(host_of).collect()),
+        names: NodeId::ALL.map(|id| name_of(id).unwrap_or_default()),
         security: node.security.clone(),
         issuer: Issuer::of(&node.settings),
     }
@@ -799,52 +781,39 @@ fn inherited_nbd_sockets(
     inherited: &mut InheritedSockets,
 ) -> Vec<InheritedSocket<OwnedFd>> {
     let mut sockets = Vec::new();
+    let mut keep = |name: &str, path: PathBuf, Inherited { fd, own }, awaited| {
+        match fd.try_clone() {
+            Ok(fd) => node.kept_listeners.keep_unix(name, &path, fd, own),
+            Err(error) => {
+                tracing::warn!(path = %path.display(), %error, "a socket cannot be kept for the next start")
+            }
+        }
+        sockets.push(InheritedSocket {
+            path,
+            socket: fd,
+            own,
+            awaited,
+        });
+    };
     for resource in node.settings.resources().all() {
-        let path = node.settings.config().nbd_socket(
-            node.settings.node(),
-            node.settings.run_dir(),
-            &resource.name,
-        );
+        let path = node.settings.nbd_socket(&resource.name);
         let awaited = node.board.read(|board| board.known(resource.id()).was_up);
         // One of our own is wanted only if its resource was up.
         let wanted = |it: &Inherited| awaited || !it.own;
-        if let Some(Inherited { fd, own }) = inherited.take_path(&path, wanted) {
-            keep(node, &resource.name, &path, &fd, own);
-            sockets.push(InheritedSocket {
-                path,
-                socket: fd,
-                own,
-                awaited,
-            });
+        if let Some(socket) = inherited.take_path(&path, wanted) {
+            keep(&resource.name, path, socket, awaited);
         }
     }
     let directory = node
         .settings
         .config()
         .nbd_directory(node.settings.node(), node.settings.run_dir());
-    for (bound, Inherited { fd, own }) in inherited.take_given(&directory) {
-        let (Some(name), Some(file)) = (bound.file_stem(), bound.file_name()) else {
-            continue;
-        };
-        let path = directory.join(file);
-        keep(node, &name.to_string_lossy(), &path, &fd, own);
-        sockets.push(InheritedSocket {
-            path,
-            socket: fd,
-            own,
-            awaited: false,
-        });
-    }
-    sockets
-}
-
-fn keep(node: &Handles, resource: &str, path: &Path, fd: &OwnedFd, own: bool) {
-    match fd.try_clone() {
-        Ok(fd) => node.kept_listeners.keep_unix(resource, path, fd, own),
-        Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "a socket cannot be kept for the next start")
+    for (bound, socket) in inherited.take_given(&directory) {
+        if let (Some(name), Some(file)) = (bound.file_stem(), bound.file_name()) {
+            keep(&name.to_string_lossy(), directory.join(file), socket, false);
         }
     }
+    sockets
 }
 
 /// Reports resources that were up here and are in no file any more: their guests wait in vain, and their names are

@@ -147,6 +147,10 @@ impl Settings {
         &self.config
     }
 
+    pub(crate) fn nbd_socket(&self, resource: &str) -> PathBuf {
+        self.config.nbd_socket(self.node, self.run_dir(), resource)
+    }
+
     /// This host's libvirt.
     pub(crate) fn libvirt(&self) -> Libvirt {
         Libvirt::of(self.config().node(self.node()))

@@ -102,11 +102,7 @@ impl Watched {
         let guardians = all.settings.run_dir().join(GUARDIANS);
         links.find(&guardians, &resource.name);
         let stopped = Stopped::file(&guardians, &resource.name);
-        let socket = all.settings.config().nbd_socket(
-            all.settings.node(),
-            all.settings.run_dir(),
-            &resource.name,
-        );
+        let socket = all.settings.nbd_socket(&resource.name);
         // Guests name the path from the root, as `guest xml` prints it.
         let absolute = |socket| std::path::absolute(&socket).unwrap_or(socket);
         // Also without the setting: a guest from before its removal must still be found, and fenced.
@@ -125,6 +121,7 @@ impl Watched {
             (None, Some(qemu)) => Box::new(Qemu::new(&guest.domain, qemu, mark.clone(), log)),
             (None, None) => Box::new(virsh),
         };
+        let memo = MemoFile::open(&guardians, &resource.name, &guest.domain);
         let kill_note = KillNote::new(&guardians, &resource.name);
         let driver = Driver {
             id,
@@ -148,11 +145,6 @@ impl Watched {
             preserves_crash: false,
             newer: Arc::clone(all.placement_file.newer_there()),
         };
-        let memo = MemoFile::open(
-            &all.settings.run_dir().join(GUARDIANS),
-            &resource.name,
-            &guest.domain,
-        );
         let mut machine = Guest::new(settings_of(resource, guest, timing), clock::now());
         machine.recall(memo.known());
         machine.recall_exits(memo.exits());

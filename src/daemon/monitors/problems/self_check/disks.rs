@@ -79,9 +79,7 @@ pub(super) fn unlinked(settings: &Settings, board: &Board, files: Option<&Config
 
 fn missing_socket(settings: &Settings, resource: &ResourceConfig) -> Option<Problem> {
     let (name, here) = (&resource.name, settings.name());
-    let socket = settings
-        .config()
-        .nbd_socket(settings.node(), settings.run_dir(), name);
+    let socket = settings.nbd_socket(name);
     let mut sockets = [socket]
         .into_iter()
         .chain(resource.vhost_socket(settings.run_dir()));
@@ -108,9 +106,7 @@ fn problem(settings: &Settings, resource: &ResourceConfig, path: &Path, fate: &s
     let (name, here) = (&resource.name, settings.name());
     let peer = settings.peer_name();
     let what = format!("{name}: {} {fate} while {here} has it open", path.display());
-    let socket = settings
-        .config()
-        .nbd_socket(settings.node(), settings.run_dir(), name);
+    let socket = settings.nbd_socket(name);
     let uri = format!("nbd+unix:///{name}?socket={}", socket.display());
     Problem::new(ErrorId::DiskUnlinked, what)
         .about(name)

@@ -79,9 +79,7 @@ impl MemorySocket {
             path,
             dir: root_of_test(settings).unwrap_or("/".into()).join(dir),
             name,
-            model: settings
-                .config()
-                .nbd_socket(settings.node(), settings.run_dir(), "any"),
+            model: settings.nbd_socket("any"),
         })
     }
 
