@@ -19,7 +19,7 @@ use replicator::types::{Instant, NodeId, ResourceId};
 
 use super::args::Flags;
 use super::certificate_renewal;
-use super::handles::{HandOver, Handles};
+use super::handles::Handles;
 use super::leave_view::part_from_primaries;
 use super::planned_restart;
 use super::sinks::NodeSink;
@@ -92,7 +92,7 @@ use crate::daemon::state::settings::timing;
 use crate::daemon::workloads::unconfirmed_restart::freeze_guests;
 use crate::daemon::workloads::{self, GuestsThread};
 use crate::daemon::{Program, shard};
-use twinblk_control::controller::{BOOT_PATIENCE, Controller, ControllerSettings, Input, Timing};
+use twinblk_control::controller::{BOOT_PATIENCE, Controller, ControllerSettings, Input};
 use twinblk_host::config::Config;
 use twinblk_host::voter_store::VoterStore;
 use twinblk_host::wait::{Timeout, fixed, set_scale, within};
@@ -136,61 +136,13 @@ pub(crate) struct Running {
     node: Arc<Handles>,
     beacon: JoinHandle<()>,
     store: JoinHandle<()>,
-    data: DataThreads,
+    shards: Vec<JoinHandle<()>>,
+    guests: GuestsThread,
+    hooks: HooksThread,
     /// Certificates of NBD over TCP.
     certificates: Option<Arc<Certificates>>,
     /// A SIGHUP has arrived, and the files have not been read since.
     hangups: Arc<AtomicBool>,
-    /// Until the monitors are created.
-    monitor_publishers: HandOver<MonitorPublishers>,
-    optional: HandOver<Optional>,
-    /// The resources that had a view before this start.
-    stored: BTreeSet<ResourceId>,
-}
-
-/// Threads of a node that holds data.
-struct DataThreads {
-    shards: Vec<JoinHandle<()>>,
-    guests: GuestsThread,
-    hooks: HooksThread,
-}
-
-impl DataThreads {
-    /// Starts those besides the shards, which run already. Call it before this node can be activated: it finds the
-    /// guardians of an earlier run.
-    fn start(
-        node: &Arc<Handles>,
-        timing: &Timing,
-        shards: Vec<JoinHandle<()>>,
-    ) -> Result<Self, ErrorReport> {
-        Ok(Self {
-            shards,
-            guests: workloads::start(
-                &node.settings,
-                &node.history,
-                node.workload_publisher.take(),
-                start_guard(&node.settings, &node.board, &node.peers, &node.history),
-                &node.placement_file,
-                &node.warden,
-                &node.mapper,
-                &node.shutdown,
-                timing,
-            )
-            .map_err(failed("thread for the guests"))?,
-            hooks: hooks::start(
-                node.for_monitors(),
-                Arc::clone(&node.fences),
-                PrePromoteRunner::new(
-                    &node.settings,
-                    &node.board,
-                    &node.pre_promote_calls,
-                    &node.quorum,
-                    &node.history,
-                ),
-            )
-            .map_err(failed("thread for the hooks"))?,
-        })
-    }
 }
 
 /// Sockets by which NBD clients come to the shards.
@@ -200,14 +152,15 @@ struct NbdSockets {
 }
 
 impl Running {
-    /// Starts all threads. Their order matters: each finds what it needs, and the beacon thread, through which this
+    /// Starts all threads, and serves. Their order matters: each finds what it needs, and the beacon thread, through which this
     /// node may be activated, comes last.
-    pub(crate) fn start(
+    pub(crate) fn run(
         config: Config,
         id: NodeId,
         flags: &Flags,
         prepared: Prepared,
-    ) -> Result<Self, ErrorReport> {
+        signals: &SignalFd,
+    ) -> Result<End, Failure> {
         let Prepared {
             extensions,
             unused_files,
@@ -274,29 +227,53 @@ impl Running {
         let requests = Arc::clone(node.quorum.store());
         let store = store::start(store, requests, NodeSink::new(&node))
             .map_err(failed("thread for the voter store"))?;
-        let data = DataThreads::start(&node, &settings.timing, shards)?;
+        // Before this node can be activated, since it finds the guardians of an earlier run.
+        let guests = workloads::start(
+            &node.settings,
+            &node.history,
+            node.workload_publisher.take(),
+            start_guard(&node.settings, &node.board, &node.peers, &node.history),
+            &node.placement_file,
+            &node.warden,
+            &node.mapper,
+            &node.shutdown,
+            &settings.timing,
+        )
+        .map_err(failed("thread for the guests"))?;
+        let hooks = hooks::start(
+            node.for_monitors(),
+            Arc::clone(&node.fences),
+            PrePromoteRunner::new(
+                &node.settings,
+                &node.board,
+                &node.pre_promote_calls,
+                &node.quorum,
+                &node.history,
+            ),
+        )
+        .map_err(failed("thread for the hooks"))?;
         let beacon = beacon::start(node.for_beacon(), controller, carrier)
             .map_err(failed("beacon thread"))?;
         if is_locked {
             program_pages::load_in_background();
         }
-        Ok(Self {
+        // They read the state directory, which must not delay a node that is ready.
+        let monitors = monitors(&node, monitor_publishers, optional, &stored);
+        let running = Self {
             node,
             beacon,
             store,
-            data,
+            shards,
+            guests,
+            hooks,
             certificates,
             hangups: Arc::default(),
-            monitor_publishers: HandOver::new(monitor_publishers),
-            optional: HandOver::new(optional),
-            stored,
-        })
+        };
+        running.serve(monitors, &flags.run_dir, signals)
     }
 
     /// Serves until a signal or a failure, then stops in order.
-    pub(crate) fn serve(self, run_dir: &Path, signals: &SignalFd) -> Result<End, Failure> {
-        // They read the state directory, which must not delay a node that is ready.
-        let monitors = self.monitors();
+    fn serve(self, monitors: Monitors, run_dir: &Path, signals: &SignalFd) -> Result<End, Failure> {
         let ups = self.start_what_was_up();
         let handler = Arc::new(
             self.node
@@ -356,70 +333,6 @@ impl Running {
             program: node.settings.program_path().to_owned(),
             sockets: node.kept_listeners.take(),
         })
-    }
-
-    /// The monitors of a data node. Can be called once, since each gets its own publisher.
-    fn monitors(&self) -> Monitors {
-        let (handles, own) = (&self.node, self.monitor_publishers.take());
-        let (settings, node) = (&handles.settings, &handles.for_monitors());
-        let mut all = Monitors::default();
-        all.add(
-            "placement",
-            PlacementMonitor::new(own.placement, &handles.mover),
-        );
-        all.add("task-sync", PeerSync::new(Records::Operations));
-        all.add("task-recovery", OperationRecovery::default());
-        all.add("task-watch", TaskMonitor::new(settings, &node.board));
-        all.add(
-            "resync",
-            ResyncMonitor::new(settings, &handles.resync_priorities, own.differences),
-        );
-        all.add(
-            "snapshots",
-            SnapshotMonitor::new(node, own.resync_snapshots),
-        );
-        all.add("snapshot-health", SnapshotHealth::new(own.snapshot_health));
-        all.add(
-            "snapshot-peer",
-            SnapshotPeer::new(&handles.claims, &handles.snapshots),
-        );
-        all.add("drift", DriftMonitor::new(node, own.drift));
-        all.add(
-            "probe",
-            ProbeMonitor::new(settings, &handles.losses, own.probes),
-        );
-        all.add("self-check", SelfCheck::new(settings, own.self_check));
-        all.add("domains", DomainMonitor::new(own.domains));
-        all.add("backups", BackupMonitor::new(settings));
-        all.add("applied-files", AppliedFilesMonitor::new(settings));
-        all.add("guest-state", GuestStateMonitor::new(&handles.state_copies));
-        all.add("power-sync", PeerSync::new(Records::Power));
-        all.add(
-            "cluster-stop",
-            ClusterStopMonitor::new(&handles.automation_file),
-        );
-        all.add("start-order", StartOrderMonitor::new(own.start_order));
-        all.add("readiness", ReadinessMonitor::new(settings, own.readiness));
-        all.add("reconnect", ReconnectMonitor::new(own.reconnect));
-        all.add("resume", ResumeMonitor::new(settings, own.resume));
-        all.add(
-            "guest-risks",
-            GuestRiskMonitor::new(settings, own.guest_risks, &self.stored),
-        );
-        all.add("mapping", MappingMonitor::new(&handles.mapper));
-        all.add("notify", NotifyMonitor::new(&handles.notifier));
-        all.add("problems", ProblemMonitor::default());
-        if let Some(security) = handles.security.clone() {
-            all.add("keys", KeyMonitor::new(own.keys, security));
-        }
-        if let Some(ping) = PingMonitor::new(settings, own.ping) {
-            all.add("ping", ping);
-        }
-        all.add(
-            "listeners",
-            ListenerMonitor::new(node, &handles.process, self.optional.take()),
-        );
-        all
     }
 
     /// Brings up what was up before, on one thread per resource: a slow disk delays only its own.
@@ -519,84 +432,64 @@ impl Running {
 
     /// Stops all threads in order. Returns whether all have ended that another program would have to wait for.
     fn stop(self, again: bool) -> bool {
+        let node = &self.node;
         // `reexec` has done this while it could refuse, but a guest may have been started or resumed since.
         let scope = if again { Scope::Fragile } else { Scope::All };
-        let (settings, board) = (&self.node.settings, &self.node.board);
+        let (settings, board) = (&node.settings, &node.board);
         let what = "the daemon stops all the same";
         let here = pause_guests(settings, board, scope, &mut || ())
             .map(drop)
             .map_err(|failure| failure.report(what.to_owned()));
         let mut forwarded = ForwardedPause::new(settings, board);
         let there = within(fixed::STOP_PAUSE, || {
-            forwarded.on_peer(&self.node.peers, None, what, &mut Voice::new(&mut Nobody))
+            forwarded.on_peer(&node.peers, None, what, &mut Voice::new(&mut Nobody))
         });
         for report in [here, there].into_iter().filter_map(Result::err) {
             tracing::error!(id = report.id, "{}; {}", report.why, report.what);
         }
         if again {
-            planned_restart::announce(&self.node.quorum, self.node.settings.peer_name());
+            planned_restart::announce(&node.quorum, node.settings.peer_name());
         }
         tracing::info!("stopping");
-        let with_guests = has_clients(&self.node.settings, &self.node.board);
+        let with_guests = has_clients(settings, board);
         // Before any client is disconnected, so that those that come back wait for the next run.
-        if again || self.node.kept_listeners.manager_has_some() {
-            self.node.kept_listeners.close();
-            self.node.shards.send(ShardCommand::KeepListeners);
+        if again || node.kept_listeners.manager_has_some() {
+            node.kept_listeners.close();
+            node.shards.send(ShardCommand::KeepListeners);
         }
-        self.node.shards.send(ShardCommand::Closing);
-        let DataThreads {
-            shards,
-            guests,
-            hooks,
-        } = self.data;
+        node.shards.send(ShardCommand::Closing);
         // Guests keep running; their guardians know until when.
-        guests.stop();
+        self.guests.stop();
         if again {
-            hooks.hold_back();
+            self.hooks.hold_back();
         }
         if !again {
-            self.node.warden.leave();
-            hand_over_all(&self.node.settings, &self.node.board, &self.node.quorum);
+            node.warden.leave();
+            hand_over_all(settings, board, &node.quorum);
             // Wait for these hooks: the other node now takes over the addresses of what was handed over.
-            hooks.settle();
+            self.hooks.settle();
         }
-        quiesce_all(&self.node.settings, &self.node.board, &self.node.shards);
-        part_from_primaries(
-            &self.node.settings,
-            &self.node.board,
-            &self.node.shards,
-            again,
-        );
+        quiesce_all(settings, board, &node.shards);
+        part_from_primaries(settings, board, &node.shards, again);
         // If the mailbox is full, the thread is stuck; the process ends either way.
-        if self
-            .node
-            .quorum
-            .requests()
-            .push(ControllerRequest::Stop)
-            .is_ok()
-        {
+        if node.quorum.requests().push(ControllerRequest::Stop).is_ok() {
             self.beacon.join().ok();
             if again {
-                freeze_guests(&self.node.settings, &self.node.warden);
+                freeze_guests(settings, &node.warden);
             }
         }
-        remove_all(
-            &self.node.settings,
-            &self.node.board,
-            &self.node.shards,
-            again,
-        );
+        remove_all(settings, board, &node.shards, again);
         // No resource has anything left to record. Stop the store before the shards: a shard may hang as long as a
         // disk does, and the next process needs the store. If the store takes no requests, it hangs, too.
-        self.node.quorum.store().push(StoreRequest::Stop).ok();
-        self.node.shards.send(ShardCommand::Stop);
+        node.quorum.store().push(StoreRequest::Stop).ok();
+        node.shards.send(ShardCommand::Stop);
         let mut threads = vec![self.store];
-        threads.extend(shards);
+        threads.extend(self.shards);
         let ended = are_gone(threads, Timeout::Disk.get());
         if !ended {
             tracing::error!("a disk does not answer: this process can only end when it does");
             // The next process needs the ports.
-            drop(self.node.kept_listeners.take());
+            drop(node.kept_listeners.take());
             // The process is not gone before that disk answers. The service manager counts its own time limits from
             // this message.
             sd_notify::tell_manager("STOPPING=1").ok();
@@ -604,13 +497,81 @@ impl Running {
         if !again || !ended {
             // Hooks that gave an address to what is served here take it back. If the wait for a disk was in vain,
             // the leases of guests have expired by now: then all hooks are called.
-            hooks.stop(with_guests && ended);
+            self.hooks.stop(with_guests && ended);
         }
-        (self.node.shards.engines).save_client_errors(settings.run_dir());
-        self.node.history.flush();
+        node.shards.engines.save_client_errors(settings.run_dir());
+        node.history.flush();
         tracing::info!("stopped");
         ended
     }
+}
+
+/// The monitors of a data node. `stored`: the resources that had a view before this start.
+fn monitors(
+    handles: &Handles,
+    own: MonitorPublishers,
+    optional: Optional,
+    stored: &BTreeSet<ResourceId>,
+) -> Monitors {
+    let (settings, node) = (&handles.settings, &handles.for_monitors());
+    let mut all = Monitors::default();
+    all.add(
+        "placement",
+        PlacementMonitor::new(own.placement, &handles.mover),
+    );
+    all.add("task-sync", PeerSync::new(Records::Operations));
+    all.add("task-recovery", OperationRecovery::default());
+    all.add("task-watch", TaskMonitor::new(settings, &node.board));
+    all.add(
+        "resync",
+        ResyncMonitor::new(settings, &handles.resync_priorities, own.differences),
+    );
+    all.add(
+        "snapshots",
+        SnapshotMonitor::new(node, own.resync_snapshots),
+    );
+    all.add("snapshot-health", SnapshotHealth::new(own.snapshot_health));
+    all.add(
+        "snapshot-peer",
+        SnapshotPeer::new(&handles.claims, &handles.snapshots),
+    );
+    all.add("drift", DriftMonitor::new(node, own.drift));
+    all.add(
+        "probe",
+        ProbeMonitor::new(settings, &handles.losses, own.probes),
+    );
+    all.add("self-check", SelfCheck::new(settings, own.self_check));
+    all.add("domains", DomainMonitor::new(own.domains));
+    all.add("backups", BackupMonitor::new(settings));
+    all.add("applied-files", AppliedFilesMonitor::new(settings));
+    all.add("guest-state", GuestStateMonitor::new(&handles.state_copies));
+    all.add("power-sync", PeerSync::new(Records::Power));
+    all.add(
+        "cluster-stop",
+        ClusterStopMonitor::new(&handles.automation_file),
+    );
+    all.add("start-order", StartOrderMonitor::new(own.start_order));
+    all.add("readiness", ReadinessMonitor::new(settings, own.readiness));
+    all.add("reconnect", ReconnectMonitor::new(own.reconnect));
+    all.add("resume", ResumeMonitor::new(settings, own.resume));
+    all.add(
+        "guest-risks",
+        GuestRiskMonitor::new(settings, own.guest_risks, stored),
+    );
+    all.add("mapping", MappingMonitor::new(&handles.mapper));
+    all.add("notify", NotifyMonitor::new(&handles.notifier));
+    all.add("problems", ProblemMonitor::default());
+    if let Some(security) = handles.security.clone() {
+        all.add("keys", KeyMonitor::new(own.keys, security));
+    }
+    if let Some(ping) = PingMonitor::new(settings, own.ping) {
+        all.add("ping", ping);
+    }
+    all.add(
+        "listeners",
+        ListenerMonitor::new(node, &handles.process, optional),
+    );
+    all
 }
 
 /// Reads the keys and the configuration again, after SIGHUP.

@@ -140,8 +140,7 @@ pub(crate) fn run(flags: &Flags) -> Result<End, Failure> {
         inherited,
         program_path,
     };
-    let running = Running::start(config, node, flags, prepared)?;
-    running.serve(&flags.run_dir, &signals)
+    Running::run(config, node, flags, prepared, &signals)
 }
 
 pub(crate) fn site(flags: &Flags) -> Site<'_> {
