@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Response};
+use replicator::admin::Response;
 use replicator::io::clock;
 use replicator::types::time::earliest;
 use replicator::types::{Instant, ResourceId};
 
-use super::{Placer, facts};
+use super::{CHANGED, Placer, facts};
 use crate::daemon::commands::role::manual_placement::wish_of;
 use crate::daemon::os::log::message_ids;
 use crate::daemon::peer::view::PeerView;
@@ -98,7 +98,7 @@ impl Placer<'_> {
             Stop::KeptOff,
             resource,
             placement,
-            |placement| self.check_still_off(resource, placement),
+            |placement| (!self.may_still_go(resource, placement)).then(|| CHANGED.to_owned()),
         );
         let text = match &outcome {
             Ok(Response::Done { message, .. }) => {
@@ -162,11 +162,7 @@ impl Placer<'_> {
         let said = |seen: &Seen| seen.said.as_ref().map(|(_, said)| said.clone());
         let way = self.way_back(resource, placement, false);
         let is_due = |(at, _): &(Instant, PeerSays)| clock::now().since(*at) >= ASK_EVERY;
-        let alone = WayBack {
-            peer: PeerSays::Takes,
-            ..way.clone()
-        };
-        if alone.obstacle().is_none() && seen.said.as_ref().is_none_or(is_due) {
+        if way.obstacle().is_none() && seen.said.as_ref().is_none_or(is_due) {
             let says = says(
                 &self.peers.view(Some(&resource.name)),
                 &resource.name,
@@ -178,7 +174,7 @@ impl Placer<'_> {
         WayBack { peer, ..way }.obstacle()
     }
 
-    /// What this node knows about a way back. `own`: the move under way asks this, and its own effects do not
+    /// What this node knows about a way back, if the peer takes it. `own`: the move under way asks this, and its own effects do not
     /// count.
     fn way_back(&self, resource: &ResourceConfig, placement: &Placement, own: bool) -> WayBack {
         let wish = wish_of(self.settings, resource);
@@ -203,37 +199,16 @@ impl Placer<'_> {
             lossy: facts.lossy,
             peer_ready: facts.peer_well_since.is_some() && facts.blocker.is_none(),
             paused: is_used || !placement.may_return(resource.id(), &always, &moves, now),
-            peer: PeerSays::Nothing,
+            peer: PeerSays::Takes,
         }
     }
 
     /// Checks again right before the step that cannot be undone: somebody may be working on the guest.
-    fn check_still_off(
-        &self,
-        resource: &ResourceConfig,
-        placement: &Placement,
-    ) -> Result<(), ErrorReport> {
-        let given_up = self.board.read(|board| {
-            let look = attempt(board, resource, &mut Seen::default(), clock::now());
-            matches!(look, Some((_, Attempt::GivenUp(_)))) && !board.stopping
-        });
-        let way = WayBack {
-            peer: PeerSays::Takes,
-            ..way_back(
-                self.settings,
-                self.board,
-                self.placement_file,
-                resource,
-                placement,
-                true,
-            )
-        };
-        if given_up && way.obstacle().is_none() {
-            return Ok(());
-        }
-        let what = format!("{} stays on {}", resource.name, self.settings.name());
-        let why = "the situation changed while the move was being prepared";
-        Err(ErrorReport::new(ErrorId::Busy, what, why))
+    fn may_still_go(&self, resource: &ResourceConfig, placement: &Placement) -> bool {
+        let look =
+            |board: &BoardState| attempt(board, resource, &mut Seen::default(), clock::now());
+        let is_given_up = matches!(self.board.read(look), Some((_, Attempt::GivenUp(_))));
+        is_given_up && (self.way_back(resource, placement, true).obstacle()).is_none()
     }
 
     /// Puts the way back on the board, if it is news.

@@ -57,6 +57,8 @@ const SHOWN_SLACK: Duration = Duration::from_secs(2);
 /// A wall clock before this date, 2023-11-14, was never set, so nothing is corrected by it.
 const CLOCK_MIN: u64 = 1_700_000_000;
 
+const CHANGED: &str = "the situation changed while the move was being prepared";
+
 /// Fails resources back, and moves them away from a host on which their guests cannot run or be reached.
 pub(crate) struct PlacementMonitor {
     publisher: Publisher<subject::Placement>,
@@ -161,7 +163,7 @@ impl Placer<'_> {
             Stop::Wished,
         );
         let outcome = self.move_over(Reason::Failback, stop, resource, placement, |placement| {
-            self.check_still_due(name, placement)
+            self.obstacle_to_failback(name, placement)
         });
         let text = match &outcome {
             Ok(Response::Done { message, .. }) => {
@@ -177,7 +179,7 @@ impl Placer<'_> {
         note_local(self.settings, self.history, id, "failback", text);
     }
 
-    /// Moves the resource to the other node, as an operator would; `stop` says how its guest is stopped. `still` is
+    /// Moves the resource to the other node, as an operator would; `stop` says how its guest is stopped. `obstacle` is
     /// asked right before the step that cannot be undone. From then on the move counts, whatever its result.
     fn move_over(
         &self,
@@ -185,7 +187,7 @@ impl Placer<'_> {
         stop: Stop,
         resource: &ResourceConfig,
         placement: &mut Placement,
-        still: impl FnOnce(&mut Placement) -> Result<(), ErrorReport>,
+        obstacle: impl FnOnce(&mut Placement) -> Option<String>,
     ) -> Outcome {
         let (id, name) = (resource.id(), &resource.name);
         let mut counted = false;
@@ -196,7 +198,13 @@ impl Placer<'_> {
         let outcome = self
             .mover
             .move_stopping(reason, stop, resource, None, &mut voice, || {
-                still(placement)?;
+                // A guest may have taken a minute to stop, and operators may have given orders meanwhile.
+                let is_stopping = self.board.read(|board| board.stopping);
+                let stopping = is_stopping.then(|| "the daemon is stopping".to_owned());
+                if let Some(why) = stopping.or(obstacle(placement)) {
+                    let what = format!("{name} stays on {}", self.settings.name());
+                    return Err(ErrorReport::new(ErrorId::Busy, what, why));
+                }
                 let clocks = clocks();
                 counted = placement.begin(id, clocks);
                 if counted {
@@ -293,27 +301,13 @@ impl Placer<'_> {
         }
     }
 
-    /// Checks again right before the step that cannot be undone. A guest may have taken a minute to stop, and
-    /// operators may have given orders meanwhile.
-    fn check_still_due(&self, name: &str, placement: &mut Placement) -> Result<(), ErrorReport> {
-        let stays = |why: String| {
-            let what = format!("{name} stays on {}", self.settings.name());
-            Err(ErrorReport::new(ErrorId::Busy, what, why))
-        };
+    /// Why a failback that is under way is no longer due.
+    fn obstacle_to_failback(&self, name: &str, placement: &mut Placement) -> Option<String> {
         let Some(resource) = self.settings.resources().named(name) else {
-            return stays("it is no longer configured".to_owned());
+            return Some("it is no longer configured".to_owned());
         };
         let state = self.state_of(&resource, placement, clocks(), true);
-        if self.board.read(|board| board.stopping) {
-            return stays("the daemon is stopping".to_owned());
-        }
-        match state {
-            PlacementState::Due => Ok(()),
-            state => stays(format!(
-                "the situation changed while the move was being prepared: {}",
-                state.word()
-            )),
-        }
+        (state != PlacementState::Due).then(|| format!("{CHANGED}: {}", state.word()))
     }
 
     /// Ends an order by hand once the resource is back where it was sent away from, however it got there.

@@ -10,11 +10,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Response};
+use replicator::admin::{ErrorReport, Response};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
 
-use super::{Placer, clocks};
+use super::{CHANGED, Placer, clocks};
 use crate::daemon::commands::guest::stop::{GuestStopped, ask_guest, time_to_stop};
 use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::destination::Destination;
@@ -186,7 +186,10 @@ impl Placer<'_> {
         let outcome = self.move_over(reason, Stop::Asked, resource, placement, |placement| {
             // By now the move itself keeps the guest off.
             drop(going);
-            self.check_still_leaves(&resource.name, placement)
+            let current = self.settings.resources().named(&resource.name);
+            let may_leave =
+                current.is_some_and(|current| self.may_leave(&current, placement, true));
+            (!may_leave).then(|| CHANGED.to_owned())
         });
         match &outcome {
             Ok(Response::Done { message, .. }) => self.record(resource, &addresses, Ok(message)),
@@ -222,19 +225,6 @@ impl Placer<'_> {
         self.count_idle_clients(resource, &mut facts);
         let wish = wish_of(self.settings, resource);
         placement.may_leave(resource.id(), &wish, &facts, clocks())
-    }
-
-    /// Checks again right before the step that cannot be undone: operators may have given orders meanwhile.
-    fn check_still_leaves(&self, name: &str, placement: &Placement) -> Result<(), ErrorReport> {
-        let resource = self.settings.resources().named(name);
-        if resource.is_some_and(|resource| self.may_leave(&resource, placement, true))
-            && !self.board.read(|board| board.stopping)
-        {
-            return Ok(());
-        }
-        let what = format!("{name} stays on {}", self.settings.name());
-        let why = "the situation changed while the move was being prepared";
-        Err(ErrorReport::new(ErrorId::Busy, what, why))
     }
 }
 

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Response};
+use replicator::admin::Response;
 use replicator::io::clock;
 use replicator::types::{Failback, Instant, ResourceId, Role};
 
-use super::{Placer, clocks, facts};
+use super::{CHANGED, Placer, clocks, facts};
 use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::local::Local;
@@ -203,14 +203,8 @@ impl Placer<'_> {
             Stop::Wished,
         );
         let outcome = self.move_over(reason, stop, resource, placement, |_| {
-            match !self.board.read(|it| it.automation.keeps_places()) {
-                true => Ok(()),
-                false => Err(ErrorReport::new(
-                    ErrorId::Busy,
-                    "it stays",
-                    "the situation has changed",
-                )),
-            }
+            let stays = self.board.read(|board| board.automation.keeps_places());
+            stays.then(|| CHANGED.to_owned())
         });
         let reason = match reason {
             Reason::Return => "it ran there before a shutdown",
