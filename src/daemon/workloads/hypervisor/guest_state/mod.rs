@@ -508,3 +508,40 @@ fn decode(part: Option<&str>) -> Result<Option<Vec<u8>>, StateError> {
     let content = part.map(|it| BASE64.decode(it)).transpose();
     content.map_err(|_| StateError::Malformed)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+
+    use test_common::{TestDir, require, skip};
+    use twinblk_host::libvirt::Libvirt;
+    use twinblk_host::program::is_installed;
+    use twinblk_host::wait::simulated;
+
+    use super::*;
+
+    #[test]
+    fn only_a_refused_definition_ends_the_journal() {
+        require!(is_installed("virsh") || skip("virsh is not installed"));
+        let dir = TestDir::new("journal");
+        let _never_accepts = UnixListener::bind(dir.join("hung")).unwrap();
+        let at = |name: &str| format!("test+unix:///default?socket={}", dir.join(name).display());
+        let pending = Parts {
+            definition: Some("<invalid/>".to_owned()),
+            ..Parts::default()
+        };
+        let is_kept = |uri: &str| {
+            let state = GuestState {
+                domain: Libvirt::new(uri).domain("web"),
+                root: dir.to_path_buf(),
+                store: Store::new(&dir, "web"),
+            };
+            state.store.set_pending(Some(&pending)).unwrap();
+            assert!(state.define(&pending).is_err());
+            state.store.pending().unwrap().is_some()
+        };
+        assert!(simulated(|| is_kept(&at("hung"))));
+        assert!(is_kept(&at("stopped")));
+        assert!(!is_kept("test:///default"));
+    }
+}
