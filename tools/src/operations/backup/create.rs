@@ -23,7 +23,7 @@ use crate::cli;
 use crate::client::orders;
 use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
-use crate::operations::snapshot::{exit_code, identity, warn_of_omissions};
+use crate::operations::snapshot::{identity, warn_of_omissions};
 use crate::operations::task::moves::between_moves;
 use crate::operations::task::{self, Intent, Task};
 
@@ -265,7 +265,7 @@ impl Backup<'_> {
         let mut steps = self.plan(dir)?;
         // Only the writing repeats the thaw, so that must not wait for hours. Dropping verifies by itself.
         steps.retain(|(step, _)| !may_be_frozen || *step != Step::Verify);
-        let executed = task.execute(&steps, |(step, _)| {
+        task.perform(&steps, |step| {
             let (dir, verifier) = dir.zip(verifier.as_mut()).expect("this is no dry run");
             match step {
                 Step::Verify => self.verify(dir, verifier)?,
@@ -274,7 +274,7 @@ impl Backup<'_> {
             }
             Ok(())
         })?;
-        Ok(exit_code(executed))
+        Ok(exit::OK)
     }
 
     fn rate_max(self) -> Option<u64> {

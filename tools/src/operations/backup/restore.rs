@@ -24,7 +24,7 @@ use crate::operations::snapshot::replace::{
     Facts, Plan, Refusal, Replacement, Target, plan, with_state_file,
 };
 use crate::operations::snapshot::{ReadChunk, SavedVolume, Source, identity};
-use crate::operations::task::{self, Executed, Intent};
+use crate::operations::task::{self, Intent};
 
 pub(crate) fn restore(context: &Context, arguments: &RestoreArgs) -> Result<u8, Failure> {
     let (context, name) = (&super::here(context, "restore")?, arguments.into.as_str());
@@ -194,9 +194,7 @@ impl Backup {
             context.tell(&format!("restoring {name}"));
         }
         let result = format!("{name} has the content of {title}");
-        if let Executed::DryRun(code) = replacement.run(state.as_ref(), &summary, &result)? {
-            return Ok(code);
-        }
+        replacement.run(state.as_ref(), &summary, &result)?;
         for volume in &replacement.plan.removed {
             context.tell(&format!(
                 "to put the saved volume {volume} into a volume N, restore with --volume {volume}:N"

@@ -24,7 +24,7 @@ use crate::context::progress::CopyProgress;
 use crate::context::{Context, Failure};
 use crate::operations::replica::create_md::check_no_writer;
 use crate::operations::replica::metadata::{Undo, goes_back};
-use crate::operations::task::{self, Executed, Intent, Task};
+use crate::operations::task::{self, Intent, Task};
 
 /// Restores the replica.
 ///
@@ -37,11 +37,7 @@ pub(crate) fn undo_resync(context: &Context, arguments: &cli::UndoResync) -> Res
         let mut replica = Replica::survey(&there, arguments, task)?;
         let steps = plan(replica.since.is_none()).into_iter();
         let steps: Vec<_> = steps.map(|it| (it, replica.describe(it))).collect();
-        if let Executed::DryRun(code) =
-            task.execute(&steps, |(step, _)| replica.carry_out(*step))?
-        {
-            return Ok(code);
-        }
+        task.perform(&steps, |step| replica.carry_out(*step))?;
         let Replica {
             name, here, since, ..
         } = replica;

@@ -1,7 +1,7 @@
 //! `snapshot clone`: a new resource with the options of its source and the content of a snapshot.
 
 use replicator::admin::{
-    ContentOrigin, ErrorId, ErrorReport, Operation, OperationKind, SnapshotInfo, Verb,
+    ContentOrigin, ErrorId, ErrorReport, Operation, OperationKind, SnapshotInfo, Verb, exit,
 };
 use toml_edit::{DocumentMut, Item, Value};
 
@@ -184,7 +184,7 @@ impl Cloning<'_> {
         if self.nodes.has_checksums() && !context.dry_run {
             scrub::check_copies(context, resource, info, listing)?;
         }
-        let executed = task.execute(&steps, |step| match step.0 {
+        task.perform(&steps, |action| match action {
             Action::Create => {
                 task.set_data(CREATED_FOR, &info.id)?;
                 ensure_thin_resource(context, &wanted, &data)?;
@@ -193,7 +193,7 @@ impl Cloning<'_> {
             Action::Configure => self.configure(&options),
             Action::Copy => self.copy(),
         })?;
-        Ok(super::exit_code(executed))
+        Ok(exit::OK)
     }
 
     fn stage(&self) -> Result<Stage, ErrorReport> {

@@ -24,7 +24,7 @@ mod verbs;
 
 use replicator::admin::{
     ContentQuery, ContentReport, ErrorId, ErrorReport, Generations, GuestStateReport,
-    ResourceIdentity, SnapshotReport, SnapshotStep, Verb, exit, snapshot_order,
+    ResourceIdentity, SnapshotReport, SnapshotStep, Verb, snapshot_order,
 };
 
 pub(crate) use self::create::create;
@@ -38,7 +38,6 @@ pub(crate) use self::storage::run as run_storage;
 pub(crate) use self::verbs::snapshot;
 use crate::client;
 use crate::context::Context;
-use crate::operations::task::Executed;
 use twinblk_host::rpc::{self, Rpc, RpcError};
 
 pub(crate) fn list(context: &Context, resource: &str) -> Result<Listing, ErrorReport> {
@@ -186,13 +185,6 @@ fn query(
 /// Has `node`, or the daemon here, carry out a verb.
 fn command(context: &Context, node: Option<&str>, verb: Verb) -> Result<(), ErrorReport> {
     Ok(client::send(context, node, rpc::verb(verb)).map(drop)?)
-}
-
-pub(crate) fn exit_code(executed: Executed) -> u8 {
-    match executed {
-        Executed::DryRun(code) => code,
-        Executed::Done => exit::OK,
-    }
 }
 
 fn is_away(report: &ErrorReport) -> bool {

@@ -78,9 +78,8 @@ fn roll_back(target: &Target<'_>, name: &str, consent: Option<&str>) -> Result<u
         result += ", with the guest's UEFI variables and TPM state";
     }
     let summary = format!("{resource}: roll back to {name}; {loss}");
-    replacement
-        .run(guest.as_ref(), &summary, &result)
-        .map(super::exit_code)
+    replacement.run(guest.as_ref(), &summary, &result)?;
+    Ok(exit::OK)
 }
 
 /// Unlocks the resource if nothing is half written, and otherwise finishes the operation if it is a rollback.

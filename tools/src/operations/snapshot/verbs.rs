@@ -8,13 +8,12 @@ use serde_json::json;
 use super::clone::{check_none_unfinished, clone};
 use super::rollback::{recover_resource, rollback};
 use super::{
-    Listing, exit_code, guest_state, list, list_own, omissions, remove_on, storage,
-    warn_of_omissions,
+    Listing, guest_state, list, list_own, omissions, remove_on, storage, warn_of_omissions,
 };
 use crate::cli::{self, SnapshotName, SnapshotVerb};
 use crate::client::orders;
 use crate::context::{Context, Failure};
-use crate::operations::task::{self, Executed, Intent, Task};
+use crate::operations::task::{self, Intent, Task};
 use crate::render::tasks::table;
 
 /// Carries out a verb of `snapshot`.
@@ -60,8 +59,8 @@ fn create(context: &Context, arguments: &cli::SnapshotCreate) -> Result<u8, Fail
             }
             // It is one step, since the Primary's daemon completes or undoes it whatever happens to this process.
             let step = format!("{resource}: take the snapshot {name} on both hosts");
-            task.execute(&[step], |_| take(context, arguments).map(drop))
-                .map(exit_code)
+            task.perform(&[((), step)], |()| take(context, arguments).map(drop))?;
+            Ok(exit::OK)
         },
     )
 }
@@ -134,11 +133,7 @@ fn remove(context: &Context, task: &Task, snapshot: &SnapshotName) -> Result<u8,
         return Err(listing.missing(resource, name).into());
     }
     check_none_unfinished(task::unfinished(context), snapshot)?;
-    if let Executed::DryRun(code) = task.execute(&steps, |(node, _)| {
-        Ok(remove_on(context, resource, name, node)?)
-    })? {
-        return Ok(code);
-    }
+    task.perform(&steps, |node| Ok(remove_on(context, resource, name, node)?))?;
     if let Some(node) = listing.away.first() {
         let what = format!("the snapshot {name} is removed on {} only", listing.here);
         let report = ErrorReport::new(ErrorId::NodeUnreachable, what, format!("{node} is away"));

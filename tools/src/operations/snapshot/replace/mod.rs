@@ -33,7 +33,7 @@ use super::{Source, scrub};
 use crate::client::nbd::Nbd;
 use crate::compat;
 use crate::context::Failure;
-use crate::operations::task::{self, Executed};
+use crate::operations::task;
 
 /// A plan, and what it takes to carry it out.
 pub(crate) struct Replacement<'a> {
@@ -84,7 +84,7 @@ impl Replacement<'_> {
         guest: Option<&GuestStateReport>,
         summary: &str,
         result: &str,
-    ) -> Result<Executed, Failure> {
+    ) -> Result<(), Failure> {
         let Target {
             context,
             task,
@@ -110,15 +110,12 @@ impl Replacement<'_> {
         };
         let steps: Vec<_> = self.plan.steps().into_iter().map(describe).collect();
         let mut tally = Tally::default();
-        let executed = task.execute(&steps, |it| {
-            Ok(self
-                .carry_out(&it.0, guest, &mut tally)
-                .map_err(|it| self.advise(it))?)
+        task.perform(&steps, |step| {
+            let done = self.carry_out(step, guest, &mut tally);
+            Ok(done.map_err(|report| self.advise(report))?)
         })?;
-        if executed == Executed::Done {
-            self.conclude(tally, result);
-        }
-        Ok(executed)
+        self.conclude(tally, result);
+        Ok(())
     }
 
     fn first_chunk(&self, pair: Pair) -> Result<Vec<u8>, ErrorReport> {
