@@ -236,7 +236,7 @@ fn left_overs_of_a_killed_daemon_are_replaced() {
         lab.control_socket(ARBITRATOR).exists(),
         "nobody could clean up"
     );
-    lab.start(ARBITRATOR);
+    lab.start(ARBITRATOR).unwrap();
     assert_eq!(status(&lab).node, "arb");
 }
 

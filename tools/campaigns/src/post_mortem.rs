@@ -38,6 +38,7 @@ pub(crate) fn of_end(cluster: &Cluster) -> Result<()> {
 fn check_log(node: &str, log: &str) -> Result<()> {
     let mut lines = log.lines().skip_while(|line| !line.contains(PANIC_WORDS));
     match lines.next() {
+        None if log.is_empty() => Err(TestError::Violation(format!("{node} has no log"))),
         None => Ok(()),
         Some(place) => Err(TestError::Violation(format!(
             "the log of {node} says: {place} {}",
@@ -176,6 +177,7 @@ mod tests {
         let log = "INFO up\nshard: panicked at a.rs:1:2:\nassertion failed: x\nINFO up\n";
         let found = check_log("b", log).unwrap_err().to_string();
         assert!(found.ends_with("a.rs:1:2: assertion failed: x"), "{found}");
+        assert!(check_log("b", "").is_err());
         assert!(check_log("b", "INFO up\nERROR the disk failed\n").is_ok());
     }
 }

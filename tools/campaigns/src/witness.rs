@@ -96,12 +96,12 @@ mod tests {
         let before = [served(0, 0, 1), served(0, 10, 11)];
         let after = [served(1, 700, 701), served(1, 710, 711)];
         let lawful = [before, after].concat();
-        assert!(changes(&lawful) <= 1);
-        assert!(changes(&before) <= 1 && changes(&[]) <= 1);
+        assert_eq!(changes(&lawful), 1);
+        assert_eq!((changes(&before), changes(&[])), (0, 0));
         // Asked before the successor served, answered later: it may have been served in time.
         let late = [&lawful[..], &[served(0, 690, 800)]].concat();
-        assert!(changes(&late) <= 1);
+        assert_eq!(changes(&late), 1);
         let both = [&lawful[..], &[served(0, 702, 703)]].concat();
-        assert!(changes(&both) > 1);
+        assert_eq!(changes(&both), 2);
     }
 }

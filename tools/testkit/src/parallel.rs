@@ -65,5 +65,6 @@ impl<T: Send + 'static> Workers<T> {
 impl<T> Drop for Workers<T> {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
+        self.threads.drain(..).map(JoinHandle::join).for_each(drop);
     }
 }

@@ -126,7 +126,12 @@ fn try_run(args: &TrialArgs, reports: &Path) -> Result<bool> {
         }
         Ok(())
     })?;
-    let again = format!("failover --profile {} --seed {seed}", setup.timing);
+    let mut again = format!("failover --profile {} --seed {seed}", setup.timing);
+    again += &args
+        .soak
+        .map_or(format!(" --trials {}", args.trials), |minutes| {
+            format!(" --soak {minutes}")
+        });
     say(&outcome.report(&title, &again));
     let Some(record) = measured else {
         return Ok(false);

@@ -1,7 +1,7 @@
 //! A pair in which nothing fails, on a machine that has no time left: no node may take the other one for dead.
 
-use std::io;
 use std::time::Duration;
+use std::{fs, io};
 
 use replicator::admin::Status;
 use testkit::cluster::{A, B, Cluster, NAMES};
@@ -56,7 +56,11 @@ pub(super) fn run(pair: &mut Cluster, about: About, minutes: u32) -> Result<Soak
         .as_ref()
         .map_or(0.0, |it| it.least_seconds);
     result.least_lease_ms = millis(Duration::try_from_secs_f64(least).unwrap_or_default());
-    let logged = |node, words: &str| pair.log_text(node).matches(words).count() as u64;
+    let logs = [
+        fs::read_to_string(pair.log(A))?,
+        fs::read_to_string(pair.log(B))?,
+    ];
+    let logged = |node: usize, words: &str| logs[node].matches(words).count() as u64;
     result.lapses = logged(A, LAPSE_WORDS);
     // Not by the log alone, whose words may change.
     let has_moved = last

@@ -10,7 +10,10 @@ use crate::wait::poll;
 /// Calls `look` until it finds something; panics after `limit`.
 #[track_caller]
 pub fn wait_for<T>(what: &str, limit: Duration, look: impl FnMut() -> Option<T>) -> T {
-    poll(limit, look).unwrap_or_else(|| panic!("waited {limit:?} in vain until {what}"))
+    let Some(found) = poll(limit, look) else {
+        panic!("waited {limit:?} in vain until {what}");
+    };
+    found
 }
 
 /// Like [`wait_for`], for a condition.
