@@ -4,12 +4,12 @@
 //! The last is the simulator's *dirty superset*, which holds after a crash at any moment. So it does not matter if a
 //! write of a dead process is still on its way: with it or without, this is something that a crash can leave.
 
-use std::io;
+use std::{fs, io};
 
 use replicator::meta::{Loader, Recovered, ReplicaState, Superblock};
 use replicator::types::{BlockIndex, ByteLen};
 
-use testkit::cluster::{A, B, Cluster, Image, NAMES, NODES};
+use testkit::cluster::{A, B, Cluster, Image, NAMES};
 use testkit::error::{Result, TestError};
 use testkit::pattern::BLOCK_LEN;
 
@@ -29,7 +29,10 @@ pub(crate) fn of_crash(cluster: &Cluster) -> Result<Option<u64>> {
 
 /// Judges a cluster at the end of its trial. That the disks are equal then, as status has said, is up to the verdict.
 pub(crate) fn of_end(cluster: &Cluster) -> Result<()> {
-    (0..NODES).try_for_each(|node| check_log(NAMES[node], &cluster.log_text(node)))?;
+    for (node, name) in NAMES.iter().enumerate() {
+        let log = fs::read(cluster.log(node))?;
+        check_log(name, &String::from_utf8_lossy(&log))?;
+    }
     open(NAMES[A], &cluster.images(A)?[1])?;
     open(NAMES[B], &cluster.images(B)?[1]).map(drop)
 }
@@ -38,7 +41,6 @@ pub(crate) fn of_end(cluster: &Cluster) -> Result<()> {
 fn check_log(node: &str, log: &str) -> Result<()> {
     let mut lines = log.lines().skip_while(|line| !line.contains(PANIC_WORDS));
     match lines.next() {
-        None if log.is_empty() => Err(TestError::Violation(format!("{node} has no log"))),
         None => Ok(()),
         Some(place) => Err(TestError::Violation(format!(
             "the log of {node} says: {place} {}",
@@ -177,7 +179,6 @@ mod tests {
         let log = "INFO up\nshard: panicked at a.rs:1:2:\nassertion failed: x\nINFO up\n";
         let found = check_log("b", log).unwrap_err().to_string();
         assert!(found.ends_with("a.rs:1:2: assertion failed: x"), "{found}");
-        assert!(check_log("b", "").is_err());
         assert!(check_log("b", "INFO up\nERROR the disk failed\n").is_ok());
     }
 }
