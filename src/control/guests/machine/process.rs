@@ -102,6 +102,7 @@ impl Process {
     ) -> Self {
         let (started_in, assumed) = match origin {
             Origin::Incoming => (None, DomainState::Paused(PauseReason::Other)),
+            Origin::Local if fresh => (started_in, DomainState::Paused(PauseReason::Starting)),
             Origin::Local | Origin::Arrived | Origin::Departed => {
                 (started_in, DomainState::Running)
             }
