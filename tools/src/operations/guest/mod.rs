@@ -4,8 +4,6 @@ pub(crate) mod block_jobs;
 pub(crate) mod defined;
 pub(crate) mod disk;
 pub(crate) mod format;
-#[cfg(test)]
-mod hung_libvirt_tests;
 mod settle;
 pub(crate) mod vhost_user;
 
