@@ -3,6 +3,7 @@
 mod alerts;
 mod dashboard;
 mod diagnostics;
+mod drbd_page;
 mod explain;
 mod metrics;
 mod notifications;
