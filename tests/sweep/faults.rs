@@ -39,12 +39,14 @@ pub(crate) enum Fault {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Call {
-    /// The thread that makes it.
+    /// The thread that makes it, or whose request causes it.
     pub(crate) caller: String,
     pub(crate) door: Door,
     /// The host that carries it out.
     pub(crate) host: Host,
     pub(crate) what: String,
+    /// Known only in a run without a fault.
+    site: u64,
 }
 
 impl std::fmt::Display for Call {
@@ -62,28 +64,37 @@ struct Window {
     calls: Vec<Call>,
     fault: Option<(usize, Fault)>,
     outage: Option<(Door, Host, Duration)>,
+    hangs_until: Duration,
 }
 
 impl Injector {
     pub(crate) fn begin(&self, fault: Option<(usize, Fault)>) {
+        os::record_sites(fault.is_none());
         *self.0.lock().unwrap() = Some(Window {
             calls: Vec::new(),
             fault,
             outage: None,
+            hangs_until: Duration::ZERO,
         });
     }
 
+    pub(crate) fn is_hanging(&self) -> bool {
+        matches!(&*self.0.lock().unwrap(), Some(window) if os::now() < window.hangs_until)
+    }
+
     pub(crate) fn end(&self) -> Vec<Call> {
+        os::record_sites(false);
         self.0.lock().unwrap().take().unwrap().calls
     }
 
-    pub(crate) fn call(&self, door: Door, caller: &str, what: &str) -> Option<Fault> {
-        let (caller, what, host) = (caller.to_owned(), what.to_owned(), os::host());
+    pub(crate) fn call(&self, door: Door, what: &str) -> Option<Fault> {
+        let host = os::host();
         let call = Call {
-            caller,
+            caller: os::thread_name(),
             door,
             host,
-            what,
+            what: what.to_owned(),
+            site: os::call_site(),
         };
         let mut window = self.0.lock().unwrap();
         let window = window.as_mut()?;
@@ -104,17 +115,24 @@ impl Injector {
 
     /// Blocks until the caller has given up, or the command has ended.
     pub(crate) fn hang(&self, door: Door, has_given_up: impl Fn() -> bool) {
-        let (deadline, step) = (os::now() + door.hang_max(), Duration::from_millis(250));
-        while !has_given_up() && os::now() < deadline && self.0.lock().unwrap().is_some() {
-            os::sleep(step);
+        let set_end = |time| {
+            if let Some(window) = &mut *self.0.lock().unwrap() {
+                window.hangs_until = time
+            }
+        };
+        let step = Duration::from_millis(250);
+        set_end(os::now() + door.hang_max());
+        while !has_given_up() && self.is_hanging() {
+            os::sleep_with_slack(step);
         }
         // The caller's reaction comes first.
         os::sleep(step);
+        set_end(Duration::ZERO);
     }
 
     /// For a call whose caller cannot give up. Returns whether it is carried out.
     pub(crate) fn admits(&self, door: Door, what: &str) -> bool {
-        let fault = self.call(door, &os::thread_name(), what);
+        let fault = self.call(door, what);
         if matches!(fault, Some(Fault::Late | Fault::Silent)) {
             self.hang(door, || false);
         }

@@ -98,7 +98,7 @@ impl Libvirt {
                         && fs::read_to_string(DEFINITION).ok() == defined
                 };
                 while is_unchanged() && os::is_alive(client) {
-                    os::sleep(STEP);
+                    os::sleep_with_slack(STEP);
                 }
             }
             ("domstats", _) => {

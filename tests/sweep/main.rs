@@ -11,10 +11,11 @@ mod run;
 mod scenarios;
 mod world;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::Mutex;
-use std::{env, fs, thread};
+use std::{env, fs, iter, thread};
 
 use test_common::TestDir;
 
@@ -25,12 +26,23 @@ use self::scenarios::Scenario;
 /// The directory of a run, in the process that carries it out.
 const ROOT: &str = "TWINBLK_SWEEP_ROOT";
 
+const TRACE: &str = "TWINBLK_SWEEP_TRACE";
+
 const FAULTS: [Fault; 3] = [Fault::Fails, Fault::Late, Fault::Silent];
 
 /// The fast tier runs one in so many cases, chosen by their names.
-const SAMPLE_EVERY: u64 = 502;
+const SAMPLE_EVERY: u64 = 211;
 
-type Case = (Scenario, Option<(usize, Fault, Report)>);
+/// One heap, which grows in large steps and huge pages, saves a tenth of the time.
+const GLIBC_TUNABLES: &str = "glibc.malloc.arena_max=1:glibc.malloc.tcache_count=200:glibc.malloc.hugetlb=1:\
+    glibc.malloc.top_pad=8000000";
+
+/// A fault in one call of a scenario.
+struct Case<'a> {
+    name: String,
+    scenario: &'a Scenario,
+    fault: (usize, Fault, &'a Report),
+}
 
 /// FNV-1a, which unlike the standard hasher is the same with every compiler.
 fn stable_hash(text: &str) -> u64 {
@@ -40,7 +52,7 @@ fn stable_hash(text: &str) -> u64 {
 }
 
 fn is_traced() -> bool {
-    env::var_os("TWINBLK_SWEEP_TRACE").is_some()
+    env::var_os(TRACE).is_some()
 }
 
 fn trace(what: std::fmt::Arguments<'_>) {
@@ -51,31 +63,27 @@ fn trace(what: std::fmt::Arguments<'_>) {
 }
 
 /// A simulation takes over its process, so each run gets a new one.
-fn run_apart(case: &Case) -> Report {
+fn run_apart(name: &str, scenario: &Scenario, fault: Option<(usize, Fault, &Report)>) -> Report {
     let root = TestDir::under(Path::new("/dev/shm"), "sweep");
-    fs::write(root.join("case"), serde_json::to_vec(case).unwrap()).unwrap();
+    let case = serde_json::to_vec(&(scenario, fault)).unwrap();
+    fs::write(root.join("case"), case).unwrap();
     let mut child = Command::new(env::current_exe().unwrap());
-    child
-        .args(["--exact", "one_run", "--ignored", "--nocapture"])
-        .env_clear();
-    child.envs([("PATH", "/usr/bin"), ("MALLOC_ARENA_MAX", "1")]);
+    child.args(["--exact", "one_run", "--ignored", "--nocapture"]);
+    child.env_clear().env(ROOT, &*root);
+    child.envs([("PATH", "/usr/bin"), ("GLIBC_TUNABLES", GLIBC_TUNABLES)]);
     if is_traced() {
-        child
-            .env("TWINBLK_SWEEP_TRACE", "1")
-            .stderr(std::io::stderr());
+        child.env(TRACE, "1").stderr(std::io::stderr());
     }
-    let output = child.env(ROOT, &*root).output().unwrap();
-    serde_json::from_slice(&fs::read(root.join("report")).unwrap_or_default()).unwrap_or_else(
-        |_| {
-            let mut report = Report::default();
-            report.violations.push(format!(
-                "{}: {}",
-                output.status,
-                String::from_utf8_lossy(&output.stderr)
-            ));
-            report
-        },
-    )
+    let Output { status, stderr, .. } = child.output().unwrap();
+    let (mut report, log) = (Report::default(), String::from_utf8_lossy(&stderr));
+    match fs::read(root.join("report")) {
+        Ok(json) => report = serde_json::from_slice(&json).unwrap(),
+        Err(_) => report.violations = vec![format!("{status}: {log}")],
+    }
+    for violation in &mut report.violations {
+        violation.insert_str(0, &format!("\n{name}\n    "));
+    }
+    report
 }
 
 #[test]
@@ -84,100 +92,91 @@ fn one_run() {
     let Some(root) = env::var_os(ROOT).map(PathBuf::from) else {
         return;
     };
-    let (scenario, fault): Case =
-        serde_json::from_slice(&fs::read(root.join("case")).unwrap()).unwrap();
+    let (scenario, fault) = serde_json::from_slice(&fs::read(root.join("case")).unwrap()).unwrap();
     let report = std::panic::catch_unwind(|| run::run(&root, &scenario, fault));
     os::leave();
-    fs::write(
-        root.join("report"),
-        serde_json::to_vec(&report.unwrap()).unwrap(),
-    )
-    .unwrap();
+    let report = serde_json::to_vec(&report.unwrap()).unwrap();
+    fs::write(root.join("report"), report).unwrap();
 }
 
-/// Runs the scenario without a fault, and then the cases whose name `selects` accepts.
-/// Returns the violations of each run.
-fn sweep(scenario: &Scenario, selects: &impl Fn(&str) -> bool) -> Vec<Vec<String>> {
-    let named = |name: &str, report: &Report| {
-        Vec::from_iter(
-            report
-                .violations
-                .iter()
-                .map(|text| format!("{name}\n    {text}")),
-        )
-    };
-    let expected = run_apart(&(scenario.clone(), None));
-    let mut runs = vec![named(&scenario.name, &expected)];
-    for (index, call) in expected
-        .calls
-        .iter()
-        .enumerate()
-        .filter(|_| expected.violations.is_empty())
-    {
-        let number = expected.calls[..=index]
-            .iter()
-            .filter(|earlier| *earlier == call)
-            .count();
-        for fault in FAULTS {
-            let name = format!("{} | {call} #{number} {fault:?}", scenario.name);
-            if selects(&name) {
-                runs.push(named(
-                    &name,
-                    &run_apart(&(scenario.clone(), Some((index, fault, expected.clone())))),
-                ));
-            }
+/// Runs all items on all cores. The reports keep their order.
+fn in_parallel<T: Sync>(items: &[T], run: impl Fn(&T) -> Report + Sync) -> Vec<Report> {
+    let mut reports = Vec::from_iter(items.iter().map(|_| Report::default()));
+    let queue = Mutex::new(items.iter().zip(&mut reports));
+    let next = || queue.lock().unwrap().next();
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().unwrap().get() {
+            scope.spawn(|| iter::from_fn(next).for_each(|(item, report)| *report = run(item)));
+        }
+    });
+    reports
+}
+
+/// Runs the scenarios without a fault, and then the cases that `selects` accepts. Returns all violations.
+///
+/// `selects` gets the name of a case, and whether its call is the first from its site. Sites count anew in each
+/// scenario, except for those of the monitors that merely run beside it.
+fn sweep(scenarios: &[Scenario], mut selects: impl FnMut(&str, bool) -> bool) -> String {
+    let references = in_parallel(scenarios, |scenario| {
+        run_apart(&scenario.name, scenario, None)
+    });
+    let (monitors, mut sites, mut cases) = (scenarios::monitors(), BTreeSet::new(), Vec::new());
+    for (scenario, expected) in scenarios.iter().zip(&references) {
+        let mut counts = BTreeMap::<String, usize>::new();
+        for (index, call) in expected.calls.iter().enumerate() {
+            let is_subject = !monitors.contains(&call.caller)
+                || scenario.monitors().any(|name| name == call.caller);
+            let is_first = sites.insert((is_subject.then_some(&scenario.name), call));
+            let number = counts.entry(call.to_string()).or_default();
+            *number += 1;
+            let all = FAULTS.into_iter().map(|fault| Case {
+                name: format!("{} | {call} #{number} {fault:?}", scenario.name),
+                scenario,
+                fault: (index, fault, expected),
+            });
+            cases.extend(all.filter(|case| selects(&case.name, is_first)));
         }
     }
-    runs
-}
-
-/// Sweeps on all cores, and fails with all violations.
-fn sweep_all(scenarios: Vec<Scenario>, selects: impl Fn(&str) -> bool + Sync) {
-    let (count, queue) = (scenarios.len(), Mutex::new(scenarios));
-    let work = || {
-        let own = std::iter::from_fn(|| queue.lock().unwrap().pop());
-        Vec::from_iter(own.flat_map(|scenario| sweep(&scenario, &selects)))
-    };
-    let runs = thread::scope(|scope| {
-        let cores = thread::available_parallelism().unwrap().get();
-        let workers = Vec::from_iter((0..cores).map(|_| scope.spawn(work)));
-        Vec::from_iter(
-            workers
-                .into_iter()
-                .flat_map(|worker| worker.join().unwrap()),
-        )
+    println!("{} scenarios, {} faults", scenarios.len(), cases.len());
+    let reports = in_parallel(&cases, |case| {
+        run_apart(&case.name, case.scenario, Some(case.fault))
     });
-    println!(
-        "{count} scenarios, {} runs with a fault",
-        runs.len() - count
-    );
-    assert!(runs.concat().is_empty(), "\n{}", runs.concat().join("\n"));
+    let all = references.into_iter().chain(reports);
+    all.flat_map(|report| report.violations).collect()
 }
 
 #[test]
 fn every_scenario_survives_a_sample_of_faults() {
-    let (regressions, found) = (scenarios::regressions(), Mutex::new(Vec::new()));
-    sweep_all(scenarios::all(), |name| {
-        let regression = regressions.iter().find(|part| name.contains(*part));
-        found.lock().unwrap().extend(regression);
-        regression.is_some() || stable_hash(name).is_multiple_of(SAMPLE_EVERY)
+    let mut missing = scenarios::regressions();
+    let violations = sweep(&scenarios::all(), |name, is_first| {
+        let is_regression = missing.extract_if(.., |part| name.contains(&*part)).count() > 0;
+        is_regression || is_first && stable_hash(name).is_multiple_of(SAMPLE_EVERY)
     });
-    let found = found.into_inner().unwrap();
-    let stale = Vec::from_iter(regressions.iter().filter(|part| !found.contains(part)));
-    assert!(
-        stale.is_empty(),
-        "scenarios.txt names calls that are no longer made: {stale:#?}"
-    );
+    assert!(violations.is_empty(), "{violations}");
+    assert!(missing.is_empty(), "no case is named {missing:#?}");
 }
 
 #[test]
-#[ignore = "all cases take hours of CPU time"]
+#[ignore = "it takes over an hour of CPU time"]
 fn every_scenario_survives_every_fault() {
     let filter = env::var("TWINBLK_SWEEP").unwrap_or_default();
-    let (scenario_part, case_part) = filter.split_once(" | ").unwrap_or((&filter, ""));
-    let mut scenarios = scenarios::all();
+    let (mut parts, mut scenarios) = (filter.split(" | "), scenarios::all());
+    let (scenario_part, case_part) = (parts.next().unwrap(), parts.next());
     scenarios.retain(|scenario| scenario.name.contains(scenario_part));
-    sweep_all(scenarios, |name| name.contains(case_part));
+    assert!(!scenarios.is_empty(), "no scenario matches {filter:?}");
+    let violations = sweep(&scenarios, |name, is_first| {
+        case_part.map_or(is_first, |part| name.contains(part))
+    });
+    assert!(violations.is_empty(), "{violations}");
+}
+
+#[test]
+fn every_monitor_has_a_scenario_or_a_reason_for_none() {
+    let mut listed = BTreeSet::from_iter(scenarios::exempt("monitors"));
+    for scenario in scenarios::all() {
+        listed.extend(scenario.monitors().map(str::to_owned));
+    }
+    assert_eq!(listed, BTreeSet::from_iter(scenarios::monitors()));
 }
 
 #[test]
@@ -201,11 +200,8 @@ fn the_sweep_notices_careless_commands() {
             name: command.into(),
             setup: "virsh define /srv/local.xml; virsh start web".into(),
             command: command.into(),
-            rest: String::new(),
         };
-        let found = sweep(&scenario, &|name| name.ends_with("Fails"))
-            .concat()
-            .join("\n");
+        let found = sweep(&[scenario], |name, _| name.ends_with("Fails"));
         assert!(found.contains(violation), "{command}: {found}");
     }
 }

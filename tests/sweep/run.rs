@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::{fs::PermissionsExt, net::UnixStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -21,7 +21,10 @@ use crate::scenarios::{Scenario, data};
 use crate::world::{World, split};
 
 /// Seconds between the checks while a cluster settles.
-const PAUSES: [u64; 7] = [0, 2, 4, 8, 16, 32, 64];
+const PAUSES: [u64; 6] = [2, 4, 8, 16, 32, 64];
+
+/// The result of a run without a fault is noted this long after its command.
+const RESULT_DELAY: Duration = Duration::from_secs(5);
 
 /// How often the operator repeats a command and follows advice.
 const ATTEMPTS_MAX: usize = 3;
@@ -30,6 +33,9 @@ const ATTEMPTS_MAX: usize = 3;
 const RESULTS: &str = "role up disk connection replication size_bytes in_sync suspended sync_paused held prefer \
     resync_limit_bytes_per_second maintenance standby frozen stopped voters_seen";
 
+/// The directories whose files are part of a result.
+const DIRECTORIES: &str = "/etc/twinblk /etc/twinblk/resources.d /pool /backup";
+
 /// Problems that only repeat one of the peer, some time later.
 const ECHOES: [&str; 2] = ["W0244", "W0420"];
 
@@ -37,7 +43,7 @@ const GUEST: &str = "the host of the running guest";
 
 type Facts = BTreeMap<String, String>;
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) calls: Vec<Call>,
     pub(crate) violations: Vec<String>,
@@ -65,74 +71,79 @@ pub(crate) fn run(
     if let Err(refusal) = perform(&scenario.setup, 0) {
         panic!("the setup fails: {}", refusal.text);
     }
-    let (before, guest) = (facts(world), running_guest(world));
+    let before = Observation::new(world);
     world
         .faults
         .begin(fault.as_ref().map(|fault| (fault.0, fault.1)));
     let result = perform(&scenario.command, 0);
+    while scenario.is_event() && world.faults.is_hanging() {
+        os::sleep(Duration::from_secs(1));
+    }
     let mut report = Report {
         calls: world.faults.end(),
         ..Report::default()
     };
-    let keeps_guest = || guest.is_some() && running_guest(world) == guest;
-    let Some((index, _, expected)) = fault else {
-        if !report.calls.is_empty() {
-            perform(&scenario.rest, 0).ok();
-        }
-        report.violations.extend(
-            result
-                .err()
-                .map(|refusal| format!("it fails without a fault: {}", refusal.text)),
-        );
-        if scenario.command.starts_with("not ") && guest.is_some() && !keeps_guest() {
-            report
-                .violations
-                .push("a refusal has stopped the guest".into());
-        }
-        (report.facts, report.keeps_guest) = (facts(world), keeps_guest());
+    if let Some((index, _, expected)) = fault {
+        let call = |report: &Report| report.calls.get(index).map(Call::to_string);
+        assert_eq!(call(&report), call(&expected), "a run is deterministic");
+        report.violations = judge(scenario, &before, result.err(), &expected);
         return report;
-    };
-    assert_eq!(
-        report.calls.get(index),
-        expected.calls.get(index),
-        "a run is deterministic"
+    }
+    if let Err(refusal) = result {
+        panic!("it fails without a fault: {}", refusal.text);
+    }
+    for monitor in scenario.monitors() {
+        let acts = report.calls.iter().any(|call| call.caller == monitor);
+        assert!(acts, "the monitor {monitor} makes no call");
+    }
+    if !report.calls.is_empty() {
+        os::sleep(RESULT_DELAY);
+    }
+    let after = Observation::new(world);
+    let may_stop_guest = !scenario.command.starts_with("not ") || before.guest.is_none();
+    report.keeps_guest = before.guest.is_some() && after.guest == before.guest;
+    assert!(
+        report.keeps_guest || may_stop_guest,
+        "a refusal has stopped the guest"
     );
+    report.facts = after.facts;
+    report
+}
+
+/// Acts as the operator after a fault, and returns the rules that are broken.
+fn judge(
+    scenario: &Scenario,
+    before: &Observation,
+    mut refusal: Option<Refusal>,
+    expected: &Report,
+) -> Vec<String> {
+    let mut violations = Vec::new();
     let mut check = |rule: &str, found: Vec<String>| {
-        report
-            .violations
-            .extend((!found.is_empty()).then(|| format!("{rule}: {}", found.join("; "))));
+        violations.extend((!found.is_empty()).then(|| format!("{rule}: {}", found.join("; "))));
     };
     os::sleep(Duration::from_secs(2));
-    if result.is_ok() && !scenario.is_event() {
-        let is_result = |key: &str| before.get(key) != expected.facts.get(key);
-        check(
-            "it reports success",
-            settle(&PAUSES, || differences(world, &expected.facts, is_result)),
-        );
+    let mut now = Observation::new(before.world);
+    if refusal.is_none() && !scenario.is_event() {
+        let is_result = |key: &str| before.facts.get(key) != expected.facts.get(key);
+        let lacking = |now: &Observation| differences(&now.facts, &expected.facts, is_result);
+        check("it reports success", now.settle(&PAUSES, lacking));
     }
-    check("status is false", settle(&PAUSES, || false_claims(world)));
-    if guest.is_some() && expected.facts.contains_key(GUEST) {
-        let is_explained = || facts(world).keys().any(|key| key.ends_with("problem"));
-        let halted = || {
-            Vec::from_iter(
-                (running_guest(world).is_none() && !is_explained()).then(|| "no problem".into()),
-            )
+    check("status is false", now.settle(&PAUSES, false_claims));
+    if before.guest.is_some() && expected.facts.contains_key(GUEST) {
+        let halted = |now: &Observation| {
+            let is_explained = now.facts.keys().any(|key| key.ends_with("problem"));
+            Vec::from_iter((now.guest.is_none() && !is_explained).then(|| "no problem".into()))
         };
-        check("the guest stays halted", settle(&PAUSES, halted));
+        check("the guest stays halted", now.settle(&PAUSES, halted));
     }
-    let lacking = || {
-        (0..2).for_each(|host| os::on_host(host, remove_advised_files));
-        differences(world, &expected.facts, |_| true)
+    let lacking = |now: &Observation| {
+        remove_advised_files(now);
+        differences(&now.facts, &expected.facts, |_| true)
     };
-    let mut refusal = result.err();
     for attempt in 0..ATTEMPTS_MAX {
         // Nobody repeats a successful command for a problem that is about to pass.
-        let pauses = if refusal.is_none() {
-            &PAUSES[..]
-        } else {
-            &PAUSES[..=attempt * 2]
-        };
-        if settle(pauses, lacking).is_empty() {
+        let pauses = refusal.as_ref().map_or(PAUSES.len(), |_| attempt * 2);
+        if now.settle(&PAUSES[..pauses], lacking).is_empty() {
             break;
         }
         if let Some(Refusal { host, text }) = refusal.filter(|_| attempt > 0) {
@@ -142,34 +153,51 @@ pub(crate) fn run(
             follow(&execute(&["status".into()], host).1, host);
         }
         refusal = perform(&scenario.command, 0).err();
+        now = Observation::new(now.world);
     }
     check(
         "neither repetition nor advice helps",
-        settle(&PAUSES, lacking),
+        now.settle(&PAUSES, lacking),
     );
-    let runs_elsewhere = facts(world).get(GUEST) != before.get(GUEST);
-    if expected.keeps_guest && !keeps_guest() && !(runs_elsewhere && running_guest(world).is_some())
-    {
-        check(
-            "the guest was stopped",
-            vec!["nobody asked for that".into()],
-        );
+    let runs_elsewhere = now.guest.is_some() && now.facts.get(GUEST) != before.facts.get(GUEST);
+    if expected.keeps_guest && now.guest != before.guest && !runs_elsewhere {
+        violations.push("the guest was stopped, although nobody asked for that".into());
     }
-    report
+    violations
 }
 
-/// Waits until `findings` is empty, or returns the last ones.
-fn settle(pauses: &[u64], findings: impl Fn() -> Vec<String>) -> Vec<String> {
-    let mut found = Vec::new();
-    for &pause in pauses {
-        os::sleep(Duration::from_secs(pause));
-        found = findings();
-        if found.is_empty() {
-            break;
+/// The cluster at one moment.
+struct Observation {
+    world: &'static World,
+    statuses: [Value; 2],
+    facts: Facts,
+    guest: Option<os::Pid>,
+}
+
+impl Observation {
+    fn new(world: &'static World) -> Self {
+        let statuses = [0, 1].map(|host| os::on_host(host, || ask(r#"{"verb":"status"}"#)));
+        Self {
+            world,
+            facts: facts(world, &statuses),
+            guest: running_guest(world),
+            statuses,
         }
-        crate::trace(format_args!("unsettled: {found:?}"));
     }
-    found
+
+    /// Observes again until `findings` is empty, or returns the last ones.
+    fn settle(&mut self, pauses: &[u64], findings: impl Fn(&Self) -> Vec<String>) -> Vec<String> {
+        for &pause in pauses {
+            let found = findings(self);
+            if found.is_empty() {
+                return found;
+            }
+            crate::trace(format_args!("unsettled: {found:?}"));
+            os::sleep(Duration::from_secs(pause));
+            *self = Self::new(self.world);
+        }
+        findings(self)
+    }
 }
 
 fn write(path: &str, text: &str) {
@@ -225,7 +253,7 @@ fn execute(words: &[String], host: Host) -> (bool, String) {
     };
     os::on_host(host, || {
         match words[..] {
-            ["sleep", seconds] => os::sleep(Duration::from_secs_f64(seconds.parse().unwrap())),
+            ["sleep", seconds, ..] => os::sleep(Duration::from_secs_f64(seconds.parse().unwrap())),
             ["spawn", program, ..] => {
                 let log = if crate::is_traced() {
                     Stdio::inherit()
@@ -278,13 +306,11 @@ fn follow(text: &str, reader: Host) {
 }
 
 /// Follows the advice that acknowledges a state file which was set aside during the fault.
-fn remove_advised_files() {
-    let (status, advice) = (
-        status().to_string(),
-        format!("on {}: rm ", HOSTS[os::host()]),
-    );
-    for rest in status.split(&advice).skip(1) {
-        fs::remove_file(rest.split('"').next().unwrap()).ok();
+fn remove_advised_files(now: &Observation) {
+    for (host, status) in now.statuses.iter().map(Value::to_string).enumerate() {
+        for rest in status.split(&format!("on {}: rm ", HOSTS[host])).skip(1) {
+            os::on_host(host, || fs::remove_file(rest.split('"').next().unwrap())).ok();
+        }
     }
 }
 
@@ -299,10 +325,6 @@ fn ask(request: &str) -> Value {
     reply.unwrap_or_default()
 }
 
-fn status() -> Value {
-    ask(r#"{"verb":"status"}"#)
-}
-
 /// Identifies the boot of the guest that runs.
 fn running_guest(world: &World) -> Option<os::Pid> {
     let domains = [0, 1].map(|host| os::on_host(host, || world.libvirt.domain().clone()));
@@ -313,8 +335,8 @@ fn running_guest(world: &World) -> Option<os::Pid> {
 }
 
 /// Compares what each host says about the guest and its peer with what is so.
-fn false_claims(world: &World) -> Vec<String> {
-    let statuses = [0, 1].map(|host| os::on_host(host, status));
+fn false_claims(now: &Observation) -> Vec<String> {
+    let (world, statuses) = (now.world, &now.statuses);
     let resources = |host: Host| statuses[host]["resources"].as_array().into_iter().flatten();
     let mut found = Vec::new();
     for (host, own) in (0..2).flat_map(|host| resources(host).map(move |own| (host, own))) {
@@ -334,8 +356,7 @@ fn false_claims(world: &World) -> Vec<String> {
     found
 }
 
-fn differences(world: &World, expected: &Facts, matters: impl Fn(&str) -> bool) -> Vec<String> {
-    let found = facts(world);
+fn differences(found: &Facts, expected: &Facts, matters: impl Fn(&str) -> bool) -> Vec<String> {
     // It does no harm if a problem is missing.
     let missing = expected
         .keys()
@@ -348,11 +369,11 @@ fn differences(world: &World, expected: &Facts, matters: impl Fn(&str) -> bool) 
         .collect()
 }
 
-fn facts(world: &World) -> Facts {
+fn facts(world: &World, statuses: &[Value; 2]) -> Facts {
     let mut facts = Facts::new();
     for (host, name) in HOSTS.iter().enumerate().take(2) {
         os::on_host(host, || {
-            note_status(&mut facts, name, &status());
+            note_status(&mut facts, name, &statuses[host]);
             let domain = world.libvirt.domain().clone();
             facts.extend(domain.runs().then(|| (GUEST.into(), name.to_string())));
             let sizes = Vec::from_iter(
@@ -365,47 +386,31 @@ fn facts(world: &World) -> Facts {
             let defined =
                 fs::read_to_string(DEFINITION).map(|xml| format!("{:?}", exports(&xml).keys()));
             facts.extend(defined.map(|disks| (format!("{name} definition"), disks)));
-            for directory in [
-                "/etc/twinblk",
-                "/etc/twinblk/resources.d",
-                "/pool",
-                "/backup",
-            ] {
-                for path in fs::read_dir(directory)
-                    .unwrap()
-                    .map(|entry| entry.unwrap().path())
-                {
-                    let mut content = String::new();
-                    let len = match path.extension().and_then(|extension| extension.to_str()) {
-                        Some("toml") => u64::MAX,
-                        Some("img") => 8,
-                        _ => 0,
-                    };
-                    fs::File::open(&path)
-                        .unwrap()
-                        .take(len)
-                        .read_to_string(&mut content)
-                        .unwrap();
-                    // Names may contain a time.
-                    let path = path.to_str().unwrap().replace(char::is_numeric, "");
-                    facts.insert(format!("{name} {path}"), content);
-                }
+            for directory in DIRECTORIES.split(' ') {
+                facts.extend(fs::read_dir(directory).unwrap().map(file_fact));
             }
         });
     }
     facts
 }
 
+fn file_fact(entry: io::Result<fs::DirEntry>) -> (String, String) {
+    let path = entry.unwrap().path();
+    let len = match path.extension().and_then(|extension| extension.to_str()) {
+        Some("toml") => u64::MAX,
+        Some("img") => 8,
+        _ => 0,
+    };
+    let content = io::read_to_string(fs::File::open(&path).unwrap().take(len)).unwrap();
+    // Names may contain a time.
+    let path = path.to_str().unwrap().replace(char::is_numeric, "");
+    (format!("{} {path}", HOSTS[os::host()]), content)
+}
+
 fn note_status(facts: &mut Facts, path: &str, value: &Value) {
     for (index, item) in value.as_array().into_iter().flatten().enumerate() {
-        note_status(
-            facts,
-            &format!(
-                "{path}.{}",
-                item["name"].as_str().unwrap_or(&index.to_string())
-            ),
-            item,
-        );
+        let name = item["name"].as_str().map_or(index.to_string(), Into::into);
+        note_status(facts, &format!("{path}.{name}"), item);
     }
     for (key, member) in value.as_object().into_iter().flatten() {
         let is_problem = key == "problem" || key == "id" && value["severity"].is_string();
@@ -414,7 +419,7 @@ fn note_status(facts: &mut Facts, path: &str, value: &Value) {
             .filter(|id| is_problem && !ECHOES.contains(id))
         {
             facts.insert(format!("{id} problem"), "shown".into());
-        } else if RESULTS.split(' ').any(|own| own == key) {
+        } else if RESULTS.contains(key) && RESULTS.split(' ').any(|own| own == key) {
             facts.insert(format!("{path}.{key}"), member.to_string());
         }
         note_status(facts, &format!("{path}.{key}"), member);

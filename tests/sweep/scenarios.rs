@@ -1,22 +1,25 @@
-//! Finds what to sweep: the lines of `scenarios.txt`, and each verb of `twinadm` that they leave out.
+//! Finds what to sweep: the lines of `scenarios.txt`, each verb of `twinadm` that they leave out, and the monitors.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Scenario {
     pub(crate) name: String,
     pub(crate) setup: String,
     pub(crate) command: String,
-    /// The steps after the command, before its result is noted.
-    pub(crate) rest: String,
 }
 
 impl Scenario {
     /// Whether the monitors act, and no command.
     pub(crate) fn is_event(&self) -> bool {
         self.command.starts_with("sleep")
+    }
+
+    /// The monitors whose action this scenario is about.
+    pub(crate) fn monitors(&self) -> impl Iterator<Item = &str> {
+        self.command.split(' ').skip(3).filter(|_| self.is_event())
     }
 }
 
@@ -34,21 +37,18 @@ pub(crate) fn all() -> Vec<Scenario> {
         Vec::from_iter(pairs(" => ").map(|(setup, command)| (setup, command.to_owned())));
     let mut derived = Vec::new();
     derive(&tools::cli::help::command(), "", &values, &mut derived);
-    for (verb, line) in derived {
-        let names_it = |command: &str| {
-            format!(
-                "{} ",
-                command
-                    .trim_start_matches("kvm-b: ")
-                    .trim_start_matches("try ")
-            )
-            .starts_with(&verb)
-        };
-        let is_excused = pairs(" !! ").any(|(verbs, _)| verbs.split(", ").any(names_it));
-        if !is_excused && !listed.iter().any(|(_, command)| names_it(command)) {
-            listed.push(("@guest", line));
-        }
-    }
+    // `backup list` does not cover `backup`. Subcommands come before their parents.
+    let verb_of = |command: &str| {
+        let line = format!("{command} ")
+            .replace("kvm-b: ", "")
+            .replace("try ", "");
+        derived.iter().find(|(verb, _)| line.starts_with(verb))
+    };
+    let exempt = exempt("verbs");
+    let commands = listed.iter().map(|(_, command)| command).chain(&exempt);
+    let covered = Vec::from_iter(commands.filter_map(|command| verb_of(command)));
+    let others = derived.iter().filter(|verb| !covered.contains(verb));
+    listed.extend(others.map(|(_, line)| ("@guest", line.clone())));
     let expand = |mut steps: String| {
         while let Some((name, value)) = values
             .iter()
@@ -62,7 +62,6 @@ pub(crate) fn all() -> Vec<Scenario> {
         name: format!("{setup} => {command}"),
         setup: expand(setup.to_owned()),
         command,
-        rest: expand("@rest".to_owned()),
     };
     listed.into_iter().map(scenario).collect()
 }
@@ -74,11 +73,7 @@ fn derive(
     values: &BTreeMap<&str, &str>,
     found: &mut Vec<(String, String)>,
 ) {
-    // The hidden verbs are steps of others.
-    for command in parent
-        .get_subcommands()
-        .filter(|command| !command.is_hide_set())
-    {
+    for command in parent.get_subcommands() {
         let verb = format!("{prefix}{} ", command.get_name());
         derive(command, &verb, values, found);
         let mut line = verb.clone();
@@ -104,4 +99,21 @@ pub(crate) fn regressions() -> Vec<String> {
         .lines()
         .filter_map(|line| Some(line.strip_prefix("* ")?.to_owned()))
         .collect()
+}
+
+/// The `verbs` or `monitors` that need no scenario.
+pub(crate) fn exempt(kind: &str) -> Vec<String> {
+    let text = data("scenarios.txt");
+    let lists = text
+        .lines()
+        .filter_map(|line| line.strip_prefix(kind)?.split_once(" !! "));
+    let names = lists.flat_map(|(names, _)| names.split(','));
+    names.map(|name| name.trim().to_owned()).collect()
+}
+
+/// The names of all monitors. A running daemon would show only those that its configuration needs.
+pub(crate) fn monitors() -> Vec<String> {
+    let source = data("../../src/daemon/runtime/running.rs");
+    let name = |rest: &str| rest.split('"').nth(1).unwrap().to_owned();
+    source.split(".add(").skip(1).map(name).collect()
 }

@@ -62,7 +62,7 @@ impl Hooks for World {
         })
     }
 
-    fn request(&'static self, line: &[u8], caller: &str, connection: RawFd) -> Delivery {
+    fn request(&'static self, line: &[u8], connection: RawFd) -> Delivery {
         let request: Value = serde_json::from_slice(line).unwrap_or_default();
         let word = |key| {
             request[key]
@@ -76,7 +76,7 @@ impl Hooks for World {
         } else {
             what
         };
-        match self.faults.call(Door::Peer, caller, &what) {
+        match self.faults.call(Door::Peer, &what) {
             None => {}
             Some(Fault::Fails) => return Delivery::Reset,
             Some(Fault::Late) => self.faults.hang(Door::Peer, || os::is_hung_up(connection)),
@@ -110,7 +110,7 @@ impl World {
         }
         let qmp: Value = serde_json::from_str(commands[0].last().unwrap()).unwrap_or_default();
         let what = qmp["execute"].as_str().unwrap_or(&commands[0][0]);
-        let fault = self.faults.call(Door::Libvirt, &os::thread_name(), what);
+        let fault = self.faults.call(Door::Libvirt, what);
         let (client, (sender, replies)) = (os::own_pid(), mpsc::channel());
         // libvirt goes on when `virsh` is killed.
         os::background(move || {

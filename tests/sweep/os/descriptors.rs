@@ -6,7 +6,7 @@ use std::time::Duration;
 use libc::{POLLIN, POLLOUT, c_int, c_short, c_void, pollfd};
 
 use super::processes::{own_pid, resolve};
-use super::threads::{Event, background, block, now, sleep};
+use super::threads::{Event, background, block, now, sleep, with_slack};
 use super::{errno, fail, kernel, outside};
 
 /// The end of the calling process closes `fd`.
@@ -60,7 +60,7 @@ pub(super) fn when_ready<T: From<i8>>(
 ) -> T {
     // SAFETY: it takes integers.
     let blocks = || unsafe { libc::fcntl(fd, libc::F_GETFL) } & libc::O_NONBLOCK == 0;
-    if flags & libc::MSG_DONTWAIT != 0 || !blocks() || is_ready(fd, events) {
+    if flags & libc::MSG_DONTWAIT != 0 || is_ready(fd, events) || !blocks() {
         return call();
     }
     let option = if events == POLLIN {
@@ -92,7 +92,9 @@ pub(super) fn when_ready<T: From<i8>>(
 }
 
 fn deadline(timeout_ms: c_int) -> Option<Duration> {
-    Some(now() + Duration::from_millis(timeout_ms.try_into().ok()?))
+    Some(with_slack(
+        now() + Duration::from_millis(timeout_ms.try_into().ok()?),
+    ))
 }
 
 interpose! { real;
@@ -107,7 +109,9 @@ interpose! { real;
         }
     }
     fn epoll_wait(fd: RawFd, events: *mut c_void, count: c_int, timeout_ms: c_int) -> c_int {
-        await_ready(fd, POLLIN, deadline(timeout_ms));
+        if timeout_ms != 0 {
+            await_ready(fd, POLLIN, deadline(timeout_ms));
+        }
         real(fd, events, count, 0)
     }
     fn read(fd: RawFd, buffer: *mut c_void, len: usize) -> isize {

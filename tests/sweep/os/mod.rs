@@ -47,6 +47,7 @@ mod threads;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 
@@ -55,7 +56,7 @@ use libc::c_int;
 pub(crate) use self::descriptors::{is_hung_up, keep_open};
 pub(crate) use self::processes::{Pid, is_alive, is_stopped, kill_all, own_pid, terminate};
 use self::threads::Thread;
-pub(crate) use self::threads::{background, now, sleep};
+pub(crate) use self::threads::{background, now, sleep, sleep_with_slack};
 
 /// Index into [`HOSTS`].
 pub(crate) type Host = usize;
@@ -77,8 +78,8 @@ pub(crate) trait Hooks: Sync {
     /// Whether the file can be opened.
     fn open(&'static self, path: &str, is_write: bool) -> bool;
 
-    /// A node has read a request from `connection`, which the thread `caller` of another node has sent.
-    fn request(&'static self, line: &[u8], caller: &str, connection: RawFd) -> Delivery;
+    /// A node has read a request from `connection`, which another node has sent.
+    fn request(&'static self, line: &[u8], connection: RawFd) -> Delivery;
 }
 
 /// What becomes of a request between nodes.
@@ -97,6 +98,7 @@ struct Kernel {
     owners: BTreeMap<RawFd, Pid>,
     network: network::Network,
     random_reads: u64,
+    records_sites: bool,
 }
 
 thread_local! {
@@ -134,6 +136,7 @@ pub(crate) fn enter(root: &Path, hooks: &'static dyn Hooks) {
         owners: BTreeMap::new(),
         network: network::Network::default(),
         random_reads: 0,
+        records_sites: false,
     };
     let kernel = Box::leak(Box::new(RefCell::new(kernel)));
     CURRENT.set(Some(Thread::new(kernel, hooks, processes::INIT, 0, "test")));
@@ -156,7 +159,25 @@ pub(crate) fn on_host<T>(host: Host, work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// The name of this thread, or else of the one that started it or its process.
+/// Walking the stacks takes time, so [`call_site`] is 0 unless this is on.
+pub(crate) fn record_sites(is_on: bool) {
+    kernel(|kernel| kernel.records_sites = is_on);
+}
+
+/// Identifies the stack of this thread, and those of all threads and processes for which it works.
+pub(crate) fn call_site() -> u64 {
+    if !kernel(|kernel| kernel.records_sites) {
+        return 0;
+    }
+    let mut frames = [std::ptr::null_mut(); 256];
+    // SAFETY: the length is that of `frames`.
+    outside(|| unsafe { libc::backtrace(frames.as_mut_ptr(), 256) });
+    // The loader randomises only the page of an address.
+    let offsets = frames.map(|frame| frame.addr() % 4096);
+    BuildHasherDefault::<DefaultHasher>::new().hash_one((current().origin.get(), offsets))
+}
+
+/// The name of this thread, or else of the one that started it or whose request it serves.
 pub(crate) fn thread_name() -> String {
     current().name.borrow().clone()
 }

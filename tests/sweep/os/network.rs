@@ -14,7 +14,7 @@ use libc::{
 use super::descriptors::{owned, when_ready};
 use super::files::{rooted, unrooted};
 use super::processes::{Pid, own_pid};
-use super::{Delivery, current, fail, host, kernel, outside, thread_name};
+use super::{Delivery, call_site, current, fail, host, kernel, outside, thread_name};
 
 /// A ping has no port, and arrives at this one.
 const ECHO_PORT: u16 = 7;
@@ -34,6 +34,7 @@ pub(super) struct Network {
 struct Caller {
     pid: Pid,
     thread: String,
+    site: u64,
     gets_answers: bool,
     /// How often the called side has read something after it had sent something.
     turns: usize,
@@ -214,7 +215,8 @@ interpose! { real;
     }
     fn connect(fd: RawFd, address: *const sockaddr, len: u32) -> c_int {
         let (own, name) = (autobind(fd), Name::translate(address, || 0));
-        let caller = Caller { pid: own_pid(), thread: thread_name(), gets_answers: true, ..Caller::default() };
+        let (pid, thread, site) = (own_pid(), thread_name(), call_site());
+        let caller = Caller { pid, thread, site, gets_answers: true, ..Caller::default() };
         kernel(|kernel| kernel.network.callers.insert(own, caller));
         real(fd, name.pointer(), name.len)
     }
@@ -230,11 +232,15 @@ interpose! { real;
     fn recv(fd: RawFd, buffer: *mut u8, capacity: usize, flags: c_int) -> isize {
         let len = when_ready(fd, POLLIN, flags, || real(fd, buffer, capacity, flags));
         let bytes = std::slice::from_raw_parts(buffer, len.try_into().unwrap_or(0));
-        if !bytes.is_empty()
-            && local_address(fd).is_some()
-            && let Some(Some(thread)) = with_caller(fd, |caller| caller.is_request(bytes).then(|| caller.thread.clone()))
-        {
-            match current().hooks.request(bytes, &thread, fd) {
+        let note_request = |caller: &mut Caller| caller.is_request(bytes).then(|| (caller.thread.clone(), caller.site));
+        let request = if bytes.is_empty() { None } else { with_caller(fd, note_request).flatten() };
+        let Some((name, site)) = request else { return len };
+        if thread_name() == "control-client" {
+            current().name.replace(name);
+            current().origin.set(site);
+        }
+        if local_address(fd).is_some() {
+            match current().hooks.request(bytes, fd) {
                 Delivery::Normal => {}
                 Delivery::Reset => {
                     libc::shutdown(fd, libc::SHUT_RDWR);

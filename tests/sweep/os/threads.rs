@@ -11,13 +11,16 @@ use std::time::Duration;
 use libc::{c_char, c_int, c_long, c_void, pollfd, pthread_attr_t, pthread_t, timespec};
 
 use super::processes::{self, INIT, Pid};
-use super::{CURRENT, Hooks, Host, Kernel, current, fail, kernel};
+use super::{CURRENT, Hooks, Host, Kernel, call_site, current, fail, kernel};
 
 /// The hosts have been up for this long when a simulation begins.
 const UPTIME: Duration = Duration::from_secs(36_000);
 
 /// Reading a clock takes this long, so that a loop which waits for it ends.
 const TICK: Duration = Duration::from_nanos(100);
+
+/// A timer of the product fires at most this late.
+const SLACK_MAX: Duration = Duration::from_millis(512);
 
 const DAY_SECONDS: u64 = 86_400;
 
@@ -29,6 +32,10 @@ pub(super) struct Thread {
     pub(super) pid: Cell<Pid>,
     pub(super) host: Cell<Host>,
     pub(super) name: RefCell<String>,
+    /// The site of the call that this thread serves, or that has started it.
+    pub(super) origin: Cell<u64>,
+    /// Since then, only its timers have woken it.
+    idle_since: Cell<Option<Duration>>,
     start: Cell<Option<(Start, *mut c_void)>>,
     turn: UnsafeCell<libc::sem_t>,
     has_timed_out: Cell<bool>,
@@ -156,6 +163,8 @@ impl Thread {
             pid: pid.into(),
             host: host.into(),
             name: name.to_owned().into(),
+            origin: Cell::new(0),
+            idle_since: Cell::new(None),
             start: Cell::new(None),
             // SAFETY: a semaphore consists of integers.
             turn: unsafe { std::mem::zeroed() },
@@ -226,7 +235,25 @@ pub(super) fn block(event: Event, deadline: Option<Duration>) -> bool {
         next.give_turn();
         thread.await_turn();
     }
+    if !thread.has_timed_out.get() {
+        thread.idle_since.set(None);
+    }
     !thread.has_timed_out.take()
+}
+
+/// When a timer fires. The longer a thread is idle, the coarser its timers become. So idle threads wake together, and
+/// one that polls for a minute costs little.
+pub(super) fn with_slack(deadline: Duration) -> Duration {
+    let since = current().idle_since.get().unwrap_or_else(now);
+    current().idle_since.set(Some(since));
+    let step = deadline.saturating_sub(since).min(SLACK_MAX).as_millis();
+    match step.checked_ilog2() {
+        Some(bits) if deadline > now() => {
+            let rounded = (deadline.as_millis() + 1).next_multiple_of(1 << bits);
+            rounded.try_into().map_or(deadline, Duration::from_millis)
+        }
+        _ => deadline,
+    }
 }
 
 pub(super) fn block_forever() -> ! {
@@ -241,6 +268,10 @@ pub(crate) fn now() -> Duration {
 
 pub(crate) fn sleep(time: Duration) {
     block(Event::Never, now().checked_add(time));
+}
+
+pub(crate) fn sleep_with_slack(time: Duration) {
+    block(Event::Never, now().checked_add(time).map(with_slack));
 }
 
 /// Starts a thread that outlives the calling process.
@@ -289,7 +320,10 @@ unsafe fn futex(
             }),
             libc::FUTEX_WAIT_BITSET if *(address as *const c_int) != value => fail(libc::EAGAIN),
             libc::FUTEX_WAIT_BITSET => {
-                match block(Event::Futex(address), deadline.as_ref().map(duration)) {
+                match block(
+                    Event::Futex(address),
+                    deadline.as_ref().map(duration).map(with_slack),
+                ) {
                     true => 0,
                     false => fail(libc::ETIMEDOUT),
                 }
@@ -321,6 +355,7 @@ interpose! { real;
     fn pthread_create(id: *mut pthread_t, attributes: *const pthread_attr_t, start: Start, data: *mut c_void) -> c_int {
         let Thread { kernel: shared, hooks, pid, host, name, .. } = current();
         let thread = Thread::new(shared, *hooks, pid.get(), host.get(), &name.borrow());
+        thread.origin.set(call_site());
         thread.start.set(Some((start, data)));
         assert_eq!(real(&mut 0, attributes, run, std::ptr::from_ref(thread).cast_mut().cast()), 0);
         *id = thread.id();
@@ -352,7 +387,7 @@ interpose! { real;
         0
     }
     fn nanosleep(time: *const timespec, left: *mut timespec) -> c_int {
-        sleep(duration(&*time));
+        sleep_with_slack(duration(&*time));
         0
     }
     fn clock_nanosleep(clock: c_int, flags: c_int, time: *const timespec, left: *mut timespec) -> c_int {
@@ -361,7 +396,7 @@ interpose! { real;
     }
     fn timerfd_create(clock: c_int, flags: c_int) -> c_int { libc::eventfd(0, flags) }
     fn timerfd_settime(fd: c_int, flags: c_int, new: *const libc::itimerspec, old: *mut c_void) -> c_int {
-        let due = now() + duration(&(*new).it_value);
+        let due = with_slack(now() + duration(&(*new).it_value));
         kernel(|kernel| kernel.scheduler.timers.insert(fd, due));
         0
     }
