@@ -36,23 +36,49 @@ pub(crate) fn follow(
     })
 }
 
-/// Whether QEMU was asked to switch a disk of this running guest to its mirror, and has not finished that.
-pub(crate) fn is_pivoting(live_xml: &str) -> bool {
-    let Ok(document) = roxmltree::Document::parse(live_xml) else {
-        return true;
-    };
-    let mut elements = document.descendants();
-    elements.any(|node| node.has_tag_name("mirror") && node.attribute("ready") == Some("pivot"))
+/// What has become of a running guest's mirrors between two readings of its definition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mirrors {
+    Unchanged,
+    /// QEMU was asked to switch a disk to its mirror, and is not known to have finished that.
+    Pivoting,
+    /// A mirror has ended, so the guest may have another disk now.
+    Changed,
+}
+
+impl Mirrors {
+    pub(crate) fn between(earlier_xml: &str, present_xml: &str) -> Self {
+        let pivots = |xml: &str| {
+            let document = roxmltree::Document::parse(xml).ok()?;
+            let mirrors = document
+                .descendants()
+                .filter(|node| node.has_tag_name("mirror"));
+            let pivots =
+                Vec::from_iter(mirrors.map(|node| node.attribute("ready") == Some("pivot")));
+            Some(pivots)
+        };
+        match (pivots(earlier_xml), pivots(present_xml)) {
+            (None, _) | (_, None) => Self::Pivoting,
+            (_, Some(present)) if present.contains(&true) => Self::Pivoting,
+            (earlier, present) if earlier == present => Self::Unchanged,
+            _ => Self::Changed,
+        }
+    }
 }
 
 #[cfg(test)]
 #[test]
-fn only_a_mirror_whose_pivot_was_requested_is_pivoting() {
-    let with = |state| {
-        is_pivoting(&format!(
-            "<disk><mirror job='copy' ready='{state}'/></disk>"
-        ))
-    };
-    assert_eq!(["yes", "abort", "pivot"].map(with), [false, false, true]);
-    assert!(!is_pivoting("<disk/>") && is_pivoting("<disk><mirr"));
+fn a_pivot_that_is_pending_or_has_just_ended_is_noticed() {
+    use Mirrors::{Changed, Pivoting, Unchanged};
+    let with = |state: &str| format!("<disk><mirror job='copy' ready='{state}'/></disk>");
+    for (earlier, present, expected) in [
+        (with("yes"), with("yes"), Unchanged),
+        (with("yes"), with("abort"), Unchanged),
+        (with("yes"), with("pivot"), Pivoting),
+        (with("yes"), "<disk><mirr".into(), Pivoting),
+        (with("yes"), "<disk/>".into(), Changed),
+        (with("pivot"), "<disk/>".into(), Changed),
+    ] {
+        assert_eq!(Mirrors::between(&earlier, &present), expected, "{present}");
+    }
 }

@@ -22,6 +22,7 @@ use super::switchover::{Action, Transfer, next_action};
 use crate::client::orders::missing;
 use crate::context::Context;
 use crate::context::progress::CopyProgress;
+use crate::operations::guest::block_jobs::Mirrors;
 use crate::operations::guest::defined::local_export;
 use crate::operations::guest::disk::{existing, with_copy};
 use crate::operations::guest::{
@@ -158,11 +159,17 @@ impl<'a> Mover<'a> {
             Action::EndHold(hold) => {
                 match hold {
                     _ if !matches!(domain.condition, Condition::Paused | Condition::IoError) => {}
-                    Hold::Paused => {
-                        self.check_no_pivot(domain)?;
-                        self.handoff.map_or(Ok(()), Handoff::allow_resume)?;
-                        self.guest().resume()?;
-                    }
+                    Hold::Paused => match self.mirrors_since(domain)? {
+                        Mirrors::Unchanged => {
+                            self.handoff.map_or(Ok(()), Handoff::allow_resume)?;
+                            self.guest().resume()?;
+                        }
+                        // This makes libvirt's own change durable. The hold stays until the next action has checked it.
+                        Mirrors::Changed => {
+                            return self.define(&Domain::read(self.libvirt, self.uuid)?, []);
+                        }
+                        Mirrors::Pivoting => return Err(pivot_pending(domain)),
+                    },
                     Hold::Started if self.has_run()? => {}
                     Hold::Started => self.guest().destroy()?,
                 }
@@ -173,18 +180,14 @@ impl<'a> Mover<'a> {
 
     /// A pivot that has timed out may complete later. The guest would then write to a disk that the peer's definition
     /// does not name.
-    fn check_no_pivot(&self, domain: &Domain) -> Result<(), ErrorReport> {
+    fn mirrors_since(&self, domain: &Domain) -> Result<Mirrors, ErrorReport> {
         let Some(disk) = domain.disks().iter().find(|disk| disk.mirror.is_some()) else {
-            return Ok(());
+            return Ok(Mirrors::Unchanged);
         };
         // libvirt answers this only after QEMU has answered the request for the pivot.
         self.guest().block_job(&disk.target)?;
-        if !block_jobs::is_pivoting(&self.guest().xml(libvirt::Xml::Live)?) {
-            return Ok(());
-        }
-        let what = format!("{} stays paused", domain.name());
-        let why = "QEMU has not finished the switch to its new disks";
-        Err(ErrorReport::new(ErrorId::TimedOut, what, why).next("check the old and the new disks"))
+        let present = self.guest().xml(libvirt::Xml::Live)?;
+        Ok(Mirrors::between(&domain.live_definition, &present))
     }
 
     fn inform_peer(&self) -> Result<(), ErrorReport> {
@@ -363,6 +366,12 @@ fn backing(place: &Source) -> Result<Backing, ErrorReport> {
 
 fn no_socket() -> ErrorReport {
     missing("the socket of the volume")
+}
+
+fn pivot_pending(domain: &Domain) -> ErrorReport {
+    let what = format!("{} stays paused", domain.name());
+    let why = "QEMU has not finished the switch to its new disks";
+    ErrorReport::new(ErrorId::TimedOut, what, why).next("check the old and the new disks")
 }
 
 fn copy_ended(domain: &Domain, why: &str) -> ErrorReport {
