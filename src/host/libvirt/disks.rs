@@ -176,8 +176,7 @@ impl Domain {
             if virsh.ends_within(Timeout::Brief.get()) {
                 return None;
             }
-            // A query that fails is no progress, and no reason to give hours of copying up.
-            job = self.block_job(target).unwrap_or(None).or(job);
+            job = newest_sample(job, self.block_job(target));
             Some(Vec::from_iter(job))
         });
         // First, so that it requests no pivot any more.
@@ -204,6 +203,15 @@ impl Domain {
         }
         Ok(())
     }
+}
+
+/// A query that fails is no progress, and no reason to give hours of copying up. Only a fresh sample shows that QEMU
+/// still zeroes the target.
+fn newest_sample(
+    last: Option<(u64, u64)>,
+    query: Result<Option<(u64, u64)>>,
+) -> Option<(u64, u64)> {
+    query.unwrap_or(None).or(last.filter(|(done, _)| *done > 0))
 }
 
 /// libvirt syncs the file of a definition, but not its name. Only the system instance has this directory.
@@ -282,5 +290,13 @@ mod stall_tests {
         assert!(copy.unwrap_err().to_string().starts_with("no progress"));
         let pivot = simulated(|| domain.pivot(&["vda".to_owned()], true, None, &[]));
         assert!(matches!(pivot, Err(LibvirtError::TimedOut { .. })));
+    }
+
+    #[test]
+    fn a_copy_fails_if_libvirt_falls_silent_while_the_target_is_zeroed() {
+        assert!(stalls(|_| Vec::from_iter(newest_sample(
+            Some((0, 1)),
+            Err(LibvirtError::Incomplete)
+        ))));
     }
 }
