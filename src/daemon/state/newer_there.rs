@@ -8,7 +8,7 @@
 //! vm-web kvm-a, where vda is /images/web.b
 //! ```
 //!
-//! Invariant: a real note ends only when the guest runs, on the other host from the volume, or here because people started
+//! Invariant: a note ends only when the guest runs, on the other host from the volume, or here because people started
 //! it. Any other news may be wrong: while a host shuts down, a guest that is off there may seem to be in order.
 
 use std::collections::BTreeMap;
@@ -47,13 +47,6 @@ impl NewerThere {
     /// Where the newest data of the resource's guest are, if that is not the volume.
     pub(crate) fn place(&self, resource: &str) -> Option<String> {
         self.0.get().get(resource).cloned()
-    }
-
-    /// The resources whose notes only stand in for a lost record.
-    pub(crate) fn unknown(&self) -> Vec<String> {
-        let notes = self.0.get();
-        let unknown = notes.iter().filter(|(_, place)| *place == UNKNOWN_PLACE);
-        unknown.map(|(resource, _)| resource.clone()).collect()
     }
 
     /// Whether nothing is noted, neither in memory nor in the file.

@@ -7,14 +7,13 @@
 pub(crate) mod probe;
 mod shared_findings;
 
-use std::cell::LazyCell;
 use std::time::Duration;
 
 use replicator::admin::{ClusterStatus, ConfigDigest};
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId};
 
-use super::placement::newer_there::{LostNotes, look_for_newer_data};
+use super::placement::newer_there::look_for_newer_data;
 use super::scheduler::{Monitor, Node};
 use crate::daemon::commands::query::version::config_digest;
 use crate::daemon::peer::relay::PeerClient;
@@ -52,7 +51,6 @@ pub(crate) struct DriftMonitor {
     publisher: Publisher<subject::Drift>,
     compare_at: Instant,
     guests_at: Instant,
-    lost_notes: LostNotes,
     two_arbitrators: bool,
     /// The arbitrator's last answer was that it has not heard the peer since its own start.
     never_heard: bool,
@@ -67,7 +65,6 @@ impl DriftMonitor {
             publisher,
             compare_at: first,
             guests_at: first,
-            lost_notes: LostNotes::default(),
             two_arbitrators: false,
             never_heard: false,
             silent: node
@@ -166,8 +163,6 @@ impl Monitor for DriftMonitor {
         self.ask_witness(node);
         if !self.silent && clock::now() >= self.guests_at {
             look_for_newer_data(node);
-            let peer = LazyCell::new(|| node.peers.view(None));
-            (self.lost_notes).restore(&node.placement_file, |name| peer.guest(name));
             self.guests_at = clock::now().plus(GUESTS_EVERY);
         }
         if clock::now() >= self.compare_at {

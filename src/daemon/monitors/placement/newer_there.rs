@@ -1,9 +1,7 @@
 //! Asks the peer which guests have their newest data only there, and records that in
 //! [`NewerThere`](crate::daemon::state::newer_there::NewerThere).
 
-use std::collections::BTreeSet;
-
-use replicator::admin::{GuestObstacle, GuestStatus, NEWEST_ELSEWHERE, Status};
+use replicator::admin::{GuestObstacle, NEWEST_ELSEWHERE, Status};
 use replicator::types::Role;
 
 use crate::daemon::commands::role::move_resource::peer_claim;
@@ -75,57 +73,5 @@ fn end_note(placement_file: &PlacementFile, name: &str) {
     if is_blamed(&trial) {
         let failed = None;
         placement_file.note_trial(name, &Trial { failed, ..trial });
-    }
-}
-
-/// Restores an unreadable record for guests that are off, as after a power cut of both hosts.
-///
-/// The peer keeps a definition that has an external snapshot, and reports that it could not start such a guest. Only
-/// a repeated report counts: just after its libvirt has stopped, the peer may still rely on an earlier definition.
-#[derive(Default)]
-pub(crate) struct LostNotes {
-    /// The resources whose guests the peer could start at the last pass.
-    startable: BTreeSet<String>,
-}
-
-impl LostNotes {
-    pub(crate) fn restore<'a>(
-        &mut self,
-        placement_file: &PlacementFile,
-        on_peer: impl Fn(&str) -> Option<&'a GuestStatus>,
-    ) {
-        let earlier = std::mem::take(&mut self.startable);
-        for name in placement_file.newer_there().unknown() {
-            if on_peer(&name).and_then(|guest| guest.can_start) != Some(true) {
-                continue;
-            }
-            if earlier.contains(&name) {
-                end_note(placement_file, &name);
-            }
-            self.startable.insert(name);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_lost_note_ends_once_the_peer_could_start_the_guest_twice_in_a_row() {
-        let (file, mut lost) = (PlacementFile::default(), LostNotes::default());
-        let notes = file.newer_there();
-        notes.note("web", Some(GuestStatus::UNKNOWN_PLACE.to_owned()));
-        notes.note("db", Some("kvm-a, where vda is /db.overlay".to_owned()));
-        let (yes, no) = (Some(true), Some(false));
-        for can_start in [None, None, no, no, yes, None, yes, no, yes, yes] {
-            assert_eq!(notes.unknown(), ["web"]);
-            let guest = GuestStatus {
-                can_start,
-                ..GuestStatus::default()
-            };
-            lost.restore(&file, |_| Some(&guest));
-        }
-        assert!(notes.place("web").is_none() && notes.place("db").is_some());
     }
 }

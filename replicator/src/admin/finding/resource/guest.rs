@@ -176,15 +176,15 @@ fn try_again(facts: Facts<'_>) -> Advice {
 
 /// Advice for a guest that is not started for the sake of its data.
 fn past_obstacle(facts: Facts<'_>, guest: &GuestStatus) -> Option<Advice> {
-    let ((name, node, peer), word) = (facts.names(), quoted(&guest.domain));
+    let ((_, node, peer), word) = (facts.names(), quoted(&guest.domain));
     Some(match guest.obstacle()? {
         GuestObstacle::NewerDataElsewhere if guest.is_place_unknown() && facts.is_primary() => {
-            advice!("{peer} restores the record within a minute if it answers and could start the guest; then: "
-                ["twinadm start {name}"] ". Or, if you know that it has no such snapshot, on {node}: "
+            advice!("check that its disks on {peer} are no local files, with this command there: "
+                [peer => "virsh domblklist {word}"] "; then, on {node}: "
                 [node => "virsh start {word}"])
         }
         GuestObstacle::NewerDataElsewhere if guest.is_place_unknown() => {
-            advice!("none; {peer} restores the record once it runs the guest, or could start it")
+            advice!("none; {peer} restores the record once it runs the guest")
         }
         GuestObstacle::NewerDataElsewhere if guest.phase() == GuestPhase::Blocked => {
             advice!("when that node is back, bring this data into the volume, as \

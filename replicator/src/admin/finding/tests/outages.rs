@@ -209,6 +209,6 @@ fn a_lost_record_of_newer_data_asks_for_no_merge() {
         ..GuestStatus::default()
     };
     let [_, _, action] = advised(|resource| resource.guest = Some(guest));
-    assert!(action.contains("then: twinadm start vm-web"), "{action}");
+    assert!(action.contains("there: virsh domblklist web"), "{action}");
     assert!(action.ends_with("on kvm-a: virsh start web"), "{action}");
 }
