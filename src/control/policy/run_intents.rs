@@ -57,6 +57,11 @@ impl RunIntents {
         *intent = intent.next(stopped, unix_millis);
     }
 
+    /// Takes back a `start` of a workload whose intent was lost. A stop in its place would overrule the peer's record.
+    pub fn set_unknown(&mut self, resource: &str) {
+        self.current.insert(resource.to_owned(), RunIntent::UNKNOWN);
+    }
+
     /// Adopts the peer's intents that are newer. They replace the unknown ones, unless the peer has lost those, too.
     pub fn merge(&mut self, theirs: &PowerReport) {
         self.current.retain(|resource, intent| {

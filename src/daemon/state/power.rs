@@ -232,6 +232,19 @@ pub(crate) fn clear_intent(settings: &Settings, board: &Board, resource: &str) {
     });
 }
 
+/// Takes back [`clear_intent`].
+pub(crate) fn restore_intent(
+    settings: &Settings,
+    board: &Board,
+    resource: &str,
+    was_unknown: bool,
+) {
+    change_intents(settings, board, |intents| match was_unknown {
+        true => intents.set_unknown(resource),
+        false => intents.set(resource, true, clock::unix_millis()),
+    });
+}
+
 pub(crate) fn merge_intents(settings: &Settings, board: &Board, theirs: &PowerReport) {
     change_intents(settings, board, |intents| intents.merge(theirs));
 }
@@ -329,5 +342,18 @@ mod tests {
             assert_eq!(a.runs_guest(), !is_stopped);
             assert_eq!(b.warns_of(Code::StateUnreadable), is_stopped);
         }
+    }
+
+    #[test]
+    fn a_refused_start_leaves_a_lost_intent_unknown_and_a_stop_settles_it() {
+        let (a, b) = pair();
+        a.run("stop web").assert_changed();
+        b.set(Peer::Silent);
+        lose_intents(&a);
+        a.run("start web --timeout 10ms")
+            .assert_refused(Code::StartUnconfirmed);
+        assert!(a.warns_of(Code::StateUnreadable));
+        a.run("stop web").assert_changed();
+        assert!(!a.warns_of(Code::StateUnreadable));
     }
 }

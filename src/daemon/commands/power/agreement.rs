@@ -12,7 +12,7 @@ use super::exchange::exchange;
 use crate::daemon::operations::reconcile::{PeerError, may_peer_take_over};
 use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::BoardState;
-use crate::daemon::state::power::{FILE, clear_intent, set_intent};
+use crate::daemon::state::power::{FILE, clear_intent, restore_intent};
 use crate::daemon::state::workload_handle::WorkloadRequest;
 use twinblk_control::policy::run_intents::Receipt;
 use twinblk_host::config::ResourceConfig;
@@ -31,6 +31,7 @@ pub(super) fn end_stop(
         return Ok(());
     }
     settings.workloads().send(id, WorkloadRequest::HoldOff);
+    let was_unknown = board.read(|board| board.power.intents.is_unknown(name));
     clear_intent(settings, board, name);
     let mut wait = Wait::new(timeout.unwrap_or(Timeout::Commit.get())).slow();
     let is_safe = |board: &BoardState| {
@@ -43,7 +44,7 @@ pub(super) fn end_stop(
             break;
         }
         if wait.pause().is_err() {
-            set_intent(settings, board, name, true, |_| true);
+            restore_intent(settings, board, name, was_unknown);
             let why = format!(
                 "{peer} has not confirmed the start, and would leave it off after a failover ({error})"
             );

@@ -121,7 +121,11 @@ impl<'a> Workload<'a> {
                 let runs = shown.runs && self.condition() != Some(Condition::Exiting);
                 ("start", stays_off || !runs)
             }
-            PowerAction::Stop => ("stop", !stays_off || shown.here || has_killed),
+            PowerAction::Stop => {
+                let is_unknown =
+                    board.read(|board| board.power.intents.is_unknown(self.local.name()));
+                ("stop", !stays_off || is_unknown || shown.here || has_killed)
+            }
             _ => ("restart", true),
         };
         let step = format!(
