@@ -64,10 +64,15 @@ impl RunIntents {
 
     /// Adopts the peer's intents that are newer. They replace the unknown ones, unless the peer has lost those, too.
     pub fn merge(&mut self, theirs: &PowerReport) {
-        self.current.retain(|resource, intent| {
-            *intent != RunIntent::UNKNOWN || theirs.unknown_intents.contains(resource)
-        });
-        for (resource, intent) in theirs.intents.iter().chain(&theirs.unsaved_intents) {
+        // After a downgrade, the peer reports the unknown intents of its file like any others.
+        let is_lost = |resource: &String| {
+            theirs.unknown_intents.contains(resource)
+                || theirs.intents.get(resource) == Some(&RunIntent::UNKNOWN)
+        };
+        self.current
+            .retain(|resource, intent| *intent != RunIntent::UNKNOWN || is_lost(resource));
+        let reported = theirs.intents.iter().chain(&theirs.unsaved_intents);
+        for (resource, intent) in reported.filter(|(_, intent)| **intent != RunIntent::UNKNOWN) {
             let own = self.current.entry(resource.clone()).or_default();
             *own = (*own).max(*intent);
         }
@@ -176,5 +181,16 @@ mod tests {
         own.set("web", true, 300);
         assert!(!own.is_unconfirmed("web", own.current(), &theirs));
         assert!(own.is_unconfirmed("web", own.current(), &PowerReport::default()));
+    }
+
+    #[test]
+    fn a_lost_intent_of_a_downgraded_peer_neither_stops_nor_starts_anything() {
+        let (mut own, mut theirs) = (RunIntents::default(), PowerReport::default());
+        theirs.intents.insert("web".to_owned(), RunIntent::UNKNOWN);
+        own.merge(&theirs);
+        assert!(!own.stays_off("web"));
+        own.set_unknown("web");
+        own.merge(&theirs);
+        assert!(own.is_unknown("web"));
     }
 }
