@@ -22,7 +22,7 @@ use twinblk_control::guests::definition::needs::Need;
 use twinblk_control::policy::readiness::guest::{Fact, Lack, Supply};
 use twinblk_host::mounts;
 use twinblk_host::overlay;
-use twinblk_host::wait::{Timeout, Wait};
+use twinblk_host::wait::{Timeout, Wait, detached};
 
 /// The magic numbers of NFS, CIFS, SMB2, CephFS, GFS2, and OCFS2.
 const SHARED_FILESYSTEMS: [u32; 6] = [
@@ -90,13 +90,16 @@ fn unless_hung<T: Send + 'static>(
         hung().remove(&own);
     };
     spawn_named("guest-files", WAITER_STACK_LEN, run).ok()?;
-    Wait::new(timeout).recv(&receiver).known().or_else(|| {
-        // Under the lock, so that a thread that ends now leaves no entry behind.
-        let mut hung = hung();
-        let late = receiver.try_recv().ok();
-        hung.extend(late.is_none().then(|| path.to_owned()));
-        late
-    })
+    // A file is not at fault if earlier steps have used up the time of the caller.
+    detached(|| Wait::new(timeout).recv(&receiver))
+        .known()
+        .or_else(|| {
+            // Under the lock, so that a thread that ends now leaves no entry behind.
+            let mut hung = hung();
+            let late = receiver.try_recv().ok();
+            hung.extend(late.is_none().then(|| path.to_owned()));
+            late
+        })
 }
 
 fn look(need: &Need, path: &Path, qemu_uid: u32) -> (Supply, Option<Need>) {
@@ -261,5 +264,12 @@ mod tests {
             );
             std::thread::yield_now();
         }
+    }
+
+    #[test]
+    fn a_file_gets_its_time_after_the_deadline_of_the_caller() {
+        let work = || twinblk_host::wait::sleep(Duration::from_millis(20));
+        let check = || unless_hung("/late", Duration::from_secs(60), work);
+        assert_eq!(twinblk_host::wait::within(Duration::ZERO, check), Some(()));
     }
 }
