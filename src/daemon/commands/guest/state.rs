@@ -141,16 +141,8 @@ impl<'a> Transfer<'a> {
         voice.remind_after(Duration::from_secs(1), || {
             format!("sending the state of {domain} to {peer}")
         });
-        self.send().map(drop).map_err(|report| {
-            let node = self.settings.name();
-            let what = format!("{name} stays on {node}: {}", report.what);
-            ErrorReport::new(ErrorId::GuestStateRefused, what, report.why)
-                .next("fix that, then run the command again")
-                .next(format!(
-                    "or go on with the state that {peer} has: twinadm secondary {name} --node {node}; twinadm \
-                     primary {name} --node {peer}"
-                ))
-        })
+        let refusal = |report| move_refusal(name, self.settings.name(), peer, report);
+        self.send().map(drop).map_err(refusal)
     }
 
     /// Sends what the guest wrote while it shut down, if that is possible.
@@ -424,6 +416,17 @@ impl<'a> Transfer<'a> {
     }
 }
 
+/// The cause may be the peer's libvirt, and `secondary` stops the guest without asking whether the peer can start it.
+fn move_refusal(name: &str, node: &str, peer: &str, cause: ErrorReport) -> ErrorReport {
+    let what = format!("{name} stays on {node}: {}", cause.what);
+    ErrorReport::new(ErrorId::GuestStateRefused, what, cause.why)
+        .next("fix that, then run the command again")
+        .next(format!(
+            "or, only if libvirt on {peer} answers and has the guest, reboot it with the state that {peer} has: \
+             twinadm secondary {name} --node {node}; twinadm primary {name} --node {peer}"
+        ))
+}
+
 /// `definition` with the sockets `to` in place of `from`: `socket-dir` and the run directory may differ by node.
 fn with_sockets(definition: &str, from: &[String; 2], to: &[String; 2]) -> String {
     let mut definition = definition.to_owned();
@@ -453,5 +456,12 @@ mod tests {
         );
         let nothing = [String::new(), String::new()];
         assert_eq!(with_sockets(&text("a"), &nothing, &of("b")), text("a"));
+    }
+
+    #[test]
+    fn the_way_past_a_refused_move_names_its_condition_and_its_cost() {
+        let cause = ErrorReport::new(ErrorId::GuestStateRefused, "", "libvirt does not answer");
+        let step = &move_refusal("web", "kvm-a", "kvm-b", cause).next[1];
+        assert!(step.contains("only if libvirt on kvm-b answers") && step.contains("reboot"));
     }
 }
