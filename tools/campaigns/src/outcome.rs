@@ -37,7 +37,10 @@ impl Outcome {
         // The namespaces of the client end with this thread.
         network::in_thread(|| {
             let (begun, mut outcome) = (now(), Self::default());
-            let mut cluster = Cluster::prepare(setup)?;
+            let mut cluster = match Cluster::prepare(setup) {
+                Ok(cluster) => cluster,
+                Err(error) => return outcome.note("the setup", error).map(|()| outcome),
+            };
             play(&mut cluster, &mut outcome).or_else(|error| outcome.note("the run", error))?;
             if setup.keep || !outcome.found().is_empty() {
                 cluster.keep();
