@@ -76,7 +76,8 @@ pub(crate) fn zoo(arguments: &[String]) -> Outcome {
     let items = page::items_median(&catches);
     let line = format!("hunt found={found} count={} items={items}", bugs.len());
     jobs::report(figures.as_deref(), &line)?;
-    Ok(passed && found == catches.len())
+    let is_complete = minutes.is_some() || found == bugs.len();
+    Ok(passed && is_complete && found == catches.len())
 }
 
 /// The command that runs a program of the simulator, built from the copy.
