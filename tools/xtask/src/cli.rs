@@ -230,7 +230,7 @@ const BENCHMARKS: &[Verb] = &[
     },
     Verb {
         name: "drbd",
-        synopsis: "[--programs DIR] [--passes N] [--seconds N] [--case read-1,read-32,write-1,flush,write-32]",
+        synopsis: "[--programs DIR] [--passes N] [--seconds N] [--case read-1,read-32,write-1,flush,write-32] [-- WORD...]",
         summary: "twinblk beside the kernel's DRBD in two emulated hosts; writes target/reports",
         run: |words| plan::machines("bench-drbd", words),
     },
