@@ -4,7 +4,7 @@
 //! The tests in question are then skipped with a reason, or fail if `CI=true`. A machine that runs guests is
 //! left as it is: tests must not give it another QEMU, or a libvirt that starts by itself.
 
-use anyhow::ensure;
+use anyhow::bail;
 
 use crate::plan::is_ci;
 use crate::{Outcome, Result, debian, files, run};
@@ -205,7 +205,10 @@ fn backports_suite() -> Result<String> {
         let path = "/etc/apt/sources.list.d/twinblk-backports.sources";
         files::write(path, source)?;
         println!("added {suite} to apt's sources ({path})");
-        ensure!(apt_get("update", &[])?, "apt-get update has failed");
+        if !apt_get("update", &[])? {
+            files::remove(path.as_ref())?;
+            bail!("apt-get update has failed, so {path} is removed again");
+        }
     }
     Ok(suite)
 }
