@@ -30,11 +30,12 @@ pub(crate) fn build_product() -> Command {
     cargo("build", &PRODUCT, "--bins")
 }
 
-/// Replaces daemon and arbitrator in `target/debug` by ones at optimisation level 1, until the next usual build. All
-/// other crates are shared with that build.
+/// Replaces daemon and arbitrator in `target/debug` by ones at optimisation level 1, until the next usual build. The
+/// crates below the host layer are shared with that build.
 pub(crate) fn build_optimised_daemon() -> Command {
     let mut command = cargo("build", &["twinblk"], "--bins");
     command.args(["--config", "profile.dev.package.twinblk.opt-level=1"]);
+    command.args(["--config", "profile.dev.package.twinblk-host.opt-level=1"]);
     command
 }
 
