@@ -146,7 +146,9 @@ impl<'a> Snapshots<'a> {
 
     /// Removes all but the thin copies of the snapshot with the id `base`. Returns this host's copy of that.
     pub(super) fn prune(&self, base: Option<&str>) -> Result<Option<SnapshotInfo>> {
-        let listing = snapshot::list(self.context, self.resource)?;
+        // A failure of the other host must not leave a snapshot here, where it may slow the guest.
+        let listing = snapshot::list(self.context, self.resource)
+            .or_else(|_| snapshot::list_local(self.context, self.resource))?;
         let mut local = None;
         for (node, copy) in listing.copies {
             if Some(copy.id.as_str()) == base && is_thin(&copy) && copy.state.is_usable() {
@@ -362,7 +364,7 @@ impl<'a> Snapshots<'a> {
         match source.hold {
             Hold::Qemu(hold) => hold.release(self.context, self.resource).map(|()| None),
             Hold::Snapshot { name, id } => {
-                let listing = snapshot::list(self.context, self.resource)?;
+                let listing = snapshot::list_local(self.context, self.resource)?;
                 let id = listing.local(&name).map(|_| Some(id));
                 id.ok_or_else(|| {
                     changed("its snapshot has overflowed, or was removed")

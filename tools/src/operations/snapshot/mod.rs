@@ -44,6 +44,13 @@ pub(crate) fn list(context: &Context, resource: &str) -> Result<Listing, ErrorRe
     list_on(context, resource, &Nodes::of(context, resource)?)
 }
 
+/// Like [`list`], but does not ask the other host.
+pub(crate) fn list_local(context: &Context, resource: &str) -> Result<Listing, ErrorReport> {
+    let mut nodes = Nodes::of(context, resource)?;
+    nodes.names.truncate(1);
+    list_on(context, resource, &nodes)
+}
+
 /// Like [`list`], but a left-over has only the copies here: what the other host has under its name is another resource's.
 fn list_own(context: &Context, resource: &str) -> Result<Listing, ErrorReport> {
     let mut nodes = Nodes::of(context, resource)?;
