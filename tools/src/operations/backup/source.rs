@@ -162,7 +162,9 @@ impl<'a> Snapshots<'a> {
 
     /// A snapshot that stays is no reason to go without a backup. The next one tries again.
     fn remove(&self, name: &str, node: &str) {
-        if let Err(report) = snapshot::remove_on(self.context, self.resource, name, node) {
+        let remove = || snapshot::remove_on(self.context, self.resource, name, node);
+        // The next backup may be a day away, so one failed call is not final.
+        if let Err(report) = remove().or_else(|_| remove()) {
             self.context.tell_error(&report);
         }
     }
