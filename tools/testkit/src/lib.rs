@@ -9,6 +9,7 @@
 //! | [`network`], [`relay`] | namespaces in which the kernel drops packets; a proxy that cuts, delays and reorders |
 //! | [`fault_disk`] | a disk with a volatile cache, which can fail, stall or lose writes |
 //! | [`libvirt`], [`guest`] | a libvirt for each host; a guest that can be paused, asleep, crashed or deaf |
+//! | [`cgroup`] | a cgroup for each guest, and whether it is frozen |
 //! | [`scratch`] | a directory in memory, with or without snapshots |
 //! | [`advice`] | the commands in a `next` or `action`, and their nodes |
 //! | [`report`] | figures, tables and plots of measurements |
@@ -22,6 +23,7 @@
 #![allow(missing_docs, reason = "only this workspace uses it")]
 
 pub mod advice;
+pub mod cgroup;
 pub mod clock;
 pub mod cluster;
 pub mod error;

@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, NAMES, command_behind};
 use crate::error::Result;
 use crate::parallel::lock;
 use crate::process::{self, KillOnDrop, Ran, run};
-use crate::wait;
+use crate::{cgroup, wait};
 pub use twice::{Watcher, runs_twice};
 
 const SOCKET: &str = "libvirt-sock";
@@ -94,14 +94,10 @@ impl Libvirt {
     /// Starts the libvirt of a data node, with the hook that the package installs.
     pub fn of_node(cluster: &Cluster, node: usize) -> Result<Self> {
         let dir = cluster.libvirt_dir(node);
-        let hook = dir.join("etc/libvirt/hooks/qemu.d/twinblk");
         let mut daemon = Command::new(cluster.program(node));
         daemon.arg("--print-libvirt-hook");
         daemon.args([cluster.config_dir(node), cluster.run_dir(node)]);
-        // Another process writes it, since a file that a thread here holds open at a fork cannot be executed.
-        let mut install = Command::new("install");
-        install.args(["-D", "/dev/stdin"]).arg(&hook);
-        process::output(&mut install, &process::output(&mut daemon, "")?)?;
+        install_hook(&dir, "twinblk", &process::output(&mut daemon, "")?)?;
         Self::start(&cluster.host_prefix(node), &dir, node)
     }
 
@@ -231,7 +227,7 @@ impl Libvirt {
         for file in files.into_iter().flatten().flatten() {
             let name = file.file_name().to_string_lossy().into_owned();
             if let Some(id) = name.strip_suffix(".pid").and_then(|it| self.process(it)) {
-                process::signal(id.cast_unsigned(), Signal::SIGKILL);
+                cgroup::kill(id.cast_unsigned());
             }
         }
     }
@@ -239,6 +235,15 @@ impl Libvirt {
     pub fn signal(&self, signal: Signal) {
         process::signal(self.daemon.0.id(), signal);
     }
+}
+
+/// Gives the libvirt in `dir` a hook for its guests. libvirt looks for hooks when it starts.
+pub(crate) fn install_hook(dir: &Path, name: &str, script: &str) -> Result<()> {
+    // Another process writes it, since a file that a thread here holds open at a fork cannot be executed.
+    let mut install = Command::new("install");
+    install.args(["-D", "/dev/stdin"]);
+    install.arg(dir.join("etc/libvirt/hooks/qemu.d").join(name));
+    Ok(process::output(&mut install, script).map(drop)?)
 }
 
 fn uri_in(dir: &Path) -> String {

@@ -163,6 +163,16 @@ pub fn is_running(id: i32) -> bool {
     state.is_some_and(|(_, state)| !state.starts_with(['T', 't', 'Z', 'X']))
 }
 
+/// Whether the process has got SIGKILL or is gone, so that it executes no more instructions of its own.
+pub(crate) fn is_killed(id: i32) -> bool {
+    let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
+    let pending = status
+        .lines()
+        .find_map(|line| line.strip_prefix("ShdPnd:\t"));
+    let bit = 1 << (Signal::SIGKILL as u32 - 1);
+    pending.is_none_or(|mask| u64::from_str_radix(mask, 16).is_ok_and(|mask| mask & bit != 0))
+}
+
 /// The processes whose command lines contain all of `words`.
 pub fn processes_with(words: &[&str]) -> Vec<i32> {
     let entries = fs::read_dir("/proc").expect("/proc is mounted").flatten();

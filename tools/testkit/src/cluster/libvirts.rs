@@ -7,8 +7,9 @@ use nix::sys::signal::Signal;
 
 use super::{Cluster, HOSTS, NAMES};
 use crate::Random;
+use crate::cgroup::GuestCgroups;
 use crate::error::{Result, TestError};
-use crate::libvirt::Libvirt;
+use crate::libvirt::{Libvirt, install_hook};
 use crate::process::kill_tree;
 
 impl Cluster {
@@ -17,6 +18,16 @@ impl Cluster {
         for host in HOSTS {
             self.libvirts[host] = Some(Libvirt::install(self, host)?);
         }
+        Ok(())
+    }
+
+    /// Each guest gets a cgroup of its own, as on a real host. The libvirts must not run yet.
+    pub fn give_guests_cgroups(&mut self) -> Result<()> {
+        let cgroups = GuestCgroups::make()?;
+        for host in HOSTS {
+            install_hook(&self.libvirt_dir(host), "cgroup", &cgroups.hook())?;
+        }
+        self.guards.insert(0, Box::new(cgroups));
         Ok(())
     }
 

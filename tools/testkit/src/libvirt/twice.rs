@@ -7,9 +7,10 @@ use std::thread;
 use std::time::Duration;
 
 use super::{process_in, virsh_in};
+use crate::cgroup::is_frozen;
 use crate::clock::pause;
 use crate::cluster::{A, B, Cluster, HOSTS};
-use crate::process::is_running;
+use crate::process::{is_killed, is_running};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(40);
 
@@ -21,7 +22,10 @@ pub fn runs_twice(
     processes: [Option<i32>; 2],
     may_be_paused: impl Fn(i32) -> bool,
 ) -> bool {
-    let are_scheduled = || processes.iter().all(|id| id.is_some_and(is_running));
+    // SIGKILL takes a process out of its freeze, so that is checked last.
+    let is_scheduled = |id| is_running(id) && !is_frozen(id) && !is_killed(id);
+    let are_scheduled =
+        || !processes.contains(&None) && processes.into_iter().flatten().all(is_scheduled);
     let runs = |host: usize| {
         let state = || virsh_in(&dirs[host], &["domstate", domain]).output();
         !processes[host].is_some_and(&may_be_paused)

@@ -5,10 +5,11 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
+use crate::cgroup;
 use crate::cluster::{A, B, Cluster, NAMES, Topology, wait_for};
 use crate::libvirt::{Libvirt, runs_twice};
 use crate::nbd::Nbd;
-use crate::process::{processes_with, signal};
+use crate::process::processes_with;
 use crate::wait::holds_within;
 
 pub const DOMAIN: &str = "web";
@@ -28,7 +29,7 @@ impl Cluster {
 
     pub(crate) fn kill_guests(&self, node: usize) {
         for id in self.processes(node, "") {
-            signal(id.cast_unsigned(), Signal::SIGKILL);
+            cgroup::kill(id.cast_unsigned());
         }
     }
 
@@ -55,8 +56,8 @@ impl Cluster {
         assert!(is_reached, "not {state} on {}: {last:?}", NAMES[node]);
     }
 
-    /// Checks from outside that the guest does not run on both hosts. A stopped process does not count, nor the target
-    /// of a migration while libvirt says that it is paused.
+    /// Checks from outside that the guest does not run on both hosts. A stopped or frozen process does not count, nor
+    /// the target of a migration while libvirt says that it is paused.
     pub fn assert_one_guest(&self) {
         let alive = [A, B].map(|node| self.process(node));
         let dirs = [A, B].map(|node| self.libvirt_dir(node));
