@@ -277,6 +277,7 @@ fn bridges() -> String {
         for node in 0..net.node_count() {
             orders += &format!("address add {}/24 dev {name}\n", net.stand_in(node));
         }
+        orders += &cubic_route(net, net.stand_in(0));
     }
     orders
 }
@@ -287,8 +288,15 @@ fn interfaces(node: usize) -> String {
     for net in Net::of(node) {
         let (name, address) = (net.name(), net.host(node));
         orders += &format!("address add {address}/24 dev {name}\nlink set dev {name} up\n");
+        orders += &cubic_route(net, address);
     }
     orders
+}
+
+/// The order for ip(8) that gives a network Debian's congestion control. This machine's may be BBR, which hides loss.
+fn cubic_route(net: Net, source: IpAddr) -> String {
+    let (name, prefix) = (net.name(), net.address(0));
+    format!("route replace {prefix}/24 dev {name} proto kernel src {source} congctl cubic\n")
 }
 
 /// The rules of nft for a loss. With a relay, packets are lost both before and behind it.
