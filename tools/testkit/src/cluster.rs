@@ -289,16 +289,18 @@ impl Cluster {
 
     /// Like [`Self::start`], with a command made from [`Self::daemon`].
     pub fn spawn(&mut self, node: usize, command: &mut Command) -> Result<()> {
+        self.spawn_with(node, command, Stdio::null())
+    }
+
+    /// Like [`Self::spawn`], with this standard input.
+    pub fn spawn_with(&mut self, node: usize, command: &mut Command, input: Stdio) -> Result<()> {
         self.make_keys()?;
         let log = File::options()
             .create(true)
             .append(true)
             .open(self.log(node));
         let log = log.map_err(failed("opening a log"))?;
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log);
+        command.stdin(input).stdout(Stdio::null()).stderr(log);
         if self.setup.shields_daemons {
             command.process_group(0);
         }
@@ -316,6 +318,13 @@ impl Cluster {
         self.children[node].as_ref().map(Child::id)
     }
 
+    /// The exit status of a node that has ended by itself. It then counts as not started.
+    pub fn reap(&mut self, node: usize) -> Option<ExitStatus> {
+        let status = self.children[node].as_mut()?.try_wait().ok()??;
+        self.children[node] = None;
+        Some(status)
+    }
+
     /// Sends a signal to the node, if it was started.
     pub fn signal(&self, node: usize, number: Signal) {
         if let Some(child) = &self.children[node] {
@@ -326,12 +335,7 @@ impl Cluster {
     /// Sends SIGTERM, and waits at most `limit` for the node's end.
     pub fn stop(&mut self, node: usize, limit: Duration) -> Result<ExitStatus> {
         self.signal(node, SIGTERM);
-        let status = wait::wait_for("the daemon ends on SIGTERM", limit, || {
-            let child = self.children[node].as_mut();
-            Ok(child.and_then(|it| it.try_wait().ok()?))
-        })?;
-        self.children[node] = None;
-        Ok(status)
+        wait::wait_for("the daemon ends on SIGTERM", limit, || Ok(self.reap(node)))
     }
 
     /// Kills the node by SIGKILL and waits for its end.
@@ -362,11 +366,21 @@ impl Cluster {
 
     /// How many takeovers a data node reported that may lack acknowledged writes. Later views repeat the warning.
     pub fn reported_losses(&self) -> u64 {
+        self.count_activations(LOSS_WORDS)
+    }
+
+    /// How often a data node has taken over from its peer.
+    pub fn takeovers(&self) -> u64 {
+        self.count_activations(BEGUN[0])
+    }
+
+    /// The number of views in which a node began to serve, and which were logged with these words.
+    fn count_activations(&self, words: &str) -> u64 {
         let mut views = BTreeSet::new();
         for node in [A, B] {
             let log = self.log_text(node);
-            let lossy = log.lines().filter(|line| line.contains(LOSS_WORDS));
-            let told = lossy.filter_map(|line| {
+            let lines = log.lines().filter(|line| line.contains(words));
+            let told = lines.filter_map(|line| {
                 let (before, _) = BEGUN.iter().find_map(|cause| line.split_once(cause))?;
                 before.rsplit(' ').next()
             });
@@ -398,11 +412,7 @@ impl Cluster {
     pub fn check(&mut self) -> Result<()> {
         for node in [A, B, ARBITRATOR] {
             self.wake(node);
-            let Some(child) = &mut self.children[node] else {
-                continue;
-            };
-            if let Ok(Some(status)) = child.try_wait() {
-                self.children[node] = None;
+            if let Some(status) = self.reap(node) {
                 let dies = matches!(self.at_mark[node], Some(AtMark::Die(_)));
                 if dies && status.signal() == Some(SIGKILL as i32) {
                     self.deaths_at_marks += 1;

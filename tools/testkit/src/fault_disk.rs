@@ -52,6 +52,8 @@ pub fn obstacle() -> Option<String> {
 pub enum Fault {
     /// Reads and writes fail.
     Fail,
+    /// One of this many reads and writes fails, beginning with the first.
+    FailEvery(u64),
     /// Every request takes at least this long.
     Slow(Duration),
     /// No request is answered before the fault is over.
@@ -120,6 +122,11 @@ impl FaultDisk {
         self.shared.lock().spoilt.clone()
     }
 
+    /// How many requests have met a fault so far.
+    pub fn hits(&self) -> u64 {
+        self.shared.lock().hits
+    }
+
     /// What reads return at present.
     pub fn bytes(&self) -> Vec<u8> {
         self.shared.lock().now.clone()
@@ -162,6 +169,7 @@ impl Shared {
     /// Waits for as long as a fault wants this request to take.
     fn hold_up(&self, request: &RequestHeader) -> MutexGuard<'_, Content> {
         let mut content = self.lock();
+        content.hits += u64::from(content.fault(request).is_some());
         if let Some(Fault::Slow(time)) = content.fault(request) {
             let is_slow = |it: &mut Content| it.fault(request) == Some(Fault::Slow(time));
             let waited = self.changed.wait_timeout_while(content, time, is_slow);
@@ -187,6 +195,7 @@ struct Content {
     ignores_flushes: bool,
     /// Requests that touch these bytes meet this fault.
     bad: Option<(Fault, Range<usize>)>,
+    hits: u64,
     /// Places of writes that were swallowed or misdirected, and where these landed.
     spoilt: Vec<Range<usize>>,
 }
@@ -230,6 +239,7 @@ impl Content {
         let Range { start, end } = span(request);
         match (request.command, self.fault(request)) {
             (_, Some(Fault::Fail)) => return None,
+            (_, Some(Fault::FailEvery(nth))) if self.hits % nth == 1 % nth => return None,
             (command::READ, _) => return Some(self.now[start..end].to_vec()),
             (command::WRITE, Some(Fault::Swallow)) => self.spoilt.push(start..end),
             (command::WRITE, Some(Fault::Misdirect(by))) => {

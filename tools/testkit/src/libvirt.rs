@@ -232,6 +232,11 @@ impl Libvirt {
         }
     }
 
+    /// The process of libvirtd.
+    pub fn process_id(&self) -> u32 {
+        self.daemon.0.id()
+    }
+
     pub fn signal(&self, signal: Signal) {
         process::signal(self.daemon.0.id(), signal);
     }
@@ -257,7 +262,8 @@ fn virsh_in(dir: &Path, words: &[&str]) -> Command {
     command
 }
 
-fn process_in(dir: &Path, domain: &str) -> Option<i32> {
+/// Like [`Libvirt::process`], for the libvirt in `dir`, which may be down.
+pub fn process_in(dir: &Path, domain: &str) -> Option<i32> {
     let id = fs::read_to_string(dir.join(format!("run/libvirt/qemu/{domain}.pid"))).ok()?;
     let id: i32 = id.trim().parse().ok()?;
     // The file may be stale, and its number that of another process.

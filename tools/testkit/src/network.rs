@@ -10,6 +10,7 @@
 
 mod cable;
 mod chosen;
+mod switch;
 
 use std::fs::File;
 use std::io;
@@ -24,6 +25,7 @@ use nix::sched::{CloneFlags, unshare};
 use crate::cluster::NODES;
 use crate::process;
 pub use cable::Cable;
+pub use switch::Congestion;
 
 /// Before the id of this process and a command: runs the command, which is killed when the thread ends that started it.
 /// The shell notices if that was before the kernel had been told.

@@ -25,6 +25,8 @@ pub struct Setup {
     pub cluster_name: &'static str,
     pub resource_name: &'static str,
     pub topology: Topology,
+    /// With [`Topology::Hosts`], the data nodes also use the backplane. Otherwise all depend on one switch.
+    pub has_backplane: bool,
     /// The nodes reach each other only through a relay that can be cut.
     pub relayed: bool,
     /// `[quorum] timing`.
@@ -79,6 +81,7 @@ impl Default for Setup {
             cluster_name: "demo",
             resource_name: RESOURCE,
             topology: Topology::Loopback,
+            has_backplane: true,
             relayed: false,
             timing: "fast",
             tls: "off",

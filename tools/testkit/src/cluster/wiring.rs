@@ -46,10 +46,10 @@ impl Cluster {
     }
 
     /// Changes the network between hosts of their own.
-    pub fn change_network(
+    pub fn change_network<T>(
         &mut self,
-        change: impl FnOnce(&mut Network) -> io::Result<()>,
-    ) -> Result<()> {
+        change: impl FnOnce(&mut Network) -> io::Result<T>,
+    ) -> Result<T> {
         let network = self.network.as_mut();
         Ok(change(network.ok_or(unexpected("no namespaces"))?)?)
     }
@@ -73,7 +73,7 @@ impl Cluster {
     /// Gives the nodes their addresses, starts the relays, and writes each node's configuration.
     pub(super) fn configure(&mut self, setup: &Setup) -> Result<()> {
         let real = match setup.topology {
-            Topology::Hosts => self.wire_hosts(setup.relayed),
+            Topology::Hosts => self.wire_hosts(setup),
             Topology::At(hosts) => {
                 let addresses = hosts.into_iter().zip(self.ports).map(SocketAddr::from);
                 Ok(vec![addresses.collect()])
@@ -99,14 +99,15 @@ impl Cluster {
     }
 
     /// Returns the real addresses of the nodes on each network.
-    fn wire_hosts(&mut self, relayed: bool) -> io::Result<Vec<Vec<SocketAddr>>> {
+    fn wire_hosts(&mut self, setup: &Setup) -> io::Result<Vec<Vec<SocketAddr>>> {
         let mut all = Vec::new();
-        for net in Net::ALL {
+        let is_used = |net: &Net| setup.has_backplane || *net == Net::Lan;
+        for net in Net::ALL.into_iter().filter(is_used) {
             let nodes = 0..net.node_count();
             let real: Vec<_> = nodes
                 .map(|it| SocketAddr::new(net.host(it), PORT))
                 .collect();
-            if relayed {
+            if setup.relayed {
                 let relay = Relay::start(&real, |node| net.stand_in(node))?;
                 self.relays.push(relay);
             }

@@ -54,6 +54,6 @@ impl Network {
     }
 }
 
-fn tc(orders: &str) -> io::Result<()> {
+pub(super) fn tc(orders: &str) -> io::Result<()> {
     run(tethered("tc").args(["-batch", "-"]), orders).map(drop)
 }
