@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use crate::synopsis::Request;
 use crate::{
     Outcome, aliases, arm64, conditions, deb, exit_code, fuzz, jobs, oci, plan, released, searches,
-    synopsis, testing, verbs, zoo,
+    synopsis, testing, transients, verbs, zoo,
 };
 
 /// A verb: the word after `cargo xtask`.
@@ -161,6 +161,12 @@ const RIGS: &[Verb] = &[
         synopsis: "[ACTION|CONDITION...] [--suite bookworm|trixie] [--sample N] [--seed S] [--jobs N]",
         summary: "every action on a guest in every condition, under real libvirt and QEMU",
         run: conditions::conditions,
+    },
+    Verb {
+        name: "transients",
+        synopsis: "[FILTER...] [--programs DIR] [--jobs N] [--resume] [--votes] [--patience SECONDS] [--keep]",
+        summary: "each part gone, slow, lossy or flapping for 1 to 120 s, under a real guest; FILTER: such as data/slow/5,30",
+        run: transients::transients,
     },
     Verb {
         name: "mixed",

@@ -39,6 +39,7 @@ pub mod synopsis;
 mod targets;
 mod testing;
 mod timings;
+mod transients;
 mod verbs;
 mod version;
 mod zoo;

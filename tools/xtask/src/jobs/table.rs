@@ -111,6 +111,9 @@ pub(super) const JOBS: &[Job] = &[
     job("chaos",               "soak clusters", "tests",               15, Main,   Command("chaos --trials 100 --seed {tree}")),
     job("conditions-bookworm", "soak clusters", "tests",               20, Main,   Command("conditions --suite bookworm")),
     job("conditions-trixie",   "soak clusters", "tests",               20, Main,   Command("conditions --suite trixie")),
+    job("transients-short",    "gate clusters", "tests",                5, Alone,  Command("transients 5")),
+    job("transients",          "soak clusters", "tests",               20, Alone,  Command("transients 1,30,120")),
+    job("transients-votes",    "soak clusters", "tests",                3, Alone,  Command("transients system/30 --votes")),
     // For its comparison of the replicas: no figure decides.
     job("link",                "soak clusters", "tests packages",       5, Alone,  Command("bench-peers --link 1,10 --passes 1")),
     job("scenarios",           "soak clusters", "tests next packages", 10, Alone,  Command("scenarios")),
