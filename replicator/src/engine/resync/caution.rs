@@ -2,8 +2,9 @@
 
 use crate::engine::Engine;
 
-/// Blocks that could not be read are requested one by one, so that a bad one spoils no other. But a passing fault
-/// fails every request of its time, which may be the whole volume: once it is plainly over, requests are long again.
+/// Blocks that could not be read are requested one by one, so that a bad one spoils no other. Each waits for the last:
+/// the kernel merges adjacent reads, and fails them together. But a passing fault fails every request of its time,
+/// which may be the whole volume: once it is plainly over, requests are long again.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Caution {
     /// While it holds: how many more requests must succeed.
@@ -19,23 +20,18 @@ impl Caution {
         self.successes_left.is_some()
     }
 
-    /// Whether it ends unless a request under way fails. That is worth waiting for: bad sectors answer last.
-    pub(super) fn is_ending(self) -> bool {
-        self.successes_left == Some(0)
-    }
-
     /// Some blocks could not be read.
     pub(super) fn begin(&mut self) {
         self.successes_left = Some(Self::STREAK);
     }
 
-    /// A request has ended, and `under_way` others have not.
-    pub(super) fn note(&mut self, was_read: bool, under_way: usize) {
+    /// A request has ended.
+    pub(super) fn note(&mut self, was_read: bool) {
         self.successes_left = match self.successes_left {
             None => None,
             Some(_) if !was_read => Some(Self::STREAK),
-            Some(0 | 1) if under_way == 0 => None,
-            Some(left) => Some(left.saturating_sub(1)),
+            Some(0 | 1) => None,
+            Some(left) => Some(left - 1),
         };
     }
 }
@@ -45,17 +41,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_ends_only_when_the_slowest_request_has_succeeded_too() {
+    fn it_ends_only_after_an_unbroken_streak() {
         for was_read in [false, true] {
             let mut caution = Caution::default();
             caution.begin();
-            for _ in 0..Caution::STREAK {
-                assert!(!caution.is_ending());
-                caution.note(true, 1);
+            for _ in 1..Caution::STREAK {
+                caution.note(true);
             }
-            assert!(caution.holds() && caution.is_ending());
-            caution.note(was_read, 0);
-            assert_eq!((caution.holds(), caution.is_ending()), (!was_read, false));
+            assert!(caution.holds());
+            caution.note(was_read);
+            assert_eq!(caution.holds(), !was_read);
         }
     }
 }

@@ -89,12 +89,12 @@ impl Resync {
     }
 
     /// Remembers the block that the source could not read, if the request was for one block only. The last
-    /// requests are.
+    /// requests are. Of several such blocks, the first stays named until it is copied.
     fn note_unreadable(&mut self, range: BlockRange) {
         if let Some(progress) = &mut self.progress
             && range.count() == BlockCount(1)
         {
-            progress.unreadable = Some(range.start());
+            progress.unreadable.get_or_insert(range.start());
         }
     }
 }

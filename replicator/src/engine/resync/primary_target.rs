@@ -104,7 +104,7 @@ impl OwnResync {
 
     /// The peer has read the blocks of one of the copies.
     fn note_read(&mut self) {
-        self.caution.note(true, self.copies.len() - 1);
+        self.caution.note(true);
     }
 
     /// Whether this Primary's own disk is being copied to. It then also takes what guests write.

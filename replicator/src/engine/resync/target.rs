@@ -149,7 +149,7 @@ impl Engine {
             let waits = target.requests > 0;
             if !target.is_ready()
                 || target.requests >= Self::RESYNC_WINDOW
-                || (waits && target.caution.is_ending())
+                || (waits && careful)
                 || self.peer.is_recording()
             {
                 return;
@@ -358,7 +358,7 @@ impl Engine {
         let was_read = !request.unreadable;
         if let Some(target) = self.peer.target_mut() {
             target.requests -= 1;
-            target.caution.note(was_read, target.requests);
+            target.caution.note(was_read);
         }
         if was_read {
             self.disk.clear_dirty(request.range);

@@ -584,6 +584,26 @@ fn a_peer_that_is_made_equal_too_late_is_lost_until_it_is_equal() {
     }
 }
 
+/// The kernel would merge adjacent reads, and fail the healthy blocks with the bad one.
+#[test]
+fn suspect_blocks_are_read_one_at_a_time_and_the_first_bad_one_stays_named() {
+    let mut pair = behind_by(100);
+    pair.state(A).disk.bad.extend([3, 40]);
+    pair.connect();
+    pair.hold_disk(A, true);
+    pair.live(Duration::from_secs(2));
+    assert_eq!(pair.state(A).engine.memory().resync_reads, 1);
+    pair.release_disk(A);
+    for bad in [3, 40] {
+        pair.live(Duration::from_secs(3));
+        assert_eq!(
+            pair.snapshot(A).resync.unwrap().unreadable,
+            Some(BlockIndex(bad))
+        );
+        pair.written(A, bad, 9);
+    }
+}
+
 /// A bad sector at the beginning of a long resync must not slow down the rest.
 #[test]
 fn one_unreadable_block_does_not_slow_down_the_others() {
