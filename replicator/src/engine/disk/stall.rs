@@ -13,6 +13,8 @@
 //!
 //! A disk that completes other operations meanwhile is slow rather than hung, and a flush has to write back a
 //! whole cache: both get [`Engine::SLOW_DISK_TIMEOUTS`] times as long. So does a durable write to a disk with a cache.
+//! So does an operation that waits behind an earlier flush or trim. A device that is seen to work for others, such as
+//! a backup program, gets up to [`BUSY_TIMEOUTS`] times as long.
 //!
 //! Each volume has its own device, which says nothing about the others. They are watched one by one, and the
 //! first that is late or doubtful decides for the replica.
@@ -28,6 +30,9 @@ use crate::engine::{Action, DiskCommand, Engine, EngineConfig, Event, Outbox};
 use crate::types::slab::Key;
 use crate::types::time::earliest;
 use crate::types::{Instant, SessionId, VolumeRow};
+
+/// How many disk timeouts an operation may wait for a device that is busy (promise 10).
+const BUSY_TIMEOUTS: u32 = 12;
 
 /// Operations of one kind on one device: when those under way began, and when the last one ended.
 #[derive(Clone, Debug, Default)]
@@ -139,6 +144,8 @@ struct DeviceWatch {
     /// any order. So neither the duration of one nor an overtaking says anything: they are late only together.
     zeroes: Watch,
     flushes: Watch,
+    /// When it was last seen to work for anybody.
+    busy_at: Instant,
 }
 
 impl DeviceWatch {
@@ -176,7 +183,7 @@ pub(crate) struct Stall {
     /// One for each volume.
     devices: Vec<DeviceWatch>,
     meta: Watch,
-
+    meta_busy_at: Instant,
     /// Since when an operation has been late.
     late_since: Option<Instant>,
     /// An operation is still late after its grace time, and nothing can be done but wait.
@@ -189,7 +196,7 @@ impl Stall {
         Self {
             devices: vec![DeviceWatch::default(); devices],
             meta: Watch::default(),
-
+            meta_busy_at: Instant::ZERO,
             late_since: None,
             silent: false,
             signs: None,
@@ -252,6 +259,12 @@ impl Stall {
     }
 
     pub(super) fn note_meta_answer(&mut self, now: Instant, ops: &PendingOps) {
+        // The metadata may share a device with data that have waited behind their flush.
+        for device in &mut self.devices {
+            if self.meta.oldest() < device.data.oldest() {
+                device.busy_at = now;
+            }
+        }
         self.meta
             .end(now, true, ops.meta_ops(), |op| ops.contains(op));
     }
@@ -368,6 +381,10 @@ impl LocalDisk {
     pub(super) fn late_at(&self, config: &EngineConfig) -> Option<Instant> {
         let short = config.disk_timeout?;
         let long = short * Engine::SLOW_DISK_TIMEOUTS;
+        let meta = &self.stall.meta;
+        let unless_busy = |late: Option<Instant>, oldest: Option<Instant>, busy_at: Instant| {
+            Some(late?.max(busy_at.plus(short).min(oldest?.plus(short * BUSY_TIMEOUTS))))
+        };
         let of_data = self.stall.earliest_of(|device| {
             let data = &device.data;
             // A write may wait behind a long trim of the same file: it gets more time while the trim makes
@@ -377,15 +394,23 @@ impl LocalDisk {
             let slow = data
                 .oldest_overtaken()
                 .map(|began| began.max(trimmed).plus(long).min(began.plus(bound)));
-            let hung = earliest(slow, data.silent_at(short));
+            let is_behind =
+                self.is_attached() && earliest(device.oldest(), meta.oldest()) < data.oldest();
+            let hung = earliest(slow, data.silent_at(if is_behind { long } else { short }));
             let flushes = device.flushes.oldest().map(|began| began.plus(long));
             let zeroes = device.zeroes.oldest().map(|began| began.plus(bound));
             let zeroes = earliest(zeroes, device.zeroes.stuck_at(long));
-            earliest(hung, earliest(flushes, zeroes))
+            unless_busy(
+                earliest(hung, earliest(flushes, zeroes)),
+                device.oldest(),
+                device.busy_at,
+            )
         });
-        let meta = &self.stall.meta;
         match self.state {
-            AttachState::Attached => earliest(of_data, meta.silent_at(long)),
+            AttachState::Attached => earliest(
+                of_data,
+                unless_busy(meta.silent_at(long), meta.oldest(), self.stall.meta_busy_at),
+            ),
             AttachState::Failed | AttachState::LettingGo if self.waits_for_map() => {
                 earliest(of_data, meta.silent_at(short))
             }
@@ -410,6 +435,18 @@ impl LocalDisk {
     /// The row has `count` volumes now.
     pub(crate) fn watch_devices(&mut self, count: usize) {
         self.stall.watch_devices(count);
+    }
+}
+
+impl Engine {
+    /// Says that the device of the volume at `place`, or else that of the metadata, has just completed requests of any
+    /// program. The executor need only look while [`ReplicaFacts::doubtful`](crate::types::ReplicaFacts) holds.
+    pub fn note_device_busy(&mut self, now: Instant, place: Option<usize>) {
+        let stall = &mut self.disk.stall;
+        match place.and_then(|place| stall.devices.get_mut(place)) {
+            Some(device) => device.busy_at = now,
+            None => stall.meta_busy_at = now,
+        }
     }
 }
 
