@@ -149,7 +149,8 @@ pub enum GuestKind {
 pub enum AdminRequest {
     /// Attach this backing device; its metadata area was opened and locked (R14).
     Attach(Box<AttachRequest>),
-    /// Flush the backing device and let go of it. Ignored while a Primary uses it.
+    /// Flush the backing device and let go of it. Ignored while a Primary uses it. A Primary whose view still counts
+    /// on its failed disk stops serving.
     Detach,
     /// Have guests of this Primary use the peer's disk, as if the one here had failed. Ignored unless the peer has
     /// everything. Once a view counts on the peer alone, `Detach` lets go of the disk.

@@ -228,7 +228,8 @@ pub enum Event {
         /// The peer's replica, if it has one.
         peer_replica: Option<ReplicaId>,
     },
-    /// Answer to `Input::Activate`: the replica that the view names is not attached any more, or not usable.
+    /// Answer to `Input::Activate`: the replica that the view names is not attached any more, or not usable. Also
+    /// ends an activation whose failed replica is detached before a Leave.
     NotActivated {
         /// The view that this node was to serve in.
         view: ViewNumber,

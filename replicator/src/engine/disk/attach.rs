@@ -3,6 +3,7 @@
 //! Each state is recorded before anything relies on it: "in sync as of this view" before guests are served, "resync
 //! target" before the first block from the source is written, "failed" in two places (R23).
 
+use super::failure::{Cache, Failure};
 use super::ops::{DiskOp, EndedMeta, MetaThen};
 use super::sampler::Sampler;
 use super::{AttachState, LocalDisk};
@@ -147,6 +148,38 @@ impl Engine {
     /// A write, flush or metadata write failed: takes this replica out at once (promise 6), and records that in two
     /// places before anything depends on it (R23).
     pub(crate) fn fail_local_disk(&mut self, error: DiskError, out: &mut Outbox) {
+        self.fail_replica(error, None, out);
+    }
+
+    /// The same for a plain write of this Primary. A disk that is only full has lost nothing else.
+    pub(crate) fn fail_own_write(&mut self, error: DiskError, out: &mut Outbox) {
+        self.fail_replica(
+            error,
+            (error == DiskError::NoSpace).then_some(Cache::Flushing),
+            out,
+        );
+    }
+
+    /// `cache`: what the kind of the error says of it.
+    fn fail_replica(&mut self, error: DiskError, cache: Option<Cache>, out: &mut Outbox) {
+        // Any other Secondary may have acknowledged writes that its disk never got (protocol B).
+        let only_for_peer = !self.authority.is_active() && self.is_only_for_peer();
+        let serves = self.authority.own_in_sync() || only_for_peer;
+        let disk = &mut self.disk;
+        if disk.is_attached() {
+            let is_empty = disk.shared_flush.is_clean(&disk.ops);
+            let had_all = serves && disk.kept_volatile() && error != DiskError::Short;
+            let cache = is_empty
+                .then_some(Cache::Empty)
+                .or(cache)
+                .filter(|_| had_all);
+            disk.failure = Failure::new(disk.replica_id().zip(cache));
+            if cache == Some(Cache::Flushing) {
+                self.submit_io(DiskOp::FullFlush, DiskCommand::Flush, out);
+            }
+        } else if cache.is_none() {
+            disk.failure.note_error();
+        }
         self.counters.io_errors += 1;
         self.missed.forget();
         if !matches!(
@@ -167,7 +200,6 @@ impl Engine {
         // that were not flushed may be lost, as after a power cut: the boot id is cleared, so the next activation
         // counts as lossy (R17). The same holds for a replica that alone has some acknowledged writes (protocol A),
         // until the peer has them, too (`pump_leave`).
-        let only_for_peer = !self.authority.is_active() && self.is_only_for_peer();
         if self.authority.is_only_in_sync() || only_for_peer || self.alone_has_answered() {
             crate::rare!("the disk of the only replica fails (R17)");
             // In the voter store, too: the metadata may fail for the same reason (R23).
@@ -257,7 +289,10 @@ impl Engine {
                 self.disk.set_state(AttachState::Detaching, out);
             }
             // A failed disk is not flushed, but its operations under way may still land.
-            AttachState::Failed => self.let_go(out),
+            AttachState::Failed => {
+                self.reinstate(out);
+                self.let_go(out);
+            }
             // Nothing relies on this replica yet. Its last metadata operation may hang, and is waited for.
             AttachState::Attaching => {
                 self.disk.attaching = None;
@@ -266,6 +301,23 @@ impl Engine {
             AttachState::Diskless => out.push(Action::Event(Event::Detached)),
             AttachState::Attached | AttachState::Detaching | AttachState::LettingGo => {}
         }
+    }
+
+    /// A Primary lets go of a failed replica that its view still counts on. Nothing was acknowledged without it, so
+    /// it is left as after a power cut, and may serve again by R16. The activation ends first, or a Leave could follow
+    /// without a record of the failure (D1).
+    fn reinstate(&mut self, out: &mut Outbox) {
+        let Some(began) = self.authority.activation().filter(|_| self.leaving()) else {
+            return;
+        };
+        if self.authority.peer_in_sync() {
+            self.step_down(out);
+            out.push(Action::Event(Event::NotActivated { view: began }));
+        } else if self.disk.replica_state() != Some(ReplicaState::Failed) {
+            return;
+        }
+        self.disk
+            .record_only_copy(self.now, self.authority.view_number(), out);
     }
 
     /// Flushes the device, or reports that it is let go, once no operation is under way.

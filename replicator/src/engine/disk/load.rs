@@ -66,6 +66,7 @@ impl Engine {
             AttachStage::Loading(loader) => match loader.finish() {
                 Ok(mut found) => {
                     keep_age_visible(&request, &mut found);
+                    self.disk.failure.note_found(found.superblock.current());
                     let conversion = conversion(&found, &request, out);
                     (Box::new(found), conversion)
                 }
@@ -143,6 +144,7 @@ impl Engine {
             known
         };
         let devices = devices_of(request, inherited, self.config.row.count());
+        let is_intact = self.disk.failure.is_intact(superblock.replica);
         Ok(Judgement {
             arrival,
             row: recorded_row(superblock, self.config.resource, &self.config.row),
@@ -154,7 +156,7 @@ impl Engine {
             reverted: arrival == Arrival::Known && is_reverted(request, known, superblock.state),
             unvouched: is_unvouched(request, superblock),
             lost_volatile: arrival == Arrival::OnlyCopy
-                || (superblock.open && superblock.boot_id != request.boot_id),
+                || (superblock.open && superblock.boot_id != request.boot_id && !is_intact),
             one_copy: found.one_copy,
         })
     }
@@ -272,6 +274,7 @@ impl LocalDisk {
         };
         let may_differ = doubted || judged.unvouched || request.filled || request.reverting;
         let incarnation = config.incarnation;
+        let missed_state = self.failure.missed_state().filter(|_| !doubted);
         let then = match judged.one_copy {
             true => MetaThen::Nothing,
             false => MetaThen::Attached,
@@ -299,6 +302,7 @@ impl LocalDisk {
                 } else if !judged.lost_volatile {
                     superblock.boot_id = request.boot_id;
                 }
+                superblock.state = missed_state.unwrap_or(superblock.state);
                 if failed {
                     superblock.note_failed();
                 }

@@ -6,6 +6,7 @@
 
 pub(super) mod attach;
 pub(super) mod device_identity;
+mod failure;
 pub(super) mod fua;
 pub(super) mod growth;
 pub(super) mod integrity;
@@ -22,6 +23,7 @@ mod write_through;
 pub(super) mod writeback;
 
 use self::attach::Attaching;
+use self::failure::Failure;
 use self::fua::FuaTrial;
 use self::integrity::Integrity;
 use self::ops::PendingOps;
@@ -51,6 +53,7 @@ pub(crate) struct LocalDisk {
     lost_cache: Option<ReplicaId>,
     /// Whether a replica counts as failed, as the voter store was last told. It may not have recorded that yet.
     marked_failed: Option<(ReplicaId, bool)>,
+    failure: Failure,
     /// Marked blocks may be equal: the next resync compares digests first.
     coarse: bool,
     detach_flushing: bool,
@@ -78,6 +81,7 @@ impl LocalDisk {
             sampler: None,
             lost_cache: None,
             marked_failed: None,
+            failure: Failure::default(),
             coarse: false,
             detach_flushing: false,
             detach_failed: false,

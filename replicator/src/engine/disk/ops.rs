@@ -56,6 +56,8 @@ pub(crate) enum DiskOp {
     GrowFlush(u64),
     /// The flush before checksums are written to the integrity map.
     MapFlush,
+    /// The flush that saves the cache of a disk that is full.
+    FullFlush,
     /// The flush before the device is closed.
     DetachFlush,
     /// Given up: nothing waits for the result, but the operation counts until the disk reports its end (R14).
@@ -114,6 +116,7 @@ impl DiskOp {
                 | Self::PeerFlush
                 | Self::GrowFlush(_)
                 | Self::MapFlush
+                | Self::FullFlush
                 | Self::DetachFlush
         )
     }
@@ -368,7 +371,7 @@ impl LocalDisk {
         out: &mut Outbox,
     ) -> Option<(DiskOp, Result<DiskReply, DiskError>)> {
         let (what, on) = self.ops.end_disk(op)?;
-        if what.writes_plainly() {
+        if what.writes_plainly() && result.is_ok() {
             self.shared_flush.note_plain_write();
         }
         if let Some(sampler) = &mut self.sampler

@@ -15,6 +15,7 @@
 //! the voter store.
 
 use super::LocalDisk;
+use super::failure::Failure;
 use super::ops::MetaThen;
 use super::writeback::Writeback;
 use crate::engine::{Action, EngineConfig, Outbox, ReplicaMark};
@@ -191,6 +192,7 @@ impl LocalDisk {
                 // From now on the metadata record the lost cache. If the replica counts as failed, a `Failed` mark
                 // follows.
                 self.lost_cache = None;
+                self.failure = Failure::default();
                 self.note_whether_failed(false);
             }
             ReplicaMark::Failed => self.note_whether_failed(true),
@@ -261,6 +263,10 @@ impl LocalDisk {
             MetaThen::Nothing,
             out,
         );
+        if let Some(replica) = &self.replica {
+            self.failure
+                .note_reinstated(replica.superblock.current(), view);
+        }
     }
 
     /// Clears `assumed_equal`, after both replicas were compared.

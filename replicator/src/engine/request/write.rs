@@ -279,7 +279,7 @@ impl Engine {
         match result {
             Ok(()) => {}
             Err(_) if self.authority.counts_alone() => self.note_refused_write(key, out),
-            Err(error) => self.fail_local_disk(error, out),
+            Err(error) => self.fail_own_write(error, out),
         }
         self.settle_write(key, out);
     }

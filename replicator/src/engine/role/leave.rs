@@ -51,7 +51,14 @@ impl Engine {
     /// An operator takes a working disk away from this Primary, for example because it reports bad sectors. Guests wait
     /// until the Leave is decided, so the peer must be there and have everything, apart from writes in flight.
     pub(crate) fn begin_leave(&mut self, out: &mut Outbox) {
-        if !self.has_spare_disk() {
+        if self.authority.peer_is_only_in_sync()
+            && !self.authority.adds_own()
+            && self.disk.is_attached()
+        {
+            // It is still being resynced, so nothing depends on it.
+            self.missed.forget();
+            self.stop_local_disk(DiskError::Gone, out);
+        } else if !self.has_spare_disk() {
             self.leave.give_up = None;
         } else if self.disk.may_be_ahead() {
             // Not only if `flush-sync` is off now: it may have been a moment ago, and so may protocol A.

@@ -37,6 +37,7 @@ mod pair;
 mod put_back;
 mod questions;
 mod random;
+mod reattaching;
 mod repairing;
 mod resync_orders;
 mod resyncs;

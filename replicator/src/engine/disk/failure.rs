@@ -1,0 +1,72 @@
+//! What a failure has cost the disk that guests are served from, until that replica is attached again (D1).
+//!
+//! For example, the disks of both hosts refuse a commit, and work again two seconds later. All earlier writes were
+//! flushed, so the guest need not be restarted. The metadata and the voter store assume the worst, since they must
+//! outlive a crash; only this process knows better.
+
+use crate::meta::{ReplicaState, Superblock};
+use crate::types::{ReplicaId, ViewNumber};
+
+/// The volatile cache of a disk that has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cache {
+    /// It held no completed write, so no error can cost one.
+    Empty,
+    /// The disk has only had no space for a plain write. A device that was unplugged says the same, so a flush has to
+    /// prove that the cache is still there.
+    Flushing,
+}
+
+/// The default knows nothing in favour of any replica.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Failure {
+    intact: Option<(ReplicaId, Cache)>,
+    /// The replica that counts as in sync again since this view, and the sequence of the superblock that says so.
+    reinstated: Option<(ReplicaId, ViewNumber, u64)>,
+}
+
+impl Failure {
+    /// The first error of an attached replica.
+    pub(super) fn new(intact: Option<(ReplicaId, Cache)>) -> Self {
+        Self {
+            intact,
+            reinstated: None,
+        }
+    }
+
+    /// A further error, which may have cost the cache.
+    pub(super) fn note_error(&mut self) {
+        self.intact.take_if(|(_, cache)| *cache == Cache::Flushing);
+    }
+
+    pub(super) fn end_flush(&mut self, is_ok: bool) {
+        self.intact = self
+            .intact
+            .filter(|_| is_ok)
+            .map(|(replica, _)| (replica, Cache::Empty));
+    }
+
+    /// Whether `replica` has every write that it has acknowledged.
+    pub(super) fn is_intact(self, replica: ReplicaId) -> bool {
+        self.intact == Some((replica, Cache::Empty))
+    }
+
+    pub(super) fn note_reinstated(&mut self, record: &Superblock, view: ViewNumber) {
+        self.reinstated = Some((record.replica, view, record.sequence));
+    }
+
+    /// An attach has read `found`. A reinstatement still matters only if the failing disk has missed its record.
+    pub(super) fn note_found(&mut self, found: &Superblock) {
+        self.reinstated = self.reinstated.filter(|(replica, _, sequence)| {
+            found.replica == *replica
+                && found.sequence < *sequence
+                && found.state == ReplicaState::Failed
+        });
+    }
+
+    /// The state that this record had.
+    pub(super) fn missed_state(self) -> Option<ReplicaState> {
+        self.reinstated
+            .map(|(_, since, _)| ReplicaState::InSync { since })
+    }
+}
