@@ -19,6 +19,7 @@ pub mod operations;
 pub mod ownership;
 pub mod preconditions;
 pub mod readiness;
+pub mod reattach;
 pub mod reception;
 pub mod replica_fit;
 pub mod run_intents;
