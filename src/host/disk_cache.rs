@@ -108,7 +108,7 @@ pub fn disks_of(path: &Path) -> Vec<String> {
 }
 
 /// Adds the physical disks below `place`, through volumes, mirrors and partitions.
-fn push_disks(place: &Path, disks: &mut Vec<String>, depth: usize) {
+pub(crate) fn push_disks(place: &Path, disks: &mut Vec<String>, depth: usize) {
     let Ok(mut place) = fs::canonicalize(place) else {
         return;
     };
@@ -177,7 +177,7 @@ fn descend(
     }
 }
 
-fn entries(directory: &Path) -> Vec<PathBuf> {
+pub(crate) fn entries(directory: &Path) -> Vec<PathBuf> {
     let all = fs::read_dir(directory).into_iter().flatten().flatten();
     all.map(|it| it.path()).collect()
 }

@@ -24,6 +24,7 @@ pub mod disk_cache;
 pub mod disk_error_policy;
 pub mod disk_evidence;
 pub mod disk_identity;
+pub mod disk_load;
 pub mod disk_owner;
 pub mod disk_users;
 pub mod files;

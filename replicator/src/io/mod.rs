@@ -21,6 +21,7 @@ mod nowait;
 pub mod op;
 pub mod pidfd;
 pub mod portable;
+pub mod probe;
 pub mod realtime;
 pub mod ring;
 pub mod send_batch;

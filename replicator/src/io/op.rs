@@ -42,15 +42,16 @@ pub enum FileRoute {
 /// An open file or block device.
 #[derive(Clone, Debug)]
 pub struct IoFile {
-    open: Arc<OpenFile>,
+    pub(super) open: Arc<OpenFile>,
     /// How operations on it are carried out.
     pub route: FileRoute,
 }
 
 /// What all handles of a file share.
 #[derive(Debug)]
-struct OpenFile {
-    fd: OwnedFd,
+pub(super) struct OpenFile {
+    pub(super) fd: OwnedFd,
+    pub(super) probes: Arc<super::probe::Shared>,
     nowait: Nowait,
     fua: FuaSupport,
 }
@@ -64,7 +65,12 @@ impl IoFile {
 
     pub(super) fn with_nowait(fd: OwnedFd, route: FileRoute, nowait: Nowait) -> Self {
         let fua = FuaSupport::of(fd.as_fd());
-        let open = Arc::new(OpenFile { fd, nowait, fua });
+        let open = Arc::new(OpenFile {
+            fd,
+            probes: Arc::default(),
+            nowait,
+            fua,
+        });
         Self { open, route }
     }
 

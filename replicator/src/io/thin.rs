@@ -12,7 +12,7 @@ use std::fs::File;
 use std::ops::Range;
 
 use nix::errno::Errno;
-use nix::sys::stat::{fstat, makedev};
+use nix::sys::stat::{fstat, major, makedev, minor};
 
 use super::buffer::{BUFFER_ALIGN, BufferPool};
 use super::disk_queue::as_len;
@@ -61,6 +61,21 @@ impl ThinVolume {
             id: volume.split_whitespace().nth(2)?.parse().ok()?,
         })
     }
+}
+
+/// Number of the device that holds the data of the thin volume with this number; `None` for any other device.
+pub(super) fn data_device(number: u64) -> Option<u64> {
+    // Opening the control device would load the driver on a host that does not use it.
+    std::fs::metadata(format!(
+        "/sys/dev/block/{}:{}/dm",
+        major(number),
+        minor(number)
+    ))
+    .ok()?;
+    let control = File::options().read(true).write(true).open(CONTROL).ok()?;
+    let table = |number| sys::device_mapper_table(&control, number).ok();
+    let of_pool = table(pool_of_volume(&table(number)?)?)?;
+    device_number(of_pool.split_whitespace().nth(2)?)
 }
 
 /// Number of a thin volume's pool, from the table of the volume: `thin POOL ID [ORIGIN]`. `None` for other tables, and

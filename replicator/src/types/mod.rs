@@ -4,6 +4,7 @@ pub mod ahead;
 pub(crate) mod bit_set;
 mod compression;
 pub mod device;
+pub mod disk_meter;
 pub mod error;
 pub mod fixed;
 mod guest;

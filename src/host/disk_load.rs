@@ -1,0 +1,107 @@
+//! Finds the hardware below a file or device, and how much work that does for all its users.
+//!
+//! A volume whose requests wait behind a backup of another volume is not slow, and only the kernel counts both. Nothing
+//! here touches a disk, so a hung one cannot block it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use replicator::io::DiskNumber;
+use replicator::types::disk_meter::UNIT_LEN;
+
+use crate::disk_cache::{entries, place_of, push_disks};
+use crate::mounts;
+
+/// Filesystems that use no disk of this host, as far as its kernel knows.
+const DISKLESS: [&str; 6] = ["fuse", "nfs", "cifs", "ceph", "tmpfs", "ramfs"];
+
+/// The hardware below a file or device. Those with an equal one compete with each other.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Backing {
+    /// Physical disks, by the kernel's names.
+    Disks(Vec<String>),
+    /// Some of these disks: the kernel does not show which.
+    Among(Vec<String>),
+    /// The filesystem with this device number, whose work the kernel does not count.
+    Remote(u64),
+}
+
+impl Backing {
+    /// Looks it up; `pvmove` may change the result.
+    #[must_use]
+    pub fn of(number: DiskNumber) -> Self {
+        let (DiskNumber::BlockDevice(device) | DiskNumber::File { device, .. }) = number;
+        let all = || Self::Among(disks_below(entries(Path::new("/sys/block"))));
+        let disks = disks_below([place_of(device)]);
+        match disks.first() {
+            Some(disk) if disk.starts_with("zd") => return all(),
+            Some(_) => return Self::Disks(disks),
+            None => {}
+        }
+        let mount = mounts::read()
+            .unwrap_or_default()
+            .into_iter()
+            .find(|mount| mount.device == device);
+        // Each subvolume of btrfs has a number of its own, which is not in the table.
+        match mount.as_ref().map_or("btrfs", |mount| &mount.fs_type) {
+            "btrfs" => {
+                let filesystems = entries(Path::new("/sys/fs/btrfs")).into_iter();
+                Self::Among(disks_below(
+                    filesystems.flat_map(|place| entries(&place.join("devices"))),
+                ))
+            }
+            kind if DISKLESS.iter().any(|start| kind.starts_with(start)) => Self::Remote(device),
+            _ => all(),
+        }
+    }
+
+    /// The units of work that the disks have completed since the boot.
+    #[must_use]
+    pub fn work(&self) -> u64 {
+        let (Self::Disks(disks) | Self::Among(disks)) = self else {
+            return 0;
+        };
+        let stats = disks
+            .iter()
+            .flat_map(|disk| fs::read_to_string(format!("/sys/block/{disk}/stat")));
+        stats.map(|stat| work_in(&stat)).sum()
+    }
+}
+
+fn disks_below(places: impl IntoIterator<Item = PathBuf>) -> Vec<String> {
+    let mut disks = Vec::new();
+    for place in places {
+        push_disks(&place, &mut disks, 0);
+    }
+    disks.sort();
+    disks.dedup();
+    disks
+}
+
+/// Reads, writes and discards each have their requests, merges, sectors and time (`Documentation/block/stat.rst`).
+fn work_in(stat: &str) -> u64 {
+    let field = |index| {
+        stat.split_whitespace()
+            .nth(index)
+            .and_then(|word| word.parse::<u64>().ok())
+            .unwrap_or(0)
+    };
+    [0, 4, 11]
+        .into_iter()
+        .map(|first| field(first) + field(first + 2) / (UNIT_LEN / 512))
+        .sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_is_requests_and_their_bytes() {
+        assert_eq!(
+            work_in("  1 9 128 9  10 9 1280 9  9 9 9  100 9 12800 9  9 9\n"),
+            333
+        );
+        assert_eq!(work_in("1 9 64"), 2);
+    }
+}
