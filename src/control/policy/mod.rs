@@ -6,6 +6,7 @@
 //! simulator and unit tests run the same code.
 
 pub mod cluster_stop;
+pub mod disk_health;
 pub mod evidence;
 pub mod fencing;
 pub mod first_promotion;

@@ -1,0 +1,225 @@
+//! Decides whether a disk is dead or slow, from one window of measurements after the other.
+//!
+//! A hard disk that mirrors an SSD is slower than its twin, and both are slower under load than at night. Neither is a
+//! fault. So a disk is slow only if its service time is high in itself, against its own past, and against its twin.
+//!
+//! The verdict only warns: no replica is given up because of it.
+
+#[cfg(test)]
+mod tests;
+
+use core::time::Duration;
+
+use replicator::types::disk_meter::{RequestKind, Speed};
+use serde::{Deserialize, Serialize};
+
+/// Length of a window.
+pub const WINDOW: Duration = Duration::from_secs(5);
+
+/// Guests hardly notice a lower latency.
+const LATENCY_MIN: Duration = Duration::from_millis(100);
+/// A healthy hard disk serves a random request faster.
+const SERVICE_MIN: Duration = Duration::from_millis(20);
+const PAST_FACTOR: u32 = 10;
+const TWIN_FACTOR: u32 = 20;
+/// No higher service time counts as usual, so a disk cannot become slow unnoticed by small steps.
+const USUAL_MAX: Duration = Duration::from_millis(25);
+/// A twin that is not known counts as a hard disk.
+const TWIN_UNKNOWN: Duration = Duration::from_millis(10);
+/// The past is a mean over about a day.
+const PAST_WINDOWS: u32 = 17_280;
+
+const SLOW_WINDOWS: u32 = 4;
+const FAILED_PROBES: u32 = 3;
+const SILENT_WINDOWS: u32 = 5;
+/// Figures, and a verdict that rests on them, are dropped after so many windows without such a request.
+const STALE_WINDOWS: u32 = 9;
+
+/// The speed of each [`RequestKind`] in one window.
+pub type Speeds = [Option<Speed>; 4];
+
+/// What is wrong with a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Probes fail, the last one with this errno.
+    Fails(i32),
+    /// A probe has had no answer for this long.
+    Hangs(Duration),
+    /// It works, but slowly.
+    Slow(Slowness),
+}
+
+/// The figures of a slow disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Slowness {
+    /// The slowest requests.
+    pub kind: RequestKind,
+    /// Their speed.
+    pub speed: Speed,
+    /// Their usual service time, unless the disk has always been slow.
+    pub usual: Option<Duration>,
+    /// The service time of the peer's disk, if that is known.
+    pub twin: Option<Duration>,
+}
+
+/// For each kind of request: the mean service time while the disk was well, and the number of windows in it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Past([(Duration, u32); 4]);
+
+impl Past {
+    /// At least the time of a probe: a hard disk's cache makes other requests fast only until it is full.
+    #[must_use]
+    pub fn usual(&self, kind: RequestKind) -> Option<Duration> {
+        let means = [kind, RequestKind::Probe].map(|kind| self.0[kind as usize]);
+        means
+            .iter()
+            .filter(|(_, count)| *count > 0)
+            .map(|(mean, _)| *mean)
+            .max()
+    }
+
+    fn learn(&mut self, kind: RequestKind, service: Duration) {
+        let (mean, count) = &mut self.0[kind as usize];
+        *count = (*count).min(PAST_WINDOWS) + 1;
+        *mean = (USUAL_MAX.min(*mean) * (*count - 1) + USUAL_MAX.min(service)) / *count;
+    }
+}
+
+/// Rises with bad results and falls with good ones. It is raised from its top until it is back at zero.
+#[derive(Clone, Copy, Debug, Default)]
+struct Score<const TOP: u32> {
+    level: u32,
+    is_raised: bool,
+}
+
+impl<const TOP: u32> Score<TOP> {
+    fn rise(&mut self, by: u32) {
+        self.level = TOP.min(self.level.saturating_add(by));
+        self.is_raised |= self.level == TOP;
+    }
+
+    fn fall(&mut self) {
+        self.level = self.level.saturating_sub(1);
+        self.is_raised &= self.level > 0;
+    }
+}
+
+/// The history of one disk.
+#[derive(Clone, Debug, Default)]
+pub struct DiskHealth {
+    /// It may be replaced by one from before a restart.
+    pub past: Past,
+    /// The last speed of each kind, with its age in windows.
+    recent: [Option<(Speed, u32)>; 4],
+    slow: Score<SLOW_WINDOWS>,
+    slowness: Option<Slowness>,
+    failing: Score<FAILED_PROBES>,
+    errno: i32,
+    silent_windows: u32,
+}
+
+impl DiskHealth {
+    /// Takes the result of a probe. Each reads another place, so a bad sector is not a dead disk.
+    pub fn note_probe(&mut self, result: Result<(), i32>) {
+        match result {
+            Ok(()) => self.failing.fall(),
+            Err(errno) => {
+                self.failing.rise(1);
+                self.errno = errno;
+            }
+        }
+    }
+
+    /// Whether further probes have to confirm or refute a failure.
+    #[must_use]
+    pub fn has_failed_probes(&self) -> bool {
+        self.failing.level > 0
+    }
+
+    /// Takes a window. `is_silent`: a probe waits, and nothing has completed. `twin` gives the service time of the
+    /// peer's disk, and is called only if that matters.
+    pub fn note_window(
+        &mut self,
+        speeds: Speeds,
+        is_silent: bool,
+        mut twin: impl FnMut(RequestKind) -> Option<Duration>,
+    ) {
+        self.silent_windows = if is_silent {
+            self.silent_windows + 1
+        } else {
+            0
+        };
+        let mut slowest: Option<Slowness> = None;
+        for (kind, speed) in RequestKind::ALL.into_iter().zip(speeds) {
+            let recent = &mut self.recent[kind as usize];
+            let older = recent
+                .map(|(speed, age)| (speed, age + 1))
+                .filter(|(_, age)| *age < STALE_WINDOWS);
+            *recent = speed.map(|speed| (speed, 0)).or(older);
+            let Some(speed) = speed else { continue };
+            let usual = self.past.usual(kind);
+            if !self.is_unusual(speed, usual) {
+                if self.slow.level == 0 {
+                    self.past.learn(kind, speed.service);
+                }
+                continue;
+            }
+            let twin = twin(kind);
+            // A twin that becomes slow as well does not end the warning.
+            let is_slow =
+                self.slow.is_raised || speed.service / TWIN_FACTOR >= twin.unwrap_or(TWIN_UNKNOWN);
+            if is_slow && slowest.is_none_or(|other| other.speed.service < speed.service) {
+                slowest = Some(Slowness {
+                    kind,
+                    speed,
+                    usual,
+                    twin,
+                });
+            }
+        }
+        self.score(slowest);
+    }
+
+    fn is_unusual(&self, speed: Speed, usual: Option<Duration>) -> bool {
+        // Hysteresis: the warning ends only at half of the limits.
+        let margin = 1 + u32::from(self.slow.is_raised);
+        speed.latency * margin >= LATENCY_MIN
+            && speed.service * margin >= SERVICE_MIN
+            && speed.service * margin / PAST_FACTOR >= usual.unwrap_or(USUAL_MAX)
+    }
+
+    fn score(&mut self, slowest: Option<Slowness>) {
+        if let Some(found) = slowest {
+            // A request that spans windows counts twice, but a single stall never suffices.
+            self.slow.rise(1 + u32::from(found.speed.latency > WINDOW));
+            self.slowness = slowest;
+        } else if let Some(earlier) = self.slowness {
+            // Fast reads say nothing about slow flushes.
+            match self.recent[earlier.kind as usize] {
+                Some((_, 0)) => self.slow.fall(),
+                Some(_) => {}
+                None => self.slow = Score::default(),
+            }
+        }
+    }
+
+    /// The last speed of such requests, unless that is stale.
+    #[must_use]
+    pub fn recent(&self, kind: RequestKind) -> Option<Speed> {
+        self.recent[kind as usize].map(|(speed, _)| speed)
+    }
+
+    /// `None` while the disk is well.
+    #[must_use]
+    pub fn verdict(&self) -> Option<Verdict> {
+        if self.failing.is_raised {
+            Some(Verdict::Fails(self.errno))
+        } else if self.silent_windows >= SILENT_WINDOWS {
+            Some(Verdict::Hangs(WINDOW * self.silent_windows))
+        } else {
+            self.slowness
+                .filter(|_| self.slow.is_raised)
+                .map(Verdict::Slow)
+        }
+    }
+}
