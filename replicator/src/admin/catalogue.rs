@@ -795,6 +795,10 @@ catalogue! {
     BackupDegraded = "W0326", exit::DEGRADED, ["fix what the message names; twinadm backup verify DIR shows which backups are good"];
     /// The directory of a booted backup cannot be written, so a prune does not know that the guest needs its backup.
     BackupNotPinned = "W0378", exit::OK, ["if you need the guest's writes, run the same command with --copy"];
+    /// A disk that is in use fails its test reads, or does not answer them.
+    DiskDead = "W0431", exit::DEGRADED, ["repair the disk, and the warning ends; for a new one, on its host: twinadm replace-disk RES --pool PLACE"];
+    /// A disk is far slower than it used to be, and than the peer's. It stays in use.
+    DiskSlow = "W0438", exit::DEGRADED, ["repair the disk, and the warning ends; for a new one, on its host: twinadm replace-disk RES --pool PLACE"];
     /// The storage below a replica or a voter store is set up or used in a way that loses data, or cannot be checked.
     StorageUnsafe = "W0218", exit::DEGRADED, ["twinadm status gives the remedy; the storage is checked again within a minute"];
     /// A resource was restored from a directory that belongs to another one of its name.

@@ -128,6 +128,10 @@ metrics! {
     twinblk_write_latency_seconds Histogram ["resource,stage"]
         "Where guests' writes wait, from their admission on; the local disk and the peer work in parallel.";
     twinblk_flush_latency_seconds Histogram ["resource"] "How long flushes of guests take.";
+    twinblk_disk_latency_seconds Gauge ["resource,disk,op"]
+        "Mean latency of a disk's recent requests; `disk` is the number of a volume, `metadata` or `system`.";
+    twinblk_disk_service_seconds Gauge ["resource,disk,op"]
+        "That latency, divided by the work that the disk has completed meanwhile, so that load does not raise it.";
     twinblk_nbd_clients Gauge ["resource,volume"] "Number of connected NBD clients.";
     twinblk_nbd_reconnects_total Counter ["resource"]
         "How often NBD clients came back after the last one had disconnected.";

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::compression::CompressionStatus;
+use super::disk_speed::DiskSpeed;
 use super::durability::DurabilityStatus;
 use super::operation::Operation;
 use super::power::WorkloadStatus;
@@ -30,6 +31,9 @@ pub struct StatusReport {
     /// How this node sends each resource's data. A resource is left out while compression is off and nothing was saved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub compression: Vec<CompressionStatus>,
+    /// The speed of this node's disks; absent if none has had a request lately.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disks: Vec<DiskSpeed>,
     /// Whether each attached disk of this node uses FUA or flushes; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub durability: Vec<DurabilityStatus>,
@@ -63,6 +67,7 @@ impl From<Status> for StatusReport {
             operations: Vec::new(),
             workloads: Vec::new(),
             compression: Vec::new(),
+            disks: Vec::new(),
             durability: Vec::new(),
         }
     }

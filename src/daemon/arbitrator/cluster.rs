@@ -33,6 +33,7 @@ use crate::daemon::runtime::running::{
     addresses_of_others, controller_settings, failed, make_controller,
 };
 use crate::daemon::runtime::start::{NodeFiles, log_warnings, site};
+use crate::daemon::state::board::{Publisher, subject};
 
 /// A cluster that is served.
 pub(super) struct Cluster {
@@ -46,6 +47,7 @@ pub(super) struct Cluster {
     /// Locked by the thread that writes to it.
     pub(super) store: Mutex<Watched>,
     pub(super) entrance: Entrance,
+    pub(super) disks: Publisher<subject::Disks>,
     keys: Option<KeyMonitor>,
     /// Has the metrics, which only the first cluster serves. `None` once the cluster is closed.
     listeners: Mutex<Option<ListenerMonitor>>,
@@ -105,6 +107,7 @@ impl Cluster {
         let cluster = Self {
             key: node.settings.cluster(),
             further,
+            disks: publishers.disks,
             keys: (node.security.clone())
                 .map(|security| KeyMonitor::new(publishers.keys, security)),
             node,

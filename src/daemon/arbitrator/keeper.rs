@@ -21,6 +21,7 @@ use super::ports::Ports;
 use super::shared::{CLUSTERS_MAX, Shared};
 use super::stores::try_if_due;
 use crate::daemon::Program;
+use crate::daemon::monitors::disks::Disks;
 use crate::daemon::net::security::LogRateLimiter;
 use crate::daemon::os::log::about_cluster;
 use crate::daemon::os::polling::poll_until;
@@ -55,6 +56,8 @@ pub(super) struct Keeper {
     /// The clusters that are configured but not served: when to try again, and the reason that was logged.
     failed: BTreeMap<Name, (Instant, String)>,
     unlisted: LogRateLimiter,
+    /// All clusters share the system disk, so it is probed only once.
+    disks: Disks,
 }
 
 impl Keeper {
@@ -66,6 +69,7 @@ impl Keeper {
             ports: Ports::default(),
             failed: BTreeMap::new(),
             unlisted: LogRateLimiter::new(),
+            disks: Disks::default(),
         }
     }
 
@@ -208,8 +212,15 @@ impl Keeper {
         }
     }
 
-    fn tend(&self, is_hangup: bool) {
-        for cluster in self.shared.all() {
+    fn tend(&mut self, is_hangup: bool) {
+        let clusters = self.shared.all();
+        let disks = clusters
+            .first()
+            .and_then(|first| self.disks.check(&first.node.for_monitors()));
+        for cluster in clusters {
+            if disks.is_some() {
+                cluster.disks.set(|step| step.disks(), disks.clone());
+            }
             try_if_due(&cluster);
             cluster.logged(|| {
                 if is_hangup {

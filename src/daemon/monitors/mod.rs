@@ -5,6 +5,7 @@
 
 pub(crate) mod applied_files;
 pub(crate) mod backups;
+pub(crate) mod disks;
 pub(crate) mod drift;
 pub(crate) mod guest_state;
 pub(crate) mod hooks;

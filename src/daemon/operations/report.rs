@@ -62,6 +62,8 @@ pub(crate) fn with_operations(
     sort_in_start_order(&mut report.workloads, &settings.resources().all());
     let configured = settings.extensions().compression();
     report.compression = board.read(|board| compression(board, configured, &report.status));
+    let disks = board.read(|board| board.disks.clone());
+    report.disks = disks.unwrap_or_default().speeds_of(resource);
     let allows_fua = settings.extensions().allows_fua();
     report.durability = board.read(|board| durability(board, allows_fua, &report.status));
     report.operations = records_of(board, resource);

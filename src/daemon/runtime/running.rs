@@ -32,6 +32,7 @@ use crate::daemon::commands::resource::up_down::{
 use crate::daemon::commands::role::pre_promote::PrePromoteRunner;
 use crate::daemon::monitors::applied_files::AppliedFilesMonitor;
 use crate::daemon::monitors::backups::BackupMonitor;
+use crate::daemon::monitors::disks::DiskMonitor;
 use crate::daemon::monitors::drift::DriftMonitor;
 use crate::daemon::monitors::drift::probe::ProbeMonitor;
 use crate::daemon::monitors::guest_state::GuestStateMonitor;
@@ -541,6 +542,7 @@ fn monitors(
         ProbeMonitor::new(settings, &handles.losses, own.probes),
     );
     all.add("self-check", SelfCheck::new(settings, own.self_check));
+    all.add("disks", DiskMonitor::new(own.disks));
     all.add("domains", DomainMonitor::new(own.domains));
     all.add("backups", BackupMonitor::new(settings));
     all.add("applied-files", AppliedFilesMonitor::new(settings));

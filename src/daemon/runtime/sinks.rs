@@ -17,6 +17,7 @@ use crate::daemon::report::decisions::note_transition;
 use crate::daemon::report::transitions::transitions;
 use crate::daemon::shard::api::{ShardEvent, ShardSink};
 use crate::daemon::state::counters::FlushReasons;
+use crate::daemon::state::disks::DiskProbes;
 use crate::daemon::state::shard_snapshot::{AttachFailure, ShardSnapshot};
 use crate::daemon::state::shutdown::PanicGuard;
 use crate::daemon::state::snapshots;
@@ -146,6 +147,10 @@ impl ShardSink for NodeSink {
 
     fn allows_fua(&self) -> bool {
         self.node.settings.extensions().allows_fua()
+    }
+
+    fn tell_disks(&self, resource: ResourceId, probes: DiskProbes) {
+        self.node.shards.engines.note_disks(resource, probes);
     }
 
     fn tell_flush_reasons(&self, resource: ResourceId, reasons: FlushReasons) {

@@ -34,6 +34,7 @@ use crate::daemon::net::security::Security;
 use crate::daemon::net::wire::Wire;
 use crate::daemon::state::attachments::Attachments;
 use crate::daemon::state::counters::FlushReasons;
+use crate::daemon::state::disks::DiskProbes;
 use crate::daemon::state::engine_status::EngineStatus;
 use twinblk_host::config::{MetaPlace, NbdAllow, ResourceConfig};
 use twinblk_host::disk_identity::Identified;
@@ -470,6 +471,8 @@ pub trait ShardSink: Send {
     fn allows_fua(&self) -> bool {
         true
     }
+    /// Takes the probes of a resource's disks, when it gets other disks.
+    fn tell_disks(&self, _resource: ResourceId, _probes: DiskProbes) {}
     /// Takes the reasons against FUA for a resource's disks, when they change.
     fn tell_flush_reasons(&self, _resource: ResourceId, _reasons: FlushReasons) {}
     /// The present `[net] compression`. It is asked for each large payload, so that a change needs no new session.

@@ -9,6 +9,7 @@ use replicator::types::{
     CompressionState, Instant, LatencyCounts, NodeId, Savings, View, ViewCause, VolumeId,
 };
 
+use super::disks::DiskProbes;
 use twinblk_control::controller::Evidence;
 
 /// For the disk of each volume, and for the metadata (`None`): why it does not use FUA.
@@ -35,6 +36,8 @@ pub struct Tally {
     pub(crate) saved: Savings,
     /// Of the disks that were attached last.
     pub(crate) flush_reasons: FlushReasons,
+    /// Of the same disks.
+    pub(crate) disk_probes: DiskProbes,
     /// Reason of the takeover under way, and since when no node serves, as far as this one knows.
     begun: Option<(&'static str, Instant)>,
 }

@@ -9,6 +9,7 @@ use replicator::types::{CompressionState, Instant, ResourceId, Savings, View};
 
 use super::board::{Publisher, Step, subject};
 use super::counters::FlushReasons;
+use super::disks::DiskProbes;
 use super::shard_snapshot::ShardSnapshot;
 use super::snapshots::Question;
 use crate::daemon::os::state_file::{Format, Kind, StateFile};
@@ -106,6 +107,10 @@ impl EngineStatus {
         if !times.is_empty() {
             client_errors_file(run_dir).write(&times).ok();
         }
+    }
+
+    pub(crate) fn note_disks(&self, id: ResourceId, probes: DiskProbes) {
+        self.0.publish(|step| step.tally(id).disk_probes = probes);
     }
 
     pub(crate) fn note_flush_reasons(&self, id: ResourceId, reasons: FlushReasons) {

@@ -4,6 +4,7 @@ pub(crate) mod attachments;
 pub(crate) mod automation;
 pub(crate) mod board;
 pub(crate) mod counters;
+pub(crate) mod disks;
 pub(crate) mod engine_status;
 pub(crate) mod exits;
 pub(crate) mod fences;

@@ -201,6 +201,12 @@ impl Extensions {
         self.get(None, &keys::disk::FUA)
     }
 
+    /// Whether the disks of a resource are probed; for `None`, the system disk.
+    #[must_use]
+    pub fn allows_probes(&self, resource: Option<&str>) -> bool {
+        self.get(None, &keys::disk::PROBE) && self.get(resource, &keys::resource::PROBE)
+    }
+
     /// Whether guests that do not fail over are meant to use the resource.
     #[must_use]
     pub fn is_unmanaged(&self, resource: &str) -> bool {

@@ -23,7 +23,8 @@ use twinblk_control::controller::{CodecError, VoterRecord};
 /// Most resources that one voter can know, including removed ones. 16 KiB each: 64 MiB of root disk.
 pub const RESOURCES_MAX: usize = 4096;
 
-const STORE_FILE: &str = "voter-store";
+/// The store's name in the state directory.
+pub const STORE_FILE: &str = "voter-store";
 const LOCK_FILE: &str = DAEMONS_LOCK;
 
 /// Why a state directory cannot be used.

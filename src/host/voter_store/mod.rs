@@ -7,7 +7,9 @@ mod file;
 mod layout;
 mod record;
 
-pub use file::{OpenStoreError, RESOURCES_MAX, StoreIdentity, VoterStore, store_exists};
+pub use file::{
+    OpenStoreError, RESOURCES_MAX, STORE_FILE, StoreIdentity, VoterStore, store_exists,
+};
 pub use record::NodeRecord;
 
 #[cfg(test)]

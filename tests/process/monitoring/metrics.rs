@@ -138,6 +138,8 @@ const SOMETIMES: &[&str] = &[
     "twinblk_failovers_total",
     "twinblk_failover_duration_seconds",
     "twinblk_peer_rtt_seconds",
+    "twinblk_disk_latency_seconds",
+    "twinblk_disk_service_seconds",
     "twinblk_resync_total_bytes",
     "twinblk_resync_done_bytes",
     "twinblk_resync_rate_bytes_per_second",

@@ -72,12 +72,16 @@ pub(super) fn of(own: &Status, theirs: &Status) -> Probed {
             (&other.cause, &other.resource) == (&finding.cause, &finding.resource)
                 && other.severity >= finding.severity
         };
+        let is_of_disk = is_in(&[Code::DiskDead, Code::DiskSlow]);
         // The remedy of these on one host relies on the other.
-        let is_per_host = is_in(&[Code::DiskUnlinked, Code::GuestTrouble]);
+        let is_per_host = is_of_disk || is_in(&[Code::DiskUnlinked, Code::GuestTrouble]);
         let is_news = is_alarm && (is_per_host || !known.iter().any(is_same));
         if finding.is(Code::NotificationFailed) {
             finding.cause = Cause::Known(Code::OtherNodeCannotNotify);
             shared.notify_failures.push(finding.into());
+        } else if is_arbitrator(own, &theirs.node) && is_of_disk {
+            // Among the alarms, since its figures change from one probe to the next.
+            shared.alarms.push(as_peer_problem(finding));
         } else if is_arbitrator(own, &theirs.node) {
             let travels = is_alarm && is_in(FROM_ARBITRATOR);
             shared.readiness.extend(travels.then(|| finding.into()));
@@ -172,6 +176,23 @@ mod tests {
             hosts[to].cluster.self_check =
                 [shared.alarms, shared.readiness, shared.notify_failures].concat();
             assert_eq!(of(&hosts[from], &hosts[to]), Probed::default(), "{cause:?}");
+        }
+    }
+
+    #[test]
+    fn a_slow_disk_of_any_other_node_is_shown_beside_the_own() {
+        let mut own = of_a_serving_primary();
+        own.cluster.self_check = vec![Problem::new(Code::DiskSlow, "it is slow")];
+        for node in [
+            "kvm-b".to_owned(),
+            own.cluster.arbitrator.clone().unwrap().node,
+        ] {
+            let expected = format!("{node} reports W0438: it is slow");
+            let theirs = Status {
+                node,
+                ..own.clone()
+            };
+            assert_eq!(of(&own, &theirs).alarms[0].what, expected);
         }
     }
 

@@ -186,8 +186,12 @@ impl PeerClient {
         let call = with_deadline(request.call(Some(name)), limit);
         self.pass_within(REQUESTS_MAX, other, &call, asker, &mut asked)
             .unwrap_or_else(|_| Err(timed_out(name, limit)))?;
-        let reply = serde_json::from_slice(&asked.last.unwrap_or_default())
-            .map_err(|error| RpcError::garbled(error.to_string()))?;
+        let line = asked.last.unwrap_or_default();
+        if let Some(reply) = request.decode(&line) {
+            return Ok(reply);
+        }
+        let reply =
+            serde_json::from_slice(&line).map_err(|error| RpcError::garbled(error.to_string()))?;
         if let Reply::Response(Response::Status(status)) = &reply {
             self.note_hooks_of(other, status);
         }

@@ -25,6 +25,12 @@ pub(super) fn encode(
     collect(|out| {
         of_process(out, about);
         of_cluster(out, status);
+        for speed in &report.disks {
+            let out = out.with("resource", speed.resource.as_deref().unwrap_or_default());
+            let out = out.with("disk", &speed.disk).with("op", &speed.op);
+            out.put("twinblk_disk_latency_seconds", speed.latency_seconds);
+            out.put("twinblk_disk_service_seconds", speed.service_seconds);
+        }
         for resource in &status.resources {
             let out = &out.with("resource", &resource.name);
             of_resource(out, resource, &status.node);
@@ -412,7 +418,9 @@ mod tests {
 
     #[test]
     fn what_is_promised_is_told_with_the_labels_that_are_promised() {
-        let text = encode(&of_everything().into(), ABOUT, |_| Some(1));
+        let mut report = StatusReport::from(of_everything());
+        report.disks.push(Default::default());
+        let text = encode(&report, ABOUT, |_| Some(1));
         for metric in METRICS {
             let suffix = match metric.kind {
                 MetricKind::Histogram => "_sum",

@@ -43,6 +43,7 @@ pub(super) fn cluster_status(
             .chain(board.lacking.iter().flat_map(|it| &it.problem))
             .chain(&board.evacuation)
             .chain(&board.lost_domains)
+            .chain(board.disks.iter().flat_map(|disks| &disks.problems))
             .chain(resources().flat_map(|known| &known.guest.state_copy.problem))
             .chain(&board.paused_guests)
             .chain(&board.guest_risks)

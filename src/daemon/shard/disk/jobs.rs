@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{Receiver, SendError, Sender, SyncSender, channel, sync_channel};
 use std::thread;
 
-use replicator::io::{Disk, Unmapping};
+use replicator::io::{Disk, Unmapping, probe};
 use replicator::types::slab::Key;
 use replicator::types::{BLOCK_LEN, BlockCount, ByteLen, DeviceIdentity, VolumeRow};
 
@@ -58,7 +58,7 @@ impl VolumeChange {
     /// Closes `disks`, and then answers: the caller may go on to delete them.
     pub(crate) fn end(self, is_taken: bool) {
         off_shard(move || {
-            drop(self.disks);
+            probe::close(self.disks);
             self.answer.try_send(is_taken).ok();
         });
     }

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 use core::time::Duration;
 
 use replicator::engine::{AdminRequest, AttachRequest, DiskCommand, Event, Input, MetaRequest};
+use replicator::io::probe::note_completion;
 use replicator::io::{BufferPool, Completion, Disk, Holes, Op, OpenError};
 use replicator::types::slab::Key;
 use replicator::types::{
@@ -195,6 +196,7 @@ impl Disks {
             resource.set_evidence(evidence);
         }
         replica.open(key, resource.setup(), devices, &self.pool);
+        replica.tell_disks(io, resource.setup());
         // Before the attach, since the handshake that follows it tells the peer.
         self.tell_abilities(io, resources, key);
         resources.push(key, Input::Admin(AdminRequest::Attach(Box::new(request))));
@@ -247,6 +249,7 @@ impl Disks {
             return change.end(false);
         }
         resource.set_row(row.clone());
+        replica.tell_disks(io, resource.setup());
         let devices = row.by_place(identities);
         for request in [AdminRequest::Volumes(row), AdminRequest::Devices(devices)] {
             resources.push(key, Input::Admin(request));
@@ -360,7 +363,7 @@ impl Disks {
         }
         match replica.and_then(Replica::disk_in_use) {
             Some(queue) => {
-                queue.begin_with(io.backend(), op, command, durable);
+                queue.begin_with(&mut io.backend(), op, command, durable);
             }
             None => {
                 let result = Err(DiskError::Gone);
@@ -380,7 +383,7 @@ impl Disks {
     ) {
         self.follow_fua_setting(io, resources, key);
         match self.replicas.get_mut(key).and_then(Replica::meta_in_use) {
-            Some(queue) => queue.begin(io.backend(), op, request),
+            Some(queue) => queue.begin(&mut io.backend(), op, request),
             None => {
                 let result = Err(DiskError::Gone);
                 resources.push(key, Input::MetaDone { op, result });
@@ -421,6 +424,7 @@ impl Disks {
         let Some(replica) = self.replicas.get_mut(key) else {
             return;
         };
+        note_completion(io.now(), &completion.op);
         probe_if_stale(io, key, &completion.op);
         let refuses_to_unmap = replica.on_disk(io, completion, |input| resources.push(key, input));
         if replica.is_letting_go() {
@@ -441,6 +445,7 @@ impl Disks {
         let Some(replica) = self.replicas.get_mut(key) else {
             return;
         };
+        note_completion(io.now(), &completion.op);
         probe_if_stale(io, key, &completion.op);
         replica.on_meta(io, completion, |input| resources.push(key, input));
         if replica.is_letting_go() {

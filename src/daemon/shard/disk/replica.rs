@@ -3,6 +3,7 @@
 use replicator::engine::{Event, Input};
 use replicator::io::disk::DiskKind;
 use replicator::io::fua::FlushReason;
+use replicator::io::probe::{self, DiskProbe};
 use replicator::io::{
     BackendKind, BufferPool, Completion, Disk, DiskQueue, IoFile, KnownExtent, MetaQueue,
     OpenError, Unmapping, unmapping, write_cache,
@@ -101,6 +102,16 @@ impl Replica {
         data.chain(self.meta.as_ref().map(MetaQueue::disk))
     }
 
+    /// Reports the devices that it has from now on. Internal metadata are probed with their disk.
+    pub(super) fn tell_disks(&self, io: &Reactor, setup: &ResourceSetup) {
+        let volumes = setup.row.disk_ids().map(Some).chain([None]);
+        let separate = self.all_disks().filter(|disk| disk.origin().0 == 0);
+        io.tell_disks(
+            setup.resource,
+            volumes.zip(separate.map(DiskProbe::of)).collect(),
+        );
+    }
+
     pub(super) fn allows_fua(&self) -> bool {
         self.allows_fua
     }
@@ -183,7 +194,7 @@ impl Replica {
         let Some(queue) = &mut self.disk else {
             return false;
         };
-        if let Some((op, result)) = queue.on_completion(io.backend(), completion) {
+        if let Some((op, result)) = queue.on_completion(&mut io.backend(), completion) {
             if let (Err(_), Some(failed)) = (&result, queue.failed()) {
                 self.errors.push((op, failed));
             }
@@ -200,7 +211,7 @@ impl Replica {
         mut engine: impl FnMut(Input),
     ) {
         if let Some(queue) = &mut self.meta {
-            for (op, result) in queue.on_completion(io.backend(), completion) {
+            for (op, result) in queue.on_completion(&mut io.backend(), completion) {
                 engine(Input::MetaDone { op, result });
             }
         }
@@ -296,7 +307,7 @@ impl Replica {
             if let Some(record) = record {
                 record.keep(&socket, disks.iter());
             }
-            drop((disks, meta));
+            probe::close(disks.into_iter().chain(meta));
             Outcome::Closed
         }))
     }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use nix::errno::Errno;
 use replicator::engine::GuestError;
+use replicator::io::probe::Metered;
 use replicator::io::{
     Backend, BackendKind, Completion, Op, OpKey, Polled, Socket, Wait, clock, realtime,
 };
@@ -24,6 +25,7 @@ use replicator::types::{Compression, CompressionState, Instant, ResourceId, Savi
 
 use super::api::{ShardCommand, ShardEvent, ShardHandle, ShardSink, ShardSnapshot};
 use crate::daemon::state::counters::FlushReasons;
+use crate::daemon::state::disks::DiskProbes;
 pub(in crate::daemon) use assignment::{SHARDS_MAX, shards_for};
 pub(super) use counter::{Count, Counted};
 pub(super) use group::{LISTENER, ShardGroup};
@@ -118,8 +120,8 @@ impl Reactor {
     }
 
     /// For disk queues, which submit their own operations.
-    pub(super) fn backend(&mut self) -> &mut dyn Backend {
-        self.backend.as_mut()
+    pub(super) fn backend(&mut self) -> Metered<'_> {
+        Metered::new(self.now, self.backend.as_mut())
     }
 
     pub(super) fn backend_kind(&self) -> BackendKind {
@@ -175,6 +177,10 @@ impl Reactor {
 
     pub(super) fn allows_fua(&self) -> bool {
         self.sink.allows_fua()
+    }
+
+    pub(super) fn tell_disks(&self, resource: ResourceId, probes: DiskProbes) {
+        self.sink.tell_disks(resource, probes);
     }
 
     pub(super) fn tell_flush_reasons(&self, resource: ResourceId, reasons: FlushReasons) {

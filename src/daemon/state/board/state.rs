@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use replicator::admin::{LastVerify, MappedDevice, Problem, UnusedFile};
@@ -11,6 +11,7 @@ use replicator::types::{DiskError, Instant, NodeId, ReplicaId, ResourceId, ViewN
 
 use super::{GuestBoard, RateMeter};
 use crate::daemon::state::counters::Tally;
+use crate::daemon::state::disks::DiskReport;
 use crate::daemon::state::hook_state::HookBoard;
 use crate::daemon::state::lease_margin::LeaseMargin;
 use crate::daemon::state::operations::OperationBoard;
@@ -85,6 +86,8 @@ pub struct BoardState {
     pub(crate) operations: OperationBoard,
     /// Stopped workloads, and the cluster stop.
     pub(crate) power: PowerBoard,
+    /// The health of this host's disks, which all clusters of an arbitrator share.
+    pub(crate) disks: Option<Arc<DiskReport>>,
     /// Managed guests that were renamed or undefined in libvirt.
     pub(crate) lost_domains: Vec<Problem>,
     /// The guests that would not fail over, or that a crash of the daemon would hurt.

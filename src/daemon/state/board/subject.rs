@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{
@@ -15,6 +16,7 @@ use super::{
     WayBackShown,
 };
 use crate::daemon::state::counters::Tally;
+use crate::daemon::state::disks::DiskReport;
 use crate::daemon::state::exits::ExitBoard;
 use crate::daemon::state::guest_disks::Unconnected;
 use crate::daemon::state::guest_rules::Departure;
@@ -269,6 +271,10 @@ subjects! {
     /// Owned by `GuestRiskMonitor`.
     guest_risks: GuestRisks {
         node guest_risks: Vec<Problem> = guest_risks;
+    }
+    /// Owned by `DiskMonitor`; on an arbitrator, by the `Cluster`.
+    disks: Disks {
+        node disks: Option<Arc<DiskReport>> = disks;
     }
     /// Owned by `DomainMonitor`.
     domains: Domains {

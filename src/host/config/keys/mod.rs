@@ -230,6 +230,8 @@ tables! {
     disk "disk" (), since: Some((0, 5)), is_live: true; {
         /// Let a write with FUA replace a write and a flush, on storage that is known to honour it.
         FUA "fua": bool = Flag, default(|| true);
+        /// Test the disks with a read every few seconds. If false, no disk is tested, not even the system disk.
+        PROBE "probe": bool = Flag, default(|| true);
     }
 
     resource "resource" (config: &Config, resource: &ResourceConfig); {
@@ -276,6 +278,8 @@ tables! {
         /// Like nbd-allow, but read-only.
         NBD_ALLOW_READ "nbd-allow-read": Vec<String> = List::Any, live()
             => resource.nbd_allow.as_ref().and_then(|allow| list(&allow.read));
+        /// Test its disks with a read every few seconds. If false, they can spin down.
+        PROBE "probe": bool = Flag, default(|| true), live(), since(0, 5);
         /// Guests that do not fail over are meant to use it, so status does not report them.
         UNMANAGED "unmanaged": bool = Flag, default(|| false), live(), since(0, 5);
     }

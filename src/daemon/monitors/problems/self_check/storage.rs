@@ -21,6 +21,8 @@ use crate::daemon::state::settings::Settings;
 
 /// `lvs` reads the label of every disk, so it does not run more often.
 const INTERVAL: Duration = Duration::from_secs(60);
+/// How often it runs while some disk is meant to spin down, unless the storage changes or has a problem.
+const INTERVAL_UNPROBED: Duration = Duration::from_secs(24 * 3600);
 
 /// The storage that a node uses.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -37,6 +39,7 @@ struct Storage {
 pub(super) struct StorageCheck {
     inspected: Storage,
     due: Option<Instant>,
+    lvm_due: Instant,
     running: Option<JoinHandle<(Vec<Problem>, Option<String>)>>,
     found: Vec<Problem>,
 }
@@ -63,8 +66,22 @@ impl StorageCheck {
         }
         let (storage, now) = (Storage::in_use(settings, board), clock::now());
         if self.running.is_none() && (storage != self.inspected || Some(now) >= self.due) {
+            let extensions = settings.extensions();
+            let asks_lvm = storage
+                .disks
+                .iter()
+                .all(|(name, _)| extensions.allows_probes(Some(name)))
+                || storage != self.inspected
+                || !self.found.is_empty()
+                || now >= self.lvm_due;
+            if asks_lvm {
+                self.lvm_due = now.plus(INTERVAL_UNPROBED);
+            }
             (self.inspected, self.due) = (storage.clone(), Some(now.plus(INTERVAL)));
-            self.running = spawn_named("storage-check", STACK_LEN, move || storage.inspect()).ok();
+            self.running = spawn_named("storage-check", STACK_LEN, move || {
+                storage.inspect(asks_lvm)
+            })
+            .ok();
         }
         self.found.clone()
     }
@@ -95,15 +112,16 @@ impl Storage {
     }
 
     /// Also returns the resource that has a direct writer.
-    fn inspect(&self) -> (Vec<Problem>, Option<String>) {
+    fn inspect(&self, asks_lvm: bool) -> (Vec<Problem>, Option<String>) {
         let mut inspection = Inspection::default();
         let of_votes = inspection.of_zfs(&self.state_dir);
         let mut found =
             Vec::from_iter(of_votes.map(|hazard| self.problem("all", &self.state_dir, hazard)));
         for (name, disk) in &self.disks {
-            let hazards = inspection
-                .of_lvm(disk)
+            let hazards = asks_lvm
+                .then(|| inspection.of_lvm(disk))
                 .into_iter()
+                .flatten()
                 .chain(inspection.of_zfs(disk));
             found.extend(hazards.map(|hazard| self.problem(name, disk, hazard).about(name)));
         }

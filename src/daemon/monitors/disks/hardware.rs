@@ -1,0 +1,146 @@
+//! Probes and measures the volumes that share the same hardware.
+//!
+//! A hundred probes at once would keep a hard disk busy for a second, and push a slow one over its timeout. So one
+//! thread probes its volumes in turn, within a budget of time. Hardware that hangs keeps only that thread.
+
+use std::path::PathBuf;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use nix::errno::Errno;
+use replicator::io::clock;
+use replicator::io::probe::DiskProbe;
+use replicator::types::Instant;
+use replicator::types::disk_meter::RequestKind;
+
+use super::{Part, Watched};
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+
+/// A round begins no further probe after this time, which is 0.4 % of a window.
+const ROUND_BUDGET: Duration = Duration::from_millis(20);
+/// A round probes this part of the volumes, but at least this many.
+const ROUND_PART: usize = 4;
+/// At this latency the requests of guests show enough, and a probe would only delay them.
+const STRAINED: Duration = Duration::from_secs(1);
+
+type Results = Vec<(PathBuf, Result<(), Errno>)>;
+
+#[derive(Default)]
+pub(super) struct Hardware {
+    /// When the window began, and the kernel's count of work then.
+    begun: Option<(Instant, u64)>,
+    round: Option<JoinHandle<Results>>,
+}
+
+impl Hardware {
+    pub(super) fn is_probing(&self) -> bool {
+        self.round
+            .as_ref()
+            .is_some_and(|round| !round.is_finished())
+    }
+
+    /// Ends a window of `disks`, and begins a round of probes. `work` is the kernel's count.
+    pub(super) fn check(
+        &mut self,
+        work: u64,
+        disks: &mut [&mut Watched],
+        twin: impl Fn(&Part, RequestKind) -> Option<Duration>,
+    ) {
+        let now = clock::now();
+        self.end_round(now, disks);
+        let (since, work_before) = self.begun.replace((now, work)).unwrap_or((now, work));
+        let windows = Vec::from_iter(disks.iter().map(|disk| disk.probe.take_window(now)));
+        let total = work
+            .saturating_sub(work_before)
+            .max(windows.iter().map(|window| window.work).sum());
+        let speeds = Vec::from_iter(windows.iter().map(|window| {
+            let foreign_rate =
+                (total - window.work) as f64 / now.since(since).as_secs_f64().max(1.0);
+            RequestKind::ALL.map(|kind| window.speed(kind, foreign_rate))
+        }));
+        // The best probe speaks for the volumes that have not had their turn.
+        let probes = speeds
+            .iter()
+            .filter_map(|speeds| speeds[RequestKind::Probe as usize]);
+        let best = probes.min_by_key(|speed| speed.service);
+        for ((disk, window), mut speeds) in disks.iter_mut().zip(&windows).zip(speeds) {
+            let Watched {
+                part,
+                health,
+                is_probed,
+                ..
+            } = &mut **disk;
+            let probe = &mut speeds[RequestKind::Probe as usize];
+            *probe = probe.or(best.filter(|_| *is_probed));
+            health.note_window(speeds, window.is_silent(), |kind| twin(part, kind));
+        }
+        if self.round.is_none() {
+            self.begin_round(
+                disks,
+                windows
+                    .iter()
+                    .any(|window| window.latency_max() >= STRAINED),
+            );
+        }
+    }
+
+    fn end_round(&mut self, now: Instant, disks: &mut [&mut Watched]) {
+        let ended = self.round.take_if(|round| round.is_finished());
+        for (path, result) in ended
+            .and_then(|round| round.join().ok())
+            .unwrap_or_default()
+        {
+            let Some(disk) = disks
+                .iter_mut()
+                .find(|disk| disk.is_probed && disk.path == path)
+            else {
+                continue;
+            };
+            disk.probed_at = now;
+            match result {
+                // These say nothing about the disk.
+                Err(
+                    Errno::ENOENT
+                    | Errno::EACCES
+                    | Errno::EMFILE
+                    | Errno::ENFILE
+                    | Errno::ENOMEM
+                    | Errno::EINVAL,
+                ) => {}
+                _ => disk.health.note_probe(result.map_err(|errno| errno as i32)),
+            }
+        }
+    }
+
+    fn begin_round(&mut self, disks: &mut [&mut Watched], is_strained: bool) {
+        disks.sort_by_key(|disk| disk.probed_at);
+        let probed = disks.iter().filter(|disk| disk.is_probed);
+        let (failed, mut others): (Vec<_>, Vec<_>) =
+            probed.partition(|disk| disk.health.has_failed_probes());
+        others.truncate(if is_strained {
+            0
+        } else {
+            ROUND_PART.max(disks.len().div_ceil(ROUND_PART))
+        });
+        let due = Vec::from_iter(
+            failed
+                .iter()
+                .chain(&others)
+                .map(|disk| (disk.path.clone(), disk.probe.clone())),
+        );
+        if !due.is_empty() {
+            self.round = spawn_named("disk-probe", STACK_LEN, move || run_round(due)).ok();
+        }
+    }
+}
+
+fn run_round(due: Vec<(PathBuf, DiskProbe)>) -> Results {
+    let (begun, mut results) = (clock::now(), Vec::new());
+    for (path, probe) in due {
+        results.push((path, probe.run()));
+        if clock::now().since(begun) > ROUND_BUDGET {
+            break;
+        }
+    }
+    results
+}

@@ -1,0 +1,242 @@
+//! Finds the dead and slow disks of this host, also while no guest uses them.
+//!
+//! The Secondary's disk of an archive may get no request for months, and its death would show only at a failover.
+//! `hardware.rs` probes and measures, `policy::disk_health` judges, and `text.rs` describes. The peer repeats the
+//! warnings, as it does all others.
+
+mod hardware;
+mod text;
+
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::DiskSpeed;
+use replicator::io::clock;
+use replicator::io::probe::DiskProbe;
+use replicator::types::disk_meter::RequestKind;
+use replicator::types::{DiskState, Instant, VolumeId};
+use twinblk_control::policy::disk_health::{DiskHealth, Past, Verdict, WINDOW};
+use twinblk_host::disk_load::Backing;
+use twinblk_host::rpc;
+use twinblk_host::voter_store::STORE_FILE;
+
+use self::hardware::Hardware;
+use super::scheduler::{Monitor, Node};
+use crate::daemon::os::state_file::{Format, Kind};
+use crate::daemon::os::stored::Stored;
+use crate::daemon::state::board::{Publisher, subject};
+use crate::daemon::state::disks::DiskReport;
+use crate::daemon::state::guest_state::is_heard;
+
+/// The hardware below the disks is looked up again after so many passes.
+const LOOKUP_PASSES: u64 = 12;
+
+/// What a disk holds. The peer's disk with the same part is its twin.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Part {
+    Volume(String, VolumeId),
+    Metadata(String),
+    /// The state directory, with the voter store.
+    System,
+}
+
+impl Part {
+    /// The fields `resource` and `disk` of a [`DiskSpeed`].
+    fn labels(&self) -> (Option<&str>, String) {
+        match self {
+            Self::Volume(resource, volume) => (Some(resource), volume.0.to_string()),
+            Self::Metadata(resource) => (Some(resource), "metadata".to_owned()),
+            Self::System => (None, "system".to_owned()),
+        }
+    }
+
+    /// The service time of the twin among the peer's `speeds`. A Secondary has no reads, so its slowest requests
+    /// stand in for a missing kind.
+    fn twin_in(&self, speeds: &[DiskSpeed], kind: RequestKind) -> Option<Duration> {
+        let (resource, disk) = self.labels();
+        let of_twin = speeds
+            .iter()
+            .filter(|speed| speed.resource.as_deref() == resource && speed.disk == disk);
+        let times = of_twin.filter_map(|speed| {
+            let time = Duration::try_from_secs_f64(speed.service_seconds.max(speed.usual_seconds));
+            Some((speed.op == kind.word(), time.ok()?))
+        });
+        times.max().map(|(_, time)| time)
+    }
+}
+
+/// A disk that is in use.
+struct Watched {
+    part: Part,
+    path: PathBuf,
+    probe: DiskProbe,
+    /// The key `probe`.
+    is_probed: bool,
+    probed_at: Instant,
+    backing: Backing,
+    health: DiskHealth,
+}
+
+/// The disks of one process.
+#[derive(Default)]
+pub(crate) struct Disks {
+    watched: Vec<Watched>,
+    hardware: BTreeMap<Backing, Hardware>,
+    system: Option<(PathBuf, DiskProbe)>,
+    /// The past of each disk that has been slow since the boot, so that a restart or an attach does not make its
+    /// slowness usual.
+    pasts: Option<Stored<BTreeMap<PathBuf, Past>>>,
+    passes: u64,
+    due: Instant,
+}
+
+impl Disks {
+    /// Ends a window if that is due, and begins the next probes without waiting for them.
+    pub(crate) fn check(&mut self, node: &Node) -> Option<Arc<DiskReport>> {
+        if clock::now() < self.due {
+            return None;
+        }
+        self.due = clock::now().plus(WINDOW);
+        self.passes += 1;
+        self.update_list(node);
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for disk in &mut self.watched {
+            groups.entry(disk.backing.clone()).or_default().push(disk);
+        }
+        self.hardware
+            .retain(|backing, hardware| groups.contains_key(backing) || hardware.is_probing());
+        let of_peer = LazyCell::new(|| speeds_of_peer(node).unwrap_or_default());
+        for (backing, mut disks) in groups {
+            let work = backing.work();
+            let hardware = self.hardware.entry(backing).or_default();
+            hardware.check(work, &mut disks, |part, kind| part.twin_in(&of_peer, kind));
+        }
+        for disk in &self.watched {
+            if let (Some(Verdict::Slow(_)), Some(pasts)) = (disk.health.verdict(), &self.pasts) {
+                // The next pass repeats a write that fails.
+                pasts
+                    .update(|all| all.insert(disk.path.clone(), disk.health.past))
+                    .ok();
+            }
+        }
+        Some(Arc::new(text::report(&node.settings, &self.watched)))
+    }
+
+    fn update_list(&mut self, node: &Node) {
+        let (settings, extensions) = (&node.settings, node.settings.extensions());
+        let pasts = self.pasts.get_or_insert_with(|| {
+            Stored::open(
+                Kind::volatile(Format::JSON).at(settings.run_dir(), "slow-disks"),
+                BTreeMap::new,
+            )
+        });
+        let store = settings.state_dir().join(STORE_FILE);
+        if self.system.as_ref().is_none_or(|(path, _)| *path != store) {
+            self.system = DiskProbe::at(store.clone()).map(|probe| (store, probe));
+        }
+        let system = self
+            .system
+            .clone()
+            .map(|(path, probe)| (Part::System, path, probe));
+        let mut earlier =
+            BTreeMap::from_iter(self.watched.drain(..).map(|disk| (disk.path.clone(), disk)));
+        for (part, path, probe) in attached(node).into_iter().chain(system) {
+            let is_probed = extensions.allows_probes(part.labels().0);
+            let known = earlier
+                .remove(&path)
+                .filter(|disk| disk.probe.number == probe.number);
+            let disk = match known {
+                Some(mut disk) if disk.is_probed == is_probed => {
+                    if self.passes.is_multiple_of(LOOKUP_PASSES) {
+                        disk.backing = Backing::of(probe.number);
+                    }
+                    Watched {
+                        part,
+                        probe,
+                        ..disk
+                    }
+                }
+                _ => {
+                    let mut health = DiskHealth::default();
+                    let past = known.map(|disk| disk.health.past);
+                    health.past = past
+                        .or_else(|| pasts.get().get(&path).copied())
+                        .unwrap_or_default();
+                    let (backing, probed_at) = (Backing::of(probe.number), Instant::ZERO);
+                    Watched {
+                        part,
+                        path,
+                        probe,
+                        is_probed,
+                        probed_at,
+                        backing,
+                        health,
+                    }
+                }
+            };
+            self.watched.push(disk);
+        }
+    }
+}
+
+/// The disks of the replicas that are attached. One that has failed has a finding already.
+fn attached(node: &Node) -> Vec<(Part, PathBuf, DiskProbe)> {
+    let (here, mut all) = (node.settings.node(), Vec::new());
+    for resource in node.settings.resources().all() {
+        let probes = node.board.read(|board| {
+            let known = board.known(resource.id());
+            let shard = known.shard.as_ref()?;
+            let is_used = shard.devices.is_some() && shard.engine.disk != DiskState::Failed;
+            is_used.then(|| known.tally.disk_probes.clone())
+        });
+        all.extend(probes.into_iter().flatten().filter_map(|(volume, probe)| {
+            let name = resource.name.clone();
+            let Some(id) = volume else {
+                return Some((Part::Metadata(name), resource.meta(here).path, probe));
+            };
+            let volume = resource.volumes.iter().find(|volume| volume.id == id)?;
+            Some((
+                Part::Volume(name, id),
+                volume.replica(here).disk.clone(),
+                probe,
+            ))
+        }));
+    }
+    all
+}
+
+fn speeds_of_peer(node: &Node) -> Option<Vec<DiskSpeed>> {
+    let peer = node.settings.node().is_data().then(|| node.settings.peer());
+    let peer = peer.filter(|peer| node.board.read(|board| is_heard(board, *peer)))?;
+    Some(node.peers.query(peer, rpc::status_report(None)).ok()?.disks)
+}
+
+/// Publishes the health of a data node's disks.
+pub(crate) struct DiskMonitor {
+    publisher: Publisher<subject::Disks>,
+    disks: Disks,
+}
+
+impl DiskMonitor {
+    pub(crate) fn new(publisher: Publisher<subject::Disks>) -> Self {
+        Self {
+            publisher,
+            disks: Disks::default(),
+        }
+    }
+}
+
+impl Monitor for DiskMonitor {
+    fn interval(&self) -> Duration {
+        self.disks.due.since(clock::now())
+    }
+
+    fn run(&mut self, node: &Node) {
+        if let Some(report) = self.disks.check(node) {
+            self.publisher.set(|step| step.disks(), Some(report));
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The figures and warnings of disks, as `status` shows them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use nix::errno::Errno;
+use replicator::admin::{Code, DiskSpeed, Problem};
+use replicator::types::disk_meter::RequestKind;
+use twinblk_control::policy::disk_health::{Slowness, Verdict};
+use twinblk_host::disk_load::Backing;
+
+use super::{Part, Watched};
+use crate::daemon::state::disks::DiskReport;
+use crate::daemon::state::settings::Settings;
+
+pub(super) fn report(settings: &Settings, disks: &[Watched]) -> DiskReport {
+    let (mut report, mut told) = (DiskReport::default(), BTreeSet::new());
+    for disk in disks {
+        report.speeds.extend(
+            RequestKind::ALL
+                .into_iter()
+                .filter_map(|kind| speed(disk, kind)),
+        );
+        // The parts of a resource on the same hardware have one cause and one remedy.
+        if let Some(verdict) = disk.health.verdict()
+            && told.insert((
+                disk.part.labels().0,
+                &disk.backing,
+                matches!(verdict, Verdict::Slow(_)),
+            ))
+        {
+            report.problems.push(problem(settings, disk, verdict));
+        }
+    }
+    report
+}
+
+fn speed(disk: &Watched, kind: RequestKind) -> Option<DiskSpeed> {
+    let (recent, (resource, label)) = (disk.health.recent(kind)?, disk.part.labels());
+    let mut speed = DiskSpeed::default();
+    (speed.resource, speed.disk) = (resource.map(str::to_owned), label);
+    speed.op = kind.word().to_owned();
+    speed.latency_seconds = recent.latency.as_secs_f64();
+    speed.service_seconds = recent.service.as_secs_f64();
+    speed.usual_seconds = disk
+        .health
+        .past
+        .usual(kind)
+        .unwrap_or_default()
+        .as_secs_f64();
+    Some(speed)
+}
+
+fn problem(settings: &Settings, disk: &Watched, verdict: Verdict) -> Problem {
+    // All clusters of an arbitrator get the same text, and each may know it by another name.
+    let is_host = settings.node().is_data();
+    let (node, path) = (
+        if is_host {
+            settings.name()
+        } else {
+            "the arbitrator"
+        },
+        disk.path.display(),
+    );
+    let subject = match &disk.part {
+        Part::Volume(name, volume) => {
+            format!("{name}: the disk of volume {} on {node} ({path})", volume.0)
+        }
+        Part::Metadata(name) => format!("{name}: the metadata disk on {node} ({path})"),
+        Part::System => format!("the system disk of {node}"),
+    };
+    let (code, state) = match verdict {
+        Verdict::Fails(errno) => (
+            Code::DiskDead,
+            format!(
+                "fails repeated test reads: {}",
+                Errno::from_raw(errno).desc()
+            ),
+        ),
+        Verdict::Hangs(time) => (
+            Code::DiskDead,
+            format!("has not answered a test read for {} s", time.as_secs()),
+        ),
+        Verdict::Slow(slowness) => (Code::DiskSlow, figures(settings, slowness)),
+    };
+    let problem = Problem::new(code, format!("{subject} {state}"));
+    let hardware = match &disk.backing {
+        Backing::Disks(names) => names.join(", "),
+        Backing::Among(_) | Backing::Remote(_) => "that storage".to_owned(),
+    };
+    let check = format!(
+        "check {hardware} on {node} (kernel log, SMART data, cables); this warning ends once it works well"
+    );
+    let Some(name) = disk.part.labels().0 else {
+        let drain = is_host.then(|| {
+            format!("before you shut {node} down for a repair: twinadm node drain {node}")
+        });
+        return problem
+            .why("it holds the voter store, so votes may be late or fail, and with them a failover")
+            .steps([check].into_iter().chain(drain));
+    };
+    let if_peer = format!("if {} is UpToDate", settings.peer_name());
+    let replace =
+        format!("for a new disk, {if_peer}, on {node}: twinadm replace-disk {name} --pool PLACE");
+    let detach =
+        format!("to run with one copy until then, {if_peer}, on {node}: twinadm detach {name}");
+    match verdict {
+        Verdict::Slow(_) => problem
+            .why("the replica stays in use, so guests may wait for it")
+            .steps([check, replace, detach]),
+        _ => problem
+            .why("this replica could not serve, so there is at most one working copy")
+            .steps([check, replace]),
+    }
+    .about(name)
+}
+
+fn figures(
+    settings: &Settings,
+    Slowness {
+        kind,
+        speed,
+        usual,
+        twin,
+    }: Slowness,
+) -> String {
+    let request = if kind == RequestKind::Probe {
+        "test read"
+    } else {
+        kind.word()
+    };
+    let usual = usual.map(|usual| format!(", usually {}", millis(usual)));
+    let twin = twin.map(|twin| format!(", {} on {}", millis(twin), settings.peer_name()));
+    format!(
+        "is slow: a {request} takes {} (service time {}{}{})",
+        millis(speed.latency),
+        millis(speed.service),
+        usual.unwrap_or_default(),
+        twin.unwrap_or_default()
+    )
+}
+
+fn millis(time: Duration) -> String {
+    let millis = time.as_secs_f64() * 1000.0;
+    let digits = usize::from(millis < 10.0) + usize::from(millis < 1.0);
+    format!("{millis:.digits$} ms")
+}

@@ -1,0 +1,27 @@
+//! What the board knows about the health of this host's disks.
+
+use replicator::admin::{DiskSpeed, Problem};
+use replicator::io::probe::DiskProbe;
+use replicator::types::VolumeId;
+
+/// For the disk of each volume, and for separate metadata (`None`).
+pub(crate) type DiskProbes = Vec<(Option<VolumeId>, DiskProbe)>;
+
+/// The result of one pass over all disks.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct DiskReport {
+    pub(crate) speeds: Vec<DiskSpeed>,
+    pub(crate) problems: Vec<Problem>,
+}
+
+impl DiskReport {
+    /// The speeds of the system disk, and of one resource or of all.
+    pub(crate) fn speeds_of(&self, resource: Option<&str>) -> Vec<DiskSpeed> {
+        let applies = |speed: &&DiskSpeed| {
+            resource
+                .zip(speed.resource.as_deref())
+                .is_none_or(|(wanted, own)| wanted == own)
+        };
+        self.speeds.iter().filter(applies).cloned().collect()
+    }
+}
