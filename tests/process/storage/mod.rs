@@ -10,6 +10,7 @@ mod bad_disks;
 mod btrfs;
 pub(crate) mod compression;
 mod devices;
+mod disk_health;
 mod evidence;
 pub(crate) mod foreign_disks;
 mod hung_filesystems;
