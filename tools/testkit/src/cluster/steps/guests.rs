@@ -130,6 +130,7 @@ impl Cluster {
         });
         wait_for("the guest goes on", GUEST_TIMEOUT, || {
             let after = self.counters(node)?;
+            assert_eq!(after.0, boots, "the guest has booted again");
             (after.1 > before.1 + 3).then_some(())
         });
     }
