@@ -124,6 +124,8 @@ impl ProbeMonitor {
             _ if !is_confirmed => Duration::ZERO,
             _ if !seen || !series.is_clean() => SUSPECT_INTERVAL,
             true => PEER_INTERVAL,
+            // An alarm waits for its second probe.
+            false if !series.alarms.is_empty() => SUSPECT_INTERVAL,
             false => ARBITRATOR_INTERVAL,
         };
         series.next_at = clock::now().plus(pause);
