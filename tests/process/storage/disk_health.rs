@@ -31,12 +31,12 @@ struct Filesystem {
 
 impl Filesystem {
     fn mount(at: &Path) -> Self {
+        fs::create_dir_all(at).unwrap();
         let image = at.with_extension("raw");
         let disk = FaultDisk::start(image.clone(), 16 << 20).unwrap();
         wait_for("the disk exists", PATIENCE, || {
             disk.is_mounted().then_some(())
         });
-        fs::create_dir_all(at).unwrap();
         let [image, directory] = [&*image, at].map(|path| path.to_str().unwrap());
         program(
             "mkfs.ext4",
@@ -48,6 +48,9 @@ impl Filesystem {
             &["-o", "loop,noatime,errors=continue", image, directory],
         )
         .ok();
+        // The loop device would answer from the page cache of its file.
+        let device = program("findmnt", &["-no", "SOURCE", directory]).stdout;
+        program("losetup", &["--direct-io=on", device.trim()]).ok();
         Self {
             at: at.to_owned(),
             disk,
@@ -167,12 +170,15 @@ fn a_slow_disk_keeps_its_copy_and_stays_a_problem_after_a_restart() {
     let view = cluster.wait_both_up_to_date(A)["view"].take();
     assert_no_alarm_for(&cluster, MINUTE / 3);
     // Without its past, a disk would be allowed this latency.
-    cluster.fault_disks(B)[0].break_bytes(Fault::Slow(Duration::from_millis(220)), ALL);
+    let slow = Fault::Slow(Duration::from_millis(240));
+    cluster.fault_disks(B)[0].break_bytes(slow, ALL);
     under_load(&cluster, A, COMMITS, || {
         wait_on_both(&cluster, B, SLOW, "is slow")
     });
     assert_eq!(cluster.wait_both_up_to_date(A)["view"], view);
     cluster.kill(B);
+    // The kit heals the disks of a node that it kills.
+    cluster.fault_disks(B)[0].break_bytes(slow, ALL);
     cluster.start(B).unwrap();
     cluster.follow_problem(B, SLOW, "twinadm detach");
 }
