@@ -98,6 +98,12 @@ impl DiskProbe {
         result
     }
 
+    /// Whether a probe waits for the disk.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.shared.probing.try_lock().is_err()
+    }
+
     /// The requests since the last call.
     #[must_use]
     pub fn take_window(&self, now: Instant) -> Window {

@@ -1,7 +1,8 @@
 //! Probes and measures the volumes that share the same hardware.
 //!
 //! A hundred probes at once would keep a hard disk busy for a second, and push a slow one over its timeout. So one
-//! thread probes its volumes in turn, within a budget of time. Hardware that hangs keeps only that thread.
+//! thread probes its volumes in turn, within a budget of time. While a volume is dead, each probe gets a
+//! thread of its own, so that the others are still tested. A volume that hangs keeps one thread.
 
 use std::path::PathBuf;
 use std::thread::JoinHandle;
@@ -22,6 +23,8 @@ const ROUND_BUDGET: Duration = Duration::from_millis(20);
 const ROUND_PART: usize = 4;
 /// At this latency the requests of guests show enough, and a probe would only delay them.
 const STRAINED: Duration = Duration::from_secs(1);
+/// A round that takes this long holds up no further ones.
+const ROUND_STUCK: Duration = Duration::from_secs(14);
 
 type Results = Vec<(PathBuf, Result<(), Errno>)>;
 
@@ -29,14 +32,13 @@ type Results = Vec<(PathBuf, Result<(), Errno>)>;
 pub(super) struct Hardware {
     /// When the window began, and the kernel's count of work then.
     begun: Option<(Instant, u64)>,
-    round: Option<JoinHandle<Results>>,
+    /// Each with the time at which it began.
+    rounds: Vec<(Instant, JoinHandle<Results>)>,
 }
 
 impl Hardware {
     pub(super) fn is_probing(&self) -> bool {
-        self.round
-            .as_ref()
-            .is_some_and(|round| !round.is_finished())
+        self.rounds.iter().any(|(_, round)| !round.is_finished())
     }
 
     /// Ends a window of `disks`, and begins a round of probes. `work` is the kernel's count.
@@ -74,7 +76,11 @@ impl Hardware {
             *probe = probe.or(best.filter(|_| *is_probed));
             health.note_window(speeds, window.is_silent(), |kind| twin(part, kind));
         }
-        if self.round.is_none() {
+        if self
+            .rounds
+            .iter()
+            .all(|(begun, _)| now.since(*begun) >= ROUND_STUCK)
+        {
             self.begin_round(
                 disks,
                 windows
@@ -85,11 +91,8 @@ impl Hardware {
     }
 
     fn end_round(&mut self, now: Instant, disks: &mut [&mut Watched]) {
-        let ended = self.round.take_if(|round| round.is_finished());
-        for (path, result) in ended
-            .and_then(|round| round.join().ok())
-            .unwrap_or_default()
-        {
+        let ended = self.rounds.extract_if(.., |(_, round)| round.is_finished());
+        for (path, result) in ended.flat_map(|(_, round)| round.join().unwrap_or_default()) {
             let Some(disk) = disks
                 .iter_mut()
                 .find(|disk| disk.is_probed && disk.path == path)
@@ -114,7 +117,9 @@ impl Hardware {
 
     fn begin_round(&mut self, disks: &mut [&mut Watched], is_strained: bool) {
         disks.sort_by_key(|disk| disk.probed_at);
-        let probed = disks.iter().filter(|disk| disk.is_probed);
+        let probed = disks
+            .iter()
+            .filter(|disk| disk.is_probed && !disk.probe.is_running());
         let (failed, mut others): (Vec<_>, Vec<_>) =
             probed.partition(|disk| disk.health.has_failed_probes());
         others.truncate(if is_strained {
@@ -128,8 +133,13 @@ impl Hardware {
                 .chain(&others)
                 .map(|disk| (disk.path.clone(), disk.probe.clone())),
         );
-        if !due.is_empty() {
-            self.round = spawn_named("disk-probe", STACK_LEN, move || run_round(due)).ok();
+        let is_well = failed.is_empty() && self.rounds.is_empty();
+        for due in due
+            .chunks(if is_well { usize::MAX } else { 1 })
+            .map(<[_]>::to_vec)
+        {
+            let round = spawn_named("disk-probe", STACK_LEN, move || run_round(due));
+            self.rounds.extend(round.map(|round| (clock::now(), round)));
         }
     }
 }
