@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::Snapshot;
 use replicator::types::{ResourceId, Role, View};
 
@@ -17,6 +18,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::daemon::state::workload_handle::WorkloadHandle;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
+use twinblk_host::wait::Timeout;
 
 /// Each method reads the board anew, so none may be called while that is locked, except those for names and ids.
 #[derive(Clone, Copy)]
@@ -107,6 +109,26 @@ impl<'a> Local<'a> {
 
     pub(crate) fn is_primary(self) -> bool {
         self.engine(|engine| engine.role == Role::Primary)
+    }
+
+    /// Refuses to leave the guests to a peer whose disk has died while it was idle, and which is still in sync.
+    pub(crate) fn check_peer_disk(self, what: &str) -> Result<(), ErrorReport> {
+        let mut ailment = None;
+        // The peer's report outlasts the end of a fault for a moment.
+        self.board.wait(Timeout::Peer.get(), |board| {
+            let state = board.controller_state(self.id());
+            let state = state.filter(|state| state.activated && state.move_blocker.is_none());
+            ailment = state.and_then(|state| state.peer_disk);
+            ailment.is_none().then_some(())
+        });
+        ailment.map_or(Ok(()), |ailment| {
+            let why = format!("the disk of {} {ailment}", self.peer_name());
+            let next = format!(
+                "repair or replace that disk first: twinadm status {}",
+                self.name()
+            );
+            Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why).next(next))
+        })
     }
 
     /// The clients that are connected now.

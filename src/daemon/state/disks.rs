@@ -1,8 +1,11 @@
 //! What the board knows about the health of this host's disks.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
 use replicator::admin::{DiskSpeed, Problem};
 use replicator::io::probe::DiskProbe;
-use replicator::types::VolumeId;
+use replicator::types::{Ailment, ResourceId, VolumeId};
 
 /// For the disk of each volume, and for separate metadata (`None`).
 pub(crate) type DiskProbes = Vec<(Option<VolumeId>, DiskProbe)>;
@@ -12,6 +15,10 @@ pub(crate) type DiskProbes = Vec<(Option<VolumeId>, DiskProbe)>;
 pub(crate) struct DiskReport {
     pub(crate) speeds: Vec<DiskSpeed>,
     pub(crate) problems: Vec<Problem>,
+    /// The attached replicas that have a dead disk.
+    pub(crate) dead: BTreeMap<ResourceId, Ailment>,
+    /// A disk whose probe has had no answer for a whole window.
+    pub(crate) silent: Option<PathBuf>,
 }
 
 impl DiskReport {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use replicator::engine::HeldReason;
-use replicator::types::{Ailment, DiskError, Instant};
+use replicator::types::{Ailment, DiskError, Instant, Role};
 
 use super::shard_snapshot::ShardSnapshot;
 use crate::daemon::state::board::BoardState;
@@ -15,7 +15,12 @@ const STORE_HANGS_AFTER: Duration = Duration::from_secs(10);
 /// The state of this node's disks.
 pub(crate) fn of(board: &BoardState, now: Instant) -> Health {
     let replicas = board.resources.iter().filter_map(|(id, known)| {
-        let ailment = of_replica(known.shard.as_ref()?)?;
+        let shard = known.shard.as_ref()?;
+        let probed = board
+            .disks
+            .as_ref()
+            .filter(|_| shard.engine.role == Role::Secondary);
+        let ailment = of_replica(shard).or_else(|| probed?.dead.get(id).copied())?;
         Some((*id, ailment))
     });
     let failed = board.store_error.as_ref().map(|_| Ailment::Fails);

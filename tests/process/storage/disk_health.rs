@@ -124,8 +124,12 @@ fn idle_disks_that_fail_or_hang_are_problems_on_both_hosts_until_they_are_repair
         .ok();
     wait_on_both(&cluster, B, DEAD, "the disk of volume 0 on kvm-b");
     wait_on_both(&cluster, A, DEAD, "has not answered a test read");
+    assert_contains!(cluster.adm(A, &["reexec"]).stderr, "have not ended");
     meta_of_a.heal();
     cluster.wait_no_problem(A, DEAD);
+    for words in [&["detach", RES][..], &["move", RES, "kvm-b"]] {
+        assert_contains!(cluster.adm(A, words).stderr, "the disk of kvm-b");
+    }
 
     let pool = cluster.dir.join("pool");
     fs::create_dir(&pool).unwrap();

@@ -2,8 +2,8 @@
 //! covers the disks of the node's replicas, and that of its *voter store*, where it records its failover votes.
 //!
 //! A node whose disk hangs answers beacons like a healthy one. Without this report, the others would learn that the
-//! arbitrator cannot record a vote only when a failover needs it. The report is only shown to operators: no decision
-//! depends on it.
+//! arbitrator cannot record a vote only when a failover needs it. No decision of the controller depends on the
+//! report: the daemon shows it, and refuses planned moves to a dead disk.
 
 use replicator::types::{Ailment, ResourceId};
 

@@ -203,6 +203,12 @@ impl DiskHealth {
         }
     }
 
+    /// Whether a probe has waited throughout the last window.
+    #[must_use]
+    pub fn is_silent(&self) -> bool {
+        self.silent_windows > 0
+    }
+
     /// The last speed of such requests, unless that is stale.
     #[must_use]
     pub fn recent(&self, kind: RequestKind) -> Option<Speed> {

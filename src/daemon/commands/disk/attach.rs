@@ -297,6 +297,7 @@ fn leave_guests_to_peer(
             .next(format!("twinadm wait-sync {name}"))
             .next(format!("then: {again}")));
     }
+    local.check_peer_disk(&what)?;
     let _hurried = let_peer_catch_up(local, shards, &again, deadline.left())?;
     shards.admin(local.resource, AdminRequest::Leave);
     let peer = local.settings.peer();

@@ -226,7 +226,9 @@ fn check_no_migration(settings: &Settings, board: &Board) -> Result<(), ErrorRep
 /// Refuses while a disk hangs. The new program begins only when the last operation of this one has ended, so no
 /// client here would be served until that disk answers.
 fn check_disks(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
-    let Some(disk) = hanging_disk(settings, board) else {
+    let probed =
+        board.read(|board| Some(board.disks.as_ref()?.silent.as_ref()?.display().to_string()));
+    let Some(disk) = hanging_disk(settings, board).or(probed) else {
         return Ok(());
     };
     let why = format!(

@@ -435,6 +435,7 @@ fn check_movable(
     quorum: &QuorumHandle,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
+    local.check_peer_disk(&format!("{} stays on {}", local.name(), local.node_name()))?;
     if local.resource.guest.is_none() {
         return Ok(());
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use replicator::admin::{Code, DiskSpeed, Problem};
 use replicator::types::disk_meter::RequestKind;
+use replicator::types::{Ailment, ResourceId};
 use twinblk_control::policy::disk_health::{Slowness, Verdict};
 use twinblk_host::disk_load::Backing;
 
@@ -21,6 +22,17 @@ pub(super) fn report(settings: &Settings, disks: &[Watched]) -> DiskReport {
                 .into_iter()
                 .filter_map(|kind| speed(disk, kind)),
         );
+        let ailment = match disk.health.verdict() {
+            Some(Verdict::Fails(_)) => Some(Ailment::Fails),
+            Some(Verdict::Hangs(_)) => Some(Ailment::Hangs),
+            Some(Verdict::Slow(_)) | None => None,
+        };
+        report
+            .dead
+            .extend(disk.part.labels().0.map(ResourceId::of_name).zip(ailment));
+        if disk.health.is_silent() {
+            report.silent = Some(disk.path.clone());
+        }
         // The parts of a resource on the same hardware have one cause and one remedy.
         if let Some(verdict) = disk.health.verdict()
             && told.insert((
