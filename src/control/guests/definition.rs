@@ -12,6 +12,7 @@
 
 mod connections;
 mod edit;
+mod freezing;
 mod inventory;
 pub mod isolated;
 pub mod needs;
@@ -25,6 +26,7 @@ pub use self::edit::{
     allows_snapshots, vhost_user_obstacle, with_backing, with_shared_memory, with_snapshots,
     with_volume_path, without_address, without_encryption,
 };
+pub use self::freezing::freeze_obstacle;
 pub use self::inventory::{Inventory, LocalDevice, Mirror, WritableDisk};
 pub use self::state_files::{StateFiles, UnsupportedState, nvram_template, state_files};
 pub use self::xml::{LEN_MAX, XmlError, escaped};

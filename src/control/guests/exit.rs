@@ -45,6 +45,8 @@ pub enum Kill {
     Crashed,
     /// The lease expired, so the peer could start the guest.
     LeaseOver,
+    /// It was frozen without a lease for as long as `freeze-limit` allows.
+    FreezeLimit,
     /// The host was suspended, which voids the lease.
     Suspended,
     /// This node has not served the guest's disks for all the time that the guest ran.
@@ -82,6 +84,7 @@ impl Exit {
             // These processes were no running guest.
             Self::Killed(Kill::Crashed | Kill::Abandoned) => false,
             Self::Killed(Timeout | ClusterStop | LeaseOver | Suspended | Superseded | Lossy)
+            | Self::Killed(Kill::FreezeLimit)
             | Self::Late
             | Self::Shutdown
             | Self::Destroyed

@@ -3,7 +3,7 @@
 //!
 //! For example, this node takes over from a dead peer. The machine waits until the old guest must have ended, and then
 //! emits `Create` (paused), `Guard` and `Resume`. If this node is later cut off and its lease expires, the machine
-//! emits `Freeze` and then `Kill`.
+//! emits `Freeze`, and then `Kill` unless the freeze is confirmed.
 //!
 //! The machine does no I/O, and is level-triggered: each input replaces an older fact, and [`Guest::drive`] then
 //! compares the actual state with the wanted one and appends *orders* for the daemon to carry out. The hypervisor gets
@@ -522,9 +522,10 @@ impl Guest {
             // The target process of an unfinished migration never was this node's guest.
             return;
         }
+        let kill = self.authority.lease_kill(self.now);
+        self.authority.set_freeze_confirmed(false);
         let is_fenced = self.authority.is_past_kill_deadline(self.now);
-        self.exits
-            .note_gone(self.now, is_fenced.then_some(Kill::LeaseOver));
+        self.exits.note_gone(self.now, is_fenced.then_some(kill));
         if process.demand() == Some(Demand::Replace) {
             return self.request_start();
         }
@@ -562,7 +563,7 @@ impl Guest {
                 process.note_guard(now, result)
             }
             (Order::Resume, result, Some(process)) => {
-                process.note_resume(now);
+                process.note_resume(now, result.is_err() && self.probe.is_unresponsive());
                 if result.is_ok() && process.runs() {
                     self.starts.succeed();
                 }
@@ -615,7 +616,9 @@ impl Guest {
         self.follow_exits();
         self.drive_restart(out);
         self.drive_signals(out);
-        if self.orders.is_idle() {
+        if self.stays_frozen() {
+            self.drive_frozen(out);
+        } else if self.orders.is_idle() {
             match self.stopping.stop() {
                 Stop::No => self.drive_run(out),
                 // It needs its guardian for as long as it runs here.
@@ -623,7 +626,7 @@ impl Guest {
                 _ => self.drive_stop(out),
             }
         }
-        if self.orders.is_idle() {
+        if self.orders.is_idle() && !self.stays_frozen() {
             self.drive_probes(out);
         }
         if cfg!(debug_assertions) {
@@ -687,13 +690,30 @@ impl Guest {
         }
         if let Some(process) = &mut self.process {
             let must_freeze = self.authority.must_freeze(self.now) && !process.is_foreign();
-            // A guest that the previous daemon process froze may have been replaced on the peer by now.
-            let may_thaw = self.authority.is_primary() || process.is_foreign();
+            // Until this node serves with a lease, the guest may have been replaced on the peer (G3).
+            let may_thaw = self.authority.is_serving(self.now) || process.is_foreign();
             if (must_freeze || may_thaw)
                 && let Some(order) = process.set_frozen(must_freeze)
             {
                 self.orders.signal(order, out);
             }
+        }
+    }
+
+    /// Stands in for the orders to a frozen guest, whose QEMU answers nothing.
+    fn drive_frozen(&mut self, out: &mut Vec<(OrderId, Order)>) {
+        self.conditions.probe_after = None;
+        // A warden that is started meanwhile takes no guest without a lease, so the guest is guarded anew.
+        if let Some(process) = &mut self.process {
+            process.note_probe(self.now, None, Some(false));
+        }
+        // QEMU's reconnect delay may run out meanwhile, so that the guest pauses as soon as it is thawed.
+        self.probe.note_reconnect();
+        if self
+            .stopping
+            .must_kill_frozen(self.now, &self.settings.on_demote)
+        {
+            self.kill(KillReason::Forced, out);
         }
     }
 

@@ -3,7 +3,7 @@
 //!
 //! The invariant is that a guest's processors never run on both hosts at once. The Primary, the node that serves the
 //! disks, holds a *lease*: its peer's promise not to take over for a short time. If host A is cut off, its lease
-//! expires, and host B takes over. A must have killed its guest before B starts it, and the two cannot talk. So both
+//! expires, and host B takes over. A must have halted its guest before B starts it, and the two cannot talk. So both
 //! keep the deadlines of [`GuestTiming`], which derive from the *start delay* (1 s by default):
 //!
 //! ```text
@@ -15,6 +15,8 @@
 //! gone within the start delay of the end of the lease plus that time, and no takeover comes before the end of the
 //! lease plus that time. The new Primary skips the delay if the guest is known to have ended, and may also have to wait
 //! for a fence agent to power the other host off ([`Fence`]).
+//!
+//! A guest whose freeze is confirmed counts as gone, and is killed only once it has been replaced ([`freeze`]).
 //!
 //! The daemon may hang or die, so each guest also has a *guardian*: a process that knows only the end of the lease and
 //! the guest's process, and keeps the old Primary's deadlines. A guest is therefore created paused, given its guardian,
@@ -30,6 +32,7 @@ pub mod definition;
 pub mod exit;
 mod facts;
 mod failed_start;
+pub mod freeze;
 mod machine;
 #[cfg(test)]
 mod pair;

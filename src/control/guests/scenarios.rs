@@ -23,6 +23,7 @@ const SECOND: Duration = Duration::from_secs(1);
 mod conditions;
 mod exits;
 mod fencing;
+mod freezing;
 mod migrating;
 mod pausing;
 mod restarting;

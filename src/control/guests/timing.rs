@@ -4,7 +4,7 @@
 //! short time. The guest may outlive the lease by at most the *start delay*, and a node that takes over waits that long
 //! before it starts the guest. For example, the default lease is 2.5 s and the start delay 1 s. A Primary that is cut
 //! off freezes its guest 0.25 s after the lease has expired and kills it after 0.5 s, while the peer starts the guest
-//! just over 1 s after its takeover.
+//! just over 1 s after its takeover. Only a confirmed freeze spares the guest that kill (`freeze.rs`).
 
 use core::time::Duration;
 

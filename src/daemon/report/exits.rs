@@ -17,6 +17,7 @@ pub(crate) fn kill_reason(kill: Kill) -> &'static str {
         Kill::ClusterStop => "it still ran at the deadline of `cluster stop`",
         Kill::Crashed => "it had crashed, and could not shut down",
         Kill::LeaseOver => "the lease had expired, so the other host could take over",
+        Kill::FreezeLimit => "it was frozen without a lease for as long as `freeze-limit` allows",
         Kill::Suspended => "the host was suspended, which voids its lease",
         Kill::Superseded => "a newer view has taken its disks from this host",
         Kill::Lossy => "the view is lossy, so its disks may lack writes that it had made",

@@ -11,6 +11,8 @@
 //! to have ended, and may also have to wait for a fence agent to power the other host off
 //! (docs/dev/design.md#fence-agents).
 //!
+//! The kill is postponed, up to a limit, while the guardian confirms that it has frozen the guest (G1, G4).
+//!
 //! Invariant: waiting for a fence agent ([`Fence::Owed`]) only keeps a guest from being created. It never shortens the
 //! start delay, and a guest that already exists here is managed as usual.
 
@@ -18,6 +20,7 @@ use core::time::Duration;
 
 use replicator::types::Instant;
 
+use crate::guests::exit::Kill;
 use crate::guests::facts::{
     ActivationFacts, Fence, KillReason, PrimaryChange, ResourceRole, State,
 };
@@ -39,6 +42,11 @@ pub(super) struct Authority {
     /// When a role update last found the previous lease expired beyond the kill deadline. That update may have renewed
     /// the lease, but if the daemon was suspended meanwhile, the guardian has killed the process of that time.
     missed_kill_deadline_at: Option<Instant>,
+    /// How long after its lease a guest may stay frozen.
+    freeze_limit: Duration,
+    is_freeze_confirmed: bool,
+    /// The end of the lease with which the confirmed freeze began.
+    frozen_since: Option<Instant>,
     fence: Fence,
     /// Earliest time at which the guest may run: the end of the start delay.
     start_delay_end: Instant,
@@ -53,6 +61,9 @@ impl Authority {
             newest_activation: 0,
             lease_end: None,
             missed_kill_deadline_at: None,
+            freeze_limit: Duration::ZERO,
+            is_freeze_confirmed: false,
+            frozen_since: None,
             fence: Fence::Bound,
             start_delay_end: now,
         }
@@ -66,6 +77,9 @@ impl Authority {
             if before.is_some() {
                 self.role_since = now;
             }
+            self.frozen_since = self
+                .frozen_since
+                .or(self.lease_end.filter(|_| self.is_spared()));
             return None;
         };
         let begins = before.is_none_or(|previous| previous.number != activation.number);
@@ -79,6 +93,12 @@ impl Authority {
         } else if self.is_past_kill_deadline(now) {
             self.missed_kill_deadline_at = Some(now);
         }
+        self.frozen_since = match self.is_serving(now) {
+            true => None,
+            false => self.frozen_since.or(activation
+                .lease
+                .filter(|end| self.is_spared() && *end <= now)),
+        };
         self.lease_end = activation.lease;
         self.start_delay_end = match self.fence {
             Fence::Bound => self.start_delay_end,
@@ -92,6 +112,28 @@ impl Authority {
     /// Takes effect with the next [`Self::set_role`].
     pub(super) fn set_fence(&mut self, fence: &Fence) {
         self.fence.clone_from(fence);
+    }
+
+    pub(super) fn set_freeze_limit(&mut self, limit: Duration) {
+        self.freeze_limit = limit;
+    }
+
+    pub(super) fn set_freeze_confirmed(&mut self, is_confirmed: bool) {
+        self.is_freeze_confirmed = is_confirmed;
+    }
+
+    /// Whether the guest may outlive its lease, because it cannot run.
+    pub(super) fn is_spared(&self) -> bool {
+        self.is_freeze_confirmed && !self.freeze_limit.is_zero()
+    }
+
+    /// Why a guest that is past its kill deadline ends.
+    pub(super) fn lease_kill(&self, now: Instant) -> Kill {
+        let was_spared = self.is_spared() || self.frozen_since.is_some();
+        match was_spared && self.limit_at().is_some_and(|at| now >= at) {
+            true => Kill::FreezeLimit,
+            false => Kill::LeaseOver,
+        }
     }
 
     /// Notes that the guest has a new process, which no earlier deadline can have killed.
@@ -176,11 +218,19 @@ impl Authority {
     }
 
     pub(super) fn must_freeze(&self, now: Instant) -> bool {
-        self.freeze_at().is_some_and(|at| now >= at)
+        self.freeze_at().is_some_and(|at| now >= at) || self.is_spared() && !self.is_serving(now)
     }
 
     fn kill_at(&self) -> Option<Instant> {
-        self.lease_end.map(|at| at.plus(self.timing.kill_after))
+        match self.is_spared() {
+            true => self.limit_at(),
+            false => self.lease_end.map(|at| at.plus(self.timing.kill_after)),
+        }
+    }
+
+    fn limit_at(&self) -> Option<Instant> {
+        let since = self.frozen_since.or(self.lease_end)?;
+        Some(since.plus(self.freeze_limit.max(self.timing.kill_after)))
     }
 
     /// When the guest is frozen. The delay counts from when I/O stopped being served: the end of the lease or of the

@@ -133,7 +133,7 @@ pub(super) fn alive(guest: &Guest) -> Option<Alive> {
 pub(super) fn kill_cause(guest: &Guest, process: &Process, why: KillReason) -> Kill {
     let is_lossy = guest.authority.activation().is_some_and(|it| it.lossy);
     match (why, process.condition(guest.now)) {
-        (KillReason::LeaseOver, _) => Kill::LeaseOver,
+        (KillReason::LeaseOver, _) => guest.authority.lease_kill(guest.now),
         (KillReason::Superseded, _) if is_lossy => Kill::Lossy,
         (KillReason::Superseded, _) => Kill::Superseded,
         (KillReason::Abandoned, _) => Kill::Abandoned,

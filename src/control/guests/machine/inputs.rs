@@ -3,6 +3,8 @@
 //! For example, `twinadm stop` sets a [`Hold`], so that the machine does not start the guest again. These inputs are a
 //! trait because [`Guest`] is a released type: its own public methods can never change, while these can.
 
+use core::time::Duration;
+
 use super::process::{Demand, Process};
 use super::{Guest, GuestSettings};
 use crate::guests::condition::{Action, Condition, Treatment, treatment};
@@ -61,6 +63,17 @@ pub trait GuestInputs {
     /// Notes that the guest was added to the configuration while the peer is Primary. A process that already exists
     /// here has never been managed by this node, and is left alone. Call this before any other input.
     fn note_added_elsewhere(&mut self);
+
+    /// Sets for how long after its lease the guest may stay frozen. It is zero at first, which spares no guest. Takes
+    /// effect with the next [`Guest::handle_role`].
+    fn set_freeze_limit(&mut self, limit: Duration);
+
+    /// Sets whether the guardian is known to keep the guest frozen. Call this before each handler, with a fact that is
+    /// no older than the handler's time.
+    fn set_freeze_confirmed(&mut self, is_confirmed: bool);
+
+    /// Whether the guardian may let the process run under the lease of the last [`Guest::handle_role`] (G3).
+    fn may_continue(&self) -> bool;
 
     /// Sets whether it has to wait for guests that it depends on. Takes effect with the next [`Guest::handle_role`].
     fn set_held(&mut self, waits_for_dependencies: bool);
@@ -167,6 +180,19 @@ impl GuestInputs for Guest {
 
     fn note_added_elsewhere(&mut self) {
         self.conditions.added_elsewhere = true;
+    }
+
+    fn set_freeze_limit(&mut self, limit: Duration) {
+        self.authority.set_freeze_limit(limit);
+    }
+
+    fn set_freeze_confirmed(&mut self, is_confirmed: bool) {
+        self.authority.set_freeze_confirmed(is_confirmed);
+    }
+
+    fn may_continue(&self) -> bool {
+        let is_current = |process: &Process| process.killed().is_none();
+        self.authority.is_serving(self.now) && self.process.as_ref().is_some_and(is_current)
     }
 
     fn set_held(&mut self, waits_for_dependencies: bool) {

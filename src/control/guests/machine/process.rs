@@ -333,8 +333,9 @@ impl Process {
         }
     }
 
-    /// Notes that the order to resume it has ended.
-    pub(super) fn note_resume(&mut self, now: Instant) {
+    /// Notes that the order to resume it has ended. One that `was_lost` on a silent hypervisor says nothing of the disk.
+    pub(super) fn note_resume(&mut self, now: Instant, was_lost: bool) {
+        self.io_tries.0 = self.io_tries.0.saturating_sub(was_lost.into());
         self.demand.take_if(|demand| *demand == Demand::Resume);
         self.pause_until = now.plus(RECHECK_INTERVAL);
     }

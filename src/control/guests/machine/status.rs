@@ -119,6 +119,11 @@ impl Guest {
             }
             _ if process.has_departed() => State::Off,
             _ if process.is_incoming() => State::Incoming,
+            (_, Stop::KeptOff | Stop::Wished | Stop::Asked)
+                if self.stays_frozen() && self.stopping.has_failed() =>
+            {
+                State::StopFailed
+            }
             _ if process.is_frozen() => State::Frozen,
             (_, Stop::Migrates) => State::Migrating,
             (_, Stop::KeptOff | Stop::Wished | Stop::Asked | Stop::Forced)
@@ -132,6 +137,12 @@ impl Guest {
             _ if self.is_created_early() && self.now < until => State::WaitingForFence { until },
             _ => process.state(self.now, self.probe.disk_mismatch()),
         }
+    }
+
+    /// Whether the guest's freeze is confirmed, and it is neither thawed nor killed yet.
+    pub(super) fn stays_frozen(&self) -> bool {
+        let waits = |process: &Process| process.is_frozen() && process.killed().is_none();
+        self.authority.is_spared() && self.process.as_ref().is_some_and(waits)
     }
 
     /// The state that has to survive a restart of the daemon.

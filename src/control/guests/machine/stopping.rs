@@ -217,6 +217,17 @@ impl Stopping {
         }
     }
 
+    /// Lets the steps pass for a frozen guest, which may still be thawed in time to shut down. Returns whether they have
+    /// come to force.
+    pub(super) fn must_kill_frozen(&mut self, now: Instant, steps: &[StopStep]) -> bool {
+        self.failed |= self.stop == Stop::KeptOff;
+        self.awaits_end()
+            && matches!(
+                self.next_step(now, steps, true),
+                Some(Action::Destroy | Action::Kill)
+            )
+    }
+
     /// Goes through the steps. `is_halted` says that the guest has to be resumed or woken before it can shut down.
     fn next_step(&mut self, now: Instant, steps: &[StopStep], is_halted: bool) -> Option<Action> {
         match (steps.get(self.step), self.step_deadline) {

@@ -1,0 +1,80 @@
+//! Finds the devices in a guest's libvirt domain XML that a freeze of its QEMU does not halt, or that the other host
+//! needs. For example, a network card that DPDK serves goes on sending from the guest's memory.
+
+use roxmltree::Node;
+
+use super::Source;
+use super::xml::{child, read, target_of};
+use crate::guests::freeze::FreezeObstacle;
+
+/// What keeps a guest with this definition from staying frozen without a lease.
+#[must_use]
+pub fn freeze_obstacle(domain: &str) -> Option<FreezeObstacle> {
+    read(domain, |tree| tree.all_elements().find_map(obstacle_of))
+        .unwrap_or(Some(FreezeObstacle::Unknown))
+}
+
+fn obstacle_of<'a>(device: Node<'a, 'a>) -> Option<FreezeObstacle> {
+    use FreezeObstacle::{Device, SharedStorage};
+    device
+        .parent()
+        .filter(|parent| parent.has_tag_name("devices"))?;
+    match (
+        device.tag_name().name(),
+        device.attribute("type").unwrap_or_default(),
+    ) {
+        (name @ "hostdev", kind)
+        | (name @ "interface", kind @ ("hostdev" | "vdpa" | "vhostuser")) => {
+            Some(Device(format!("<{name} type='{kind}'>")))
+        }
+        ("lease", _) => Some(SharedStorage("<lease>".to_owned())),
+        ("disk", kind) if child(device, "readonly").is_none() => {
+            let source = child(device, "source").and_then(Source::of);
+            let is_volume = matches!(
+                source,
+                Some(Source::Export {
+                    socket: Some(_),
+                    ..
+                })
+            );
+            let is_shared = matches!(kind, "network" | "vhostuser")
+                || child(device, "shareable").is_some()
+                || device.attribute("device") == Some("lun");
+            let target = target_of(device).unwrap_or("a disk");
+            (is_shared && !is_volume).then(|| SharedStorage(target.to_owned()))
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passed_through_devices_and_foreign_shared_disks_are_obstacles() {
+        let found = |device: &str| {
+            freeze_obstacle(&format!("<domain><devices>{device}</devices></domain>"))
+        };
+        for device in [
+            "<hostdev type='pci'/>",
+            "<interface type='vhostuser'/>",
+            "<lease/>",
+            "<disk type='network'><source protocol='rbd' name='a/b'/></disk>",
+            "<disk type='block'><source dev='/dev/sdb'/><shareable/></disk>",
+            "<damaged",
+        ] {
+            assert!(found(device).is_some(), "{device}");
+        }
+        for device in [
+            "<interface type='bridge'/>",
+            "<disk type='network'><source protocol='nbd' name='web'><host socket='/run/web.sock'/></source></disk>",
+            "<disk type='vhostuser'><source type='unix' path='/run/twinblk/vhost/web.sock'/></disk>",
+            "<disk type='network'><source protocol='https' name='a.iso'/><readonly/></disk>",
+            "<disk type='file'><source file='/srv/swap.img'/></disk>",
+        ] {
+            assert_eq!(found(device), None, "{device}");
+        }
+        assert_eq!(freeze_obstacle("/run/web.sock"), None, "without libvirt");
+    }
+}
