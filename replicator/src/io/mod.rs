@@ -22,6 +22,8 @@ pub mod op;
 pub mod pidfd;
 pub mod portable;
 pub mod probe;
+#[doc(hidden)]
+pub mod ptrace;
 pub mod realtime;
 pub mod ring;
 pub mod send_batch;

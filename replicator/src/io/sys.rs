@@ -76,6 +76,26 @@ pub(super) fn read_nowait(file: &impl AsFd, buf: &mut [u8]) -> Result<usize, Err
     Ok(usize::try_from(count).unwrap_or(0))
 }
 
+/// The requests of ptrace(2) that touch no memory.
+#[derive(Clone, Copy)]
+pub(super) enum Trace {
+    Seize,
+    Interrupt,
+    Detach,
+}
+
+/// Makes such a request; `data` has its options or its signal.
+pub(super) fn ptrace(request: Trace, thread: i32, data: libc::c_int) -> Result<(), Errno> {
+    let request = match request {
+        Trace::Seize => libc::PTRACE_SEIZE,
+        Trace::Interrupt => libc::PTRACE_INTERRUPT,
+        Trace::Detach => libc::PTRACE_DETACH,
+    };
+    // SAFETY: these requests take no address, and read `data` as a number.
+    let result = unsafe { libc::ptrace(request, thread, 0_usize, libc::c_long::from(data)) };
+    Errno::result(result).map(drop)
+}
+
 /// Size of a block device in bytes.
 pub(super) fn block_device_len(device: &impl AsFd) -> Result<u64, Errno> {
     let mut len = 0_u64;
