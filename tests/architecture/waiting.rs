@@ -18,6 +18,7 @@ const OWN_TIMES: &[&str] = &[
     // Leases, and what enforces them.
     "src/daemon/quorum/beacon/",
     "src/daemon/workloads/guardian.rs",
+    "src/daemon/workloads/tracer.rs",
     "src/daemon/workloads/watchdog/",
     // Bounds on clients that are not authenticated yet.
     "src/daemon/rpc/control_socket.rs",

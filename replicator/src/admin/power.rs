@@ -57,6 +57,12 @@ pub struct WorkloadStatus {
     pub why: Option<String>,
     /// It stays off until `twinadm start`.
     pub stopped: bool,
+    /// How long a guest may stay frozen without a lease. Absent unless its process is on the reporting host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freeze_limit_seconds: Option<u64>,
+    /// Why it cannot stay frozen, and would be killed instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub freeze_obstacle: Option<String>,
 }
 
 /// An operator's last `start` or `stop` of a workload. Of two, the greater one counts.

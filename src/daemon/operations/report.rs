@@ -58,7 +58,7 @@ pub(crate) fn with_operations(
     resource: Option<&str>,
 ) -> StatusReport {
     let mut report = StatusReport::from(status);
-    report.workloads = board.read(|board| workloads(&board.power, &report.status));
+    report.workloads = board.read(|board| workloads(board, &report.status));
     sort_in_start_order(&mut report.workloads, &settings.resources().all());
     let configured = settings.extensions().compression();
     report.compression = board.read(|board| compression(board, configured, &report.status));

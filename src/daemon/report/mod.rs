@@ -4,6 +4,7 @@ pub(crate) mod current;
 pub(crate) mod decisions;
 pub(crate) mod errors;
 pub(crate) mod exits;
+pub(crate) mod freezes;
 pub(crate) mod handshake;
 pub(crate) mod metrics;
 pub(crate) mod no_good_copy;

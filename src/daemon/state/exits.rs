@@ -1,6 +1,9 @@
-//! How the guest or service of a resource has ended on this node, for commands, `status` and notifications.
+//! How the guest or service of a resource has ended or was frozen on this node, for commands, `status` and notifications.
+
+use std::time::Duration;
 
 use twinblk_control::guests::exit::Exit;
+use twinblk_control::guests::freeze::FreezeObstacle;
 
 /// The exits of one guest or service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -11,6 +14,12 @@ pub(crate) struct ExitBoard {
     pub(crate) stays_off: Option<Exit>,
     /// The newest exit that the administrator is notified of.
     pub(crate) unexpected: Option<UnexpectedExit>,
+    /// How often it has continued after a freeze, since the daemon started.
+    pub(crate) thaws: u64,
+    /// How long it may stay frozen without a lease; `None` for a service, and without a process.
+    pub(crate) freeze_limit: Option<Duration>,
+    /// Why it would be killed instead.
+    pub(crate) freeze_obstacle: Option<FreezeObstacle>,
 }
 
 /// An exit for which [`Exit::is_unexpected`] holds.

@@ -22,6 +22,35 @@ const LINKS_MAX: usize = 4;
 /// The datagram that makes a guardian end, and leave its guest running.
 pub(crate) const RELEASE: &[u8] = b"release";
 
+/// What a guardian is told about its own guest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FreezeTerms {
+    /// How long the guest may stay frozen; `None` leaves that as it is.
+    pub(crate) limit: Option<Duration>,
+    /// The guest may run under the last lease that was sent, even if it is frozen (G2).
+    pub(crate) may_run: bool,
+}
+
+impl FreezeTerms {
+    /// A flag, and the limit in milliseconds. Older guardians ignore this, since it is shorter than a lease.
+    pub(crate) fn encode(self) -> [u8; 5] {
+        let millis = |limit: Duration| u32::try_from(limit.as_millis()).unwrap_or(u32::MAX - 1);
+        let mut bytes = [self.may_run.into(); 5];
+        bytes[1..].copy_from_slice(&self.limit.map_or(u32::MAX, millis).to_le_bytes());
+        bytes
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (flag, millis) = bytes.split_first()?;
+        let millis = u32::from_le_bytes(millis.try_into().ok()?);
+        let limit = (millis != u32::MAX).then(|| Duration::from_millis(millis.into()));
+        Some(Self {
+            limit,
+            may_run: *flag == 1,
+        })
+    }
+}
+
 /// The guardians of one resource.
 #[derive(Debug, Default)]
 pub(crate) struct GuardLinks {
@@ -52,11 +81,19 @@ struct Link {
     socket: UnixDatagram,
     /// The last value was refused, because the guardian does not run and its queue is full.
     missed: bool,
+    /// The terms that it has got since the last lease.
+    terms: Option<FreezeTerms>,
 }
 
 impl Link {
+    fn guest(&self) -> Option<ProcessId> {
+        let name = self.path.file_name()?.to_str()?;
+        process_in(name, name.rsplitn(4, '.').last()?)
+    }
+
     /// Tells the guardian until when its guest may run; returns whether there is a guardian.
     fn tell(&mut self, until: Instant, released: bool) -> bool {
+        self.terms = None;
         let send = |until: Instant| self.socket.send(&until.0.to_le_bytes());
         let sent = match released {
             // A guardian of version 0.1.0 ignores the release, and stays without a deadline.
@@ -92,6 +129,36 @@ impl GuardLinks {
         let released = state.released;
         state.links.retain_mut(|link| link.tell(until, released));
         true
+    }
+
+    /// Tells each guardian the terms of its guest, which were decided under the lease `until`. Returns `false`, and
+    /// tells nothing, if that is not the newest: the next lease may follow a takeover by the peer (G3).
+    pub(crate) fn set_terms(
+        &self,
+        until: Option<Instant>,
+        terms_of: impl Fn(ProcessId) -> FreezeTerms,
+    ) -> bool {
+        let mut state = self.state.lock();
+        let is_current = state.until == until;
+        if is_current && !state.released {
+            for link in state.links.iter_mut().filter(|link| !link.missed) {
+                if let Some(terms) = link.guest().map(&terms_of)
+                    && link.terms != Some(terms)
+                {
+                    link.terms = link.socket.send(&terms.encode()).ok().map(|_| terms);
+                }
+            }
+        }
+        is_current
+    }
+
+    /// Ends the guardians of `guest` other than the one at `path`. They are of an older version or timing, and would
+    /// kill the guest that it has frozen.
+    pub(crate) fn retire_others(&self, guest: ProcessId, path: &Path) {
+        self.state.lock().links.retain_mut(|link| {
+            let stays = link.path == path || link.guest() != Some(guest);
+            stays || link.tell(Instant::NEVER, true) && link.missed
+        });
     }
 
     /// Makes the guardians end without killing their guests, also one that is only being started. That holds until
@@ -165,6 +232,7 @@ impl GuardLinks {
             path: path.to_owned(),
             socket,
             missed: false,
+            terms: None,
         };
         if state
             .last_word()
@@ -181,7 +249,7 @@ impl GuardLinks {
 }
 
 /// Path of the socket of the guardian for this very process. `kill_after` is part of it, so that a guardian that was
-/// started under another timing is not used.
+/// started under another timing is not used. Its leading zero tells a guardian that can freeze from an older one.
 pub(crate) fn socket_of(
     dir: &Path,
     resource: &str,
@@ -190,7 +258,7 @@ pub(crate) fn socket_of(
 ) -> PathBuf {
     let ProcessId { pid, start } = process;
     let (name, after) = (name_of(resource), kill_after.as_millis());
-    dir.join(format!("{name}.{pid}.{start}.{after}"))
+    dir.join(format!("{name}.{pid}.{start}.0{after}"))
 }
 
 /// A resource's name, shortened for the paths of its guardians' sockets: the kernel takes up to 107 bytes.
@@ -325,6 +393,31 @@ mod tests {
         }
         links.find(&guardian.dir, "vm-web");
         assert_eq!(guardian.hears(), Instant(6));
+    }
+
+    #[test]
+    fn a_permit_is_sent_once_and_only_for_the_newest_lease() {
+        let guardian = Listening::new("links-terms");
+        let links = GuardLinks::default();
+        links.find(&guardian.dir, "vm-web");
+        let guest = ProcessId { pid: 7, start: 8 };
+        for (lease, limit) in [(5, None), (6, None), (7, Some(Duration::from_secs(600)))] {
+            let terms = |process| FreezeTerms {
+                limit,
+                may_run: process == guest,
+            };
+            links.set_until(Some(Instant(lease)));
+            let told =
+                [lease - 1, lease, lease].map(|at| links.set_terms(Some(Instant(at)), terms));
+            assert_eq!(told, [false, true, true]);
+            assert_eq!(guardian.hears(), Instant(lease));
+            let mut bytes = [0; 8];
+            let len = guardian.socket.recv(&mut bytes).unwrap();
+            assert_eq!(FreezeTerms::decode(&bytes[..len]), Some(terms(guest)));
+        }
+        links.retire_others(guest, &guardian.dir.join("vm-web.7.8.0500"));
+        assert_eq!(guardian.hears(), Instant::NEVER);
+        assert_eq!(guardian.socket.recv(&mut [0; 8]).unwrap(), RELEASE.len());
     }
 
     #[test]

@@ -19,13 +19,15 @@ use super::process::{Mark, hold};
 use super::stopped::Stopped;
 use super::supervisor::Finished;
 use super::watchdog::{Ward, Warden};
+use super::{freeze_obstacle, tracer};
 use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::guardian_links::{GuardLinks, guests_in, socket_of};
 use crate::daemon::state::newer_there::NewerThere;
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::definition::{Build, build_of, preserves_crash};
+use twinblk_control::guests::condition::{Condition, DomainStatus};
+use twinblk_control::guests::definition::{self, Build, build_of, preserves_crash};
+use twinblk_control::guests::freeze::FreezeObstacle;
 use twinblk_control::guests::{
     Bound, DomainState, Fault, Order, OrderId, PauseReason, ProcessId, Seen,
 };
@@ -61,6 +63,8 @@ pub(super) struct Driver {
     pub(super) condition: Option<Condition>,
     /// Whether the hypervisor has reset the guest after a panic, if it has answered the last probe.
     pub(super) was_reset: Option<bool>,
+    /// The hypervisor's last answer; `None` before the first probe.
+    pub(super) status: Option<Result<DomainStatus, Fault>>,
     pub(super) stopped: Stopped,
     pub(super) newer: Arc<NewerThere>,
     pub(super) room: SharedRoom,
@@ -75,6 +79,7 @@ pub(super) struct Inspection {
     /// The process that was checked; `None`: the definition for the next start.
     of: Option<ProcessId>,
     astray: Option<Fault>,
+    freeze_obstacle: Option<FreezeObstacle>,
 }
 
 impl Driver {
@@ -90,6 +95,10 @@ impl Driver {
             let result = self.contained(|it| it.carry_out(order));
             let looked = self.contained(|it| Ok(it.look(order == Order::Glance)));
             let (process, seen) = looked.unwrap_or_else(|fault| self.look_at_process(fault));
+            let freeze_obstacle = match &self.inspection {
+                Some(known) if known.of == seen.process => known.freeze_obstacle.clone(),
+                _ => Some(FreezeObstacle::Unknown),
+            };
             let finished = Finished::Job {
                 resource: self.id,
                 order: id,
@@ -100,6 +109,7 @@ impl Driver {
                 process,
                 build: self.build.clone(),
                 preserves_crash: self.preserves_crash,
+                freeze_obstacle,
                 failure: self.hypervisor.failure(),
             };
             if self.answers.push(finished).is_err() {
@@ -139,6 +149,9 @@ impl Driver {
             Order::Guard(process) => {
                 self.stopped.forget();
                 self.guard(process)
+            }
+            Order::Resume | Order::Shutdown if self.mark.is_stopped() => {
+                Err(Fault::Said("its QEMU is stopped by SIGSTOP".to_owned()))
             }
             Order::Resume if self.condition == Some(Condition::Suspended) => self.hypervisor.wake(),
             Order::Resume => self.hypervisor.resume(),
@@ -235,6 +248,10 @@ impl Driver {
             at,
             of: process,
             astray: astray.clone(),
+            freeze_obstacle: process.and_then(|id| {
+                definition::freeze_obstacle(definition)
+                    .or_else(|| freeze_obstacle::of_process(id.pid))
+            }),
         });
         astray
     }
@@ -272,14 +289,33 @@ impl Driver {
         (process.is_none() == is_off).then_some((answer, process))
     }
 
+    /// What stands in for the hypervisor's answer about a QEMU that cannot answer. A question would occupy one of
+    /// libvirt's few workers. The state machine orders no probe once it knows that its guest is frozen.
+    fn status_while_halted(&self) -> Option<Result<DomainStatus, Fault>> {
+        if self.status.is_some() {
+            return self.status.clone().filter(|_| self.mark.is_stopped());
+        }
+        let guests = guests_in(&self.guardians, &self.resource);
+        guests
+            .iter()
+            .any(|id| tracer::is_frozen(id.pid))
+            .then_some(Err(Fault::TimedOut))
+    }
+
     /// Checks the guest: first its state by the hypervisor, then its process by the kernel, which does not hang.
     /// `glances`: the hypervisor need not be asked if no guest has changed.
     fn look(&mut self, glances: bool) -> (Option<(ProcessId, PidFd)>, Seen) {
-        let glimpse = if glances { self.glance() } else { None };
+        let known = self.status_while_halted();
+        let is_halted = known.is_some();
+        let glimpse = if glances && !is_halted {
+            self.glance()
+        } else {
+            None
+        };
         let (status, answer, process) = match glimpse {
             Some((answer, process)) => (Ok(answer.status), Some(answer), process),
             None => {
-                let status = self.hypervisor.status();
+                let status = known.unwrap_or_else(|| self.hypervisor.status());
                 let process = self.mark.find().unwrap_or_else(|error| {
                     tracing::error!(%error, resource = self.resource, "processes cannot be examined");
                     None
@@ -287,6 +323,7 @@ impl Driver {
                 (status, None, process)
             }
         };
+        self.status = Some(status.clone());
         // The hypervisor may hang until the process has gone, or report the guest as off before.
         self.condition = match &process {
             Some((id, _)) if ProcessStat::of(id.pid).is_ok_and(|it| it.is_ending) => {
@@ -308,7 +345,7 @@ impl Driver {
         });
         let id = process.as_ref().map(|(id, _)| *id);
         // A hypervisor that does not answer is not asked more questions, and what it said last counts.
-        let astray = match domain.is_ok() {
+        let astray = match domain.is_ok() && !is_halted {
             true => self.astray(id, answer),
             false => {
                 let known = self.inspection.as_ref().filter(|it| it.of == id);
@@ -320,7 +357,9 @@ impl Driver {
         }
         let newer = self.newer_there().filter(|_| id.is_none());
         let disk_error = match domain {
-            Ok(DomainState::Paused(PauseReason::IoError)) => self.hypervisor.disk_error(),
+            Ok(DomainState::Paused(PauseReason::IoError)) if !is_halted => {
+                self.hypervisor.disk_error()
+            }
             _ => Ok(None),
         };
         let seen = Seen {
@@ -354,6 +393,9 @@ impl Driver {
 
     fn guard(&self, process: ProcessId) -> Result<(), Fault> {
         self.begin_guardian(process)?;
+        if !tracer::is_frozen(process.pid) {
+            self.links.retire_others(process, &self.socket_of(process));
+        }
         // This node is no longer active, and the guardian knows until when the guest may run.
         let Some(until) = self.links.until() else {
             return Ok(());
@@ -409,7 +451,6 @@ mod tests {
     use test_common::StandIn;
     use test_common::TestDir;
     use twinblk_control::guests::Ended;
-    use twinblk_control::guests::condition::DomainStatus;
     use twinblk_host::config::WatchdogMode;
 
     /// Counts the orders to create the guest.
@@ -479,6 +520,7 @@ mod tests {
             preserves_crash: false,
             condition: None,
             was_reset: None,
+            status: None,
             stopped: Stopped::new(guardians, "vm-web"),
             newer: Arc::default(),
             room: SharedRoom::default(),

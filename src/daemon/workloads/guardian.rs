@@ -1,9 +1,9 @@
-//! The guardian: a process that holds one guest and one deadline, and kills the guest when the
-//! deadline passes. It outlives the daemon, which may hang or die, and ends with the guest.
+//! The guardian: a process that holds one guest and one deadline, and freezes or kills the guest when the
+//! deadline passes ([`FreezeGuard`]). It outlives the daemon, which may hang or die, and ends with the guest.
 //!
 //! It knows nothing about views. Datagrams tell it until when the guest may run: eight bytes, little-endian
 //! nanoseconds of `CLOCK_MONOTONIC_RAW`. The newest one counts; all ones mean *for ever*. After [`RELEASE`]
-//! it ends, and its guest runs on.
+//! it ends, and its guest runs on unless it is frozen. [`FreezeTerms`] let it freeze the guest, and thaw it.
 //!
 //! If it has not run for a while, the newest may be missing: a full queue refuses it, and keeps the older ones. Then a
 //! guest whose lease seems over is only frozen, and killed if the daemon stays silent.
@@ -28,22 +28,24 @@ use replicator::io::clock::SuspendWatch;
 use replicator::io::pidfd::PidFd;
 use replicator::io::{clock, realtime};
 use replicator::types::Instant;
+use replicator::types::time::earliest;
 
 use super::freezer::Freezer;
 use super::kill_note::KillNote;
 use super::process;
 use super::service::RecordFile;
 use super::service::fence::ServiceFence;
+use super::tracer::Tracer;
 use crate::daemon::os::greeting::{NotReady, await_greeting};
 use crate::daemon::os::polling::poll_until;
-use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::program_pages;
 use crate::daemon::os::subprocess::name_process;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::daemon::report::exits::kill_reason;
-use crate::daemon::state::guardian_links::RELEASE;
+use crate::daemon::state::guardian_links::{FreezeTerms, RELEASE};
 use twinblk_control::guests::ProcessId;
 use twinblk_control::guests::exit::Kill;
+use twinblk_control::guests::freeze::{FreezeGuard, Verdict};
 
 /// First argument with which the daemon's program runs as a guardian.
 pub(crate) const GUARDIAN: &str = "--guardian";
@@ -154,7 +156,8 @@ fn guard(charge: &Charge) -> io::Result<()> {
     let guardians = charge.socket.parent().ok_or_else(gone)?;
     let record = RecordFile::new(guardians, &charge.name);
     let service = ServiceFence::of(record, charge.process);
-    // Before the memory is locked, which may leave no room for its thread.
+    // Before the memory is locked, which may leave no room for their threads.
+    let tracer = Tracer::start(charge.process)?;
     let freezer = Freezer::start(&charge.name, charge.process);
     // These make it react faster; without them it is as fast as any other process.
     if realtime::lock_memory().is_ok() {
@@ -167,10 +170,11 @@ fn guard(charge: &Charge) -> io::Result<()> {
         // Before it listens: if this process is stopped in between, it must listen again before it judges.
         let now = clock::now();
         guardian.listen(&socket, clock::now);
+        let was_confirmed = core::mem::replace(&mut guardian.is_confirmed, tracer.is_confirmed());
         if let Some(kill) = guardian.verdict(now, clock::suspended()) {
             // The source of a migration exits by itself, which may take longer than its lease lasts.
-            let was_exiting = service.is_none()
-                && ProcessStat::of(charge.process.pid).is_ok_and(|it| it.is_ending);
+            let was_exiting =
+                service.is_none() && process::is_dying(charge.process).unwrap_or(true);
             // Logged only after the kill, since the log may be slow.
             let (noun, result) = match &service {
                 Some(service) => ("service", service.halt(&guest).map_err(io::Error::other)),
@@ -195,6 +199,21 @@ fn guard(charge: &Charge) -> io::Result<()> {
                 });
             }
             guardian.killed = true;
+        } else if guardian.lease.is_freezing()
+            && (guardian.is_confirmed || now < guardian.lease.kill_at())
+        {
+            tracer.freeze();
+            if !guardian.is_confirmed {
+                // A thread that cgroup v1 has frozen can neither be taken over nor die.
+                freezer.note_signal(Signal::SIGCONT);
+            } else if !was_confirmed {
+                // This wakes nothing. But the kernel sends SIGHUP to a stopped child of the daemon if that dies.
+                guest.signal(Signal::SIGCONT).ok();
+                freezer.note_signal(Signal::SIGSTOP);
+            }
+        } else if !guardian.lease.is_freezing() && tracer.thaw(guardian.lease.until()) {
+            guardian.frozen = None;
+            continue;
         } else if let Some(signal) = guardian.freeze_or_thaw(now) {
             // Not logged: a slow log would keep it from guarding.
             guest.signal(signal).ok();
@@ -205,9 +224,14 @@ fn guard(charge: &Charge) -> io::Result<()> {
                 continue;
             }
         }
-        if guardian.released || wait(&socket, &guest, guardian.patience(clock::now())) {
+        let check = tracer.check_interval().filter(|_| !guardian.killed);
+        let patience = guardian.patience(now).min(check.unwrap_or(LOOK_EVERY));
+        if guardian.released || wait(&socket, &guest, now.plus(patience)) {
             fs::remove_file(&charge.socket).ok();
             freezer.finish();
+            if !guardian.lease.is_freezing() {
+                tracer.finish();
+            }
             let ended = service.filter(|_| guest.has_ended());
             if let Some(Err(error)) = ended.map(|it| it.finish()) {
                 complain(&format!("{}: {error}", charge.name));
@@ -230,20 +254,21 @@ fn listen(path: &Path) -> io::Result<UnixDatagram> {
     Ok(socket)
 }
 
-/// Waits for a datagram, the guest's end, or the end of `patience`; returns whether the guest has ended.
-fn wait(socket: &UnixDatagram, guest: &PidFd, patience: Duration) -> bool {
+/// Waits for a datagram, the guest's end, or the `deadline`; returns whether the guest has ended.
+fn wait(socket: &UnixDatagram, guest: &PidFd, deadline: Instant) -> bool {
     let mut fds = [socket.as_fd(), guest.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-    poll_until(&mut fds, Some(clock::now().plus(patience)));
+    poll_until(&mut fds, Some(deadline));
     guest.has_ended()
 }
 
 struct Guardian {
-    until: Instant,
-    kill_after: Duration,
+    lease: FreezeGuard,
+    /// The tracer has frozen the guest.
+    is_confirmed: bool,
     suspend: SuspendWatch,
     killed: bool,
     released: bool,
-    /// Whether its guest is frozen; `None`: a guardian that was killed may have frozen it.
+    /// Whether its guest has got SIGSTOP; `None`: a guardian that was killed may have frozen it.
     frozen: Option<bool>,
     /// Its guest is not killed earlier than this, unless the daemon says something.
     spared_until: Option<Instant>,
@@ -255,8 +280,8 @@ impl Guardian {
     fn new(until: Instant, kill_after: Duration, now: Instant) -> Self {
         let is_late = now >= until.plus(kill_after);
         Self {
-            until,
-            kill_after,
+            lease: FreezeGuard::new(until, kill_after),
+            is_confirmed: false,
             suspend: SuspendWatch::new(clock::suspended),
             killed: false,
             released: false,
@@ -266,14 +291,21 @@ impl Guardian {
     }
 
     /// Reads all messages. `now` is called after that: the daemon has its time from when the queue has room again.
-    fn listen(&mut self, socket: &UnixDatagram, now: impl FnOnce() -> Instant) {
+    fn listen(&mut self, socket: &UnixDatagram, now: impl Fn() -> Instant) {
         let mut bytes = [0; 8];
         let mut count = 0;
         while let Ok(len) = socket.recv(&mut bytes) {
             count += 1;
             if len == bytes.len() {
-                self.until = Instant(u64::from_le_bytes(bytes));
+                self.lease.renew(Instant(u64::from_le_bytes(bytes)));
                 self.spared_until = None;
+            } else if let Some(terms) = FreezeTerms::decode(&bytes[..len]) {
+                if let Some(limit) = terms.limit {
+                    self.lease.set_limit(limit);
+                }
+                if terms.may_run {
+                    self.lease.permit(now());
+                }
             }
             self.released = bytes[..len] == *RELEASE;
         }
@@ -282,32 +314,25 @@ impl Guardian {
         }
     }
 
-    /// When the guest is killed if nothing more is heard.
-    fn end(&self) -> Instant {
-        let end = self.until.plus(self.kill_after);
-        self.spared_until.map_or(end, |spared| end.max(spared))
-    }
-
     /// Why the guest must be killed now, if it must.
     fn verdict(&mut self, now: Instant, suspended: Duration) -> Option<Kill> {
         let slept = self.suspend.look(suspended).is_some();
-        if self.until == Instant::NEVER {
-            return None;
-        }
-        let over = now >= self.end();
-        match (self.killed, over, slept) {
-            (_, true, _) => Some(Kill::LeaseOver),
-            (true, _, _) | (_, _, true) => Some(Kill::Suspended),
-            _ => None,
+        let is_spared = self.spared_until.is_some_and(|until| now < until);
+        match self.lease.verdict(now, self.is_confirmed) {
+            Verdict::Kill(kill) if !is_spared => Some(kill),
+            // It may have been replaced, and nobody is left to find that out.
+            Verdict::Freeze if self.released => Some(Kill::LeaseOver),
+            _ if self.lease.until() == Instant::NEVER => None,
+            _ => (self.killed || slept).then_some(Kill::Suspended),
         }
     }
 
     /// The signal for a guest that need not be killed now, if it needs one. A guest that is spared is frozen when it
     /// would otherwise be killed: it may already run on the other host.
     fn freeze_or_thaw(&mut self, now: Instant) -> Option<Signal> {
-        let (freezes, signal) = if now >= self.until.plus(self.kill_after) {
+        let (freezes, signal) = if now >= self.lease.kill_at() {
             (true, Signal::SIGSTOP)
-        } else if now < self.until {
+        } else if now < self.lease.until() {
             (false, Signal::SIGCONT)
         } else {
             // The daemon, too, may have frozen a guest whose lease is over.
@@ -317,12 +342,9 @@ impl Guardian {
     }
 
     fn patience(&self, now: Instant) -> Duration {
-        let next = match (self.killed, self.frozen) {
-            (true, _) => return LOOK_EVERY,
-            (false, Some(true)) => self.end(),
-            (false, _) => self.until.plus(self.kill_after),
-        };
-        next.since(now).min(LOOK_EVERY)
+        let spared = self.spared_until.filter(|until| now < *until);
+        let next = earliest(self.lease.next_deadline(now), spared);
+        next.map_or(LOOK_EVERY, |at| at.since(now).min(LOOK_EVERY))
     }
 }
 
@@ -339,8 +361,8 @@ mod tests {
 
     fn guardian(until: Instant) -> Guardian {
         Guardian {
-            until,
-            kill_after: KILL_AFTER,
+            lease: FreezeGuard::new(until, KILL_AFTER),
+            is_confirmed: false,
             suspend: SuspendWatch::new(|| Duration::ZERO),
             killed: false,
             released: false,
@@ -356,7 +378,7 @@ mod tests {
         assert_eq!(guardian.verdict(end, Duration::ZERO), None);
         let late = end.plus(KILL_AFTER);
         assert!(guardian.patience(end) == KILL_AFTER);
-        guardian.until = late;
+        guardian.lease.renew(late);
         assert_eq!(guardian.verdict(late, Duration::ZERO), None);
         assert!(
             guardian
@@ -461,10 +483,21 @@ mod tests {
         assert_eq!(guardian.verdict(end, Duration::ZERO), None);
         assert_eq!(guardian.freeze_or_thaw(end), Some(Signal::SIGSTOP));
         // A lease that has ended by now lets nobody continue.
-        guardian.until = end;
+        guardian.lease.renew(end);
         assert_eq!(guardian.freeze_or_thaw(end), None);
-        guardian.until = end.plus(KILL_AFTER);
+        guardian.lease.renew(end.plus(KILL_AFTER));
         assert_eq!(guardian.freeze_or_thaw(end), Some(Signal::SIGCONT));
+    }
+
+    #[test]
+    fn a_frozen_guest_is_killed_by_its_release_and_by_a_suspension() {
+        for (released, slept, lives) in [(false, 0, true), (true, 0, false), (false, 9, false)] {
+            let mut guardian = guardian(Instant::ZERO);
+            guardian.lease.set_limit(60 * FIRST_WORD);
+            (guardian.is_confirmed, guardian.released) = (true, released);
+            let kill = guardian.verdict(Instant::ZERO.plus(FIRST_WORD), Duration::from_secs(slept));
+            assert_eq!(kill.is_none(), lives);
+        }
     }
 
     #[test]

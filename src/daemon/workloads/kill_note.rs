@@ -10,7 +10,12 @@ use twinblk_control::guests::ProcessId;
 use twinblk_control::guests::exit::Kill;
 
 /// The reasons that a guardian has, by their words in the file.
-const REASONS: [(&str, Kill); 2] = [("lease", Kill::LeaseOver), ("suspended", Kill::Suspended)];
+const REASONS: [(&str, Kill); 4] = [
+    ("limit", Kill::FreezeLimit),
+    ("superseded", Kill::Superseded),
+    ("lease", Kill::LeaseOver),
+    ("suspended", Kill::Suspended),
+];
 
 /// The note about the guest of one resource.
 pub(super) struct KillNote(PathBuf);
@@ -48,7 +53,7 @@ mod tests {
         let note = KillNote::new(&dir, "vm-web");
         let [killed, next] = [8, 9].map(|start| ProcessId { pid: 7, start });
         assert_eq!(note.read(killed), None);
-        for kill in [Kill::LeaseOver, Kill::Suspended] {
+        for (_, kill) in REASONS {
             note.write(killed, kill).unwrap();
             assert_eq!((note.read(killed), note.read(next)), (Some(kill), None));
         }

@@ -10,6 +10,7 @@
 //!     └── state    └───────────── Finished ───────────┘
 //! ```
 //!
+//! The guardian spares a guest that its `tracer.rs` keeps frozen.
 //! A guest that has a cgroup for itself is frozen by that, too (`freezer.rs`, `cgroup/`).
 //!
 //! A driver works through a `Backend`: [`hypervisor`] has those of guests, [`service`] that of a service on the host.
@@ -21,6 +22,7 @@ mod backend;
 mod cgroup;
 mod driver;
 pub(super) mod exit_log;
+mod freeze_obstacle;
 mod freezer;
 pub(super) mod guardian;
 pub(crate) mod hypervisor;
@@ -31,6 +33,7 @@ mod process;
 pub(super) mod service;
 mod stopped;
 mod supervisor;
+pub(crate) mod tracer;
 pub(super) mod unconfirmed_restart;
 mod volume_clients;
 pub(super) mod watchdog;

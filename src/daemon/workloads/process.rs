@@ -81,6 +81,14 @@ impl Mark {
         }
     }
 
+    /// Whether SIGSTOP has stopped the QEMU that was found last.
+    pub(super) fn is_stopped(&self) -> bool {
+        let status = |id: ProcessId| fs::read_to_string(format!("/proc/{}/status", id.pid)).ok();
+        let is_stopped =
+            |id: &ProcessId| status(*id).is_some_and(|text| text.contains("\nState:\tT"));
+        self.last.filter(is_stopped).and_then(hold).is_some()
+    }
+
     /// The NBD socket of its disk.
     pub(super) fn socket(&self) -> &Path {
         &self.path

@@ -7,12 +7,14 @@ use nix::sys::signal::Signal;
 use replicator::io::clock;
 use replicator::types::Instant;
 
+use super::kill_note::KillNote;
 use super::watchdog::Warden;
-use super::{GUARDIANS, process};
+use super::{GUARDIANS, process, tracer};
 use crate::daemon::state::guardian_links::guests_in;
 use crate::daemon::state::settings::{Settings, timing};
 use twinblk_control::controller::restart::restart_lease;
 use twinblk_control::guests::ResourceRole;
+use twinblk_control::guests::exit::Kill;
 
 /// Freezes each guest that has only an ordinary lease, and postpones its kill. Call it after the controller and the
 /// guests' thread have ended, which would undo both.
@@ -29,7 +31,11 @@ pub(crate) fn freeze_guests(settings: &Settings, warden: &Warden) {
         let Some(links) = links.filter(|links| is_guest && !links.is_released()) else {
             continue;
         };
-        if links.until().is_none_or(|until| until > ordinary) {
+        // A guest whose lease is over is left to its guardian: the peer may not be waiting at all.
+        if links
+            .until()
+            .is_none_or(|until| until > ordinary || until <= now)
+        {
             continue;
         }
         let guests = guests_in(&guardians, &resource.name).into_iter();
@@ -49,6 +55,27 @@ pub(super) fn may_thaw(role: ResourceRole, now: Instant) -> bool {
         return false;
     };
     it.serves && it.taken == 0 && it.lease.is_none_or(|until| until > now)
+}
+
+/// Kills the frozen guests that an earlier daemon process has left, if `role` says that they are stale. This does not
+/// wait for a probe either, since a further daemon process might not know of that role (G3).
+pub(super) fn kill_superseded(settings: &Settings, resource: &str, role: ResourceRole) {
+    let is_superseded = match role {
+        ResourceRole::Primary(activation) => activation.taken > 0,
+        ResourceRole::Secondary { superseded } => superseded,
+    };
+    if !is_superseded {
+        return;
+    }
+    let guardians = settings.run_dir().join(GUARDIANS);
+    for id in guests_in(&guardians, resource) {
+        if let Some(guest) = process::hold(id).filter(|_| tracer::is_frozen(id.pid)) {
+            guest.signal(Signal::SIGKILL).ok();
+            KillNote::new(&guardians, resource)
+                .write(id, Kill::Superseded)
+                .ok();
+        }
+    }
 }
 
 /// Thaws the guests of `resource`, without asking their state machine.

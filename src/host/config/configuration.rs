@@ -176,6 +176,12 @@ impl Extensions {
         self.get(Some(resource), &keys::guest::RESTART)
     }
 
+    /// How long the guest of a resource may stay frozen without a lease.
+    #[must_use]
+    pub fn freeze_limit_of(&self, resource: &str) -> std::time::Duration {
+        self.get(Some(resource), &keys::guest::FREEZE_LIMIT)
+    }
+
     /// The key `compression` of `[net]`.
     #[must_use]
     pub fn compression(&self) -> Compression {

@@ -4,7 +4,10 @@
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::guests::LIMIT;
+use crate::guests::stopped::is_frozen;
 use crate::support::cluster::{A, B, NAMES, RES, Setup};
+use crate::support::programs::wait_until;
 
 /// The guest is moved by hand, and stopped before its volume goes. Then a host dies with its daemon, its libvirt and
 /// its guest, and the guest runs on the other host, from the same disk. When the host is back, its libvirt gets the
@@ -49,16 +52,16 @@ fn a_guest_follows_its_volume_when_a_host_dies_and_by_order() {
     hosts.wait_boots(B, 6);
 }
 
-/// The Primary's daemon hangs, but its guest and libvirt do not. The guardian kills the guest before the other host
-/// starts it; the daemon is Secondary when it wakes up, and starts nothing.
+/// The Primary's daemon hangs, but its guest and libvirt do not. The guardian freezes the guest before the other host
+/// starts it; the daemon is Secondary when it wakes up, kills it, and starts nothing.
 #[test]
-fn the_guest_of_a_daemon_that_hangs_is_killed_before_the_next_one_runs() {
+fn the_guest_of_a_daemon_that_hangs_is_frozen_before_the_next_one_runs() {
     let Some(hosts) = Setup::default().running_apart("") else {
         return;
     };
     hosts.signal(A, Signal::SIGSTOP);
     hosts.wait_guest(B, "running");
-    assert_eq!(hosts.process(A), None);
+    assert!(hosts.process(A).is_some_and(is_frozen));
     hosts.wait_boots(B, 2);
     hosts.signal(A, Signal::SIGCONT);
     hosts.wait_both_up_to_date(B);
@@ -67,7 +70,7 @@ fn the_guest_of_a_daemon_that_hangs_is_killed_before_the_next_one_runs() {
 }
 
 /// A guest that crashes is started again on the same host. If libvirt hangs, nothing else does, and the guest is
-/// still killed when its volume is taken over.
+/// still frozen before its volume is taken over.
 #[test]
 fn a_crash_is_mended_in_place_and_a_hung_libvirt_saves_no_guest() {
     let Some(mut hosts) = Setup::default().running_apart("") else {
@@ -81,6 +84,8 @@ fn a_crash_is_mended_in_place_and_a_hung_libvirt_saves_no_guest() {
     hosts.libvirt(A).signal(Signal::SIGSTOP);
     hosts.kill(A);
     hosts.wait_guest(B, "running");
-    assert_eq!(hosts.process(A), None);
+    assert!(hosts.process(A).is_some_and(is_frozen));
     hosts.wait_boots(B, 3);
+    hosts.start(A).unwrap();
+    wait_until("it is killed", LIMIT, || hosts.process(A).is_none());
 }

@@ -118,7 +118,7 @@ fn each_end_of_a_guest_is_reported_with_its_cause() {
         text.replace("restart = \"always\"\n", "")
     });
 
-    // The guardian kills the guest of the dead daemon. Then the guest shuts down while no daemon runs at all.
+    // The guardian freezes the guest of the dead daemon. Then the guest shuts down while no daemon runs at all.
     hosts.wait_both_up_to_date(A);
     hosts.kill(A);
     hosts.wait_guest(B, "running");
@@ -138,7 +138,7 @@ fn each_end_of_a_guest_is_reported_with_its_cause() {
         "panicked",
         "killed by twinblk on kvm-a: it had crashed",
         "virsh destroy",
-        "killed by twinblk on kvm-a: the lease had expired",
+        "killed by twinblk on kvm-a: a newer view has taken its disks",
     ];
     assert_history(&hosts, A, &on_a);
 }

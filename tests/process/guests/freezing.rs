@@ -1,4 +1,5 @@
-//! A guest whose host loses its lease is frozen: by its cgroup if it has one for itself, otherwise by a signal.
+//! A guest whose host loses its lease is frozen, and continues unless it has been replaced (G1 to G4). Its cgroup is
+//! frozen too, if it has one for itself.
 
 use std::fs;
 use std::io::Read;
@@ -7,29 +8,30 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use test_common::files::edit;
 
 use super::LIMIT;
 use super::plain::{monitor, run_plain};
-use super::stopped::{Stopped, guardians};
+use super::stopped::{Stopped, guardian, guardians, is_frozen};
 use crate::support::cgroups::{Cgroups, Hierarchy};
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, Setup};
-use crate::support::programs::{wait_for, wait_until};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, RES, Setup};
+use crate::support::programs::{am_root, hold_for, wait_for, wait_until};
 
 /// The cgroup that the daemon makes for the guest.
 const MADE: &str = "twinblk-guest-web";
 
-/// A guest is frozen for a tenth of the lease before it is killed. If a busy machine lets that pass before the test has
-/// acted, the test begins again with the next of these.
-const TIMINGS: [&str; 4] = ["default", "relaxed", "relaxed", "relaxed"];
-
 /// A QEMU that runs greets within milliseconds.
 const SILENCE: Duration = Duration::from_millis(500);
 
-/// Which process is left to kill the guest.
+/// What ends a frozen guest.
 #[derive(Clone, Copy)]
 enum Killer {
-    Daemon,
-    Guardian,
+    /// The kernel, because the guardian dies.
+    GuardianDies,
+    /// The guardian at the limit, while the daemon hangs.
+    Limit,
+    /// `twinadm stop --force`.
+    Operator,
 }
 
 /// A kind of host.
@@ -37,7 +39,7 @@ struct Case {
     hierarchy: Hierarchy,
     /// Lines of the guest's script. `$host` is the daemon's cgroup.
     before: &'static str,
-    /// The cgroup that has to be frozen; `None`: there is only SIGSTOP.
+    /// The cgroup that has to be frozen; `None`: it has none.
     cgroup: Option<&'static str>,
     /// What `status` says.
     way: &'static str,
@@ -49,7 +51,7 @@ const V1: Case = Case {
     before: "",
     cgroup: Some(MADE),
     way: "cgroup1",
-    killer: Killer::Guardian,
+    killer: Killer::Limit,
 };
 
 const V2: Case = Case {
@@ -61,6 +63,8 @@ const V2: Case = Case {
 impl Case {
     /// Two hosts, of which `kvm-a` runs the guest.
     fn running(&self, timing: &'static str) -> Option<Cluster> {
+        // Only root may trace every process.
+        am_root().then_some(())?;
         let setup = Setup::default().timing(timing);
         let hosts = setup.plain(self.hierarchy)?;
         let host = hosts.dir.join("cgroup");
@@ -73,76 +77,87 @@ impl Case {
     }
 
     fn is_frozen_thawed_and_killed(&self) {
-        for timing in TIMINGS {
-            let Some(hosts) = self.running(timing) else {
-                return;
-            };
-            let guest = hosts.process(A).unwrap();
-            let thawed = self.is_thawed(&hosts, guest);
-            if thawed
-                .and_then(|()| self.is_killed(&hosts, guest))
-                .is_some()
-            {
-                return;
-            }
-            println!("with timing {timing} it was killed too early for the test");
-        }
-        panic!(
-            "each time the guest was killed without being frozen, or although its lease was back"
-        );
-    }
-
-    /// Takes the lease away until the result is dropped, and waits until the guest is frozen; `None` if it was killed.
-    fn lose_lease(&self, hosts: &Cluster, guest: i32) -> Option<[Stopped; 2]> {
-        hosts.wait_both_up_to_date(A);
-        let voters = [ARBITRATOR, B].map(|node| stop(hosts, node));
-        let is_frozen = || match self.cgroup {
-            Some(name) => cgroups(hosts).is_frozen(A, name),
-            None => status_of(guest).contains("T (stopped)"),
+        let Some(hosts) = self.running("default") else {
+            return;
         };
-        wait_until("it is frozen", LIMIT, || is_frozen() || is_killed(guest));
-        (!is_killed(guest)).then_some(voters)
-    }
-
-    fn is_thawed(&self, hosts: &Cluster, guest: i32) -> Option<()> {
-        drop(self.lose_lease(hosts, guest)?);
-        let is_greeted = greets(monitor(hosts, A)?, LIMIT);
-        hosts.wait_both_up_to_date(hosts.wait_any_primary());
-        if is_killed(guest) {
-            return None;
-        }
-        assert!(is_greeted, "it stays frozen");
-        hosts.wait_guest(A, "running");
-        hosts.wait_boots(A, 1);
-        Some(())
-    }
-
-    fn is_killed(&self, hosts: &Cluster, guest: i32) -> Option<()> {
-        let guardian = *guardians(hosts).first()?;
-        let _voters = self.lose_lease(hosts, guest)?;
-        // While both are stopped, the test has time.
-        let guardian = Stopped::if_there(guardian)?;
-        let daemon = stop(hosts, A);
-        if is_killed(guest) {
-            return None;
-        }
+        let guest = hosts.process(A).unwrap();
+        let voters = self.lose_lease(&hosts, guest);
         kill(Pid::from_raw(guest), Signal::SIGCONT).unwrap();
-        match self.cgroup {
-            Some(_) => assert!(!greets(monitor(hosts, A)?, SILENCE), "SIGCONT woke it"),
-            None => assert!(greets(monitor(hosts, A)?, LIMIT)),
+        if let Some(name) = self.cgroup {
+            cgroups(&hosts).set_frozen(A, name, false);
         }
-        match self.killer {
-            Killer::Daemon => drop(daemon),
-            Killer::Guardian => drop(guardian),
+        // That is beyond the time at which an unconfirmed freeze ends in a kill.
+        assert!(!greets(monitor(&hosts, A).unwrap(), SILENCE), "it woke up");
+        regain_lease(&hosts, voters);
+        assert_eq!(hosts.process(A), Some(guest));
+        wait_history(&hosts, "web was frozen on kvm-a");
+        wait_history(&hosts, "web continues on kvm-a");
+
+        if matches!(self.killer, Killer::Limit) {
+            let file = hosts.config_dir(A).join(format!("resources.d/{RES}.toml"));
+            edit(&file, |text| text + "freeze-limit = \"3s\"\n");
+            hosts.adm(A, &["adjust"]).ok();
         }
-        wait_gone(hosts);
+        let _voters = self.lose_lease(&hosts, guest);
+        let (daemon, why) = match self.killer {
+            Killer::GuardianDies => {
+                // Somebody has to thaw a killed guest's cgroup of version 1.
+                let daemon = self.cgroup.is_none().then(|| stop(&hosts, A));
+                kill(Pid::from_raw(guardian(&hosts)), Signal::SIGKILL).unwrap();
+                (daemon, "the lease had expired")
+            }
+            Killer::Limit => (Some(stop(&hosts, A)), "it was frozen without a lease"),
+            Killer::Operator => {
+                drop(hosts.adm(A, &["stop", RES, "--force"]));
+                (None, "a command had --force")
+            }
+        };
+        wait_gone(&hosts);
         if let Some(name) = self.cgroup {
             wait_until("no helper stays frozen", LIMIT, || {
-                !cgroups(hosts).is_frozen(A, name)
+                !cgroups(&hosts).is_frozen(A, name)
             });
         }
-        Some(())
+        drop(daemon);
+        wait_history(&hosts, &format!("killed by twinblk on kvm-a: {why}"));
     }
+
+    /// Takes the lease away until the result is dropped, and waits until the guest is frozen or has reached its limit.
+    fn lose_lease(&self, hosts: &Cluster, guest: i32) -> [Stopped; 2] {
+        hosts.wait_both_up_to_date(A);
+        let voters = [ARBITRATOR, B].map(|node| stop(hosts, node));
+        wait_history(hosts, "web was frozen");
+        let is_frozen = || match self.cgroup {
+            Some(name) => cgroups(hosts).is_frozen(A, name),
+            None => is_frozen(guest),
+        };
+        let is_known = || {
+            hosts
+                .guest(A)
+                .is_some_and(|shown| shown["state"] == "frozen")
+        };
+        wait_until("it is frozen", LIMIT, || {
+            is_frozen() && is_known() || is_killed(guest)
+        });
+        voters
+    }
+}
+
+/// The arbitrator returns first, so that the peer cannot take over.
+fn regain_lease(hosts: &Cluster, [arbitrator, _peer]: [Stopped; 2]) {
+    drop(arbitrator);
+    hosts.wait_guest(A, "running");
+    hosts.wait_boots(A, 1);
+}
+
+#[track_caller]
+fn wait_history(hosts: &Cluster, words: &str) {
+    wait_until(words, LIMIT, || {
+        hosts
+            .adm(A, &["history", RES, "-o", "json"])
+            .stdout
+            .contains(words)
+    });
 }
 
 fn cgroups(hosts: &Cluster) -> &Cgroups {
@@ -185,7 +200,7 @@ fn a_guest_is_frozen_thawed_and_killed_by_cgroup_v2() {
 #[test]
 fn a_guest_is_frozen_thawed_and_killed_by_cgroup_v1() {
     V1.is_frozen_thawed_and_killed();
-    let killer = Killer::Daemon;
+    let killer = Killer::GuardianDies;
     Case { killer, ..V1 }.is_frozen_thawed_and_killed();
 }
 
@@ -200,7 +215,7 @@ fn the_whole_scope_of_a_guest_is_frozen_as_libvirt_lays_it_out() {
             echo $$ > "$own/emulator/cgroup.procs"
             sleep 1000 & echo $! > "$own/vcpu0/cgroup.threads""#,
         cgroup: Some(r"machine-qemu\x2d1\x2dweb.scope"),
-        killer: Killer::Daemon,
+        killer: Killer::Operator,
         ..V2
     };
     case.is_frozen_thawed_and_killed();
@@ -208,14 +223,43 @@ fn the_whole_scope_of_a_guest_is_frozen_as_libvirt_lays_it_out() {
 
 /// The guest is in the cgroup of its daemon and its guardian, which could do nothing more if that were frozen.
 #[test]
-fn a_guest_without_a_cgroup_of_its_own_is_frozen_by_a_signal() {
+fn a_guest_without_a_cgroup_of_its_own_is_frozen_all_the_same() {
     let case = Case {
         before: "echo $$ > $host/cgroup.procs",
         cgroup: None,
         way: "signal",
+        killer: Killer::GuardianDies,
         ..V2
     };
     case.is_frozen_thawed_and_killed();
+}
+
+/// The guest's disk has no reconnect delay that would cover this, so its requests have to survive in QEMU.
+#[test]
+fn a_guest_of_libvirt_outlives_its_daemon_while_nobody_can_take_over() {
+    let Some(mut hosts) = Setup::default().timing("default").running("") else {
+        return;
+    };
+    let guest = hosts.process(A).unwrap();
+    let voters = [ARBITRATOR, B].map(|node| stop(&hosts, node));
+    hosts.kill(A);
+    wait_until("it is frozen", LIMIT, || is_frozen(guest));
+    hosts.start(A).unwrap();
+    hosts.wait_guest(A, "frozen");
+    hold_for(SILENCE, || assert!(is_frozen(guest)));
+    regain_lease(&hosts, voters);
+    assert_eq!(hosts.process(A), Some(guest));
+}
+
+#[test]
+fn with_a_limit_of_zero_the_guardian_kills_before_the_next_guest_runs() {
+    let Some(hosts) = Setup::default().running("freeze-limit = \"0s\"\n") else {
+        return;
+    };
+    let daemon = stop(&hosts, A);
+    hosts.wait_guest(B, "running");
+    assert_eq!(hosts.process(A), None);
+    drop(daemon);
 }
 
 /// Story: a daemon or a guardian freezes a guest, and is killed. Its successor does not know that.
@@ -273,10 +317,12 @@ fn a_guest_that_sigkill_does_not_end_runs_no_more() {
     let waiting = monitor(&hosts, A).unwrap();
     hosts.kill(A);
     wait_for("the other one exists", LIMIT, || hosts.process(B));
-    assert!(is_killed(guest) && status_of(guest).contains("D (disk sleep)"));
     wait_for("it has booted there", LIMIT, || {
         hosts.counters(B).filter(|(boots, _)| *boots == 2)
     });
+    hosts.start(A).unwrap();
+    wait_until("it is killed", LIMIT, || is_killed(guest));
+    assert_contains!(status_of(guest), "D (disk sleep)");
     cgroups(&hosts).set_frozen(A, "held", false);
     assert!(!greets(waiting, LIMIT));
     wait_gone(&hosts);

@@ -38,6 +38,14 @@ impl Drop for Stopped {
     }
 }
 
+/// Whether all threads of the process are in a tracing stop, which only the tracer can end.
+pub(crate) fn is_frozen(pid: i32) -> bool {
+    let is_traced = |thread: fs::DirEntry| {
+        fs::read_to_string(thread.path().join("stat")).is_ok_and(|stat| stat.contains(") t "))
+    };
+    fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.flatten().all(is_traced))
+}
+
 /// The guardians on `kvm-a`.
 pub(crate) fn guardians(hosts: &Cluster) -> Vec<i32> {
     let sockets = hosts.run_dir(A).join("guardian");

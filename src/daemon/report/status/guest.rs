@@ -4,11 +4,12 @@ use replicator::admin::{GuestStateStatus, GuestStatus};
 use replicator::types::{GuestPhase, View};
 
 use super::StatusContext;
-use crate::daemon::report::errors;
+use crate::daemon::report::{errors, freezes};
 use crate::daemon::state::board::{GuestBoard, ResourceBoard};
 use crate::daemon::state::guest_rules::{Departure, RulesBoard};
 use twinblk_control::controller::Automation;
 use twinblk_control::guests::Fault;
+use twinblk_control::guests::freeze::FreezeObstacle;
 use twinblk_control::policy::workloads::Separation;
 use twinblk_host::config::{GuestConfig, Workloads};
 
@@ -47,6 +48,15 @@ pub(super) fn guest_status(
         }
         (None, None) => (context.node, "unknown", None),
     };
+    let mut rules = rule_words(context, guest, &known.guest.rules, elsewhere.is_none());
+    if let Some(obstacle) = &known.guest.exits.freeze_obstacle
+        && *obstacle != FreezeObstacle::Unknown
+    {
+        let (domain, why) = (&guest.domain, freezes::obstacle(obstacle));
+        rules.push(format!(
+            "{domain} cannot stay frozen, so a lost lease kills it: {why}"
+        ));
+    }
     GuestStatus {
         domain: guest.domain.clone(),
         service: guest.service.is_some(),
@@ -67,7 +77,7 @@ pub(super) fn guest_status(
         goes_back: way_back.map(|it| it.goes),
         wanted_back: known.guest.rules.departure == Some(Departure::Shutdown),
         moved_by_hand: known.guest.rules.departure == Some(Departure::ByHand),
-        rules: rule_words(context, guest, &known.guest.rules, elsewhere.is_none()),
+        rules,
         state_copy: guest.replicate_state.then(|| {
             let copy = &known.guest.state_copy;
             GuestStateStatus {

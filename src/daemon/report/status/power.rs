@@ -5,15 +5,18 @@ use std::sync::Arc;
 
 use replicator::admin::text::duration;
 use replicator::admin::{Code, Problem, ResourceStatus, Status, StopPhase, WorkloadStatus};
+use replicator::types::ResourceId;
 
 use super::StatusContext;
+use crate::daemon::report::freezes;
 use crate::daemon::report::state_files::needs_intent;
 use crate::daemon::state::board::BoardState;
 use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::power::PowerBoard;
 use twinblk_host::config::{ResourceConfig, Workloads};
 
-pub(crate) fn workloads(power: &PowerBoard, status: &Status) -> Vec<WorkloadStatus> {
+pub(crate) fn workloads(board: &BoardState, status: &Status) -> Vec<WorkloadStatus> {
+    let power = &board.power;
     let of = |resource: &ResourceStatus| {
         let guest = resource.guest.as_ref()?;
         let mut workload = WorkloadStatus::default();
@@ -23,6 +26,9 @@ pub(crate) fn workloads(power: &PowerBoard, status: &Status) -> Vec<WorkloadStat
         let mut others = status.cluster.other_nodes.iter();
         if workload.node == status.node {
             workload.why.clone_from(&guest.why);
+            let exits = &board.known(ResourceId::of_name(&resource.name)).guest.exits;
+            workload.freeze_limit_seconds = exits.freeze_limit.map(|limit| limit.as_secs());
+            workload.freeze_obstacle = exits.freeze_obstacle.as_ref().map(freezes::obstacle);
         } else if others.any(|it| it.node == workload.node && it.seen)
             && let Some(theirs) = power
                 .peer

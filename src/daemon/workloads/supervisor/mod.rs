@@ -1,6 +1,7 @@
 //! The thread that runs every guest's state machine: facts come in from the board, the drivers and the kernel, and
 //! requests through the `WorkloadHandle`; signals and jobs go out.
 
+mod freeze;
 mod watched;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use replicator::io::pidfd::PidFd;
 use replicator::types::time::earliest;
 use replicator::types::{Instant, NodeId, ResourceId, Role};
 
+use self::freeze::FreezeEvent;
 use self::watched::{Watched, settings_of};
 use super::GUARDIANS;
 use super::exit_log::{ExitLog, restart_of};
@@ -25,14 +27,15 @@ use super::hypervisor::overview::Overview;
 use super::hypervisor::virsh::Virsh;
 use super::memory::{SharedRoom, guest_memory};
 use super::service::{self, Failure, RecordFile};
-use super::unconfirmed_restart::{may_thaw, thaw_guests};
+use super::unconfirmed_restart::{kill_superseded, may_thaw, thaw_guests};
 use super::watchdog::Warden;
 use crate::daemon::mapping::Mapper;
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::report::{errors, exits};
+use crate::daemon::report::decisions::note_local;
+use crate::daemon::report::{errors, exits, freezes};
 use crate::daemon::state::board::{Board, BoardState, GuestShown, Publisher, subject};
 use crate::daemon::state::guardian_links::{GuardLinks, guests_in};
 use crate::daemon::state::guest_disks::with_connections;
@@ -46,6 +49,7 @@ use twinblk_control::controller::Timing;
 use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::definition::Build;
 use twinblk_control::guests::exit::Exit;
+use twinblk_control::guests::freeze::FreezeObstacle;
 use twinblk_control::guests::{
     ActivationFacts, Arrival, Blocked, Fault, GuestTiming, OrderId, PrimaryChange, ProcessId,
     ResourceRole, Room, Seen, State, Tenant,
@@ -58,6 +62,7 @@ use twinblk_host::config::service_of;
 const ANSWERS_MAX: usize = 8 * 1024;
 
 /// How often the kernel is asked whether a guest that is being stopped has begun to exit. It reports only the end of that.
+/// A frozen guest is checked as often.
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Messages to the thread. A change of the board only wakes it.
@@ -73,6 +78,7 @@ pub(crate) enum Finished {
         process: Option<(ProcessId, PidFd)>,
         build: Build,
         preserves_crash: bool,
+        freeze_obstacle: Option<FreezeObstacle>,
         failure: Option<Failure>,
     },
     /// End the thread. Guests run on.
@@ -197,6 +203,7 @@ impl Guests {
                         process,
                         build,
                         preserves_crash,
+                        freeze_obstacle,
                         failure,
                     } => {
                         // The result is judged by what the node may do now, so update that first.
@@ -205,6 +212,7 @@ impl Guests {
                         if let Some(one) = one.filter(|it| it.guest.awaits(order)) {
                             one.build = build;
                             one.failure = failure;
+                            one.freeze.obstacle = freeze_obstacle;
                             one.guest.set_preserves_crash(preserves_crash);
                             one.guest.set_condition(condition);
                             one.guest.set_was_reset(was_reset);
@@ -342,7 +350,10 @@ impl Guests {
             .watched
             .values()
             .fold(None, |next, one| earliest(next, one.guest.next_deadline()));
-        let awaits_exit = self.watched.values().any(|one| one.stopping().is_some());
+        let awaits_exit = self
+            .watched
+            .values()
+            .any(|one| one.stopping().is_some() || one.freeze.is_frozen());
         let check = awaits_exit.then(|| clock::now().plus(EXIT_CHECK_INTERVAL));
         let next = earliest(next, check);
         let processes = self.watched.values().filter_map(|one| one.process.as_ref());
@@ -365,6 +376,9 @@ impl Guests {
         let me = self.settings.node();
         let name = &one.name;
         one.guest.set_restart(restart_of(&self.settings, name));
+        if one.service.is_none() {
+            one.freeze.limit = self.settings.extensions().freeze_limit_of(name);
+        }
         let read = |board: &BoardState, hold| {
             let cluster_stop = &board.power.stop;
             let is_overdue = cluster_stop.is_on() && clock::now() >= cluster_stop.kill_at();
@@ -384,8 +398,10 @@ impl Guests {
             let shard = board.shard_state(one.resource);
             let controller = board.controller_state(one.resource);
             let view = controller.and_then(|it| it.view.as_ref());
+            let role = since_added(role_of(board, one.resource, me, until), one.added_in);
+            let has_requests = shard.is_some_and(|shard| shard.engine.inflight > 0);
             (
-                since_added(role_of(board, one.resource, me, until), one.added_in),
+                one.freeze.follow_role(role, until, has_requests),
                 arrival(board, one.resource),
                 view.is_some_and(|view| view.primary != me),
                 shard.map(|it| Arc::clone(&it.nbd_clients)),
@@ -409,6 +425,9 @@ impl Guests {
             one.guest.note_started();
         }
         one.may_be_frozen &= one.guest.state() == State::Unknown;
+        if one.guest.state() == State::Unknown {
+            kill_superseded(&self.settings, &one.name, role);
+        }
         if one.may_be_frozen && may_thaw(role, clock::now()) {
             one.may_be_frozen = false;
             thaw_guests(&self.settings, &one.name);
@@ -433,13 +452,51 @@ impl Guests {
         }
         if is_back {
             let mut orders = Vec::new();
-            one.guest.handle_reconnect(clock::now(), &mut orders);
+            let now = clock::now();
+            one.confirm_freeze(now);
+            one.guest.handle_reconnect(now, &mut orders);
             one.perform(orders);
         }
+        if !one.freeze.tell_guardians(&one.links, &one.guest, role) {
+            self.mailbox.wake();
+        }
+    }
+
+    /// Records a guest's freezes in `history`. Returns whether the board lacks something about them.
+    fn record_freezes(&mut self, resource: ResourceId) -> bool {
+        let Some(one) = self.watched.get_mut(&resource) else {
+            return false;
+        };
+        let before = one.exits.clone();
+        let (domain, node) = (&one.config.domain, self.settings.name());
+        for event in one.freeze.events.drain(..) {
+            let (kind, text) = match event {
+                FreezeEvent::Frozen => (
+                    "freeze",
+                    format!("the guest {domain} was frozen on {node}: the lease had expired"),
+                ),
+                FreezeEvent::Thawed => {
+                    one.exits.thaws += 1;
+                    (
+                        "thaw",
+                        format!(
+                            "the guest {domain} continues on {node}: no other host has served its disks"
+                        ),
+                    )
+                }
+            };
+            note_local(&self.settings, &self.history, resource, kind, text);
+        }
+        let is_guest = one.service.is_none() && one.process.is_some();
+        let is_tried = is_guest && !one.freeze.limit.is_zero() && !one.freeze.is_frozen();
+        one.exits.freeze_limit = is_guest.then_some(one.freeze.limit);
+        one.exits.freeze_obstacle = one.freeze.obstacle.clone().filter(|_| is_tried);
+        one.exits != before
     }
 
     /// Puts a guest's state on the board if it has changed. `planned`: the room that is left for it.
     fn show(&mut self, resource: ResourceId, planned: &Room) {
+        let has_freeze = self.record_freezes(resource);
         let Some(one) = self.watched.get_mut(&resource) else {
             return;
         };
@@ -470,16 +527,20 @@ impl Guests {
             config: &one.config,
         };
         let failure = one.failure.as_ref().map(|it| it.why.as_str());
-        let has_exit = log.follow(&mut one.guest, failure, &mut one.exits);
+        let has_exit = log.follow(&mut one.guest, failure, &mut one.exits) || has_freeze;
         let has_libvirt = one.service.is_none() && one.config.qemu.is_none();
         let is_silent = has_libvirt
             && one.config.start_on_failover
+            && !one.freeze.is_frozen()
             && one.guest.is_hypervisor_silent()
             && !one.guest.can_start();
         let is_as_silent = core::mem::replace(&mut one.is_libvirt_silent, is_silent) == is_silent;
         let why = match (&state, one.exits.last) {
             (State::Killing(_), Some(Exit::Killed(kill))) => {
                 Some(exits::kill_reason(kill).to_owned())
+            }
+            (State::Frozen, _) if one.freeze.is_frozen() => {
+                Some(freezes::outlook(one.freeze.limit))
             }
             _ => errors::guest_why(&state, noun),
         };

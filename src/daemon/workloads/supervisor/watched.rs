@@ -14,6 +14,7 @@ use replicator::io::clock;
 use replicator::io::pidfd::PidFd;
 use replicator::types::{Instant, ResourceId};
 
+use super::freeze::FreezeWatch;
 use super::{Guests, Since, arrival};
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::process_stat::ProcessStat;
@@ -62,6 +63,7 @@ pub(super) struct Watched {
     pub(super) process: Option<(ProcessId, PidFd)>,
     /// Of `process`.
     pub(super) freezer: Option<Freezer>,
+    pub(super) freeze: FreezeWatch,
     /// The previous daemon process may have frozen it, and its state machine does not know the process yet.
     pub(super) may_be_frozen: bool,
     /// `None` for a virtual machine.
@@ -140,6 +142,7 @@ impl Watched {
             start_guard: Arc::clone(&all.start_guard),
             inspection: None,
             was_reset: None,
+            status: None,
             condition: None,
             build: Build::default(),
             preserves_crash: false,
@@ -171,6 +174,7 @@ impl Watched {
             driver: driver.start()?,
             process: None,
             freezer: None,
+            freeze: FreezeWatch::default(),
             may_be_frozen: service.is_none() && since != Since::Adjust,
             service: service.map(Halter::new),
             failure: None,
@@ -212,7 +216,12 @@ impl Watched {
     pub(super) fn release(&mut self, warden: &Warden) {
         self.links.release();
         warden.release(self.resource);
-        if let Some((process, _)) = self.process {
+        if self.freeze.is_frozen() {
+            tracing::warn!(
+                resource = self.name,
+                "its guest is released while frozen, and is killed: it may run on the other host"
+            );
+        } else if let Some((process, _)) = self.process {
             tracing::info!(resource = self.name, "its guest is released, and runs on");
             if self.guest.state() == State::Frozen {
                 self.signal(process, Signal::SIGCONT);
@@ -234,6 +243,7 @@ impl Watched {
             self.guest.note_exiting();
         }
         let mut orders = Vec::new();
+        self.confirm_freeze(now);
         self.guest.handle_arrival(now, arrival, &mut orders);
         self.guest.handle_role(now, role, &mut orders);
         let is_next = core::mem::replace(&mut self.wish, wish) != wish && self.stop != Stop::No;
@@ -254,6 +264,11 @@ impl Watched {
             self.guest.handle_exit(now, id, &mut orders);
         }
         self.perform(orders);
+    }
+
+    pub(super) fn confirm_freeze(&mut self, now: Instant) {
+        let process = self.process.as_ref().map(|(id, _)| *id);
+        self.freeze.confirm(now, process, &mut self.guest);
     }
 
     /// What a new warden has to know about the guest; `None` if it does not run, or this node is not active.
@@ -298,6 +313,7 @@ impl Watched {
         }
         let mut orders = Vec::new();
         let now = clock::now();
+        self.confirm_freeze(now);
         let failure = self.failure.as_ref().filter(|it| it.at_start);
         (self.guest).set_start_failure(failure.map(|it| Fault::Said(it.why.clone())));
         self.guest

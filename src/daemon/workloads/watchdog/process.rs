@@ -30,8 +30,8 @@ use super::state::State;
 use super::{KEEPS, SOCKET};
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::subprocess::name_process;
-use crate::daemon::workloads::process;
 use crate::daemon::workloads::service::fence::is_keeper;
+use crate::daemon::workloads::{process, tracer};
 use twinblk_control::guests::{Feeder, Step, Stillness};
 use twinblk_host::lock::{LockError, PrivilegedLock};
 
@@ -150,8 +150,37 @@ struct Held {
     process: PidFd,
     /// Set once this process has killed the guest: shows whether it still runs.
     killed: Option<Stillness>,
-    /// It runs no more, even if its process still exists.
+    /// Set once its guardian was found to have frozen it: shows whether it still runs.
+    frozen: Option<Stillness>,
+    /// It runs no more, even if its process still exists. For a frozen guest, that lasts until its next lease.
     is_over: bool,
+}
+
+impl Held {
+    fn renew(&mut self, until: Instant) {
+        self.ward.bound.until = until;
+        if clock::now() < until && self.frozen.take().is_some() {
+            self.is_over = false;
+        }
+    }
+
+    /// Checks a guest that is past its deadline, and returns whether a freeze spares it (G1). One that still uses CPU
+    /// time is killed early enough to prevent the reset.
+    fn is_spared(&mut self, now: Instant) -> bool {
+        let (guest, bound) = (self.ward.process, self.ward.bound);
+        let mut still = self.frozen.take();
+        let ticks = process::user_ticks(guest).ok();
+        let Some(ticks) = ticks.filter(|_| self.killed.is_none() && tracer::is_frozen(guest.pid))
+        else {
+            return false;
+        };
+        self.is_over = still
+            .get_or_insert(Stillness::new(now, ticks))
+            .look(now, ticks);
+        let has_time = bound.dead_by().since(now) > bound.kill_after / 2;
+        self.frozen = still.filter(|_| self.is_over || has_time);
+        self.frozen.is_some()
+    }
 }
 
 struct Warden {
@@ -205,7 +234,7 @@ impl Warden {
                         .iter_mut()
                         .filter(|it| it.ward.resource == resource);
                     for held in its {
-                        held.ward.bound.until = until;
+                        held.renew(until);
                         if !held.is_over {
                             self.feeder.guard(held.ward.process, held.ward.bound);
                         }
@@ -242,6 +271,7 @@ impl Warden {
                     ward: ward.clone(),
                     process,
                     killed: None,
+                    frozen: None,
                     is_over: false,
                 });
             }
@@ -282,6 +312,9 @@ impl Warden {
             if now < held.ward.bound.kill_at() {
                 // The lease came back just in time.
                 held.killed = None;
+                continue;
+            }
+            if held.is_spared(now) {
                 continue;
             }
             let process = held.ward.process;

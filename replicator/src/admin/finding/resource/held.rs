@@ -41,8 +41,11 @@ fn no_quorum(facts: Facts<'_>, effect: &str) -> Text {
     let (seen, voters) = (facts.cluster.voters_seen, facts.cluster.voters);
     let votes = votes::too_few(facts).unwrap_or(format!("{seen} of {voters} voters"));
     let sees = format!("{node} sees {votes} and {effect}");
-    // A guest that twinblk starts was killed when its lease expired.
-    let returns = match facts.resource.guest {
+    let returns = match &facts.resource.guest {
+        Some(guest) if guest.phase() == crate::types::GuestPhase::Frozen && !guest.service => {
+            "the frozen guest then continues"
+        }
+        // It was killed when its lease expired.
         Some(_) => "the guest then boots again",
         None => "I/O then resumes",
     };

@@ -7,7 +7,7 @@ use replicator::admin::Status;
 use super::judge::Check;
 
 /// Counts the guests for each way, and names those that only get a signal; `None` if no guest runs. It finds nothing
-/// wrong: either way a guest is killed before it runs elsewhere.
+/// wrong: either way a guest is halted by its guardian before it runs elsewhere.
 pub(super) fn freezers<'a>(statuses: impl Iterator<Item = &'a Status>) -> Option<Check> {
     let resources = statuses.flat_map(|it| &it.resources);
     let mut ways = BTreeMap::<&str, Vec<&str>>::new();

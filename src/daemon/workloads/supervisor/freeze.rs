@@ -1,0 +1,125 @@
+//! The daemon's side of a guest that its guardian has frozen: confirms the freeze to the state machine, and passes the
+//! machine's permit to the guardian (G1, G3).
+//!
+//! The daemon may miss a whole freeze, for example while it is stopped. So it permits every lease that the machine has
+//! seen, whether or not it knows of one.
+
+use std::time::Duration;
+
+use replicator::io::clock;
+use replicator::types::Instant;
+
+use crate::daemon::state::guardian_links::{FreezeTerms, GuardLinks};
+use crate::daemon::workloads::tracer;
+use crate::daemon::workloads::unconfirmed_restart::may_thaw;
+use twinblk_control::guests::freeze::FreezeObstacle;
+use twinblk_control::guests::{Guest, GuestInputs, ProcessId, ResourceRole, State};
+
+/// After a freeze of this length, the timeouts of a guest's disk driver may be due as soon as it runs.
+const LONG_FREEZE: Duration = Duration::from_secs(10);
+/// So its thaw waits for the replies to its requests, at most for this long.
+const REPLY_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// What `history` tells of a freeze.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum FreezeEvent {
+    Frozen,
+    Thawed,
+}
+
+/// The freezes of one guest.
+#[derive(Default)]
+pub(super) struct FreezeWatch {
+    /// The key `freeze-limit`; zero for a service.
+    pub(super) limit: Duration,
+    pub(super) obstacle: Option<FreezeObstacle>,
+    /// The lease of the newest role; `None` while this node is not active.
+    until: Option<Instant>,
+    /// The guardian cannot have begun a freeze before this time; `None` if that is unknown.
+    runs_until: Option<Instant>,
+    frozen_since: Option<Instant>,
+    /// When a frozen guest last lacked its lease or its disk.
+    unserved_at: Option<Instant>,
+    /// The supervisor takes them in each round.
+    pub(super) events: Vec<FreezeEvent>,
+}
+
+impl FreezeWatch {
+    pub(super) fn is_frozen(&self) -> bool {
+        self.frozen_since.is_some()
+    }
+
+    /// Notes the lease of `role`, and returns the role for the machine. `has_requests`: the engine owes replies.
+    pub(super) fn follow_role(
+        &mut self,
+        mut role: ResourceRole,
+        until: Option<Instant>,
+        has_requests: bool,
+    ) -> ResourceRole {
+        (self.until, self.runs_until) = (until, self.runs_until.min(until));
+        let now = clock::now();
+        let is_long = self
+            .frozen_since
+            .is_some_and(|at| now.since(at) >= LONG_FREEZE);
+        match &mut role {
+            ResourceRole::Primary(activation) if activation.serves && until > Some(now) => {
+                let is_early = self
+                    .unserved_at
+                    .is_some_and(|at| now.since(at) < REPLY_WAIT_MAX);
+                activation.serves = !(is_long && is_early && has_requests);
+            }
+            _ => self.unserved_at = Some(now),
+        }
+        role
+    }
+
+    /// Tells the machine whether `process` is frozen, as of `now` or later.
+    pub(super) fn confirm(&mut self, now: Instant, process: Option<ProcessId>, guest: &mut Guest) {
+        let may_be_frozen = self.runs_until.is_none_or(|until| now >= until);
+        let is_frozen = may_be_frozen && process.is_some_and(|id| tracer::is_frozen(id.pid));
+        if is_frozen && !self.is_frozen() {
+            self.events.push(FreezeEvent::Frozen);
+        }
+        self.frozen_since = is_frozen.then(|| self.frozen_since.unwrap_or(now));
+        guest.set_freeze_limit(self.limit);
+        guest.set_freeze_confirmed(is_frozen);
+    }
+
+    /// Tells the guardians what the machine has made of `role`. Returns `false` if the lease has changed meanwhile, so
+    /// that the machine has to judge again.
+    pub(super) fn tell_guardians(
+        &mut self,
+        links: &GuardLinks,
+        guest: &Guest,
+        role: ResourceRole,
+    ) -> bool {
+        // The first probe may hang on the frozen guest.
+        let is_unprobed = guest.state() == State::Unknown;
+        let own = FreezeTerms {
+            limit: match &self.obstacle {
+                _ if is_unprobed => None,
+                _ if self.is_frozen() || self.limit.is_zero() => Some(self.limit),
+                None => Some(self.limit),
+                Some(FreezeObstacle::Unknown) => None,
+                Some(_) => Some(Duration::ZERO),
+            },
+            may_run: guest.may_continue() || is_unprobed && may_thaw(role, clock::now()),
+        };
+        // Nobody would thaw a guest that the configuration no longer names.
+        let other = FreezeTerms {
+            limit: Some(Duration::ZERO),
+            may_run: false,
+        };
+        let is_own = |process| is_unprobed || guest.process() == Some(process);
+        let is_current = links.set_terms(
+            self.until,
+            |process| if is_own(process) { own } else { other },
+        );
+        if is_current && own.may_run {
+            self.runs_until = self.until;
+            self.events
+                .extend(self.frozen_since.take().map(|_| FreezeEvent::Thawed));
+        }
+        is_current
+    }
+}
