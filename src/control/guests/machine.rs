@@ -523,8 +523,8 @@ impl Guest {
             return;
         }
         let kill = self.authority.lease_kill(self.now);
-        self.authority.set_freeze_confirmed(false);
-        let is_fenced = self.authority.is_past_kill_deadline(self.now);
+        let is_fenced =
+            self.authority.end_freeze() || self.authority.is_past_kill_deadline(self.now);
         self.exits.note_gone(self.now, is_fenced.then_some(kill));
         if process.demand() == Some(Demand::Replace) {
             return self.request_start();

@@ -122,6 +122,12 @@ impl Authority {
         self.is_freeze_confirmed = is_confirmed;
     }
 
+    /// Notes that the process is gone. Returns whether it was frozen, in which case it cannot have crashed.
+    pub(super) fn end_freeze(&mut self) -> bool {
+        self.is_freeze_confirmed = false;
+        self.frozen_since.take().is_some()
+    }
+
     /// Whether the guest may outlive its lease, because it cannot run.
     pub(super) fn is_spared(&self) -> bool {
         self.is_freeze_confirmed && !self.freeze_limit.is_zero()
