@@ -24,6 +24,8 @@ pub enum FreezeObstacle {
     SharedStorage(String),
     /// The guardian lacks the right to freeze the process.
     Untraceable,
+    /// The process that feeds the host's watchdog is of a version that spares no frozen guest.
+    OldWarden,
     /// The guest's devices are not known.
     Unknown,
 }

@@ -20,6 +20,7 @@ pub(crate) fn obstacle(obstacle: &FreezeObstacle) -> String {
         FreezeObstacle::Device(device) => format!("a freeze does not halt its device {device}"),
         FreezeObstacle::SharedStorage(what) => format!("it holds shared storage that the other host would need: {what}"),
         FreezeObstacle::Untraceable => "twinblkd may not trace its process, which needs CAP_SYS_PTRACE, and kernel.yama.ptrace_scope below 3".to_owned(),
+        FreezeObstacle::OldWarden => "an older twinblk-warden feeds the watchdog, until this host has had no guest for 10 s".to_owned(),
         FreezeObstacle::Unknown => "its devices have not been checked yet".to_owned(),
     }
 }

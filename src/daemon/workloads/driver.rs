@@ -251,6 +251,11 @@ impl Driver {
             freeze_obstacle: process.and_then(|id| {
                 definition::freeze_obstacle(definition)
                     .or_else(|| freeze_obstacle::of_process(id.pid))
+                    .or_else(|| {
+                        self.warden
+                            .kills_frozen()
+                            .then_some(FreezeObstacle::OldWarden)
+                    })
             }),
         });
         astray

@@ -55,6 +55,9 @@ const KEEPS: &str = "keeps";
 /// Name of the warden's socket, in the directory of the guardians' sockets.
 const SOCKET: &str = "warden";
 
+/// The file there in which a warden that spares frozen guests leaves its process id.
+const SPARES: &str = "warden.spares";
+
 /// Most leases in one datagram: each takes 42 bytes at most.
 const LEASES_MAX: usize = message::LEN_MAX / 64;
 
@@ -291,6 +294,16 @@ impl Warden {
         }
     }
 
+    /// Whether the warden has outlived an upgrade, and would kill a frozen guest. It is not replaced, since the guests
+    /// would be without a watchdog meanwhile.
+    pub(super) fn kills_frozen(&self) -> bool {
+        let Some(State::Held { pid, .. }) = State::read(&self.dir) else {
+            return false;
+        };
+        self.is_there()
+            && std::fs::read_to_string(self.dir.join(SPARES)).ok() != Some(pid.to_string())
+    }
+
     /// What `status` shows of the watchdog; `None`: none is wanted.
     pub(crate) fn status(&self) -> Option<WatchdogStatus> {
         let nothing = WatchdogStatus {
@@ -470,6 +483,16 @@ mod tests {
         held.write(&dir).unwrap();
         let listener = UnixDatagram::bind(dir.join(SOCKET)).unwrap();
         assert!(stop_orphan_in(&dir).is_none(), "somebody feeds it");
+        let warden = Warden::new(
+            dir.to_path_buf(),
+            dir.to_path_buf(),
+            WatchdogMode::Off,
+            None,
+        );
+        for (pid, is_old) in [("6", true), ("7", false)] {
+            std::fs::write(dir.join(SPARES), pid).unwrap();
+            assert_eq!(warden.kills_frozen(), is_old);
+        }
         drop(listener);
         // A child that another test has just forked holds a copy until its exec.
         for _ in (0..1000).take_while(|_| GuardLinks::is_there(&dir.join(SOCKET))) {

@@ -27,7 +27,7 @@ use super::marker::Marker;
 use super::message::{LEN_MAX, Ward, Word};
 use super::settings::Terms;
 use super::state::State;
-use super::{KEEPS, SOCKET};
+use super::{KEEPS, SOCKET, SPARES};
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::subprocess::name_process;
 use crate::daemon::workloads::service::fence::is_keeper;
@@ -134,11 +134,13 @@ fn watch(dir: &Path, state_dir: &Path, terms: Terms, wards: Vec<Ward>) -> io::Re
     for ward in wards {
         warden.guard(ward);
     }
+    fs::write(dir.join(SPARES), std::process::id().to_string()).ok();
     let shown = warden.state().write(dir)?;
     writeln!(io::stdout(), "{KEEPS}")?;
     warden.serve(&shown, &socket, &signals);
     // A daemon that does not reach this warden from now on starts another one.
     fs::remove_file(dir.join(SOCKET)).ok();
+    fs::remove_file(dir.join(SPARES)).ok();
     State::remove(dir);
     marker.clear();
     Ok(())
