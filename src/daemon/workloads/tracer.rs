@@ -167,9 +167,12 @@ impl Threads {
                     }
                 }
                 Goal::Finished if self.traced.is_empty() => return,
-                Goal::RunsUntil(until) if now >= until => {}
-                Goal::RunsUntil(_) | Goal::Finished => {
-                    self.release(now.since(*thaw_began.get_or_insert(now)) >= PROCESSOR_DELAY);
+                Goal::Finished => self.release(Instant::NEVER, true),
+                Goal::RunsUntil(until) => {
+                    self.release(
+                        until,
+                        now.since(*thaw_began.get_or_insert(now)) >= PROCESSOR_DELAY,
+                    );
                 }
             }
             match wanted {
@@ -186,16 +189,20 @@ impl Threads {
             return Err(Errno::ESRCH.into());
         }
         loop {
-            let count = self.traced.len();
+            let (count, mut is_complete) = (self.traced.len(), true);
             for entry in fs::read_dir(format!("/proc/{}/task", self.guest.pid))? {
                 let thread = entry?.file_name().to_string_lossy().parse();
                 let thread = thread.map_err(|_| Errno::EINVAL)?;
                 if let Entry::Vacant(place) = self.traced.entry(thread) {
-                    ptrace::halt(thread)?;
-                    place.insert(Traced::Interrupted);
+                    match ptrace::halt(thread) {
+                        Ok(()) => _ = place.insert(Traced::Interrupted),
+                        // It may have started another thread before it ended.
+                        Err(Errno::ESRCH) => is_complete = false,
+                        Err(errno) => return Err(errno.into()),
+                    }
                 }
             }
-            if self.traced.len() == count {
+            if is_complete && self.traced.len() == count {
                 return Ok(());
             }
         }
@@ -217,11 +224,11 @@ impl Threads {
         });
     }
 
-    /// Lets the stopped threads continue.
-    fn release(&mut self, with_processors: bool) {
+    /// Lets the stopped threads continue, as long as the lease that ends at `until` runs.
+    fn release(&mut self, until: Instant, with_processors: bool) {
         self.traced.retain(|thread, state| match *state {
             Traced::Stopped(signal) if with_processors || !is_processor(*thread) => {
-                ptrace::release(*thread, signal).is_err()
+                clock::now() >= until || ptrace::release(*thread, signal).is_err()
             }
             Traced::Stopped(_) | Traced::Interrupted => true,
         });
