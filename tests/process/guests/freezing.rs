@@ -10,9 +10,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use test_common::files::edit;
 
-use super::LIMIT;
 use super::plain::{monitor, run_plain};
 use super::stopped::{Stopped, guardian, guardians, is_frozen};
+use super::{DOMAIN, LIMIT};
 use crate::support::cgroups::{Cgroups, Hierarchy};
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, RES, Setup};
 use crate::support::programs::{am_root, hold_for, wait_for, wait_until};
@@ -88,7 +88,7 @@ impl Case {
         }
         // That is beyond the time at which an unconfirmed freeze ends in a kill.
         assert!(!greets(monitor(&hosts, A).unwrap(), SILENCE), "it woke up");
-        regain_lease(&hosts, voters);
+        regain_lease(&hosts, voters, 1);
         assert_eq!(hosts.process(A), Some(guest));
         wait_history(&hosts, "web was frozen on kvm-a");
         wait_history(&hosts, "web continues on kvm-a");
@@ -144,10 +144,10 @@ impl Case {
 }
 
 /// The arbitrator returns first, so that the peer cannot take over.
-fn regain_lease(hosts: &Cluster, [arbitrator, _peer]: [Stopped; 2]) {
+fn regain_lease(hosts: &Cluster, [arbitrator, _peer]: [Stopped; 2], boots: u32) {
     drop(arbitrator);
     hosts.wait_guest(A, "running");
-    hosts.wait_boots(A, 1);
+    hosts.wait_boots(A, boots);
 }
 
 #[track_caller]
@@ -237,9 +237,52 @@ fn a_guest_without_a_cgroup_of_its_own_is_frozen_all_the_same() {
 /// The guest's disk has no reconnect delay that would cover this, so its requests have to survive in QEMU.
 #[test]
 fn a_guest_of_libvirt_outlives_its_daemon_while_nobody_can_take_over() {
-    let Some(mut hosts) = Setup::default().timing("default").running("") else {
+    if let Some(hosts) = Setup::default().timing("default").running("") {
+        outlives_its_daemon(hosts, 1);
+    }
+}
+
+#[test]
+fn a_guest_with_vhost_user_outlives_its_daemon_too() {
+    let setup = Setup::default().resource("vhost-user = true\n");
+    let Some(hosts) = setup.timing("default").running("") else {
         return;
     };
+    hosts.libvirt(B).virsh(&["undefine", DOMAIN]).ok();
+    hosts
+        .adm(A, &["set", "vm-web.guest.replicate-state", "true"])
+        .ok();
+    hosts
+        .adm(
+            A,
+            &["guest", "transport", DOMAIN, "vhost-user", "--timeout=2m"],
+        )
+        .ok();
+    hosts.adm(A, &["restart", RES, "--force"]).ok();
+    hosts.wait_boots(A, 2);
+    assert_contains!(
+        hosts.libvirt(A).virsh(&["dumpxml", DOMAIN]).ok(),
+        "type='vhostuser'"
+    );
+    outlives_its_daemon(hosts, 2);
+}
+
+/// The daemon does this when it steps down, which may be before the lease ends.
+#[test]
+fn a_guest_that_sigstop_and_cgroup_v1_hold_already_is_frozen_in_time() {
+    let Some(hosts) = V1.running("default") else {
+        return;
+    };
+    let guest = hosts.process(A).unwrap();
+    let _stopped = Stopped::new(guest);
+    cgroups(&hosts).set_frozen(A, MADE, true);
+    let voters = V1.lose_lease(&hosts, guest);
+    hold_for(SILENCE, || assert!(!is_killed(guest)));
+    regain_lease(&hosts, voters, 1);
+}
+
+fn outlives_its_daemon(mut hosts: Cluster, boots: u32) {
+    hosts.wait_both_up_to_date(A);
     let guest = hosts.process(A).unwrap();
     let voters = [ARBITRATOR, B].map(|node| stop(&hosts, node));
     hosts.kill(A);
@@ -247,7 +290,7 @@ fn a_guest_of_libvirt_outlives_its_daemon_while_nobody_can_take_over() {
     hosts.start(A).unwrap();
     hosts.wait_guest(A, "frozen");
     hold_for(SILENCE, || assert!(is_frozen(guest)));
-    regain_lease(&hosts, voters);
+    regain_lease(&hosts, voters, boots);
     assert_eq!(hosts.process(A), Some(guest));
 }
 
