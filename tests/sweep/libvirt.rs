@@ -1,5 +1,5 @@
-//! Stands in for the libvirt of both hosts, and for QEMU. There is one domain, whose guest opens its disks but writes
-//! nothing. The file `/usr/share/virsh/VERB` has the reply to a verb that does not depend on it.
+//! Stands in for the libvirt of both hosts, and for QEMU. There is one domain, whose guest opens its disks and writes
+//! only on request. The file `/usr/share/virsh/VERB` has the reply to a verb that does not depend on it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,6 +15,10 @@ use crate::os::{self, Pid};
 
 pub(crate) const DEFINITION: &str = "/etc/libvirt/qemu/web.xml";
 const UUID: &str = "11111111-2222-4333-8444-555555555555";
+/// The guest writes a block when this file appears.
+const WRITES: &str = "/pool/guest-writes";
+/// The guest's clock is behind while this file exists.
+const CLOCK_BEHIND: &str = "/pool/clock-behind";
 const STEP: Duration = Duration::from_millis(200);
 
 /// `virDomainState` and its reason.
@@ -143,7 +147,11 @@ impl Libvirt {
             ("suspend", _) => self.domain().state = Some(PAUSED),
             ("shutdown", _) if domain.runs() && !domain.is_frozen => self.stop(SHUT_DOWN),
             ("domtime", _) if domain.is_frozen => return Err("the command has been disabled"),
-            ("shutdown" | "domtime", _) => {}
+            ("domtime", _) if has("--now") => _ = fs::remove_file(CLOCK_BEHIND),
+            ("domtime", _) if fs::exists(CLOCK_BEHIND).unwrap() => return Ok("Time: 1".into()),
+            ("domtime", _) => return Ok(format!("Time: {}", u32::MAX)),
+            ("domcontrol", _) => return Ok("ok".into()),
+            ("shutdown", _) => {}
             ("destroy", _) => self.stop(DESTROYED),
             ("domfsfreeze" | "domfsthaw", _) => self.domain().is_frozen = verb == "domfsfreeze",
             ("domjobabort", _) => self.domain().is_migrating = false,
@@ -287,6 +295,12 @@ impl Libvirt {
                         .or_insert(disk.size());
                     disks.insert(name, disk);
                 }
+            }
+            if let Some(disk) = disks.values_mut().next()
+                && fs::remove_file(WRITES).is_ok()
+            {
+                // A write that times out stays open.
+                disk.write(0, &[0; 4096]).ok();
             }
             old.into_values().for_each(|disk| _ = disk.leave());
             os::sleep(STEP);

@@ -12,6 +12,7 @@ pub mod fencing;
 pub mod first_promotion;
 pub mod guest_generation;
 pub mod guest_state;
+pub mod held_io;
 pub mod libvirt_hook;
 pub mod mapping;
 pub mod newer_data;

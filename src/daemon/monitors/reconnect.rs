@@ -15,7 +15,7 @@ use super::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::os::threads::in_parallel;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::board::{BoardState, Publisher, subject};
-use crate::daemon::state::guest_disks::Unconnected;
+use crate::daemon::state::guest_disks::{Unconnected, halt_of};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::running_guest::Control;
 use twinblk_control::guests::Fault;
@@ -50,7 +50,7 @@ struct Tracked {
 
 /// Whether a guest may have its connections, and a read would be answered at once.
 pub(super) fn may_reconnect(board: &BoardState, resource: ResourceId) -> bool {
-    use GuestPhase::{Frozen, Incoming, Killing, Starting, Unknown, WaitingForFence};
+    use GuestPhase::{Incoming, Killing, Starting, Unknown, WaitingForFence};
     let (Some(controller), Some(shard)) = (
         board.controller_state(resource),
         board.shard_state(resource),
@@ -72,10 +72,10 @@ pub(super) fn may_reconnect(board: &BoardState, resource: ResourceId) -> bool {
         .is_some_and(|guest| {
             matches!(
                 guest.phase(),
-                Unknown | WaitingForFence | Starting | Incoming | Frozen | Killing
+                Unknown | WaitingForFence | Starting | Incoming | Killing
             )
         });
-    is_served && !is_held && !is_passing
+    is_served && !is_held && !is_passing && halt_of(board, resource).is_none()
 }
 
 /// The connections that a guest lacks, if it may have them.

@@ -1,4 +1,4 @@
-//! Resumes the guests that were paused for a planned interruption, once their disks are connected again.
+//! Resumes the guests that were paused for a planned interruption or for held I/O, once their disks are connected again.
 //!
 //! Being served is not enough: without a reconnect delay, QEMU fails the first two requests after any interruption.
 
@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use replicator::admin::{Code, Command, Problem, Severity};
 use replicator::io::clock;
-use replicator::types::{ConnectionState, Instant, Role, VolumeId};
+use replicator::types::{ConnectionState, Instant, ResourceId, Role, VolumeId};
 
+use super::guest_clock::ClockChecks;
 use super::reconnect::may_reconnect;
 use super::scheduler::{Monitor, Node};
 use crate::daemon::operations::guest_pause::PARALLEL_MAX;
@@ -16,6 +17,7 @@ use crate::daemon::operations::guest_pause::record::{Pause, Pauses};
 use crate::daemon::os::threads::in_parallel;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::board::{BoardState, Publisher, subject};
+use crate::daemon::state::guest_disks::waiting_since;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::Condition;
@@ -39,6 +41,26 @@ pub(crate) struct ResumeMonitor {
     overdue_at: BTreeMap<i32, Instant>,
     /// [`forwarded_count`] at the last pass.
     forwarded_count: usize,
+    /// [`paused_for_io`] at the last pass.
+    paused_for_io: Vec<ResourceId>,
+    clocks: ClockChecks,
+}
+
+/// The resources whose guests `HeldIoMonitor` keeps paused.
+fn paused_for_io(board: &BoardState) -> Vec<ResourceId> {
+    let all = board.resources.iter();
+    Vec::from_iter(all.filter_map(|(id, known)| known.guest.is_paused_for_io.then_some(*id)))
+}
+
+fn held_io_problem(resource: &ResourceConfig) -> Option<Problem> {
+    let (name, domain) = (&resource.name, &resource.guest.as_ref()?.domain);
+    let problem = Problem::new(
+        Code::GuestAwaitsDisks,
+        format!("{domain} is paused, because its I/O is held"),
+    )
+    .why("its own disk driver would give up; it is resumed when its requests are answered")
+    .steps([format!("to see what holds them: twinadm status {name}")]);
+    Some(problem.about(name))
 }
 
 /// The number of connections that this node forwards. It drops when the Primary interrupts them.
@@ -61,18 +83,25 @@ enum Obstacle {
 }
 
 impl ResumeMonitor {
-    pub(crate) fn new(settings: &Settings, publisher: Publisher<subject::Resume>) -> Self {
+    pub(crate) fn new(
+        settings: &Settings,
+        publisher: Publisher<subject::Resume>,
+        clocks: ClockChecks,
+    ) -> Self {
         let mut monitor = Self {
             publisher,
             pauses: Pauses::of(settings.run_dir()),
             overdue_at: BTreeMap::new(),
             forwarded_count: 0,
+            paused_for_io: Vec::new(),
+            clocks,
         };
         // The first status has them, so that `reexec` can wait for their end.
         let all = monitor.pauses.all();
-        monitor.publish(&Vec::from_iter(
-            all.iter().map(|pause| (pause, Obstacle::NotServed)),
-        ));
+        monitor.publish(
+            settings,
+            &Vec::from_iter(all.iter().map(|pause| (pause, Obstacle::NotServed))),
+        );
         monitor
     }
 
@@ -132,6 +161,7 @@ impl ResumeMonitor {
         let is_served = |board: &BoardState| {
             let is_ending = board.again || board.stopping;
             !is_ending
+                && waiting_since(board, pause.pid).is_none()
                 && resources.len() == pause.resources.len()
                 && resources.iter().all(|resource| {
                     is_forwarded(resource.id()) || may_reconnect(board, resource.id())
@@ -198,6 +228,10 @@ impl ResumeMonitor {
             return Err(Obstacle::NotServed);
         }
         if pause.was_running {
+            if let Some(resource) = resources.first() {
+                self.clocks
+                    .request(pause.pid, resource.id(), pause.control.clone());
+            }
             tracing::info!(
                 resource = pause.resources.first(),
                 "{} has its disks again, and is resumed",
@@ -216,9 +250,13 @@ impl ResumeMonitor {
         Ok(())
     }
 
-    fn publish(&mut self, left: &[(&Pause, Obstacle)]) {
+    fn publish(&mut self, settings: &Settings, left: &[(&Pause, Obstacle)]) {
         let (now, earlier) = (clock::now(), std::mem::take(&mut self.overdue_at));
-        let mut problems = Vec::new();
+        let held = self
+            .paused_for_io
+            .iter()
+            .filter_map(|id| settings.resources().with_id(*id));
+        let mut problems = Vec::from_iter(held.filter_map(|resource| held_io_problem(&resource)));
         for (pause, obstacle) in left {
             let overdue_at = earlier
                 .get(&pause.pid)
@@ -267,12 +305,25 @@ impl Monitor for ResumeMonitor {
     }
 
     fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
-        forwarded_count(board) != self.forwarded_count
+        forwarded_count(board) != self.forwarded_count || paused_for_io(board) != self.paused_for_io
     }
 
     fn run(&mut self, node: &Node) {
         self.forwarded_count = node.board.read(forwarded_count);
-        let (all, mut left) = (self.pauses.all(), Vec::new());
+        let (mut all, mut left) = (self.pauses.all(), Vec::new());
+        let held = node.board.read(paused_for_io);
+        all.retain(|pause| {
+            !pause
+                .resources
+                .iter()
+                .any(|name| held.contains(&ResourceId::of_name(name)))
+        });
+        if held != self.paused_for_io {
+            self.paused_for_io = held;
+            // A move has to wait for these resumes, too.
+            let all = Vec::from_iter(all.iter().map(|pause| (pause, Obstacle::NotConnected)));
+            self.publish(&node.settings, &all);
+        }
         for batch in all.chunks(PARALLEL_MAX) {
             let results = in_parallel("resume", batch, |pause| self.resume(node, pause));
             for (pause, result) in batch.iter().zip(results) {
@@ -280,6 +331,6 @@ impl Monitor for ResumeMonitor {
                 left.extend(obstacle.map(|obstacle| (pause, obstacle)));
             }
         }
-        self.publish(&left);
+        self.publish(&node.settings, &left);
     }
 }

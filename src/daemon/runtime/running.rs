@@ -35,7 +35,9 @@ use crate::daemon::monitors::backups::BackupMonitor;
 use crate::daemon::monitors::disks::DiskMonitor;
 use crate::daemon::monitors::drift::DriftMonitor;
 use crate::daemon::monitors::drift::probe::ProbeMonitor;
+use crate::daemon::monitors::guest_clock::{ClockChecks, ClockMonitor};
 use crate::daemon::monitors::guest_state::GuestStateMonitor;
+use crate::daemon::monitors::held_io::HeldIoMonitor;
 use crate::daemon::monitors::hooks::{self, HooksThread};
 use crate::daemon::monitors::key_rotation::KeyMonitor;
 use crate::daemon::monitors::listeners::ListenerMonitor;
@@ -555,7 +557,10 @@ fn monitors(
     all.add("start-order", StartOrderMonitor::new(own.start_order));
     all.add("readiness", ReadinessMonitor::new(settings, own.readiness));
     all.add("reconnect", ReconnectMonitor::new(own.reconnect));
-    all.add("resume", ResumeMonitor::new(settings, own.resume));
+    let clocks = ClockChecks::default();
+    all.add("guest-clock", ClockMonitor::new(clocks.clone()));
+    all.add("held-io", HeldIoMonitor::new(own.held_io, clocks.clone()));
+    all.add("resume", ResumeMonitor::new(settings, own.resume, clocks));
     all.add(
         "guest-risks",
         GuestRiskMonitor::new(settings, own.guest_risks, stored),

@@ -145,6 +145,13 @@ impl ShardSink for NodeSink {
         operations.add_news();
     }
 
+    fn tell_long_wait(&self, pid: i32, resource: ResourceId, since: Option<Instant>) {
+        self.node
+            .shards
+            .engines
+            .note_long_wait(pid, resource, since);
+    }
+
     fn allows_fua(&self) -> bool {
         self.node.settings.extensions().allows_fua()
     }

@@ -467,6 +467,8 @@ pub trait ShardSink: Send {
     /// Takes the news that a resource was promoted with a half-written volume. It stays locked until a
     /// [`ShardCommand::Lock`] says otherwise.
     fn tell_half_written(&self, _resource: ResourceId, _volume: VolumeId) {}
+    /// A local process has been waiting for a reply `since` then, or no longer waits for long (`None`).
+    fn tell_long_wait(&self, _pid: i32, _resource: ResourceId, _since: Option<Instant>) {}
     /// The present `[disk] fua`. It is asked for each durable write, so that a change takes effect at once.
     fn allows_fua(&self) -> bool {
         true

@@ -12,6 +12,7 @@ use replicator::engine::{Action, Event, Outbox, Snapshot};
 use replicator::io::clock::SuspendWatch;
 use replicator::io::{Completion, clock};
 use replicator::types::slab::Key;
+use replicator::types::time::earliest;
 use replicator::types::{ResourceId, Role};
 
 use super::Surroundings;
@@ -19,7 +20,7 @@ use super::api::{ShardEvent, ShardSetup, ShardSink, ShardSnapshot};
 use super::buffers::{Buffers, LinkBuffers};
 use super::disk::Disks;
 use super::dispatch::Frontends;
-use super::frontend::{Admission, Clients, Context, Requests};
+use super::frontend::{Admission, Clients, Context, LongWaits, Requests};
 use super::nbd::NbdServer;
 use super::peer::PeerLinks;
 use super::reactor::{Owner, Place, Reactor, ShardQueue, Timer};
@@ -42,6 +43,7 @@ pub(super) struct Shard {
     pub(super) clients: Clients,
     pub(super) admission: Admission,
     requests: Requests,
+    long_waits: LongWaits,
     pub(super) nbd: NbdServer,
     pub(super) vhost: VhostServer,
     suspended: Box<dyn Fn() -> Duration>,
@@ -77,6 +79,7 @@ impl Shard {
             clients: Clients::default(),
             admission: Admission::new(setup.node, setup.nbd_connections_max),
             requests: Requests::default(),
+            long_waits: LongWaits::default(),
             nbd,
             vhost: VhostServer::default(),
             resources: Resources::new(setup, engines),
@@ -107,6 +110,7 @@ impl Shard {
         let mut is_stopping = false;
         while !is_stopping {
             let deadline = self.resources.settle(|key, it| self.links.dial_at(key, it));
+            let deadline = earliest(deadline, self.long_waits.deadline());
             // A single guest write on an idle pair: nothing can be done before both the disk and the peer have
             // answered.
             let for_two = self.links.take_fresh_writes() == 1 && self.requests.count() == 1;
@@ -134,6 +138,8 @@ impl Shard {
             self.frontends().end_turn();
             self.publish();
             self.flush();
+            self.long_waits
+                .poll(&self.io, &self.requests, &self.clients, &self.resources);
             if cfg!(test) {
                 self.check_invariants();
             }

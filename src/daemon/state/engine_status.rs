@@ -65,6 +65,13 @@ impl EngineStatus {
         })
     }
 
+    pub(crate) fn note_long_wait(&self, pid: i32, id: ResourceId, since: Option<Instant>) {
+        self.0.publish(|step| match since {
+            Some(since) => step.long_waits().insert((pid, id), since),
+            None => step.long_waits().remove(&(pid, id)),
+        });
+    }
+
     pub(crate) fn count_connection(&self, id: ResourceId) {
         self.0.publish(|step| {
             let view = step.controller_state(id).and_then(|snapshot| snapshot.view);

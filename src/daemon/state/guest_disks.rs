@@ -1,9 +1,9 @@
-//! Whether a guest has a connection to each volume that it needs one for.
+//! Whether a guest has a connection to each volume that it needs one for, and gets answers on it.
 //!
 //! After a restart of the daemon, an idle guest has none, and a command that uses its disks would fail. A volume without
 //! a connection counts as disconnected until `ReconnectMonitor` has found that to be harmless, so no command is too early.
 
-use replicator::types::{ResourceId, Role};
+use replicator::types::{GuestPhase, Instant, ResourceId, Role};
 
 use super::board::{Board, BoardState};
 use twinblk_control::guests::ProcessId;
@@ -67,6 +67,27 @@ pub(crate) fn with_connections(
 /// Whether the guest's next request to one of its volumes may fail.
 pub(crate) fn is_disconnected(board: &BoardState, resource: ResourceId) -> bool {
     Unconnected::of(board, resource).is_some_and(|lacking| lacking.is_harmful(board, resource))
+}
+
+/// Why twinblk keeps a guest's process from running. Neither the guest nor its QEMU answers meanwhile.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Halt {
+    Frozen,
+    IoHeld,
+}
+
+pub(crate) fn halt_of(board: &BoardState, resource: ResourceId) -> Option<Halt> {
+    let guest = &board.known(resource).guest;
+    match guest.shown.as_ref().filter(|shown| shown.here)?.phase() {
+        GuestPhase::Frozen => Some(Halt::Frozen),
+        _ => guest.is_paused_for_io.then_some(Halt::IoHeld),
+    }
+}
+
+/// When the oldest request of a process arrived, if it has been waiting for a second or more.
+pub(crate) fn waiting_since(board: &BoardState, pid: i32) -> Option<Instant> {
+    let own = board.long_waits.iter().filter(|(key, _)| key.0 == pid);
+    own.map(|(_, since)| *since).min()
 }
 
 /// Whether a guest was paused for a restart of the daemon, and its resume is not overdue.

@@ -1,4 +1,4 @@
-//! Freezes and thaws a guest's filesystems through its QEMU guest agent.
+//! Freezes and thaws a guest's filesystems, and sets its clock, through its QEMU guest agent.
 //!
 //! libvirt passes a refusal of the agent on as a sentence without a code. So the agent is asked for its state, but only
 //! after something has failed: libvirt lists a command that is passed through as a taint of the domain.
@@ -31,6 +31,16 @@ impl Domain {
     /// stays open.
     pub fn can_ask_agent(&self, action: Action) -> Result<bool> {
         Ok(treatment(self.condition()?, action) == Treatment::Proceed && self.has_agent()?)
+    }
+
+    /// The guest's time, in whole seconds since 1970.
+    pub fn unix_seconds(&self) -> Result<u64> {
+        super::field(&self.query("domtime", &[])?, "Time:").ok_or(LibvirtError::Incomplete)
+    }
+
+    /// Sets the guest's clock to the beginning of the host's present second.
+    pub fn set_time(&self) -> Result<()> {
+        self.change("domtime --now", &[], Timeout::Query)
     }
 
     /// Freezes the filesystems. On Windows the agent waits for VSS, which needs up to [`Timeout::Storage`].

@@ -117,6 +117,12 @@ impl Domain {
         Ok(self.status()?.condition)
     }
 
+    /// Whether it runs, and libvirt is not waiting for its QEMU. This needs no answer from QEMU.
+    pub fn is_running_undisturbed(&self) -> Result<bool> {
+        let [control, status] = self.run_each(["domcontrol", STATUS])?;
+        Ok(control.trim() == "ok" && status_in(&status)?.condition == Condition::Running)
+    }
+
     /// Which disks have which error, such as `vda: no space`.
     pub fn disk_error(&self) -> Result<Option<String>> {
         Ok(disk_error_in(&self.query("domblkerror", &[])?))

@@ -1,4 +1,4 @@
-//! The guests that are paused for a restart, as files in the run directory.
+//! The guests that are paused for a restart or for held I/O, as files in the run directory.
 //!
 //! They are no tasks: a pause ends with its host, and must be possible when the state directory is full or hangs, and
 //! beside a daemon of an older version.
@@ -32,7 +32,7 @@ pub(crate) struct Pause {
 }
 
 impl Pause {
-    pub(super) fn new(
+    pub(crate) fn new(
         pid: i32,
         name: String,
         control: Control,
@@ -82,7 +82,7 @@ impl Pauses {
     }
 
     /// A guest that is still paused from an earlier restart keeps its claim to be resumed.
-    pub(super) fn add(&self, pause: &Pause) -> io::Result<()> {
+    pub(crate) fn add(&self, pause: &Pause) -> io::Result<()> {
         if !pause.was_running && self.get(pause.pid)?.is_some() {
             return Ok(());
         }
@@ -90,7 +90,7 @@ impl Pauses {
     }
 
     /// Waits for resumes that are under way, and prevents others until the file is closed.
-    pub(super) fn lock_to_pause(&self, wait: Wait<'_>) -> io::Result<File> {
+    pub(crate) fn lock_to_pause(&self, wait: Wait<'_>) -> io::Result<File> {
         self.create()?;
         let lock = File::open(&self.0)?;
         let take = || flock(&lock, FlockOperation::NonBlockingLockExclusive);

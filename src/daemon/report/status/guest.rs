@@ -39,6 +39,12 @@ pub(super) fn guest_status(
             let silent = is_silent.then(|| GuestStatus::LIBVIRT_SILENT.to_owned());
             (view.primary, "unknown", no_room.or(astray).or(silent))
         }
+        (Some(shown), None)
+            if known.guest.is_paused_for_io
+                && matches!(shown.phase(), GuestPhase::Running | GuestPhase::Paused) =>
+        {
+            (context.node, GuestPhase::Paused.word(), None)
+        }
         (Some(shown), None) => {
             let why = shown.why.clone().map(|why| match way_back {
                 Some(back) => format!("{why}; {}", back.text),

@@ -19,6 +19,7 @@ mod process;
 mod requests;
 mod roster;
 mod split;
+mod waits;
 
 use nix::sys::socket::{getsockopt, sockopt};
 use replicator::engine::{GuestKind, GuestRequest, Input, Routed, route};
@@ -42,6 +43,7 @@ pub(in crate::daemon) use process::is_guest;
 pub(super) use process::kind_of;
 pub(super) use requests::{Requester, Requests};
 pub(super) use roster::Stage;
+pub(super) use waits::LongWaits;
 
 /// Who a client is, and which volume it has.
 pub(super) type Identity = NbdClient;

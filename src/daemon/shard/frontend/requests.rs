@@ -6,7 +6,7 @@ use std::ops::Range;
 use replicator::engine::{GuestError, GuestReply};
 use replicator::io::{Completion, Op};
 use replicator::types::slab::{Key, Slab};
-use replicator::types::{BLOCK_LEN, ByteLen, ByteOffset, DiskError};
+use replicator::types::{BLOCK_LEN, ByteLen, ByteOffset, DiskError, Instant};
 
 use super::clients::Clients;
 use super::split::Splits;
@@ -21,6 +21,8 @@ pub(crate) struct Requester {
     pub(crate) client: Key,
     /// The frontend's own number for the request.
     pub(crate) tag: u64,
+    /// When the request arrived.
+    pub(crate) since: Instant,
 }
 
 /// The requests of all clients of a shard that have no reply yet. Engines know them by their keys.
@@ -68,6 +70,10 @@ impl Requests {
     ) -> Option<(Requester, Result<GuestReply, GuestError>)> {
         let (request, result) = self.splits.gather(request, result)?;
         Some((self.end(request)?, result))
+    }
+
+    pub(super) fn requesters(&self) -> impl Iterator<Item = &Requester> {
+        self.open.iter().map(|(_, requester)| requester)
     }
 
     pub(crate) fn count(&self) -> usize {

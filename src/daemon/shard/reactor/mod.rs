@@ -175,6 +175,10 @@ impl Reactor {
         self.sink.tell_half_written(resource, volume);
     }
 
+    pub(super) fn tell_long_wait(&self, pid: i32, resource: ResourceId, since: Option<Instant>) {
+        self.sink.tell_long_wait(pid, resource, since);
+    }
+
     pub(super) fn allows_fua(&self) -> bool {
         self.sink.allows_fua()
     }

@@ -328,6 +328,7 @@ impl Session {
         };
         let kind = guest_kind(request);
         let request = cx.requests.begin(Requester {
+            since: cx.io.now(),
             frontend: Frontend::Vhost,
             client: self.key,
             tag: tag.into(),

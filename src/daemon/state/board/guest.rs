@@ -42,6 +42,8 @@ pub struct GuestBoard {
     pub(crate) received: Option<Received>,
     /// The guest's condition on this node; `None` before the first probe, and while it starts or migrates.
     pub(crate) condition: Option<Condition>,
+    /// It is paused because its requests get no answer. The hypervisor does not report that yet.
+    pub(crate) is_paused_for_io: bool,
     /// How it has ended on this node.
     pub(crate) exits: ExitBoard,
     /// It could not be started here, because libvirt does not answer.

@@ -92,7 +92,9 @@ pub struct BoardState {
     pub(crate) lost_domains: Vec<Problem>,
     /// The guests that would not fail over, or that a crash of the daemon would hurt.
     pub(crate) guest_risks: Vec<Problem>,
-    /// The guests that are still paused for a restart of the daemon.
+    /// Since when a local process has been waiting for a reply from a resource, if that is a second or more.
+    pub(crate) long_waits: BTreeMap<(i32, ResourceId), Instant>,
+    /// The guests that are still paused for a restart of the daemon, or for held I/O.
     pub(crate) paused_guests: Vec<Problem>,
     /// Receivers that this node cannot notify.
     pub(crate) notify_failures: Vec<Problem>,

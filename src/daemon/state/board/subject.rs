@@ -114,6 +114,7 @@ subjects! {
     }
     /// The shard's snapshots, the events of its engines, and counters.
     engines: Engines {
+        node long_waits: BTreeMap<(i32, ResourceId), Instant> = long_waits;
         each quiesced: bool = quiesced;
         each snapshot_wanted: Option<Question> = snapshot_wanted;
         each tally: Tally = tally;
@@ -263,6 +264,10 @@ subjects! {
     /// Owned by `ReconnectMonitor`.
     reconnect: Reconnect {
         each harmless: Option<Unconnected> = guest.harmless_unconnected;
+    }
+    /// Owned by `HeldIoMonitor`.
+    held_io: HeldIo {
+        each is_paused: bool = guest.is_paused_for_io;
     }
     /// Owned by `ResumeMonitor`.
     resume: Resume {

@@ -25,13 +25,32 @@ pub(super) struct Monitor {
 impl Monitor {
     /// Connects to the QEMU that listens at `path`.
     pub(super) fn open(path: &Path, patience: Duration) -> io::Result<Self> {
+        Self::begin(Self::connect(path)?, patience)
+    }
+
+    /// Connects to the guest agent behind `path`, whose commands and answers have the same form.
+    pub(super) fn open_agent(path: &Path, timeout: Duration) -> io::Result<Self> {
+        let mut agent = Self {
+            stream: BufReader::new(Self::connect(path)?),
+            deadline: clock::now().plus(timeout),
+        };
+        // The agent knows nothing of connections, so answers to earlier clients may come first.
+        let id = clock::now().0 >> 12;
+        let mut answer = agent.ask("guest-sync", &json!({ "id": id }))?;
+        while answer != id {
+            answer = agent.next_message()?["return"].clone();
+        }
+        Ok(agent)
+    }
+
+    fn connect(path: &Path) -> io::Result<UnixStream> {
         // A QEMU that hangs accepts nobody. Once its queue is full, connecting would wait for ever.
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let stream = socket(AddressFamily::Unix, SockType::Stream, flags, None)?;
         connect(stream.as_raw_fd(), &UnixAddr::new(path)?)?;
         let stream = UnixStream::from(stream);
         stream.set_nonblocking(false)?;
-        Self::begin(stream, patience)
+        Ok(stream)
     }
 
     fn begin(stream: UnixStream, patience: Duration) -> io::Result<Self> {
@@ -129,6 +148,25 @@ mod tests {
             .collect();
         assert_eq!(heard[0]["execute"], "qmp_capabilities");
         assert_eq!(heard[1]["arguments"]["shutdown"], "pause");
+    }
+
+    #[test]
+    fn the_answers_that_an_agent_owes_to_earlier_clients_are_skipped() {
+        let dir = test_common::TestDir::new("agent");
+        let listener = std::os::unix::net::UnixListener::bind(dir.join("qga")).unwrap();
+        let agent = thread::spawn(move || {
+            let (client, _) = listener.accept().unwrap();
+            writeln!(&client, "{}\n[]", json!({ "return": 1 })).unwrap();
+            for line in BufReader::new(&client).lines().map_while(Result::ok) {
+                let line: Value = serde_json::from_str(&line).unwrap();
+                let answer = line["arguments"]["id"].as_u64().unwrap_or(2);
+                writeln!(&client, "{}", json!({ "return": answer })).unwrap();
+            }
+        });
+        let time = Monitor::open_agent(&dir.join("qga"), Duration::from_secs(60))
+            .and_then(|mut agent| agent.ask("guest-get-time", &json!({})));
+        assert_eq!(time.unwrap(), 2);
+        agent.join().unwrap();
     }
 
     #[test]

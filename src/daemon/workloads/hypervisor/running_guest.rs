@@ -137,6 +137,16 @@ impl Control {
         })
     }
 
+    /// Whether it runs, and its monitor carries out no other command.
+    pub(crate) fn is_running_undisturbed(&self) -> Result<bool, Fault> {
+        match self {
+            Self::Libvirt { uri, uuid } => {
+                Ok(Libvirt::new(uri).domain(uuid).is_running_undisturbed()?)
+            }
+            Self::Qmp(_) => self.is_executing(),
+        }
+    }
+
     /// Returns once the guest has no request in flight.
     pub(crate) fn pause(&self) -> Result<(), Fault> {
         match self {
@@ -173,7 +183,7 @@ impl QemuMonitor for Control {
             Self::Libvirt { uri, uuid } => {
                 Libvirt::new(uri).domain(uuid).execute(command, arguments)
             }
-            Self::Qmp(socket) => Monitor::open(socket, Timeout::Query.get())
+            Self::Qmp(socket) => Monitor::open(socket, Timeout::Query.left())
                 .and_then(|mut monitor| monitor.ask(command, arguments))
                 .map_err(|error| Fault::Said(error.to_string())),
         }

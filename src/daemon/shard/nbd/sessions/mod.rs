@@ -190,6 +190,7 @@ impl Sessions {
             return;
         };
         let id = cx.requests.begin(Requester {
+            since: cx.io.now(),
             frontend: Frontend::Nbd,
             client: key,
             tag: request.handle.to_u64(),

@@ -1,0 +1,149 @@
+//! Has the clock of a guest checked after twinblk has paused or frozen it.
+//!
+//! The first attempt may fail: libvirt is restarting, or a backup has frozen the filesystems, during which the agent
+//! refuses everything. So a check is repeated for some minutes. No guest waits for it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::io::clock;
+use replicator::types::{Instant, ResourceId};
+
+use super::scheduler::{IDLE, Monitor, Node};
+use crate::daemon::os::guarded::Guarded;
+use crate::daemon::os::threads::in_parallel;
+use crate::daemon::report::decisions::note_local;
+use crate::daemon::report::errors::guest_fault;
+use crate::daemon::shard::is_guest;
+use crate::daemon::state::board::BoardState;
+use crate::daemon::state::guest_disks::halt_of;
+use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::hypervisor::guest_clock::advance_clock;
+use crate::daemon::workloads::hypervisor::running_guest::Control;
+
+/// Each failure adds this to the delay, so that all attempts together span five minutes.
+const RETRY_STEP: Duration = Duration::from_secs(1);
+const FAILURES_MAX: u32 = 25;
+
+/// An agent that does not answer occupies one of libvirt's workers.
+const PARALLEL_MAX: usize = 4;
+
+/// The guests whose clocks have to be checked, by process. Only monitors add to it, so the scheduler notices that.
+#[derive(Clone, Default)]
+pub(crate) struct ClockChecks(Arc<Guarded<BTreeMap<i32, Check>>>);
+
+struct Check {
+    resource: ResourceId,
+    control: Control,
+    due: Instant,
+    failures: u32,
+}
+
+impl ClockChecks {
+    pub(super) fn request(&self, pid: i32, resource: ResourceId, control: Control) {
+        let check = Check {
+            resource,
+            control,
+            due: clock::now(),
+            failures: 0,
+        };
+        self.0.lock().insert(pid, check);
+    }
+}
+
+pub(crate) struct ClockMonitor {
+    checks: ClockChecks,
+    /// The number of thaws of each guest for which a check was requested.
+    thaws: BTreeMap<ResourceId, u64>,
+}
+
+impl ClockMonitor {
+    pub(crate) fn new(checks: ClockChecks) -> Self {
+        Self {
+            checks,
+            thaws: BTreeMap::new(),
+        }
+    }
+
+    /// A guest that was thawed since the last pass: its resource, its number of thaws, and its process.
+    fn next_thawed(&self, board: &BoardState) -> Option<(ResourceId, u64, i32)> {
+        board.resources.iter().find_map(|(id, known)| {
+            let (thaws, pid) = (known.guest.exits.thaws, known.guest.shown.as_ref()?.pid?);
+            (thaws != self.thaws.get(id).copied().unwrap_or(0)).then_some((*id, thaws, pid))
+        })
+    }
+}
+
+/// Returns whether the check is over.
+fn attempt(node: &Node, pid: i32, check: &Check) -> bool {
+    if !is_guest(pid) {
+        return true;
+    }
+    if node
+        .board
+        .read(|board| halt_of(board, check.resource))
+        .is_some()
+    {
+        return false;
+    }
+    let text = match advance_clock(&check.control, pid) {
+        Ok(None) => return true,
+        Ok(Some(seconds)) => {
+            format!("the guest's clock was {seconds} s behind, and its agent has set it")
+        }
+        Err(_) if check.failures < FAILURES_MAX => return false,
+        Err(fault) => format!(
+            "the guest's clock may be behind, and cannot be set: {}",
+            guest_fault(&fault)
+        ),
+    };
+    tracing::info!(
+        resource = node.settings.resource_name(check.resource),
+        "{text}"
+    );
+    note_local(&node.settings, &node.history, check.resource, "guest", text);
+    true
+}
+
+impl Monitor for ClockMonitor {
+    fn interval(&self) -> Duration {
+        let next = self.checks.0.lock().values().map(|check| check.due).min();
+        next.map_or(IDLE, |due| due.since(clock::now()))
+    }
+
+    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+        self.interval().is_zero() || self.next_thawed(board).is_some()
+    }
+
+    fn run(&mut self, node: &Node) {
+        while let Some((id, thaws, pid)) = node.board.read(|board| self.next_thawed(board)) {
+            self.thaws.insert(id, thaws);
+            if let Some(resource) = node.settings.resources().with_id(id)
+                && let Some(guest) = &resource.guest
+            {
+                self.checks
+                    .request(pid, id, Control::of(guest, &node.settings.libvirt()));
+            }
+        }
+        let mut checks = self.checks.0.lock();
+        let mut order = Vec::from_iter(checks.iter().map(|(pid, check)| (check.due, *pid)));
+        order.sort_unstable();
+        let due = order
+            .iter()
+            .take(PARALLEL_MAX)
+            .filter(|(due, _)| *due <= clock::now());
+        let due = Vec::from_iter(due.filter_map(|(_, pid)| checks.remove_entry(pid)));
+        drop(checks);
+        let results = in_parallel("guest-clock", &due, |(pid, check)| {
+            attempt(node, *pid, check)
+        });
+        for ((pid, mut check), is_over) in due.into_iter().zip(results) {
+            if !is_over.unwrap_or(false) && check.failures < FAILURES_MAX {
+                check.failures += 1;
+                check.due = clock::now().plus(RETRY_STEP * check.failures);
+                self.checks.0.lock().entry(pid).or_insert(check);
+            }
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! Pauses the managed guests whose requests get no answer, by [`twinblk_control::policy::held_io`].
+//!
+//! QEMU's pause stops the processors at once, but then waits for the requests, and libvirt reports the guest as running
+//! meanwhile. That cannot be told from a libvirt that hangs, so the process also gets SIGSTOP. It gets SIGCONT when the
+//! requests are answered. QEMU then delivers the answers, and `ResumeMonitor` ends the pause.
+//!
+//! Neither step depends on this daemon process: the pause is recorded, and each new daemon sends its guests SIGCONT.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use replicator::admin::UndoAction;
+use replicator::admin::text::duration;
+use replicator::engine::HeldReason;
+use replicator::io::clock;
+use replicator::io::pidfd::PidFd;
+use replicator::types::{GuestPhase, Instant, ResourceId, Role};
+
+use super::guest_clock::ClockChecks;
+use super::scheduler::{IDLE, Monitor, Node};
+use crate::daemon::operations::guest_pause::record::{Pause, Pauses};
+use crate::daemon::os::log::message_ids;
+use crate::daemon::os::threads::in_parallel;
+use crate::daemon::report::decisions::note_local;
+use crate::daemon::state::board::{BoardState, Publisher, subject};
+use crate::daemon::state::guest_disks::{Unconnected, waiting_since};
+use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::hypervisor::running_guest::Control;
+use twinblk_control::guests::condition::Condition;
+use twinblk_control::policy::held_io::{Facts, PAUSE_AFTER, PAUSE_TIME_MAX, Step, next_step};
+use twinblk_host::config::GuestConfig;
+use twinblk_host::wait::{Deadline, Timeout, Wait, within};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Each unconfirmed pause occupies one of libvirt's workers, of which it has 20. Further guests get only the signal.
+const HYPERVISOR_PAUSES_MAX: usize = 8;
+
+pub(crate) struct HeldIoMonitor {
+    publisher: Publisher<subject::HeldIo>,
+    clocks: ClockChecks,
+    guests: BTreeMap<ResourceId, Tracked>,
+}
+
+/// A guest that waits, or does not run for a reason of twinblk's.
+#[derive(Default)]
+struct Tracked {
+    pid: i32,
+    allowed_since: Option<Instant>,
+    /// Since when [`Observation::is_locked_out`] has been true.
+    locked_out_since: Option<Instant>,
+    pause: Option<(Instant, PidFd)>,
+    was_interrupted: bool,
+}
+
+/// What the board says about a guest that has a process.
+struct Observation {
+    pid: i32,
+    phase: GuestPhase,
+    waiting_since: Option<Instant>,
+    /// I/O is held while the guest lacks a connection, so its requests wait in QEMU, where nobody sees them.
+    is_locked_out: bool,
+    /// It is paused for an I/O error, a migration or a task.
+    is_interrupted: bool,
+}
+
+impl Observation {
+    fn of(board: &BoardState, id: ResourceId) -> Option<Self> {
+        let shown = board.known(id).guest.shown.as_ref()?;
+        let (pid, phase) = (shown.pid?, shown.phase());
+        let held = board.shard_state(id).and_then(|shard| shard.engine.held);
+        let is_paused_by_task = board.operations.records.iter().any(|record| {
+            record
+                .undo
+                .iter()
+                .any(|undo| undo.action == UndoAction::Resume)
+                && ResourceId::of_name(&record.resource) == id
+        });
+        Some(Self {
+            pid,
+            phase,
+            waiting_since: waiting_since(board, pid),
+            is_locked_out: held.is_some_and(|reason| reason != HeldReason::User)
+                && Unconnected::of(board, id).is_some(),
+            is_interrupted: is_paused_by_task
+                || matches!(phase, GuestPhase::PausedIo | GuestPhase::Incoming),
+        })
+    }
+
+    fn needs_tracking(&self) -> bool {
+        self.waiting_since.is_some() || self.is_locked_out || self.is_interrupted
+    }
+}
+
+impl Tracked {
+    /// Decides, and sends the signal. The board is locked, so no restart begins that counts on a SIGSTOP of its own.
+    fn step(
+        &mut self,
+        board: &BoardState,
+        id: ResourceId,
+        seen: &Observation,
+        lease_end: Option<Instant>,
+    ) -> Step {
+        let now = clock::now();
+        let is_allowed = lease_end > Some(now)
+            && !(board.again || board.stopping)
+            && board
+                .shard_state(id)
+                .is_some_and(|shard| shard.engine.role == Role::Primary)
+            && !matches!(
+                seen.phase,
+                GuestPhase::Frozen | GuestPhase::Killing | GuestPhase::Incoming
+            );
+        self.allowed_since = is_allowed.then_some(self.allowed_since.unwrap_or(now));
+        self.locked_out_since = seen
+            .is_locked_out
+            .then_some(self.locked_out_since.unwrap_or(now));
+        let age = |since: Option<Instant>| since.map(|since| now.since(since));
+        let step = next_step(Facts {
+            waited: age(seen.waiting_since).max(age(self.locked_out_since)),
+            allowed_for: age(self.allowed_since),
+            runs: board.known(id).guest.condition.is_some_and(Condition::runs),
+            is_paused: self.pause.is_some(),
+        });
+        match step {
+            Step::Stop => self.signal(Signal::SIGSTOP),
+            Step::Resume => self.signal(Signal::SIGCONT),
+            Step::Leave | Step::Pause => {}
+        }
+        step
+    }
+
+    fn signal(&self, signal: Signal) {
+        if let Some((_, process)) = &self.pause {
+            // This fails only if the guest has just ended.
+            process.signal(signal).ok();
+        }
+    }
+}
+
+impl HeldIoMonitor {
+    pub(crate) fn new(publisher: Publisher<subject::HeldIo>, clocks: ClockChecks) -> Self {
+        Self {
+            publisher,
+            clocks,
+            guests: BTreeMap::new(),
+        }
+    }
+
+    /// Takes the next step for one guest. Returns the pause that its hypervisor has to be asked for, if any.
+    fn follow(&mut self, node: &Node, id: ResourceId, guest: &GuestConfig) -> Option<Pause> {
+        let lease_end = node.settings.resources().guards_of(id)?.until();
+        let tracked = self.guests.get_mut(&id)?;
+        let (step, seen) = node.board.read(|board| {
+            let seen = Observation::of(board, id).filter(|seen| seen.pid == tracked.pid)?;
+            Some((tracked.step(board, id, &seen, lease_end), seen))
+        })?;
+        let (domain, control) = (&guest.domain, Control::of(guest, &node.settings.libvirt()));
+        let was_interrupted = std::mem::replace(&mut tracked.was_interrupted, seen.is_interrupted);
+        if step == Step::Resume || was_interrupted && !seen.is_interrupted {
+            self.clocks.request(seen.pid, id, control.clone());
+        }
+        let (kind, text) = match step {
+            Step::Leave | Step::Stop => return None,
+            Step::Pause => {
+                tracked.pause = Some((clock::now(), PidFd::open(seen.pid).ok()?));
+                let time = duration(PAUSE_AFTER.as_secs());
+                (
+                    "pause",
+                    format!("{domain} is paused, because its I/O has been held for {time}"),
+                )
+            }
+            Step::Resume => {
+                let time = duration(clock::now().since(tracked.pause.take()?.0).as_secs());
+                (
+                    "resume",
+                    format!("the I/O of {domain} continues, which ends its pause after {time}"),
+                )
+            }
+        };
+        self.publisher
+            .set(|step| step.is_paused(id), step == Step::Pause);
+        let resource = node.settings.resource_name(id);
+        tracing::warn!(message_id = message_ids::GUEST, resource, "{text}");
+        note_local(&node.settings, &node.history, id, kind, text);
+        // A migration would take the pause for the administrator's, and a stop would end it.
+        let is_steady = seen.phase.is_running() && seen.phase != GuestPhase::Migrating;
+        let paused = self.guests.values().filter(|guest| guest.pause.is_some());
+        if step != Step::Pause || !is_steady || paused.count() > HYPERVISOR_PAUSES_MAX {
+            return None;
+        }
+        Pause::new(seen.pid, domain.clone(), control, vec![resource], true).ok()
+    }
+
+    fn track(&mut self, node: &Node) {
+        let seen = node.board.read(|board| {
+            let ids = board.resources.keys();
+            BTreeMap::from_iter(ids.filter_map(|id| Some((*id, Observation::of(board, *id)?))))
+        });
+        self.guests.retain(|id, tracked| {
+            let Some(seen) = seen.get(id).filter(|seen| seen.pid == tracked.pid) else {
+                // The guest has ended, or twinblk no longer manages it.
+                tracked.signal(Signal::SIGCONT);
+                self.publisher.set(|step| step.is_paused(*id), false);
+                return false;
+            };
+            seen.needs_tracking() || tracked.pause.is_some() || tracked.was_interrupted
+        });
+        for (id, seen) in seen.into_iter().filter(|(_, seen)| seen.needs_tracking()) {
+            self.guests.entry(id).or_default().pid = seen.pid;
+        }
+    }
+}
+
+/// Asks the hypervisors, but pauses no guest whose monitor is busy: that may be with a pause by the administrator, which
+/// waits for the same requests. Whatever fails here is left to the signal.
+fn request_pauses(pauses: &Pauses, due: &[Pause]) {
+    let deadline = Deadline::after(PAUSE_TIME_MAX);
+    let Ok(_lock) = within(deadline, || pauses.lock_to_pause(Wait::new(Timeout::Brief))) else {
+        return;
+    };
+    in_parallel("held-io", due, |pause| {
+        within(deadline, || {
+            let is_ready = || pause.control.is_running_undisturbed() == Ok(true);
+            if Wait::new(Timeout::Brief).slow().until(is_ready) && pauses.add(pause).is_ok() {
+                pause.control.pause().ok();
+            }
+        });
+    });
+}
+
+impl Monitor for HeldIoMonitor {
+    fn interval(&self) -> Duration {
+        if self.guests.is_empty() {
+            IDLE
+        } else {
+            CHECK_INTERVAL
+        }
+    }
+
+    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+        let mut others = board
+            .resources
+            .keys()
+            .filter(|id| !self.guests.contains_key(id));
+        others.any(|id| Observation::of(board, *id).is_some_and(|seen| seen.needs_tracking()))
+    }
+
+    fn run(&mut self, node: &Node) {
+        self.track(node);
+        let ids = Vec::from_iter(self.guests.keys().copied());
+        let due = Vec::from_iter(ids.into_iter().filter_map(|id| {
+            let resource = node.settings.resources().with_id(id)?;
+            self.follow(
+                node,
+                id,
+                resource
+                    .guest
+                    .as_ref()
+                    .filter(|guest| guest.service.is_none())?,
+            )
+        }));
+        if !due.is_empty() {
+            request_pauses(&Pauses::of(node.settings.run_dir()), &due);
+        }
+    }
+}
