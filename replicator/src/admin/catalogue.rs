@@ -781,12 +781,14 @@ catalogue! {
     GuestGetsErrors = "W0333", exit::DEGRADED, ["give its disks error_policy='stop', as `guest protect` does; then: twinadm restart RES"];
     /// A guest uses a volume, but would not fail over.
     GuestUnprotected = "W0334", exit::DEGRADED, ["on the guest's host: twinadm guest protect DOMAIN", "or, if that is intended: twinadm set RES.unmanaged true"];
-    /// A guest was paused for a planned interruption, and does not have its disks back yet.
+    /// A guest was paused for a planned interruption or because its I/O is held, and does not have its disks back yet.
     GuestAwaitsDisks = "W0343", exit::DEGRADED, ["twinadm why RES"];
     /// A guest on the Secondary would get I/O errors if the Primary or the link to it failed.
     ForwardedGuestGetsErrors = "W0344", exit::DEGRADED, ["give its disks error_policy='stop', shut it down, and start it again"];
     /// A restart or a move is refused, because a guest may get I/O errors and cannot be paused.
     GuestNotPaused = "E0623", exit::REFUSED, ["if libvirt runs that guest, check that it answers: virsh list", "or shut the guest down; then run the command again"];
+    /// A command needs an answer from a guest that is frozen, or is paused because its I/O is held.
+    GuestHalted = "E0625", exit::REFUSED, ["it continues by itself; to see what it waits for: twinadm status RES", "or, to kill it: twinadm stop RES --force"];
     /// A guest has a writable disk that is not replicated, so a failover or a restore loses what is on it.
     DiskNotReplicated = "W0321", exit::DEGRADED, ["on the guest's host: twinadm guest protect DOMAIN"];
     /// A volume is encrypted on one host only, so the other host's disk has the same data in clear text.

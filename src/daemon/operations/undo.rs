@@ -7,7 +7,7 @@ use std::fs;
 use replicator::admin::{
     ErrorId, ErrorReport, Operation, OperationChange, OperationKind, Undo, UndoAction,
 };
-use replicator::types::Role;
+use replicator::types::{ResourceId, Role};
 
 use super::store::{self, Hold};
 use super::text;
@@ -15,7 +15,7 @@ use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::state_file;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::board::Board;
-use crate::daemon::state::guest_disks::is_disconnected;
+use crate::daemon::state::guest_disks::{halt_of, is_disconnected};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::running_guest::Control;
 use twinblk_control::guests::Fault;
@@ -121,6 +121,12 @@ fn carry_out(
     resource: &str,
     undo: &Undo,
 ) -> Result<bool, Fault> {
+    if board
+        .read(|board| halt_of(board, ResourceId::of_name(resource)))
+        .is_some()
+    {
+        return Ok(false);
+    }
     let libvirt = settings.libvirt();
     match undo.action {
         UndoAction::Thaw => {

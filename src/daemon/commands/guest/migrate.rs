@@ -36,7 +36,7 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::{MigrationSide, ShardCommand, Shards};
 use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::guest_disks::{await_connections, is_resuming};
+use crate::daemon::state::guest_disks::{await_connections, halt_of, is_resuming};
 use crate::daemon::state::placement::Chosen;
 use crate::daemon::state::readiness::FailedMigration;
 use crate::daemon::state::workload_handle::WorkloadRequest;
@@ -240,7 +240,10 @@ fn condition_now(local: Local<'_>, guest: &GuestConfig) -> Option<Condition> {
     if pid.is_some_and(|pid| !is_alive(pid)) {
         return Some(Condition::Exiting);
     }
-    if matches!(known, Condition::ShuttingDown | Condition::Exiting) {
+    let is_halted = local
+        .board
+        .read(|board| halt_of(board, local.id()).is_some());
+    if is_halted || matches!(known, Condition::ShuttingDown | Condition::Exiting) {
         return Some(known);
     }
     let fresh = settings.libvirt().domain(&guest.domain).condition().ok();

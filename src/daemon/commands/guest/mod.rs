@@ -3,6 +3,7 @@
 pub(crate) mod arrival;
 pub(crate) mod check;
 pub(crate) mod generations;
+pub(crate) mod halted;
 pub(crate) mod kills;
 pub(crate) mod libvirt_hook;
 pub(crate) mod libvirt_setup;

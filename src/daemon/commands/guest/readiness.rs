@@ -2,6 +2,7 @@
 
 use replicator::admin::{ErrorId, ErrorReport, Problem, ReadinessReport, ReadinessStep, Reply};
 
+use super::libvirt_hook::libvirt_domain;
 use super::migrate::is_alive;
 use crate::daemon::commands::checks::{find_resource, holds_no_data};
 use crate::daemon::commands::guest::probe::probe;
@@ -12,6 +13,7 @@ use crate::daemon::readiness::{HostCheck, assess_now, copy, libvirt_failed, prep
 use crate::daemon::report::progress::Voice;
 use crate::daemon::report::readiness::Subject;
 use crate::daemon::state::board::Board;
+use crate::daemon::state::guest_disks::halt_of;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::host_check::fingerprint;
 use twinblk_control::guests::Fault;
@@ -125,7 +127,13 @@ pub(crate) fn answer_readiness(
                 .map(Reply::Response)
         }
         ReadinessStep::MigrationSource { domains } => {
-            let domains: Vec<_> = domains.iter().map(String::as_str).collect();
+            let mut domains: Vec<_> = domains.iter().map(String::as_str).collect();
+            // The QEMU of a halted guest would delay the answer about all others.
+            for resource in settings.resources().all() {
+                if board.read(|board| halt_of(board, resource.id())).is_some() {
+                    domains.retain(|domain| Some(*domain) != libvirt_domain(&resource));
+                }
+            }
             let source = HostCheck::new(settings).describe(&domains);
             let source = source.map_err(|fault| libvirt_failed(settings, &fault))?;
             Ok(Reply::MigrationSource(Box::new(source)))

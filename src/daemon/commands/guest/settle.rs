@@ -5,6 +5,9 @@
 
 use std::time::Duration;
 
+use replicator::admin::ErrorReport;
+
+use super::halted::check_not_halted;
 use crate::daemon::commands::local::Local;
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
 use crate::daemon::state::board::BoardState;
@@ -13,10 +16,15 @@ use twinblk_control::guests::condition::{Action, END_TIMEOUT, Treatment, treatme
 use twinblk_host::wait::{Wait, scaled};
 
 /// Returns when `action` can go on, or has waited in vain. Nothing that follows needs the wait for its safety.
-pub(crate) fn settle(local: Local<'_>, action: Action, voice: &mut Voice<'_>) {
+pub(crate) fn settle(
+    local: Local<'_>,
+    action: Action,
+    voice: &mut Voice<'_>,
+) -> Result<(), ErrorReport> {
     let (id, Some(guest)) = (local.id(), &local.resource.guest) else {
-        return;
+        return Ok(());
     };
+    check_not_halted(local, || format!("{} is left as it is", guest.domain))?;
     let is_settled = |board: &BoardState| {
         let condition = board.known(id).guest.condition;
         (board.stopping || condition.is_none_or(|it| treatment(it, action) != Treatment::AwaitOff))
@@ -32,4 +40,5 @@ pub(crate) fn settle(local: Local<'_>, action: Action, voice: &mut Voice<'_>) {
     });
     local.board.wait(wait, is_settled);
     await_connections(local.board, id);
+    Ok(())
 }

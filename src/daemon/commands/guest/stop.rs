@@ -8,6 +8,7 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
 use replicator::types::ResourceId;
 
+use super::halted::check_not_halted;
 use super::kills::{KillWatch, was_killed};
 use crate::daemon::commands::local::Local;
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice, WORTH_TELLING};
@@ -101,6 +102,11 @@ pub(crate) fn stop_guest(
     stop: Stop,
     voice: &mut Voice<'_>,
 ) -> Result<GuestStopped, ErrorReport> {
+    if stop != Stop::Forced {
+        check_not_halted(local, || {
+            format!("{} stays on {}", local.name(), local.node_name())
+        })?;
+    }
     let stopped = ask_guest(local, stop);
     let Some(guest) = &local.resource.guest else {
         return Ok(stopped);

@@ -15,6 +15,7 @@ use super::backup::{end_reserving_backup, reserving_backup};
 use super::cluster::check_not_stopped;
 use super::exchange::{exchange, pull};
 use super::{Power, agreement, is_located, is_on_peer};
+use crate::daemon::commands::guest::halted::check_not_halted;
 use crate::daemon::commands::guest::kills::name_kill;
 use crate::daemon::commands::guest::stop::{
     ask_guest, has_guest, stop_grace, time_to_exit, time_to_shut_down, time_to_stop,
@@ -108,6 +109,9 @@ impl<'a> Workload<'a> {
     ) -> Outcome {
         let (settings, board) = (self.local.settings, self.local.board);
         let (domain, node) = (&self.guest.domain, settings.name());
+        if !(self.action == PowerAction::Stop && self.force) {
+            check_not_halted(self.local, || self.not_done())?;
+        }
         let _turn = (!dry_run).then(|| self.take_turn()).transpose()?;
         let has_killed = self.kill.get().is_some();
         if self.action == PowerAction::Start && !dry_run && self.shown().here {

@@ -20,6 +20,7 @@ use super::catch_up::{Hurried, let_peer_catch_up};
 use super::change_role::client_names;
 use crate::daemon::commands::checks::{check_running, find_node, find_resource, order_result};
 use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
+use crate::daemon::commands::guest::halted::check_not_halted;
 use crate::daemon::commands::guest::kills::{KillWatch, name_kill};
 use crate::daemon::commands::guest::migrate::{await_old_process, migrate, migrate_or};
 use crate::daemon::commands::guest::probe::notice_start;
@@ -216,6 +217,7 @@ impl Mover {
         check_not_stopped(board, refused)?;
         check_running(local)?;
         check_not_mapped(local)?;
+        check_not_halted(local, refused)?;
         check_stranded_guests(local, refused)?;
         let mut destination = Destination::new(self, reason, resource);
         // Before the waits, so that a drain of the peer during them is noticed.

@@ -44,7 +44,7 @@ pub(super) fn create(
 ) -> Outcome {
     let voice = &mut Voice::new(answers);
     probe(it.local(), voice);
-    settle(it.local(), Action::Snapshot, voice);
+    settle(it.local(), Action::Snapshot, voice)?;
     if !it.snapshots.begin_taking(it.resource.id()) {
         let why = "another one is being taken";
         return Err(refusal(it, ErrorId::OrderUnderWay, why));

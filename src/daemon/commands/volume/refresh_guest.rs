@@ -33,7 +33,7 @@ pub(crate) fn refresh_guest(
 ) -> Outcome {
     let (name, row) = (local.name(), local.resource.row());
     probe(local, &mut Voice::new(answers));
-    settle(local, Action::Resize, &mut Voice::new(answers));
+    settle(local, Action::Resize, &mut Voice::new(answers))?;
     let process = || {
         local.read(|known| {
             let guest = &known.guest;

@@ -13,6 +13,7 @@ use twinblk_host::rpc;
 
 use crate::client::{self, local};
 use crate::context::{Context, Failure, Output};
+use crate::operations::guest::halted_domains;
 use crate::operations::task::background;
 use crate::render::tasks::table;
 
@@ -59,6 +60,18 @@ pub(crate) fn list(context: &Context) -> Result<u8, Failure> {
         .filter_map(|(status, xml)| guest(&config, status.condition, xml))
         .collect();
     guests.sort_by(|a, b| a.domain.cmp(&b.domain));
+    let seems_running =
+        |guest: &Guest| guest.resource.is_some() && guest.condition == Condition::Running.word();
+    if guests.iter().any(seems_running) {
+        let halted = halted_domains(context);
+        for guest in guests
+            .iter_mut()
+            .filter(|guest| halted.contains(&guest.domain))
+        {
+            (guest.state, guest.condition) =
+                (libvirt_word(Condition::Paused), Condition::Paused.word());
+        }
+    }
     if guests.iter().any(may_be_elsewhere) {
         let report = client::query_within(context, Duration::ZERO, rpc::status_report(None));
         let workloads = report.map_or_else(|_| Vec::new(), |report| report.workloads);

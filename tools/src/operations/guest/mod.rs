@@ -22,7 +22,7 @@ use twinblk_host::wait::Timeout;
 
 pub(crate) use self::defined::{check_no_snapshot, check_not_saved};
 pub(crate) use self::format::image_format;
-pub(crate) use self::settle::settle;
+pub(crate) use self::settle::{halted_domains, settle};
 use crate::client::local;
 use crate::client::nbd::Nbd;
 use crate::context::Context;

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, GuestStatus, ResourceStatus};
+use replicator::admin::{Code, ErrorId, ErrorReport, GuestStatus, ResourceStatus};
 use replicator::types::{GuestPhase, Role};
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::{Action, Condition, END_TIMEOUT, Treatment, treatment};
@@ -30,6 +30,16 @@ pub(crate) fn settle(
 ) -> Result<(), ErrorReport> {
     if context.dry_run {
         return Ok(());
+    }
+    if halted_domains(context)
+        .iter()
+        .any(|halted| halted == domain)
+    {
+        let why = "it is frozen, or paused until it has its disks again";
+        return Err(
+            ErrorReport::new(Code::GuestHalted, format!("{domain} is left as it is"), why)
+                .next("it continues by itself; to see what it waits for: twinadm status"),
+        );
     }
     // libvirt answers nothing about a domain while it waits for its QEMU to exit, which it does for up to 40 s.
     let patient = libvirt.with_timeout(Timeout::Change).domain(domain);
@@ -58,6 +68,25 @@ pub(crate) fn settle(
             return Err(report.next("run the command again, or give it a longer --timeout"));
         }
     }
+}
+
+/// The guests that the daemon has frozen, or keeps paused for their disks. libvirt may report them as running, and waits
+/// for ever if it has to ask their QEMU.
+pub(crate) fn halted_domains(context: &Context) -> Vec<String> {
+    let Ok(status) = client::query_within(context, Duration::ZERO, rpc::status(None)) else {
+        return Vec::new();
+    };
+    let halted = status.resources.into_iter().filter_map(|resource| {
+        let is_paused = status.cluster.self_check.iter().any(|problem| {
+            problem.is(Code::GuestAwaitsDisks)
+                && problem.is_alarm()
+                && problem.resource.as_ref() == Some(&resource.name)
+        });
+        resource
+            .guest
+            .filter(|guest| is_paused || guest.phase() == GuestPhase::Frozen)
+    });
+    halted.map(|guest| guest.domain).collect()
 }
 
 /// What the daemon reports; nothing if none runs.

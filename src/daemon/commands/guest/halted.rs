@@ -1,0 +1,41 @@
+//! Refuses the commands that need an answer from a guest which twinblk has frozen or paused.
+//!
+//! Otherwise `move --restart` would wait a minute for a shutdown that cannot begin, and then kill the guest. Each of its
+//! calls would also occupy one of libvirt's workers, which all guests share.
+
+use replicator::admin::{Code, ErrorReport};
+
+use crate::daemon::commands::local::Local;
+use crate::daemon::state::board::BoardState;
+use crate::daemon::state::guest_disks::{Halt, halt_of};
+use twinblk_host::wait::Timeout;
+
+/// `what` says what has not been done.
+pub(crate) fn check_not_halted(
+    local: Local<'_>,
+    what: impl FnOnce() -> String,
+) -> Result<(), ErrorReport> {
+    let Some(guest) = local.guest().filter(|guest| guest.service.is_none()) else {
+        return Ok(());
+    };
+    let halt = |board: &BoardState| halt_of(board, local.id());
+    // A script's next command may come just before the thaw.
+    local
+        .board
+        .wait(Timeout::Brief, |board| halt(board).is_none().then_some(()));
+    let (name, domain, node) = (local.name(), &guest.domain, local.node_name());
+    let why = match local.board.read(halt) {
+        None => return Ok(()),
+        Some(Halt::Frozen) => {
+            format!("{domain} is frozen until {node} knows that it still serves {name}")
+        }
+        Some(Halt::IoHeld) => format!("{domain} is paused while its I/O is held"),
+    };
+    Err(ErrorReport::new(Code::GuestHalted, what(), why)
+        .next(format!(
+            "it continues by itself; to see what it waits for, on {node}: twinadm status {name}"
+        ))
+        .next(format!(
+            "or, to kill it, on {node}: twinadm stop {name} --force"
+        )))
+}
