@@ -26,6 +26,7 @@ mod exits;
 mod fence_hook;
 mod freezing;
 mod frozen_automation;
+mod held_io;
 mod larger_disk;
 mod libvirt_hook;
 mod live_move;

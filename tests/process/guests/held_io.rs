@@ -1,0 +1,211 @@
+//! Guests whose requests get no answer, and a libvirt that gives none.
+
+use std::fs;
+use std::thread;
+
+use nix::sys::signal::Signal;
+use test_common::files::write_with_mode;
+
+use super::plain::run_plain;
+use super::{BOOT, DOMAIN, LIMIT, add_guest, booted, configure, libvirts_of, write_boot_sector};
+use crate::support::cgroups::Hierarchy;
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup};
+use crate::support::programs::{am_root, have, wait_until};
+
+/// A boot sector has no agent. This `virsh` answers for one whose clock is behind while the file `behind` exists.
+const VIRSH: &str = r#"#!/bin/sh
+behind=$(dirname "$0")/behind
+PATH=${PATH#*:}
+case "$4 $5" in
+"domtime --now") rm "$behind" ;;
+"domtime --") [ -e "$behind" ] && echo "Time: 1000" || date "+Time: %s" ;;
+"dumpxml --")
+    [ -e "$behind" ] || exec virsh "$@"
+    virsh "$@" | sed "s|</devices>|<channel><target name='org.qemu.guest_agent.0' state='connected'/></channel>&|" ;;
+*) exec virsh "$@" ;;
+esac
+"#;
+
+fn running_with_agent() -> Option<Cluster> {
+    if !have(&["libvirtd", "qemu-system-x86_64"]) || !am_root() {
+        return None;
+    }
+    let mut cluster = Setup::default().timing("relaxed").prepare();
+    let bin = cluster.dir.join("bin");
+    fs::create_dir(&bin).unwrap();
+    write_with_mode(&bin.join("virsh"), VIRSH, 0o755);
+    let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
+    cluster.environment.push(("PATH", path));
+    let libvirts = libvirts_of(&mut cluster);
+    configure(&cluster, "on-demote = \"destroy\"\n");
+    for node in [A, B] {
+        write_boot_sector(&cluster.disk(node), BOOT);
+        libvirts[node].define(DOMAIN, &cluster.adm(node, &["guest", "xml", RES]).ok());
+    }
+    cluster.bring_up().unwrap();
+    Some(booted(cluster.with_libvirts(libvirts)))
+}
+
+fn with_lost_time(hosts: &mut Cluster, interruption: impl FnOnce(&mut Cluster)) {
+    let behind = hosts.dir.join("bin/behind");
+    fs::write(&behind, "").unwrap();
+    interruption(hosts);
+    wait_until("its clock is set", LIMIT, || !behind.exists());
+}
+
+fn hold(hosts: &Cluster) {
+    hosts.adm(A, &["suspend-io", RES]).ok();
+    wait_stopped(hosts);
+}
+
+fn wait_stopped(hosts: &Cluster) {
+    let stat = format!("/proc/{}/stat", hosts.guest(A).unwrap()["pid"]);
+    wait_until("its process is stopped", 2 * LIMIT, || {
+        fs::read_to_string(&stat).unwrap().contains(") T ")
+    });
+    hosts.wait_guest(A, "paused");
+    hosts.wait_problem(A, "W0343", "its I/O is held");
+}
+
+fn wait_resumed(hosts: &Cluster, boots: u32) {
+    hosts.wait_boots(A, boots);
+    hosts.wait_guest(A, "running");
+    hosts.wait_no_problem(A, "W0343");
+}
+
+/// A hold that is ended by `resume-io`, and one that ends with the daemon.
+fn hold_twice(hosts: &mut Cluster, boots: u32) {
+    hold(hosts);
+    hosts.adm(A, &["resume-io", RES]).ok();
+    wait_resumed(hosts, boots);
+    hold(hosts);
+    hosts.restart(A);
+    wait_resumed(hosts, boots);
+    assert_contains!(
+        hosts.adm(A, &["history", RES]).ok(),
+        "web is paused",
+        "ends its pause"
+    );
+}
+
+fn assert_commands_answer(hosts: &Cluster) {
+    for words in [
+        &["stop", DOMAIN][..],
+        &["start", DOMAIN],
+        &["move", RES, NAMES[B]],
+        &["snapshot", "create", RES, "first"],
+    ] {
+        assert_contains!(hosts.adm(A, words).exits(4), "E0625");
+    }
+    assert_contains!(hosts.adm(A, &["guest", "list"]).ok(), "paused");
+}
+
+#[test]
+fn a_guest_without_libvirt_is_paused_while_its_io_is_held() {
+    if let Some(hosts) = Setup::default().timing("relaxed").plain(Hierarchy::None) {
+        hold_twice(&mut run_plain(hosts, ""), 1);
+    }
+}
+
+#[test]
+fn a_guest_is_paused_and_resumed_with_the_right_time_on_both_transports() {
+    let Some(mut hosts) = running_with_agent() else {
+        return;
+    };
+    with_lost_time(&mut hosts, |hosts| hold_twice(hosts, 1));
+    hosts.wait_both_up_to_date(A);
+    hosts.libvirt(B).virsh(&["undefine", DOMAIN]).ok();
+    hosts
+        .adm(A, &["set", "vm-web.guest.replicate-state", "true"])
+        .ok();
+    hosts
+        .adm(
+            A,
+            &["guest", "transport", DOMAIN, "vhost-user", "--timeout=2m"],
+        )
+        .ok();
+    hosts.adm(A, &["restart", DOMAIN]).ok();
+    hosts.wait_boots(A, 2);
+    assert_contains!(
+        hosts.libvirt(A).virsh(&["dumpxml", DOMAIN]).ok(),
+        "vhostuser"
+    );
+    with_lost_time(&mut hosts, |hosts| hold_twice(hosts, 2));
+}
+
+#[test]
+fn a_pause_needs_no_libvirt_and_leaves_that_of_the_administrator() {
+    let Some(mut hosts) = running_with_agent() else {
+        return;
+    };
+    with_lost_time(&mut hosts, |hosts| {
+        hosts.libvirt(A).signal(Signal::SIGSTOP);
+        hold(hosts);
+        hosts.adm(A, &["resume-io", RES]).ok();
+        hosts.wait_boots(A, 1);
+        hosts.libvirt(A).signal(Signal::SIGCONT);
+    });
+
+    // This pause waits for the same write, and libvirt reports the guest as running meanwhile.
+    hosts.adm(A, &["suspend-io", RES]).ok();
+    hosts.wait_field(A, "/volumes/0/inflight_requests", 1);
+    let libvirt = hosts.libvirt(A);
+    thread::scope(|scope| {
+        scope.spawn(|| libvirt.virsh(&["suspend", DOMAIN]).ok());
+        let stopped = scope.spawn(|| wait_stopped(&hosts)).join();
+        hosts.adm(A, &["resume-io", RES]).ok();
+        stopped.unwrap();
+    });
+    hosts.wait_no_problem(A, "W0343");
+    assert_contains!(libvirt.virsh(&["domstate", DOMAIN]).ok(), "paused");
+    hosts.adm(A, &["start", DOMAIN]).ok();
+    wait_resumed(&hosts, 1);
+}
+
+#[test]
+fn a_paused_guest_blocks_no_other_and_outlives_its_libvirt() {
+    let Some(mut hosts) = running_with_agent() else {
+        return;
+    };
+    add_guest(&hosts, "mail", "on-demote = \"destroy\"\n");
+    hold(&hosts);
+    assert_commands_answer(&hosts);
+    hosts.adm(A, &["restart", "mail"]).ok();
+    hosts.libvirts[A] = None;
+    hosts.start_libvirt(A);
+    hosts.adm(A, &["stop", "mail"]).ok();
+    hosts.adm(A, &["resume-io", RES]).ok();
+    wait_resumed(&hosts, 1);
+
+    hold(&hosts);
+    hosts.adm(A, &["stop", DOMAIN, "--force"]).ok();
+    assert_eq!(hosts.process(A), None);
+    hosts.wait_no_problem(A, "W0343");
+}
+
+#[test]
+fn a_frozen_guest_blocks_no_command_and_gets_the_time_afterwards() {
+    let Some(mut hosts) = running_with_agent() else {
+        return;
+    };
+    let freeze = |hosts: &mut Cluster| {
+        hosts.wait_both_up_to_date(A);
+        hosts.kill(ARBITRATOR);
+        hosts.kill(B);
+        hosts.wait_guest(A, "frozen");
+    };
+    with_lost_time(&mut hosts, |hosts| {
+        freeze(hosts);
+        assert_commands_answer(hosts);
+        // Each libvirt leaves a connection in the queue of the frozen QEMU's monitor.
+        for _ in 0..4 {
+            hosts.libvirts[A] = None;
+            hosts.start_libvirt(A);
+        }
+        hosts.start_all(&[ARBITRATOR, B]);
+        wait_resumed(hosts, 1);
+    });
+    freeze(&mut hosts);
+    hosts.adm(A, &["stop", DOMAIN, "--force"]).ok();
+    assert_eq!(hosts.process(A), None);
+}
