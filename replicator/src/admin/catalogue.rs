@@ -785,6 +785,8 @@ catalogue! {
     GuestAwaitsDisks = "W0343", exit::DEGRADED, ["twinadm why RES"];
     /// A guest on the Secondary would get I/O errors if the Primary or the link to it failed.
     ForwardedGuestGetsErrors = "W0344", exit::DEGRADED, ["give its disks error_policy='stop', shut it down, and start it again"];
+    /// libvirt does not answer on a host that runs managed guests.
+    LibvirtSilent = "W0345", exit::DEGRADED, ["on that host, check the load and libvirt's daemon: virsh list"];
     /// A restart or a move is refused, because a guest may get I/O errors and cannot be paused.
     GuestNotPaused = "E0623", exit::REFUSED, ["if libvirt runs that guest, check that it answers: virsh list", "or shut the guest down; then run the command again"];
     /// A command needs an answer from a guest that is frozen, or is paused because its I/O is held.

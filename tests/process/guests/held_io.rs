@@ -167,6 +167,11 @@ fn a_paused_guest_blocks_no_other_and_outlives_its_libvirt() {
     let Some(mut hosts) = running_with_agent() else {
         return;
     };
+    hosts.libvirts[A] = None;
+    hosts.wait_problem(A, "W0345", "libvirt on kvm-a");
+    hosts.start_libvirt(A);
+    hosts.wait_no_problem(A, "W0345");
+
     add_guest(&hosts, "mail", "on-demote = \"destroy\"\n");
     hold(&hosts);
     assert_commands_answer(&hosts);

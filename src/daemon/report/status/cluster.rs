@@ -56,6 +56,7 @@ pub(super) fn cluster_status(
             .chain(alarms_of_peer(board))
             .cloned()
             .chain(context.resources.iter().filter_map(stays_off))
+            .chain(super::guest::silent_libvirt(context, board))
             .chain(super::unjoined::problems(context, board))
             .chain(super::client_errors::problems(context, board, moment))
             .chain(super::power::unagreed(context, board))

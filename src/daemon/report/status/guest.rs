@@ -1,11 +1,11 @@
 //! The status of a guest as one node sees it.
 
-use replicator::admin::{GuestStateStatus, GuestStatus};
+use replicator::admin::{Code, GuestStateStatus, GuestStatus, Problem};
 use replicator::types::{GuestPhase, View};
 
 use super::StatusContext;
 use crate::daemon::report::{errors, freezes};
-use crate::daemon::state::board::{GuestBoard, ResourceBoard};
+use crate::daemon::state::board::{BoardState, GuestBoard, ResourceBoard};
 use crate::daemon::state::guest_rules::{Departure, RulesBoard};
 use twinblk_control::controller::Automation;
 use twinblk_control::guests::Fault;
@@ -94,6 +94,26 @@ pub(super) fn guest_status(
             }
         }),
     }
+}
+
+/// libvirt has missed two probes of a guest that runs here. On the other host that is a finding about failover.
+pub(super) fn silent_libvirt(context: StatusContext<'_>, board: &BoardState) -> Option<Problem> {
+    let mut guests = board.resources.values().map(|known| &known.guest);
+    let is_silent = guests.any(|guest| {
+        let runs = guest
+            .shown
+            .iter()
+            .any(|shown| shown.phase() == GuestPhase::Running);
+        runs && guest.is_libvirt_silent && !guest.is_paused_for_io
+    });
+    let node = context.config.node_name(context.node);
+    is_silent.then(|| {
+        Problem::new(
+            Code::LibvirtSilent,
+            format!("libvirt on {node} does not answer"),
+        )
+        .why("its guests keep running, but cannot be started, shut down or migrated")
+    })
 }
 
 fn rule_words(
