@@ -7,6 +7,7 @@
 //! Neither step depends on this daemon process: the pause is recorded, and each new daemon sends its guests SIGCONT.
 
 use std::collections::BTreeMap;
+use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -21,7 +22,7 @@ use super::guest_clock::ClockChecks;
 use super::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::operations::guest_pause::record::{Pause, Pauses};
 use crate::daemon::os::log::message_ids;
-use crate::daemon::os::threads::in_parallel;
+use crate::daemon::os::threads::{STACK_LEN, in_parallel, spawn_named};
 use crate::daemon::report::decisions::note_local;
 use crate::daemon::state::board::{BoardState, Publisher, subject};
 use crate::daemon::state::guest_disks::{Unconnected, waiting_since};
@@ -262,7 +263,14 @@ impl Monitor for HeldIoMonitor {
             )
         }));
         if !due.is_empty() {
-            request_pauses(&Pauses::of(node.settings.run_dir()), &due);
+            // The disk that hangs may also have `virsh` on it, and no timeout ends the start of a program.
+            let (pauses, (done, ended)) = (Pauses::of(node.settings.run_dir()), sync_channel(1));
+            let request = move || {
+                request_pauses(&pauses, &due);
+                done.send(()).ok()
+            };
+            spawn_named("held-io", STACK_LEN, request).ok();
+            Wait::new(PAUSE_TIME_MAX).recv(&ended).known();
         }
     }
 }
