@@ -19,8 +19,15 @@ use twinblk_host::wait::{Timeout, sleep};
 
 const AGENT_PORT: &str = "org.qemu.guest_agent.0";
 
-/// Returns how many seconds the clock was behind; `None` if it was not, or if the guest has no agent.
+/// Returns how many seconds the clock was behind; `None` if it was not, or if the guest has no agent or a date of its
+/// own.
 pub(crate) fn advance_clock(control: &Control, pid: i32) -> Result<Option<u64>, Fault> {
+    let failed = |error: io::Error| Fault::Said(format!("its agent: {error}"));
+    let line = fs::read(format!("/proc/{pid}/cmdline")).map_err(failed)?;
+    let line = String::from_utf8_lossy(&line);
+    if has_own_date(&line) {
+        return Ok(None);
+    }
     if let Control::Libvirt { uri, uuid } = control {
         let domain = Libvirt::new(uri).domain(uuid);
         if !domain.has_agent()? {
@@ -33,9 +40,7 @@ pub(crate) fn advance_clock(control: &Control, pid: i32) -> Result<Option<u64>, 
         };
         return advance(|| Ok(domain.unix_seconds()?), set);
     }
-    let failed = |error: io::Error| Fault::Said(format!("its agent: {error}"));
-    let line = fs::read(format!("/proc/{pid}/cmdline")).map_err(failed)?;
-    let Some(label) = agent_label(&String::from_utf8_lossy(&line)) else {
+    let Some(label) = agent_label(&line) else {
         return Ok(None);
     };
     let devices = control.command("query-chardev")?;
@@ -77,6 +82,20 @@ fn advance(
         None => Ok(Some(seconds)),
         Some(left) => result.and(Err(Fault::Said(format!("it is still {left} s behind")))),
     }
+}
+
+/// Whether QEMU was given a date for the guest's clock, as by libvirt's offsets `variable` and `absolute`.
+fn has_own_date(command_line: &str) -> bool {
+    let rtc = command_line
+        .split('\0')
+        .skip_while(|argument| *argument != "-rtc")
+        .nth(1);
+    let base = rtc.and_then(|options| {
+        options
+            .split(',')
+            .find_map(|option| option.strip_prefix("base="))
+    });
+    base.is_some_and(|base| !["utc", "localtime"].contains(&base))
 }
 
 /// The character device behind the agent's port, by QEMU's command line as `/proc` has it.
@@ -131,6 +150,18 @@ mod tests {
                 "{before} {after}"
             );
         }
+    }
+
+    #[test]
+    fn a_guest_that_was_started_in_the_past_is_recognised() {
+        let found = [
+            "clock=vm",
+            "base=utc,driftfix=slew",
+            "base=localtime",
+            "base=2009-01-01T00:00:00",
+        ]
+        .map(|options| has_own_date(&format!("qemu\0-rtc\0{options}\0")));
+        assert_eq!(found, [false, false, false, true]);
     }
 
     #[test]
