@@ -422,6 +422,9 @@ fn note_status(facts: &mut Facts, path: &str, value: &Value) {
         } else if RESULTS.contains(key) && RESULTS.split(' ').any(|own| own == key) {
             facts.insert(format!("{path}.{key}"), member.to_string());
         }
-        note_status(facts, &format!("{path}.{key}"), member);
+        // `disks` has measurements, which come and go with the requests.
+        if key != "disks" {
+            note_status(facts, &format!("{path}.{key}"), member);
+        }
     }
 }
