@@ -27,7 +27,7 @@ pub(crate) const LAUNCH: &str = "--launch";
 /// Like [`LAUNCH`], for a program that must not outlive the daemon.
 pub(crate) const LAUNCH_TIED: &str = "--launch-tied";
 
-/// Like [`LAUNCH`], for a program that gets a cgroup of its own.
+/// Like [`LAUNCH`], for a program that gets a session and a cgroup of its own.
 pub(crate) const LAUNCH_IN: &str = "--launch-in";
 
 /// Exit code that a shell returns for a program that cannot be run.
@@ -57,7 +57,8 @@ pub(crate) fn tied_command(program: impl AsRef<OsStr>) -> Command {
     started_by(LAUNCH_TIED, program.as_ref())
 }
 
-/// Like [`command`], but the program and all its children are in the cgroup that has this `cgroup.procs`.
+/// Like [`command`], but the program and all its children are in a new session, and in the cgroup that has this
+/// `cgroup.procs`, unless the path is empty. The caller must not set a process group.
 pub(crate) fn command_in(entrance: &Path, program: impl AsRef<OsStr>) -> Command {
     let mut command = started_by(LAUNCH_IN, entrance.as_os_str());
     command.arg(program);
@@ -96,6 +97,9 @@ pub(crate) fn main_in(arguments: &[OsString]) -> ExitCode {
     let Some((entrance, arguments)) = arguments.split_first() else {
         return main(arguments);
     };
+    // A process group of the daemon's session is orphaned when the daemon ends. If the guest is stopped then, the kernel
+    // sends it SIGHUP, at which QEMU exits.
+    nix::unistd::setsid().ok();
     // The program runs without its cgroup, too.
     fs::write(entrance, "0").ok();
     main(arguments)

@@ -71,16 +71,23 @@ fn wait_resumed(hosts: &Cluster, boots: u32) {
     hosts.wait_boots(A, boots);
     hosts.wait_guest(A, "running");
     hosts.wait_no_problem(A, "W0343");
+    let counted = hosts.counters(A).map(|(boots, _)| boots);
+    assert!(
+        counted.is_none_or(|counted| counted == boots),
+        "it has rebooted"
+    );
 }
 
 /// A hold that is ended by `resume-io`, and one that ends with the daemon.
 fn hold_twice(hosts: &mut Cluster, boots: u32) {
+    let pid = hosts.guest(A).unwrap()["pid"].take();
     hold(hosts);
     hosts.adm(A, &["resume-io", RES]).ok();
     wait_resumed(hosts, boots);
     hold(hosts);
     hosts.restart(A);
     wait_resumed(hosts, boots);
+    assert_eq!(hosts.guest(A).unwrap()["pid"], pid);
     assert_contains!(
         hosts.adm(A, &["history", RES]).ok(),
         "web is paused",

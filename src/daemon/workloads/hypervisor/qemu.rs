@@ -7,7 +7,6 @@ use std::cell::Cell;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::Duration;
@@ -244,10 +243,8 @@ impl Qemu {
         log.set_len(0)?;
         let gets_scope = Path::new(SYSTEMD).exists() && geteuid().is_root();
         let name = cgroup::name_for(&self.domain);
-        let launch = |program: &Path| match cgroup::make(&name, gets_scope) {
-            Some(entrance) => subprocess::command_in(&entrance, program),
-            None => subprocess::command(program),
-        };
+        let entrance = cgroup::make(&name, gets_scope).unwrap_or_default();
+        let launch = |program: &Path| subprocess::command_in(&entrance, program);
         // In a scope of its own, a guest does not count as a part of the daemon's service.
         let mut command = match gets_scope {
             true => {
@@ -269,8 +266,6 @@ impl Qemu {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // In its own process group, signals to the daemon's group do not reach it.
-            .process_group(0)
             .spawn()
     }
 
@@ -416,6 +411,7 @@ mod tests {
     use std::os::fd::AsRawFd;
     use std::os::unix::fs::symlink;
     use std::os::unix::net::UnixListener;
+    use std::os::unix::process::CommandExt;
     use std::process::Command;
     use std::thread;
 
