@@ -19,12 +19,13 @@ use super::input::{Automation, OrderId};
 use super::lease::Timing;
 use super::order::{Done, OrderRefusal};
 use super::output::{Action, ControllerEvent, EngineCommand};
+use super::promotion::outage::Outages;
 use super::random::Random;
 use super::rules::Rules;
 use super::transport::peer::Peer;
 use super::wire::message::Part;
 
-/// This node's identity and settings, shared by all its resources. Only `automation`, `asks` and `is_parked` change.
+/// This node's identity and settings, shared by all its resources. Only the fields from `automation` on change.
 #[derive(Clone, Debug)]
 pub(super) struct Me {
     pub(super) node: NodeId,
@@ -44,6 +45,7 @@ pub(super) struct Me {
     pub(super) needs_consent: bool,
     /// The whole cluster is being stopped, so this node must not become Primary (`Controller::set_parked`).
     pub(super) is_parked: bool,
+    pub(super) outages: Outages,
 }
 
 impl Me {

@@ -88,6 +88,7 @@ pub use wire::health::Health;
 pub use wire::message::{DATAGRAM_LEN_MAX, Datagram};
 
 use context::{Context, Me, Outbox, seen_window};
+use promotion::outage::Outages;
 use random::Random;
 use resource::Resource;
 use restart::{RESTART_GRANT, RestartRecord};
@@ -236,6 +237,7 @@ impl Controller {
             automation: Automation::default(),
             needs_consent: false,
             is_parked: false,
+            outages: Outages::default(),
         };
         let mut random = Random::new(settings.seed);
         let mut records: BTreeMap<_, _> = settings.stored.into_iter().collect();
@@ -296,6 +298,10 @@ impl Controller {
         self.note_liveness(&mut outbox);
         self.expire_restart_record(&mut outbox);
         self.send_beacons(&mut outbox);
+        let mut to_arbitrator = outbox.parts[NodeId::ARBITRATOR.index()].iter();
+        if to_arbitrator.any(|part| matches!(part, Part::Beacon { .. })) {
+            self.me.outages.note_beacon(self.now);
+        }
         self.settle();
         self.flush(outbox, out);
     }
@@ -545,8 +551,25 @@ impl Controller {
             }
             self.concern_all();
         }
+        let is_promise = |part: &Part| matches!(part, Part::Promise { .. });
+        if answers.is_some() || datagram.parts.iter().any(is_promise) {
+            self.note_majority(header.from);
+        }
         for part in datagram.parts {
             self.on_part(&header, part, outbox);
+        }
+    }
+
+    /// Notes that `from` answers, which may end an outage.
+    fn note_majority(&mut self, from: NodeId) {
+        let round_trip = self.peers[NodeId::ARBITRATOR.index()]
+            .rtt()
+            .unwrap_or_default();
+        let Me {
+            outages, timing, ..
+        } = &mut self.me;
+        if outages.note_answer(self.now, from, round_trip, timing) {
+            self.concern_all();
         }
     }
 

@@ -501,6 +501,11 @@ pub enum Blocker {
         /// Whether the view does not even record two others: then waiting does not help.
         gone: bool,
     },
+    /// This node was without a majority itself, so the Primary may only have been cut off, too: it gets a head start.
+    AfterOutage {
+        /// Time until this node takes over without it.
+        remaining: Duration,
+    },
 }
 
 /// What is known about a replica that may have kept acknowledged writes which another one lost.
@@ -546,6 +551,7 @@ impl Blocker {
             Self::NoReplica
             | Self::LeaseWait { .. }
             | Self::HeadStart { .. }
+            | Self::AfterOutage { .. }
             | Self::NoQuorum { .. }
             | Self::PeerKeptMore {
                 keeper: Keeper::Awaited | Keeper::Diskless,

@@ -196,6 +196,7 @@ impl Machine {
             has_arbitrator: true,
             failover: Failover::Auto,
             automation: Automation::default(),
+            outage_wait_end: Instant::ZERO,
             head_start_until: Instant::ZERO,
             votes_seen: VoterSet::MAJORITY,
             others_heard: true,

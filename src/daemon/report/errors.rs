@@ -102,6 +102,7 @@ fn id_of(refusal: &OrderRefusal) -> ErrorId {
         | Blocker::Standby
         | Blocker::Maintenance
         | Blocker::Frozen
+        | Blocker::AfterOutage { .. }
         | Blocker::HeadStart { .. } => ErrorId::NoQuorum,
         _ => ErrorId::NoQuorum,
     }

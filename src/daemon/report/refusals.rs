@@ -412,6 +412,17 @@ impl Names<'_> {
                     format!("to serve it on {node} now: {}", by_hand()),
                 ],
             ),
+            Blocker::AfterOutage { remaining } => (
+                format!(
+                    "{node} had no quorum itself, so {peer} gets a head start of another {:.1} s to return with its \
+                     guests",
+                    remaining.as_secs_f64()
+                ),
+                vec![
+                    format!("none: {node} then takes over automatically"),
+                    format!("to serve it on {node} now: {}", by_hand()),
+                ],
+            ),
             Blocker::HookAsked => (format!("the hook pre-promote on {node} has not answered yet"), look()),
             // `quote_hook` adds the hook's own words.
             Blocker::HookRefused => (
@@ -689,6 +700,9 @@ mod tests {
             Blocker::Frozen,
             Blocker::HookAsked,
             Blocker::HookRefused,
+            Blocker::AfterOutage {
+                remaining: Duration::from_secs(3),
+            },
             Blocker::HeadStart {
                 remaining: Duration::from_secs(3),
             },

@@ -7,6 +7,7 @@
 //! - `what_if`: the result of a dry run of the checks, assuming that another node dies.
 
 pub mod consent;
+pub(super) mod outage;
 pub mod precondition;
 pub mod what_if;
 pub mod why;

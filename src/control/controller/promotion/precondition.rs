@@ -77,6 +77,8 @@ pub(crate) struct Situation<'a> {
     pub(crate) automation: Automation,
     /// Until when this node waits for the peer, which is preferred and may be starting, too.
     pub(crate) head_start_until: Instant,
+    /// Until when this node waits for the Primary after it was without a majority itself (`outage.rs`).
+    pub(crate) outage_wait_end: Instant,
     /// How many voters are seen whose vote the view counts.
     pub(crate) votes_seen: usize,
     /// Datagrams of another voter arrive, even if the link works in one direction only.
@@ -435,9 +437,24 @@ impl Situation<'_> {
             let has_arbitrator = self.has_arbitrator;
             return Check::Unmet(Blocker::ByHandOnly { has_arbitrator });
         }
+        let remaining = self.outage_wait_end.since(self.now);
+        if !remaining.is_zero() && self.primary_may_return(view) {
+            return Check::Unmet(Blocker::AfterOutage { remaining });
+        }
         let remaining = self.head_start_until.since(self.now);
         let over = self.peer_has_stopped(view) || self.now >= self.head_start_until;
         Check::met(over, Blocker::HeadStart { remaining })
+    }
+
+    /// Whether the Primary of record does not serve, but may still go on with its guests.
+    fn primary_may_return(&self, view: &View) -> bool {
+        let needs_own_disk = view.in_sync.contains(view.primary);
+        let may_resume = |claim: BeaconEntry| {
+            claim.up && !claim.active && (!needs_own_disk || claim.eligible && claim.kept)
+        };
+        view.in_sync.contains(self.node)
+            && !self.peer_has_stopped(view)
+            && self.claim.is_none_or(|(_, claim)| may_resume(claim))
     }
 
     fn check_peer_gone(&self, view: &View) -> Check {

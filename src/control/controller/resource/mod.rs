@@ -345,6 +345,7 @@ impl Resource {
             at(self.peer.kept_wait_end(self.takes_part_since, me));
             at(self.takes_part_since.plus(me.timing.suspicion));
             at(self.head_start_until(me));
+            at(me.outages.head_start_until());
             self.consent.deadline().into_iter().for_each(&mut at);
         }
         Waits {

@@ -61,6 +61,7 @@ impl Resource {
             },
             automation: cx.me.automation,
             head_start_until: self.head_start_until(cx.me),
+            outage_wait_end: cx.me.outages.head_start_until(),
             votes_seen: self.votes_seen(cx, None),
             others_heard: cx.others_heard(),
             quiet_at: self.quiet_at(cx.me, cx.peers),

@@ -157,7 +157,8 @@ impl Resource {
             if peer_serves {
                 after = cx.me.timing.grant;
             }
-            after = after.max(situation.head_start_until.since(cx.now));
+            let head_start_until = situation.head_start_until.max(situation.outage_wait_end);
+            after = after.max(head_start_until.since(cx.now));
             situation.claim = None;
             situation.awaits_peer = false;
             situation.now = cx.now.plus(after);

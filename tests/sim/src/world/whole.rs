@@ -12,7 +12,7 @@ use twinblk_control::controller::{EngineReport, Input as ControllerInput};
 use crate::checkers::Violation;
 use crate::checkers::waiting::{Sight, Waiting};
 use crate::checkers::whole::Heir;
-use crate::clock::SimTime;
+use crate::clock::{SimTime, nanos};
 use crate::plan::{FaultWhat, HASTE_FROM};
 
 use super::World;
@@ -55,7 +55,8 @@ impl World {
             return self.whole.guests.strike(self.now);
         };
         let sight = Sight {
-            within: self.answered_within() + KEPT_GRACE,
+            // Two of the five grants of a head start are in the usual limit.
+            within: self.answered_within() + KEPT_GRACE.max(nanos(3 * self.timing().grant)),
             ..self.sight_of(view.primary)
         };
         let Err(late) = self.whole.guests.look(&sight) else {

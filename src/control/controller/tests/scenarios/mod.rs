@@ -16,6 +16,7 @@ mod health;
 mod loose_ends;
 mod moving;
 mod new_disk;
+mod outages;
 mod placement;
 mod protocols;
 mod replace;

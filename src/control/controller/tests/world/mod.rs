@@ -150,7 +150,7 @@ pub(crate) struct World {
     /// The data connection alone is cut.
     pub(crate) data_cut: bool,
     beacons_lost: bool,
-    /// Nodes whose datagrams are lost if they carry an Accept.
+    /// Nodes whose datagrams are lost if they carry the Accept of a round.
     pub(crate) accepts_lost: BTreeSet<usize>,
     /// How long the engines need to make everything durable.
     pub(crate) quiesce_takes: Duration,
@@ -769,7 +769,11 @@ impl World {
             1
         };
         let silenced = self.beacons_lost && from != T && to != T;
-        let is_accept = |part: &Part| matches!(part, Part::Accept { .. });
+        // Beacons repeat the Accept of a committed view beside that view, and must still arrive.
+        let is_accept = |part: &Part| {
+            matches!(*part, Part::Accept { resource, view, .. }
+                if !datagram.parts.contains(&Part::Learned { resource, view }))
+        };
         let is_lost = self.accepts_lost.contains(&from) && datagram.parts.iter().any(is_accept);
         if silenced || is_lost || self.cut.contains(&(from, to)) {
             return;
