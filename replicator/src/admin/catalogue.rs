@@ -192,7 +192,7 @@ catalogue! {
     ];
     /// The node cannot record its votes, so it has no vote.
     StoreUnwritable = "W0138", exit::DEGRADED, [
-        "free space on the disk of the state directory, or repair that disk, then restart the daemon",
+        "free space on the disk of the state directory, or repair that disk, and then the vote returns",
     ];
     /// Degraded: a resync waits, because an operator paused it.
     SyncPaused = "W0139", exit::DEGRADED, ["twinadm resume-sync RES"];

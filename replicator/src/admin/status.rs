@@ -93,7 +93,7 @@ pub struct ClusterStatus {
     /// The arbitrator, if one is configured.
     #[serde(default)]
     pub arbitrator: Option<ArbitratorStatus>,
-    /// Why this node cannot record its votes; it then has no vote until its daemon is restarted. `None` while it
+    /// Why this node cannot record its votes; it then has no vote until its disk works again. `None` while it
     /// can record them.
     #[serde(default)]
     pub store_error: Option<String>,

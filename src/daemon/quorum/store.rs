@@ -34,6 +34,9 @@ const TRIED_EVERY: Duration = Duration::from_secs(3600);
 /// since `doctor` needs to know how long it takes.
 const TRIED_SOON: Duration = Duration::from_secs(60);
 
+/// How often a store that has failed is tested while nothing has to be recorded.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Stack of the thread.
 pub(crate) const STACK_LEN: usize = 128 * 1024;
 
@@ -81,8 +84,11 @@ pub trait StoreSink: Send + 'static {
     /// The answers to all records of one write, at least one. They come together so that their votes leave together.
     fn persisted(&self, answers: &[Persisted]);
 
-    /// The store takes no records any more. Called once, before the answers that follow from it.
+    /// The store takes no records any more. Called once for each failure, before the answers that follow from it.
     fn failed(&self, error: &io::Error);
+
+    /// The store has failed before, and takes records again.
+    fn recovered(&self) {}
 
     /// Called when it changes whether there is room for resources that the store does not know yet. `why`: the
     /// reason if there is none, `None` if there is room again.
@@ -119,7 +125,7 @@ pub fn start(
 /// The store, and what was reported about it.
 pub(crate) struct Watched {
     store: VoterStore,
-    /// Whether the store still works. Once it has failed it stays so until the daemon restarts.
+    /// Whether the store works. After a failure, a test must succeed first.
     ok: bool,
     /// Whether there was room for the newest resource.
     has_room: bool,
@@ -145,6 +151,9 @@ impl Watched {
 
     /// When the store is tested if no request comes before.
     pub(crate) fn try_at(&self) -> Instant {
+        if !self.ok {
+            return self.quiet_since.plus(RETRY_INTERVAL);
+        }
         self.quiet_since
             .plus(match self.is_tight || !self.is_tried {
                 true => TRIED_SOON,
@@ -157,7 +166,7 @@ impl Watched {
     pub(crate) fn turn(&mut self, requests: &Mailbox<StoreRequest>, sink: &impl StoreSink) -> bool {
         sink.writes(true);
         let requests = requests.drain();
-        if requests.is_empty() && clock::now() >= self.try_at() {
+        if !self.ok || requests.is_empty() && clock::now() >= self.try_at() {
             self.try_out(sink);
         }
         let goes_on = carry_out(self, sink, requests);
@@ -172,7 +181,14 @@ impl Watched {
         let tried = self.store.try_out();
         self.is_tried = true;
         if tried.is_ok() {
-            sink.tried(clock::now().since(begun));
+            // A disk that is just returning says nothing about its usual speed.
+            match core::mem::replace(&mut self.ok, true) {
+                true => sink.tried(clock::now().since(begun)),
+                false => {
+                    self.is_tried = false;
+                    sink.recovered();
+                }
+            }
         }
         self.note_try(tried, sink);
     }
@@ -188,9 +204,9 @@ impl Watched {
     fn note_try(&mut self, tried: io::Result<()>, sink: &impl StoreSink) {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         let was_tight = self.is_tight;
-        self.is_tight = false;
         match tried {
             Ok(()) if was_tight => {
+                self.is_tight = false;
                 self.has_room = true;
                 sink.full(None);
             }
@@ -343,6 +359,13 @@ mod tests {
             self.0.lock().unwrap().push(tried);
         }
 
+        fn recovered(&self) {
+            self.0
+                .lock()
+                .unwrap()
+                .push((FAILED, ViewNumber::NONE, true));
+        }
+
         fn writes(&self, _begins: bool) {}
     }
 
@@ -455,7 +478,7 @@ mod tests {
 
     /// Story: the root disk takes no more writes. Every later request is refused, and the failure is reported once.
     #[test]
-    fn a_store_that_failed_is_said_once_and_answers_no_for_ever() {
+    fn a_store_that_failed_is_said_once_and_answers_no() {
         let (disk, mut watched) = Sealable::new("store-failed");
         let answers = Answers::default();
         let sink = Sink(Arc::clone(&answers));
@@ -472,6 +495,28 @@ mod tests {
         let failed = (FAILED.0, false);
         let wanted = [(1, true), failed, (2, false), (3, false), (4, false)];
         assert_eq!(answers, wanted, "before the first answer, and never again");
+    }
+
+    #[test]
+    fn a_store_votes_again_once_its_disk_works_and_not_before() {
+        let (disk, mut watched) = Sealable::new("store-returns");
+        let answers = Answers::default();
+        let sink = Sink(Arc::clone(&answers));
+        let requests = Mailbox::new(1).unwrap();
+        watched.note_failure(&io::ErrorKind::TimedOut.into(), &sink);
+        assert!(watched.try_at() <= clock::now().plus(RETRY_INTERVAL));
+        for op in 1..=3 {
+            requests.push(sealed(op, op)).unwrap();
+            watched.turn(&requests, &sink);
+            disk.seal(SealFlags::WRITE);
+        }
+        let answers = answers.lock().unwrap();
+        let answers: Vec<_> = answers.iter().map(|(op, _, ok)| (op.0, *ok)).collect();
+        let [failed, recovered] = [false, true].map(|works| (FAILED.0, works));
+        assert_eq!(
+            answers,
+            [failed, recovered, (1, true), failed, (2, false), (3, false)]
+        );
     }
 
     /// Story: the card of an arbitrator went read-only in a quiet week.

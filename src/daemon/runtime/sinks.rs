@@ -217,8 +217,7 @@ impl StoreSink for NodeSink {
     fn failed(&self, error: &io::Error) {
         tracing::error!(
             %error,
-            "the voter store cannot be written, so this node has no vote until the cause is fixed and the daemon \
-             restarted"
+            "the voter store cannot be written, so this node has no vote until its disk works again"
         );
         let why = format!("writing the voter store failed: {error}");
         if !self.node.settings.node().is_data() {
@@ -227,6 +226,11 @@ impl StoreSink for NodeSink {
             self.node.shutdown.fatal(&why);
         }
         self.node.store_status.note_failed(why);
+    }
+
+    fn recovered(&self) {
+        tracing::info!("the voter store can be written again");
+        self.node.store_status.note_recovered();
     }
 
     fn full(&self, why: Option<&io::Error>) {

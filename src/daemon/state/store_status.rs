@@ -47,6 +47,10 @@ impl StoreStatus {
         self.0.publish(|step| *step.store_error() = Some(why));
     }
 
+    pub(crate) fn note_recovered(&self) {
+        self.0.publish(|step| *step.store_error() = None);
+    }
+
     /// `None`: the store has room again.
     pub(crate) fn note_full(&self, why: Option<String>) {
         self.0.publish(|step| *step.store_full() = why);

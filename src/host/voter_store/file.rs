@@ -169,8 +169,8 @@ enum Trust {
     Read,
     /// All data are on the disk.
     Durable,
-    /// A write or a sync failed: what the disk holds is unknown, so nothing is written any more
-    /// and nothing acknowledged (a second fsync would report success for lost pages).
+    /// A write or a sync failed: what the disk holds is unknown, so nothing is acknowledged until everything has been
+    /// written again (a second fsync alone would report success for lost pages).
     Failed,
 }
 
@@ -315,8 +315,12 @@ impl<F: StoreFile> Entries<F> {
 
     /// Writes everything again, unchanged, as a vote on all resources would: beside the newest generations, and with
     /// one sync. If this fails, the next records are written to the same sectors.
+    ///
+    /// These are also the only sectors that a failed write has left in doubt, so a success ends that failure.
     pub(super) fn try_out(&mut self) -> io::Result<()> {
-        self.may_write()?;
+        if self.trust != Trust::Failed {
+            self.may_write()?;
+        }
         for slot in self.slots.values() {
             self.write_entry(slot.entry, slot.sequence + 1, &slot.payload)?;
         }
@@ -324,6 +328,7 @@ impl<F: StoreFile> Entries<F> {
         for slot in self.slots.values_mut() {
             slot.sequence += 1;
         }
+        self.trust = Trust::Durable;
         Ok(())
     }
 
@@ -352,9 +357,11 @@ impl<F: StoreFile> Entries<F> {
     }
 
     /// Writes the records and makes them durable with one sync, or two when a resource is new: the node's record
-    /// counts the entries, so that a missing one is noticed.
+    /// counts the entries, so that a missing one is noticed. The slots change only on success, so that no later write
+    /// touches the newest durable generation.
     fn write_records(&mut self, records: BTreeMap<ResourceId, VoterRecord>) -> io::Result<()> {
         let mut entries = self.node.entries;
+        let mut written = Vec::with_capacity(records.len());
         for (resource, record) in records {
             let (entry, sequence) = if let Some(slot) = self.slots.get(&resource) {
                 (slot.entry, slot.sequence + 1)
@@ -365,15 +372,13 @@ impl<F: StoreFile> Entries<F> {
             };
             let payload = encode_resource(resource, &record);
             self.write_entry(entry, sequence, &payload)?;
-            self.slots.insert(
-                resource,
-                Box::new(Slot {
-                    entry,
-                    sequence,
-                    payload,
-                    record,
-                }),
-            );
+            let slot = Slot {
+                entry,
+                sequence,
+                payload,
+                record,
+            };
+            written.push((resource, Box::new(slot)));
         }
         self.file.sync()?;
         if entries != self.node.entries {
@@ -382,6 +387,7 @@ impl<F: StoreFile> Entries<F> {
                 ..self.node.clone()
             })?;
         }
+        self.slots.extend(written);
         Ok(())
     }
 
@@ -414,12 +420,9 @@ impl<F: StoreFile> Entries<F> {
     /// Makes durable what was read, and records a new incarnation of this node's process. Before that nothing else
     /// may be written or answered.
     pub(super) fn begin_life(&mut self) -> io::Result<()> {
-        let begun = self.count_life();
-        self.trust = match begun {
-            Ok(()) => Trust::Durable,
-            Err(_) => Trust::Failed,
-        };
-        begun
+        self.count_life()?;
+        self.trust = Trust::Durable;
+        Ok(())
     }
 
     fn may_write(&self) -> io::Result<()> {
@@ -430,7 +433,7 @@ impl<F: StoreFile> Entries<F> {
         }
     }
 
-    /// Writes records durably. After a failure nothing is ever written again, unless only the space for new
+    /// Writes records durably. After a failure [`Self::try_out`] must succeed first, unless only the space for new
     /// resources was missing ([`Self::make_room`]). Each resource may have only one record in a batch: a second
     /// generation would overwrite the last durable one before the sync.
     pub(super) fn write(&mut self, records: BTreeMap<ResourceId, VoterRecord>) -> io::Result<()> {
@@ -586,7 +589,7 @@ impl VoterStore {
     }
 
     /// Finds out whether the store can still be written, at times without other writes. This is as much work as a vote
-    /// on every resource, and the records stay the same, even if it fails.
+    /// on every resource, and the records stay the same, even if it fails. A success ends the failure of an earlier write.
     ///
     /// # Errors
     /// If it cannot.
@@ -605,7 +608,8 @@ impl VoterStore {
     /// Writes records durably, with a single sync if no resource is new.
     ///
     /// # Errors
-    /// If a write or sync failed, now or earlier, or if new resources find no space: nothing may be acknowledged.
+    /// If a write or sync failed, now or since the last successful [`Self::try_out`], or if new resources find no
+    /// space: nothing may be acknowledged.
     pub fn write(&mut self, records: BTreeMap<ResourceId, VoterRecord>) -> io::Result<()> {
         self.entries.write(records)
     }

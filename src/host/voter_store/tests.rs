@@ -395,6 +395,7 @@ fn a_start_whose_records_cannot_be_made_durable_fails() {
         let mut entries = Entries::load(&file).unwrap();
         entries.begin_life().unwrap_err();
         file.steps_left.set(usize::MAX);
+        entries.try_out().unwrap_err();
         entries.write(batch(&[(ONE, 1)])).unwrap_err();
     }
 }
@@ -410,6 +411,52 @@ fn after_a_failed_write_nothing_is_acknowledged_any_more() {
     file.steps_left.set(usize::MAX);
     entries.write(batch(&[(ONE, 1)])).unwrap_err();
     assert_eq!(file.steps_left.get(), usize::MAX, "it was not even tried");
+}
+
+/// Story: the disk fails at any step of a write, and the kernel forgets the pages that did not reach it. It works again,
+/// and power fails at any later step.
+#[test]
+fn a_store_whose_disk_works_again_goes_on_and_never_risks_an_acknowledged_record() {
+    let [old, failed, new] = [
+        &[(ONE, 1)][..],
+        &[(ONE, 2), (TWO, 2)],
+        &[(ONE, 3), (THREE, 3)],
+    ]
+    .map(batch);
+    for (failing, lands) in (0..10).flat_map(|step| [(step, false), (step, true)]) {
+        let recovers = (0..20).any(|steps| {
+            let file = CrashingFile::new(fresh_bytes(&identity()), usize::MAX);
+            let mut entries = Entries::load(&file).unwrap();
+            entries.begin_life().unwrap();
+            entries.write(old.clone()).unwrap();
+            file.steps_left.set(failing);
+            entries.write(failed.clone()).unwrap_err();
+            if lands {
+                file.durable.replace(file.pages.borrow().clone());
+            }
+            file.pending.take();
+            file.steps_left.set(steps);
+            let is_back = entries.try_out().is_ok();
+            let is_written = entries.write(new.clone()).is_ok();
+            // The worst case: every sector under way is destroyed.
+            let mut image = file.durable.take();
+            for (at, bytes) in file.pending.take() {
+                image = overlay(&image, at, &vec![0xff; bytes.len()]);
+            }
+            let found = records(&Entries::load(&CrashingFile::new(image, 0)).unwrap());
+            let seals = match (is_written, is_back) {
+                (true, _) => [3, 3],
+                (false, true) => [1, 3],
+                (false, false) => [1, 2],
+            };
+            assert!(
+                seals.contains(&found[&ResourceId(ONE)].seal.0),
+                "{failing} {steps}"
+            );
+            is_written && found == new
+        });
+        assert!(recovers, "step {failing}");
+    }
 }
 
 #[test]

@@ -137,8 +137,8 @@ fn a_node_without_a_vote_says_why_and_what_to_do() {
     let said = "\
 status: kvm-a cannot record its votes, so it has none: writing /s/voter-store:
         no space left on device.
-action: free space on the disk of its state directory, or repair that disk,
-        then restart the daemon; until then the loss of another node holds I/O.
+action: free space on the disk of its state directory, or repair that disk, and
+        then the vote returns; until then the loss of another node holds I/O.
 ";
     assert!(shown.ends_with(said), "{shown}");
 }

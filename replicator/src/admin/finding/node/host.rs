@@ -22,7 +22,7 @@ pub(crate) fn voter_store(node: &str, cluster: &ClusterStatus) -> Vec<Finding> {
     let failed = cluster.store_error.iter().map(|why| {
         let what = format!("{node} cannot record its votes, so it has none: {why}");
         Finding::new(node, Code::StoreUnwritable, what).advise([advice!(
-            "{free}, or repair that disk, then restart the daemon; until then the loss of another node holds I/O"
+            "{free}, or repair that disk, and then the vote returns; until then the loss of another node holds I/O"
         )])
     });
     let full = cluster.store_full.iter().map(|why| {
