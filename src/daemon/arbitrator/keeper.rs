@@ -3,6 +3,7 @@
 //!
 //! A cluster that cannot be opened, or has failed, is opened again a little later. For that cluster this is a restart
 //! of the process: its store is read again and counts a new incarnation, so a failed flush is never simply repeated.
+//! The process stays even if no cluster is left, since a new one could not start from a failing disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -93,17 +94,14 @@ impl Keeper {
     pub(super) fn look(&mut self) {
         let configured = self.configured();
         self.failed.retain(|name, _| configured.contains(name));
-        let served = self.shared.all();
-        // If all have failed, the main thread ends the process.
-        let goes_on = served.iter().any(|it| it.failure().is_none());
         let mut missing = configured;
-        for cluster in served {
+        for cluster in self.shared.all() {
             if !missing.remove(&cluster.further) {
                 self.shared.remove(&cluster);
                 cluster.logged(|| {
                     tracing::info!("it is no longer served: its configuration was removed")
                 });
-            } else if let Some(why) = cluster.failure().filter(|_| goes_on) {
+            } else if let Some(why) = cluster.failure() {
                 self.shared.remove(&cluster);
                 self.note_reason(cluster.further.clone(), why);
             }

@@ -42,7 +42,7 @@ use crate::daemon::runtime::start::{Failure, NodeFiles, begin_process, program_p
 use twinblk_host::config::{FurtherCluster, LogConfig, LogTarget};
 use twinblk_host::wait::Timeout;
 
-/// Runs the arbitrator until a signal or an order ends it, or until it can vote in no cluster.
+/// Runs the arbitrator until a signal or an order ends it.
 pub(super) fn run(flags: &Flags) -> Result<End, Failure> {
     // Before a newer program takes the place of this one on the disk.
     let program = program_path(std::env::args_os().next(), std::env::current_exe());
@@ -116,10 +116,6 @@ fn wait_for_the_end(shared: &Shared, signals: &SignalFd) -> Result<bool, String>
         }
         if shared.has_panicked.load(Ordering::Acquire) {
             return Err("a thread of this daemon panicked".to_owned());
-        }
-        let failures: Option<Vec<_>> = clusters.iter().map(|it| it.failure()).collect();
-        if let Some(why) = failures.and_then(|mut all| all.pop()) {
-            return Err(why);
         }
         while let Ok(Some(signal)) = signals.read_signal() {
             if i32::try_from(signal.ssi_signo) != Ok(Signal::SIGHUP as i32) {

@@ -134,11 +134,7 @@ fn whatever_is_wrong_with_other_clusters_a_pair_gets_its_vote() {
     // No restart is needed to repair a cluster, or to remove one.
     arbitrator.configure(mistyped);
     fs::remove_dir_all(arbitrator.config_dir(flooding)).unwrap();
-    let copy = fs::read(arbitrator.state_dir(unwritable).join("voter-store")).unwrap();
-    let [path, new] = ["voter-store", "copy"].map(|it| arbitrator.state_dir(unwritable).join(it));
-    fs::write(&new, copy)
-        .and_then(|()| fs::rename(&new, path))
-        .unwrap();
+    repair_store(&arbitrator, unwritable);
     pairs.run_until("all is well again", |pairs| {
         let has_changed = arbitrator.serves(mistyped) && !arbitrator.serves(flooding);
         has_changed && pairs.taken_over(unwritable).is_some() && pairs.sees_arbitrator(sound)[B]
@@ -148,6 +144,27 @@ fn whatever_is_wrong_with_other_clusters_a_pair_gets_its_vote() {
         1,
         "it was never opened again"
     );
+}
+
+#[test]
+fn an_arbitrator_whose_only_store_fails_for_a_while_votes_again() {
+    let mut arbitrator = Arbitrator::new(1);
+    let store = store_in_memory(&arbitrator, 0);
+    arbitrator.start();
+    let mut pairs = Pairs::serving(&arbitrator, &[0]);
+    fcntl_add_seals(&store, SealFlags::WRITE).unwrap();
+    pairs.kill_primary(0);
+    pairs.run_until("the cluster is closed", |_| !arbitrator.serves(0));
+    assert_eq!(pairs.taken_over(0), None, "without a durable vote");
+    repair_store(&arbitrator, 0);
+    pairs.run_until("it has voted", |pairs| pairs.taken_over(0).is_some());
+}
+
+/// Replaces a sealed store by a writable copy.
+fn repair_store(arbitrator: &Arbitrator, cluster: usize) {
+    let [path, new] = ["voter-store", "copy"].map(|name| arbitrator.state_dir(cluster).join(name));
+    fs::write(&new, fs::read(&path).unwrap()).unwrap();
+    fs::rename(&new, path).unwrap();
 }
 
 /// Gives a cluster a new voter store in a file that can be sealed against writes.
