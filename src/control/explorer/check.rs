@@ -11,6 +11,7 @@ use replicator::types::View;
 use thiserror::Error;
 
 use super::machine::{Machine, node_id};
+use super::mutants::Flaw;
 use super::state::State;
 
 /// A violated safety invariant.
@@ -22,7 +23,7 @@ pub enum Violation {
     /// A node could serve without a write that was acknowledged.
     #[error("a node serves without an acknowledged write")]
     LostWrite,
-    /// A node could serve from a replica that its view does not list as in sync.
+    /// A node could serve from a replica that its view does not list as in sync, or after it has been replaced.
     #[error("a stale replica serves")]
     StaleServes,
     /// A node could serve without its peer, although a view that lists the peer as in sync may still be chosen.
@@ -68,7 +69,22 @@ impl Machine {
             }
         }
         let mut serving = (0..2).filter(|node| open[*node]);
-        serving.find_map(|node| self.check_server(state, node))
+        let of_servers = serving.find_map(|node| self.check_server(state, node));
+        of_servers.or_else(|| (0..2).find_map(|node| self.check_thaw(state, node, open[node])))
+    }
+
+    /// A frozen guest continues when the gate opens. Then the peer must not have become Primary since, even if it has
+    /// crashed again and no two gates are ever open together (R25).
+    fn check_thaw(&self, state: &State, node: usize, is_open: bool) -> Option<Violation> {
+        if !is_open && self.flaw != Some(Flaw::ThawWithoutLease) {
+            return None;
+        }
+        let own = self.table.view(state.nodes[node].active)?;
+        let later = &state.chosen[usize::from(self.number(state.nodes[node].active)) + 1..];
+        let mut later = later.iter().filter_map(|view| self.table.view(*view));
+        later
+            .any(|view| view.primary != own.primary && view.data_generation == own.data_generation)
+            .then_some(Violation::StaleServes)
     }
 
     /// Checks a node whose gate is open.

@@ -12,6 +12,7 @@
 //! - At most one gate is open.
 //! - The node with the open gate has every acknowledged write, and is in sync in its view. It serves without its peer
 //!   only if no view that lists the peer as in sync can be chosen any more.
+//! - No gate opens, and so no frozen guest continues, once a newer view with another Primary is chosen.
 //! - A view number identifies one view.
 //! - No write of an old replication session reaches a Primary's disk.
 //! - A Primary whose disk has failed does not complete a view without its peer that it could avoid (`withdrawal.rs`).

@@ -21,6 +21,8 @@ pub(super) enum Flaw {
     NoRecheck,
     /// R24: a withdrawn view is taken for lost as soon as one other voter has not accepted it.
     HastyBypass,
+    /// R25: a frozen guest continues because its node knows of no takeover.
+    ThawWithoutLease,
 }
 
 /// The protocol with one fault, and a scope in which a search must find a violation.
@@ -45,6 +47,7 @@ impl Mutant {
         let flawed = [
             ("a Remove outlives the disk", Flaw::NoRecheck),
             ("one voter rules out a withdrawn view", Flaw::HastyBypass),
+            ("a guest thaws without a lease", Flaw::ThawWithoutLease),
         ];
         let flawed = flawed.map(|(name, flaw)| Self {
             name,

@@ -154,6 +154,7 @@ const BROKEN_BY: &[(&str, &[&str], &[&str])] = &[
     ("R23", &["a failure is recorded only on the failed disk"], &["failure-recorded-once"]),
     ("R24", &["a Remove outlives the disk", "one voter rules out a withdrawn view"],
         &["proposal-outlives-the-disk", "proposal-repeated-unchecked", "proposal-activates-a-stopped-node"]),
+    ("R25", &["a guest thaws without a lease"], &[]),
 ];
 
 /// Checks [`BROKEN_BY`] against docs/dev/rules.md, the mutants and `tests/zoo`. The zoo's own catalogue checks that
