@@ -22,6 +22,7 @@ mod moments;
 mod narrow;
 mod nbd;
 mod operators;
+mod outages;
 mod packing;
 mod settings;
 mod single;
@@ -72,6 +73,8 @@ use narrow::{draw_late_disk, draw_narrow, draw_rare, draw_safety, draw_unrecorde
 pub use nbd::Rudeness;
 pub use operators::{CONTROL_FROM, MOVES_FROM, PLACEMENT_FROM};
 use operators::{draw_control, draw_hold_down, draw_moves, draw_prefer, draw_takeovers};
+use outages::draw_outages;
+pub use outages::{TRANSIENTS_FROM, has_transients};
 pub use packing::PACKING_FROM;
 use packing::draw_packing;
 use settings::{draw_errors, draw_orders, draw_snapshots};
@@ -327,6 +330,7 @@ impl Plan {
             faults.extend(draw_unrecorded(seed, &options, &faults));
             faults.extend(draw_swizzle(seed, &options));
             faults.extend(draw_lasting(seed, &options, &faults));
+            faults.extend(draw_outages(seed, &options));
             faults.extend(draw_haste(seed, &options));
             faults.extend(draw_cues(seed, &options));
             faults.extend(draw_given_up(seed, &options));

@@ -115,6 +115,9 @@ fn row_of(name: &str) -> Option<u64> {
         "writer" => Some(93),
         "reexec" => Some(95),
         "proposal" => Some(96),
+        "outage" => Some(97),
+        "freeze" => Some(98),
+        "reattach" => Some(100),
         _ => None,
     }
 }

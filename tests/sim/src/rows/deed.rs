@@ -8,7 +8,7 @@ use crate::net::Path;
 use crate::plan::{DiskOp, FaultWhat, Mischief, Program, Restored, all_wires};
 
 use super::setup::DEVICE_BLOCKS;
-use super::story::time;
+use super::story::{range, time};
 
 /// Something that is done. It lasts until `end` or `heal`, unless it is over at once.
 #[derive(Clone, Debug)]
@@ -45,6 +45,12 @@ pub enum Act {
     Freeze(NodeId),
     /// The node is parked, as by a stop of the whole cluster.
     Park(NodeId),
+    /// All ports go down, and each returns after its own time in this range of nanoseconds.
+    Switch([u64; 2]),
+    /// A process, port, link or voter store is away for up to this many nanoseconds.
+    AnyFault(u64),
+    /// Somebody sends SIGCONT to the guest on this host.
+    ContinueGuest(NodeId),
     /// The guest on this host crashes.
     CrashGuest(NodeId),
     /// A guest that twinblk does not manage runs on this host, with this process id.
@@ -92,6 +98,8 @@ pub enum Trouble {
     UnitFails,
     /// Guests run on, whatever signal they get.
     Unkillable,
+    /// No freeze is ever confirmed.
+    Unfreezable,
     /// Guardians stand still.
     NoGuardian,
     /// Nothing shows that the machine was suspended. That is outside the failure model.
@@ -186,6 +194,10 @@ fn act(words: &[&str]) -> Result<Option<Act>, String> {
                 .map_err(|_| format!("`{pid}` is no id below 256"))?;
             Act::Qemu(node(at)?, pid)
         }
+        ["switch", lengths] => Act::Switch(range(lengths)?),
+        ["any-fault", most] => Act::AnyFault(time(most)?),
+        ["continue-guest", at] => Act::ContinueGuest(node(at)?),
+        ["unfreezable", at] => Act::Trouble(node(at)?, Trouble::Unfreezable),
         ["crash-guest", at] => Act::CrashGuest(node(at)?),
         ["hang-hypervisor", at] => Act::Trouble(node(at)?, Trouble::Hangs),
         ["fail-starts", at] => Act::Trouble(node(at)?, Trouble::NoStart),

@@ -57,6 +57,10 @@ pub struct Setup {
     pub(crate) guests: bool,
     /// These guests are services on the hosts.
     pub(crate) service: bool,
+    /// How long a guest may stay frozen, in nanoseconds.
+    pub(crate) freeze_limit: u64,
+    /// Daemons attach failed disks again.
+    pub(crate) reattach: bool,
     /// The node whose disk holds data before the first promotion. The resource begins there.
     pub(crate) data_on: Option<NodeId>,
     /// Hosts have an armed watchdog.
@@ -89,6 +93,8 @@ impl Default for Setup {
             pairs: 1,
             guests: true,
             service: false,
+            freeze_limit: 600 * SECS,
+            reattach: false,
             data_on: None,
             watchdog: false,
             pre_promote: false,
@@ -126,6 +132,8 @@ impl Setup {
             ["no", "guests"] => self.guests = false,
             ["data", "on", at] => self.data_on = Some(node(at)?),
             ["service"] => self.service = true,
+            ["freeze-limit", limit] => self.freeze_limit = time(limit)?,
+            ["reattach"] => self.reattach = true,
             ["watchdog"] => self.watchdog = true,
             ["hook", "pre-promote"] => self.pre_promote = true,
             ["hook", "fence"] => self.fence = true,

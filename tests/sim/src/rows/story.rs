@@ -185,7 +185,7 @@ fn fact(text: &str) -> Result<Fact, String> {
     })
 }
 
-fn range(text: &str) -> Result<[u64; 2], String> {
+pub(super) fn range(text: &str) -> Result<[u64; 2], String> {
     let (from, to) = text.split_once("..").unwrap_or((text, ""));
     Ok([time(from)?, time(to)?])
 }

@@ -243,6 +243,7 @@ impl World {
         self.watch_deadlines();
         self.watch_whole_copies();
         for node in [NodeId::A, NodeId::B] {
+            self.tend_failed_disk(node);
             let up = self.node(node).record().up;
             if !self.is_kept_down(node) && self.may_come_up(node) && !up {
                 self.order(node, Order::Up);

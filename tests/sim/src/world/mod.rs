@@ -66,6 +66,7 @@ mod orders;
 mod packing;
 mod patience;
 mod placement;
+mod reattach;
 mod removal;
 mod restores;
 mod rude;

@@ -200,6 +200,7 @@ pub(super) struct EngineSide {
     pub(super) sessions: Vec<SessionId>,
     pub(super) dial_backoff: u64,
     pub(super) dialling: super::dialling::Dialling,
+    pub(super) returns: super::reattach::Returns,
     pub(super) attach_wanted: bool,
     /// The resource went down in this process, and its disk was not attached again.
     pub(super) has_left: bool,
@@ -233,6 +234,7 @@ impl EngineSide {
             sessions: Vec::new(),
             dial_backoff: DIAL_BACKOFF_MIN,
             dialling: super::dialling::Dialling::default(),
+            returns: Default::default(),
             attach_wanted: false,
             has_left: false,
             attach_failed: None,

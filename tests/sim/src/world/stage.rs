@@ -8,7 +8,8 @@
 //! | `founding` | a resource whose disks hold data before its first promotion |
 //! | `gauges` | what facts are read from |
 //! | `guests` | the production machine of each guest, and the checker that no guest runs twice |
-//! | `hypervisor` | a model of hypervisor, guardian and watchdog |
+//! | `guardians` | the production decision of each guardian, and the checkers of frozen guests |
+//! | `hypervisor` | a model of hypervisor and watchdog |
 //! | `hooks` | a model of the hooks `pre-promote` and `fence`, and of what ends a guest's wait for the other host |
 //! | `writers` | guests that twinblk does not manage, and the checker that a volume has one writer |
 //! | `machines` | a host that is suspended, or under full load |
@@ -23,6 +24,7 @@ mod departures;
 mod director;
 mod founding;
 mod gauges;
+mod guardians;
 mod guests;
 mod hooks;
 mod hypervisor;
@@ -141,6 +143,10 @@ impl Stage {
     /// Whether a story is played.
     pub(super) fn is_on(&self) -> bool {
         self.is_on
+    }
+
+    pub(super) fn reattaches(&self) -> bool {
+        self.setup.reattach
     }
 
     /// The node on which this resource begins.

@@ -7,7 +7,8 @@ use crate::checkers::Violation;
 use crate::clock::{MILLIS, SECS};
 use crate::disk::Device;
 use crate::net::{NetOptions, Path};
-use crate::plan::{Fault, FaultWhat};
+use crate::plan::{Blow, Fault, FaultWhat, all_wires};
+use crate::rng::{Rng, Stream};
 use crate::rows::deed::{Act, Deed};
 use crate::rows::setup::NEVER;
 use crate::world::backups::Image;
@@ -57,6 +58,32 @@ impl World {
         nr
     }
 
+    fn rng_of_next_fault(&self) -> Rng {
+        Rng::keyed(
+            self.plan.seed,
+            Stream::Faults,
+            self.plan.faults.len() as u64,
+        )
+    }
+
+    fn begin_any_fault(&mut self, length_max: u64) {
+        let mut rng = self.rng_of_next_fault();
+        let (node, length) = (rng.pick(&NodeId::ALL), rng.between(0, length_max));
+        let what = match rng.below(8) {
+            0 => FaultWhat::StoreFull(node),
+            1 => FaultWhat::StoreStall {
+                node,
+                extra: length / 4,
+            },
+            2 => FaultWhat::Cut(all_wires(|from, to| from != node && to != node)),
+            3 => FaultWhat::Cut(all_wires(|from, _| from == node)),
+            _ => rng
+                .pick(&[Blow::Kill, Blow::Pause, Blow::Isolate, Blow::Mute])
+                .on(node),
+        };
+        self.begin_fault(what, length);
+    }
+
     fn begin_act(&mut self, act: Act) {
         match act {
             Act::Order(node, what) => self.stage.given[node.index()] = self.give(node, 0, what),
@@ -74,6 +101,18 @@ impl World {
                 self.tell_controller(node, Input::Automation(frozen));
             }
             Act::Park(node) => self.set_parked(node, true),
+            Act::Switch([least, most]) => {
+                for node in NodeId::ALL {
+                    let length = self.rng_of_next_fault().between(least, most);
+                    self.begin_fault(Blow::Isolate.on(node), length);
+                }
+            }
+            Act::AnyFault(most) => self.begin_any_fault(most),
+            Act::ContinueGuest(node) => {
+                if let Some(vm) = &mut self.domain(0, node).vm {
+                    vm.is_frozen = false;
+                }
+            }
             Act::CrashGuest(node) => self.crash_guests(node),
             Act::Snapshot(node) => self.stage.guests[0].snapshot_on = Some(node),
             Act::Qemu(node, pid) => self.stage.writers.start(node, pid.into()),

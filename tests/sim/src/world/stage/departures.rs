@@ -137,7 +137,7 @@ impl World {
                     .domain(nr, from)
                     .vm
                     .as_mut()
-                    .filter(|vm| !vm.is_frozen)?;
+                    .filter(|vm| !vm.is_halted())?;
                 source.state = DomainState::Paused(PauseReason::Migration);
                 let remembers = source.remembers;
                 self.domain(nr, to).vm.as_mut()?.remembers = remembers;

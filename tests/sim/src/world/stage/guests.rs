@@ -9,8 +9,8 @@ use core::time::Duration;
 use replicator::types::{Instant, NodeId, Role, View};
 use twinblk_control::controller::{Action, ControllerEvent, EngineCommand};
 use twinblk_control::guests::{
-    ActivationFacts, Arrival, Fence, Guest, GuestSettings, GuestTiming, Memo, ResourceRole, State,
-    Stop, StopStep, Trial,
+    ActivationFacts, Arrival, Fence, Guest, GuestInputs, GuestSettings, GuestTiming, Memo,
+    ResourceRole, State, Stop, StopStep, Trial,
 };
 use twinblk_control::policy::newer_data::{self, GuestReport, NewestData};
 use twinblk_control::policy::succession::Succession;
@@ -117,7 +117,7 @@ impl World {
     /// A daemon starts. It finds the guests and the memos of its predecessor, unless the host has booted since.
     pub(super) fn start_guests(&mut self, node: NodeId) {
         let has_booted = self.note_boot(node);
-        let now = self.local_now(node);
+        let (now, freeze_limit) = (self.local_now(node), self.freeze_limit());
         let settings = GuestSettings {
             starts: true,
             on_demote: vec![StopStep::Shutdown(SHUTDOWN_WITHIN), StopStep::Destroy],
@@ -132,6 +132,7 @@ impl World {
                 machine.note_service();
             }
             machine.recall(old.map_or_else(Memo::default, |it| it.machine.memo()));
+            machine.set_freeze_limit(freeze_limit);
             tenant.domains[node.index()].forget_job();
             tenant.watches[node.index()] = Some(Watch {
                 machine,
@@ -182,6 +183,7 @@ impl World {
                 command: EngineCommand::Activate(activation),
             } => {
                 let nr = self.stage.number_of(*resource)?;
+                self.supersede_guests(nr, activation.view());
                 let (now, stage) = (self.local_now(node), &mut self.stage);
                 let watch = stage.guests.get_mut(nr)?.watches[node.index()].as_mut()?;
                 let hooks = &mut stage.hooks[node.index()];
@@ -236,6 +238,10 @@ impl World {
         let engine = self.nodes[node.index()].engine();
         let serves = nr > 0 || engine.is_some_and(|it| it.role() == Role::Primary);
         let done = self.end_job(nr, node);
+        let is_held = self
+            .domain(nr, node)
+            .guardian()
+            .is_some_and(|guardian| guardian.holds);
         let domain = &self.stage.guests[nr].domains[node.index()];
         let (present, start_failure) = (domain.process(), domain.start_failure.clone());
         let Some(watch) = self.watch_of(nr, node) else {
@@ -243,6 +249,7 @@ impl World {
         };
         let (role, mut out) = (watch.role(node, serves), Vec::new());
         let machine = &mut watch.machine;
+        machine.set_freeze_confirmed(is_held);
         machine.set_still(automation.frozen);
         machine.set_standby(automation.standby);
         machine.set_elsewhere(watch.view.is_some_and(|it| it.primary != node));
@@ -258,6 +265,11 @@ impl World {
         if let Some((order, result, seen)) = done {
             machine.set_start_failure(start_failure);
             machine.handle_done(now, order, result, seen, &mut out);
+        }
+        if machine.may_continue()
+            && let Some(guardian) = self.domain(nr, node).guardian()
+        {
+            guardian.guard.permit(now);
         }
         for (id, order) in out {
             (self.trace).say(self.now, || format!("{node:?} guest {nr} > {order:?}"));

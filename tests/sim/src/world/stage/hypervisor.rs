@@ -1,8 +1,7 @@
-//! A model of what runs guests on a host: the hypervisor, the guardian of each guest, and the watchdog.
+//! A model of what runs guests on a host: the hypervisor and the watchdog.
 //!
-//! The hypervisor takes its time and may hang; signals act at once. A guardian outlives the daemon, knows only the end of
-//! the last lease, and kills when that is long enough ago. The watchdog is fed by the production [`Feeder`], and resets
-//! the host if it is not.
+//! The hypervisor takes its time and may hang; signals act at once. The watchdog is fed by the production [`Feeder`], and
+//! resets the host if it is not.
 //!
 //! A service differs: it has its address from the order to resume on, runs only some time later or fails then, answers
 //! while it is frozen, and takes a moment to be fenced.
@@ -11,8 +10,8 @@ use core::time::Duration;
 
 use replicator::types::{Instant, NodeId};
 use twinblk_control::guests::{
-    Bound, DomainState, Ended, Fault, Feeder, GuestTiming, Order, OrderId, PauseReason, ProcessId,
-    Seen, Step, watchdog_timeout,
+    DomainState, Ended, Fault, Feeder, Order, OrderId, PauseReason, ProcessId, Seen, Step,
+    watchdog_timeout,
 };
 
 use crate::clock::{MILLIS, SECS, SimTime};
@@ -21,6 +20,8 @@ use crate::plan::FaultWhat;
 use crate::rng::Stream;
 use crate::rows::deed::Trouble;
 use crate::world::World;
+
+use super::guardians::Guardian;
 
 /// How long the hypervisor takes for an order.
 const ANSWERS_IN: [u64; 2] = [MILLIS, 30 * MILLIS];
@@ -41,7 +42,7 @@ pub(super) struct Host {
     boot_id: u128,
     /// Number of processes of guests that were made.
     processes: u64,
-    feeder: Option<Feeder>,
+    pub(super) feeder: Option<Feeder>,
     /// When the watchdog resets the host; `None`: it is stopped.
     resets_at: Option<Instant>,
 }
@@ -64,8 +65,7 @@ pub(super) struct Vm {
     id: ProcessId,
     pub(super) state: DomainState,
     pub(super) is_frozen: bool,
-    /// Until when its guardian lets it run; `None`: it has none.
-    guardian: Option<Instant>,
+    pub(super) guardian: Option<Guardian>,
     /// When it will have shut down.
     off_at: Option<SimTime>,
     /// When a service that was told to start runs, and when one that is being fenced is gone.
@@ -75,10 +75,21 @@ pub(super) struct Vm {
     pub(super) remembers: Option<u64>,
 }
 
+impl Vm {
+    /// Whether SIGSTOP or its guardian keeps it from running.
+    pub(super) fn is_halted(&self) -> bool {
+        self.is_frozen
+            || self
+                .guardian
+                .as_ref()
+                .is_some_and(|guardian| guardian.holds)
+    }
+}
+
 impl Domain {
     pub(super) fn executes(&self) -> bool {
         (self.vm.as_ref()).is_some_and(|vm| {
-            vm.state == DomainState::Running && !vm.is_frozen || vm.up_at.is_some()
+            vm.state == DomainState::Running && !vm.is_halted() || vm.up_at.is_some()
         })
     }
 
@@ -93,9 +104,13 @@ impl Domain {
 
     /// A node that is not active says nothing, so the last lease counts.
     pub(super) fn tell_guardian(&mut self, until: Option<Instant>) {
-        if let Some(known) = self.vm.as_mut().and_then(|vm| vm.guardian.as_mut()) {
-            *known = until.unwrap_or(*known);
+        if let Some((guardian, until)) = self.guardian().zip(until) {
+            guardian.guard.renew(until);
         }
+    }
+
+    pub(super) fn guardian(&mut self) -> Option<&mut Guardian> {
+        self.vm.as_mut()?.guardian.as_mut()
     }
 
     fn seen(&self, domain: Result<(), Fault>) -> Seen {
@@ -179,7 +194,10 @@ impl World {
     /// What guardians do when their machine wakes.
     pub(super) fn kill_leased_guests(&mut self, node: NodeId) {
         for nr in 0..self.stage.guests.len() {
-            let until = self.domain(nr, node).vm.as_ref().and_then(|vm| vm.guardian);
+            let until = self
+                .domain(nr, node)
+                .guardian()
+                .map(|guardian| guardian.guard.until());
             let is_leased = until.is_some_and(|it| it != Instant::NEVER);
             if is_leased && !self.stage.has_trouble(node, Trouble::NoGuardian) {
                 self.kill_vm(nr, node);
@@ -187,7 +205,7 @@ impl World {
         }
     }
 
-    fn kill_vm(&mut self, nr: usize, node: NodeId) {
+    pub(super) fn kill_vm(&mut self, nr: usize, node: NodeId) {
         if self.stage.has_trouble(node, Trouble::Unkillable) {
             return;
         }
@@ -210,7 +228,7 @@ impl World {
             }
             Order::Kill(process) => {
                 if vm.is_some_and(|vm| vm.id == process) {
-                    self.kill_vm(nr, node);
+                    self.fence_vm(nr, node);
                 }
             }
             _ => {
@@ -266,11 +284,14 @@ impl World {
             self.now.plus(takes)
         });
         let until = self.watch_of(nr, node).and_then(|it| it.until);
+        let guardian = until.map(|until| self.new_guardian(node, until));
         let takes = self.draw(Whose::Node(node), Stream::Client, SHUTS_DOWN_IN);
         let off_at = self.now.plus(takes);
         match (order, &mut self.domain(nr, node).vm) {
             (Order::Create, None) if starts => self.create_vm(nr, node, PauseReason::Starting),
-            (Order::Guard(id), Some(vm)) if vm.id == id && until.is_some() => vm.guardian = until,
+            (Order::Guard(id), Some(vm)) if vm.id == id && until.is_some() => {
+                vm.guardian = vm.guardian.take().or(guardian);
+            }
             (Order::Resume, Some(vm)) if is_service => vm.up_at = vm.up_at.or(up_at),
             (Order::Resume, Some(vm)) => vm.state = DomainState::Running,
             (Order::Shutdown, Some(vm)) => vm.off_at = vm.off_at.or(Some(off_at)),
@@ -286,23 +307,12 @@ impl World {
         if self.stage.setup.service {
             self.tend_service(nr, node);
         }
+        self.tend_guardian(nr, node);
         let domain = &self.stage.guests[nr].domains[node.index()];
         let Some(vm) = &domain.vm else {
             return;
         };
-        let kill_after = GuestTiming::of(&self.timing_of(node)).kill_after;
-        let is_over = |until: Instant| self.local_now(node) >= until.plus(kill_after);
-        let kills = vm.guardian.is_some_and(is_over);
-        if let Some((feeder, until)) = self.stage.hosts[node.index()]
-            .feeder
-            .as_mut()
-            .zip(vm.guardian)
-        {
-            feeder.guard(vm.id, Bound { until, kill_after });
-        }
-        if kills && !self.stage.has_trouble(node, Trouble::NoGuardian) {
-            self.kill_vm(nr, node);
-        } else if domain.executes() && vm.off_at.is_some_and(|at| at <= self.now) {
+        if domain.executes() && vm.off_at.is_some_and(|at| at <= self.now) {
             self.end_vm(nr, node, Ended::ByHand);
         }
     }
