@@ -326,7 +326,13 @@ impl Resource {
             });
         }
         let is_founded = self.record().newest().is_some();
-        let waits = !self.role.is_active() && self.grant.runs(cx.now) && is_founded;
+        let wait_ends = [
+            self.grant.until(),
+            self.head_start_until(cx.me),
+            cx.me.outages.head_start_until(),
+        ];
+        let is_early = wait_ends.into_iter().any(|end| cx.now < end);
+        let waits = !self.role.is_active() && is_early && is_founded;
         if waits {
             self.peer.fence(self.newest_number());
         }
