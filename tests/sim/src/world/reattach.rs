@@ -71,6 +71,7 @@ impl World {
             DiskState::Diskless => Replica::Unwanted,
             DiskState::Attaching | DiskState::Detaching => Replica::Unsettled,
             DiskState::Failed if awaits_vote => Replica::Unsettled,
+            // The daemon waits longer if writes may be lost, but safety must not depend on that.
             DiskState::Failed if serves && in_sync == InSync::BOTH => {
                 Replica::Failed(Stake::Stranded)
             }
