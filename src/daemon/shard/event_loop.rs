@@ -18,6 +18,7 @@ use replicator::types::{ResourceId, Role};
 use super::Surroundings;
 use super::api::{ShardEvent, ShardSetup, ShardSink, ShardSnapshot};
 use super::buffers::{Buffers, LinkBuffers};
+use super::busy::BusyDisks;
 use super::disk::Disks;
 use super::dispatch::Frontends;
 use super::frontend::{Admission, Clients, Context, LongWaits, Requests};
@@ -38,6 +39,7 @@ pub(super) struct Shard {
     pub(super) io: Reactor,
     pub(super) resources: Resources,
     pub(super) disks: Disks,
+    busy: BusyDisks,
     pub(super) links: PeerLinks,
     buffers: Buffers,
     pub(super) clients: Clients,
@@ -74,6 +76,7 @@ impl Shard {
         Ok(Self {
             links: PeerLinks::new(&mut io, Rc::clone(&setup), listeners, link_buffers)?,
             io,
+            busy: BusyDisks::default(),
             disks: Disks::new(&setup, opener),
             buffers: Buffers::new(shared.memory, nr),
             clients: Clients::default(),
@@ -252,6 +255,10 @@ impl Shard {
                         .on_attach_timer(&mut self.io, &mut self.resources, key)
                 }
                 Timer::Probe(key) => self.disks.on_probe_timer(&self.io, &self.resources, key),
+                Timer::Busy(key) => {
+                    self.busy
+                        .sample(&mut self.io, &mut self.resources, &self.disks, key)
+                }
                 Timer::Memory => self.buffers.on_timer(),
                 Timer::Link(timer) => {
                     self.drive_links(|links, io, resources| links.on_timer(io, resources, timer))
@@ -327,6 +334,10 @@ impl Shard {
         };
         resource.note_change();
         let resource = resource.setup().resource;
+        if matches!(event, Event::Replica(facts) if facts.doubtful) && !self.busy.is_sampled(key) {
+            self.busy
+                .sample(&mut self.io, &mut self.resources, &self.disks, key);
+        }
         let event = self
             .disks
             .on_event(&self.io, &self.resources, key, event, blamed);

@@ -33,6 +33,7 @@
 
 pub(crate) mod api;
 mod buffers;
+mod busy;
 mod commands;
 mod disk;
 mod dispatch;

@@ -10,6 +10,8 @@ pub(crate) enum Timer {
     Attach(Key),
     /// Checks whether a resource's block devices have a cache, and whether trims free space by now.
     Probe(Key),
+    /// Checks whether the silent disks of this resource work for others.
+    Busy(Key),
     /// Other shards may have released memory that clients here wait for.
     Memory,
     Link(LinkTimer),

@@ -31,6 +31,12 @@ pub trait ReplicationEngine {
         let _ = place;
         true
     }
+    /// Whether its disk has been silent for so long that it may soon be given up.
+    fn doubts_disk(&self) -> bool {
+        false
+    }
+    /// See [`Engine::note_device_busy`].
+    fn note_device_busy(&mut self, _now: Instant, _place: Option<usize>) {}
     /// See [`Engine::set_evidence`].
     fn set_evidence(&mut self, evidence: Evidence) {
         drop(evidence);
@@ -112,6 +118,14 @@ impl ReplicationEngine for Engine {
 
     fn set_evidence(&mut self, evidence: Evidence) {
         Engine::set_evidence(self, evidence);
+    }
+
+    fn doubts_disk(&self) -> bool {
+        self.replica_facts().is_some_and(|facts| facts.doubtful)
+    }
+
+    fn note_device_busy(&mut self, now: Instant, place: Option<usize>) {
+        Engine::note_device_busy(self, now, place);
     }
 
     fn set_write_through(&mut self, write_through: bool) {

@@ -97,6 +97,10 @@ impl Resource {
         self.engine.set_write_through(write_through);
     }
 
+    pub(crate) fn note_device_busy(&mut self, now: Instant, place: Option<usize>) {
+        self.engine.note_device_busy(now, place);
+    }
+
     pub(crate) fn set_evidence(&mut self, evidence: Evidence) {
         self.engine.set_evidence(evidence);
     }
