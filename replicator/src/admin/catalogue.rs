@@ -839,6 +839,11 @@ catalogue! {
     GuestLeftPaused = "W0323", exit::DEGRADED, ["twinadm tasks shows the cause"];
     /// A managed guest has ended or crashed without `twinadm stop`, and is not started again.
     GuestStaysOff = "W0340", exit::DEGRADED, ["twinadm start RES", "or, if it is meant to be off: twinadm stop RES"];
+    /// A disk has failed again after each automatic attach, and is no longer tried.
+    DiskLeftOut = "W0430", exit::DEGRADED, [
+        "twinadm replace-disk RES --pool PLACE",
+        "or, once the cause is fixed: twinadm attach RES"
+    ];
     /// `cluster stop` is in effect: no guest or service runs, and nothing fails over.
     ClusterStopped = "W0328", exit::OK, ["to start it now: twinadm cluster start"];
     /// The cluster is stopped, or the peer's version cannot take part in a stop.

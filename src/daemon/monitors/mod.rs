@@ -21,6 +21,7 @@ pub(crate) mod placement;
 pub(crate) mod power;
 pub(crate) mod problems;
 pub(crate) mod readiness;
+pub(crate) mod reattach;
 pub(crate) mod reconnect;
 pub(crate) mod resume;
 pub(crate) mod resync;

@@ -55,10 +55,11 @@ impl Message {
             } => ("problem", incidents, failovers.iter().cloned().collect()),
             Notice::Resolved(incidents) => ("resolved", incidents, Vec::new()),
             Notice::Exits(_) => ("exit", &[], Vec::new()),
+            Notice::Disks(_) => ("disk", &[], Vec::new()),
             Notice::Test => ("test", &[], Vec::new()),
         };
         let mut exits = match notice {
-            Notice::Problem { exits, .. } | Notice::Exits(exits) => {
+            Notice::Problem { exits, .. } | Notice::Exits(exits) | Notice::Disks(exits) => {
                 exits.iter().map(in_single_lines).collect()
             }
             Notice::Resolved(_) | Notice::Test => Vec::new(),
@@ -96,7 +97,15 @@ impl Message {
         for name in &failovers {
             message += &format!("{name} failed over to {node}.\n");
         }
-        message += &exit_details(&exits, node);
+        if matches!(notice, Notice::Disks(_)) {
+            message += &event_details(
+                &std::mem::take(&mut exits),
+                node,
+                "return",
+                "disks returned",
+            );
+        }
+        message += &event_details(&exits, node, "exit", "guests or services ended");
         exits.truncate(EXITS_MAX);
         message += &format!(
             "\nSent by {node} of cluster {cluster} at {time}.\nFor the current state, on a host: twinadm status\n"
@@ -181,19 +190,19 @@ fn exits_summary(exits: &[ExitReport]) -> Option<String> {
     })
 }
 
-fn exit_details(exits: &[ExitReport], node: &str) -> String {
+fn event_details(exits: &[ExitReport], node: &str, noun: &str, others: &str) -> String {
     let mut text = String::new();
     for exit in exits.iter().take(EXITS_MAX) {
-        text += &format!("exit at {}: {}\n", exit.time, exit.what);
+        text += &format!("{noun} at {}: {}\n", exit.time, exit.what);
         text.extend(exit.why.iter().map(|it| format!("  why    {it}\n")));
         if exit.count > 1 {
-            text += &format!("  count  {} exits; this was the last\n", exit.count);
+            text += &format!("  count  {} {noun}s; this was the last\n", exit.count);
         }
         text += &format!("  next   twinadm history {} --node {node}\n", exit.resource);
     }
     if exits.len() > EXITS_MAX {
         let count = exits.len() - EXITS_MAX;
-        text += &format!("{count} more guests or services ended on {node}.\n");
+        text += &format!("{count} more {others} on {node}.\n");
     }
     text
 }

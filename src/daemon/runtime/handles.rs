@@ -150,7 +150,10 @@ impl Handles {
         let shutdown = Arc::new(Shutdown::new(publishers.shutdown)?);
         let quorum = Arc::new(QuorumHandle::new(&shutdown, publishers.automation)?);
         let shards = Arc::new(Shards::new(
-            Attachments::new(publishers.attachments),
+            Attachments::new(
+                publishers.attachments,
+                (program == Program::Daemon).then_some(state_dir.as_path()),
+            ),
             EngineStatus::new(publishers.engines),
         ));
         let isolation = Arc::default();

@@ -54,6 +54,7 @@ use crate::daemon::monitors::problems::guest_risks::GuestRiskMonitor;
 use crate::daemon::monitors::problems::notify::NotifyMonitor;
 use crate::daemon::monitors::problems::self_check::SelfCheck;
 use crate::daemon::monitors::readiness::ReadinessMonitor;
+use crate::daemon::monitors::reattach::ReattachMonitor;
 use crate::daemon::monitors::reconnect::ReconnectMonitor;
 use crate::daemon::monitors::resume::ResumeMonitor;
 use crate::daemon::monitors::resync::{self, ResyncMonitor};
@@ -532,6 +533,10 @@ fn monitors(
     all.add(
         "snapshots",
         SnapshotMonitor::new(node, own.resync_snapshots),
+    );
+    all.add(
+        "reattach",
+        ReattachMonitor::new(node, &handles.claims, own.reattach),
     );
     all.add("snapshot-health", SnapshotHealth::new(own.snapshot_health));
     all.add(

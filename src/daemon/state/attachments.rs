@@ -2,38 +2,111 @@
 //!
 //! A command that holds the resource's claim begins a step, and the shard's sink ends it.
 
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
+use replicator::admin::Problem;
 use replicator::types::{ReplicaId, ResourceId};
 
 use super::board::{Presence, Publisher, subject};
 use super::engine_status::EngineStatus;
 use super::shard_snapshot::AttachFailure;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
+use crate::daemon::os::stored::Stored;
+use twinblk_control::policy::notify::exits::ExitReport;
+
+/// The names of the resources whose replica a command has detached. If it is damaged, all are attached: each attach has
+/// its own checks, and otherwise no guest would start.
+const DETACHED: Kind<BTreeSet<String>> = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Retry);
+
+/// The returns of a replica after failures of its disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Returns {
+    /// Its `count` is that of all returns since the daemon started.
+    pub(crate) newest: Option<Box<ExitReport>>,
+    pub(crate) left_out: Option<Box<Problem>>,
+    pub(crate) probe_hangs: bool,
+}
+
+impl Returns {
+    pub(crate) fn count(&self) -> u64 {
+        self.newest.as_ref().map_or(0, |newest| newest.count)
+    }
+}
 
 type Attached = Result<ReplicaId, AttachFailure>;
 
 /// Tracks these steps for all resources.
-pub(crate) struct Attachments(Publisher<subject::Attachments>);
+pub(crate) struct Attachments {
+    publisher: Publisher<subject::Attachments>,
+    /// `None` on an arbitrator.
+    detached: Option<Box<Stored<BTreeSet<String>>>>,
+}
 
 impl Attachments {
-    pub(crate) fn new(publisher: Publisher<subject::Attachments>) -> Self {
-        Self(publisher)
+    pub(crate) fn new(
+        publisher: Publisher<subject::Attachments>,
+        state_dir: Option<&Path>,
+    ) -> Self {
+        let open = |dir| {
+            Box::new(Stored::open(
+                DETACHED.at(dir, "detached.json"),
+                BTreeSet::new,
+            ))
+        };
+        Self {
+            publisher,
+            detached: state_dir.map(open),
+        }
+    }
+
+    /// Whether only a command may attach the replica of this resource.
+    pub(crate) fn is_detached(&self, name: &str) -> bool {
+        self.detached
+            .as_ref()
+            .is_some_and(|names| names.get().contains(name))
+    }
+
+    pub(crate) fn set_detached(&self, name: &str, is_detached: bool) {
+        let Some(names) = self
+            .detached
+            .as_ref()
+            .filter(|_| self.is_detached(name) != is_detached)
+        else {
+            return;
+        };
+        let stored = names.update(|names| match is_detached {
+            true => names.insert(name.to_owned()),
+            false => names.remove(name),
+        });
+        if let Err(error) = stored {
+            tracing::warn!(resource = name, %error, "a restart would not know yet whether the disk is detached");
+        }
+    }
+
+    /// Repeats a write of [`Self::set_detached`] that has failed, and returns whether none is left.
+    pub(crate) fn save(&self) -> bool {
+        self.detached
+            .as_ref()
+            .is_none_or(|names| names.save().is_ok())
     }
 
     /// Shows a resource as running before it is added, because it was up before this process started.
     pub(crate) fn expect(&self, id: ResourceId) {
-        self.0
+        self.publisher
             .publish(|step| *step.presence(id) = Presence::Running);
     }
 
     /// Undoes [`Self::expect`].
     pub(crate) fn stop_expecting(&self, id: ResourceId) {
-        self.0.publish(|step| *step.presence(id) = Presence::Away);
+        self.publisher
+            .publish(|step| *step.presence(id) = Presence::Away);
     }
 
     /// Precedes `ShardCommand::Add`.
     pub(crate) fn begin_add(&self, id: ResourceId) {
-        self.0.publish(|step| {
+        self.publisher.publish(|step| {
             *step.presence(id) = Presence::Running;
             *step.add_failed(id) = None;
             *step.attach(id) = None;
@@ -41,7 +114,7 @@ impl Attachments {
     }
 
     pub(crate) fn fail_add(&self, id: ResourceId, error: String) {
-        self.0.publish(|step| {
+        self.publisher.publish(|step| {
             *step.presence(id) = Presence::Away;
             *step.add_failed(id) = Some(error);
         });
@@ -49,16 +122,19 @@ impl Attachments {
 
     /// Precedes `ShardCommand::Attach`, so that the result of an earlier one is not mistaken for its own.
     pub(crate) fn begin_attach(&self, id: ResourceId) {
-        self.0.publish(|step| *step.attach(id) = None);
+        self.publisher.publish(|step| *step.attach(id) = None);
     }
 
     pub(crate) fn end_attach(&self, id: ResourceId, result: Attached) {
-        self.0.publish(|step| *step.attach(id) = Some(result));
+        self.publisher.publish(|step| {
+            *step.retried(id) &= result.is_err();
+            *step.attach(id) = Some(result);
+        });
     }
 
     /// Takes the result of the attach. `None` after `timeout`, or if the node stops: that does not wait for a disk.
     pub(crate) fn await_attach(&self, id: ResourceId, timeout: Duration) -> Option<Attached> {
-        let ended = self.0.wait_and_take(timeout, |step| {
+        let ended = self.publisher.wait_and_take(timeout, |step| {
             let ended = step.attach(id).take().map(Some);
             ended.or(step.stopping.then_some(None))
         });
@@ -67,13 +143,13 @@ impl Attachments {
 
     /// Precedes `ShardCommand::Remove`. No other instance may be added until the removal has ended (R14).
     pub(crate) fn begin_removal(&self, id: ResourceId) {
-        self.0
+        self.publisher
             .publish(|step| *step.presence(id) = Presence::Leaving);
     }
 
     /// The engine's snapshot goes in the same step, or the next instance would seem to have been added already.
     pub(crate) fn end_removal(&self, id: ResourceId, engines: &EngineStatus) {
-        self.0.publish(|step| {
+        self.publisher.publish(|step| {
             *step.presence(id) = Presence::Away;
             engines.forget(step, id);
         });
@@ -81,12 +157,13 @@ impl Attachments {
 
     /// Records that the daemon keeps trying to bring the resource up.
     pub(crate) fn begin_retries(&self, id: ResourceId) {
-        self.0.publish(|step| *step.retried(id) = true);
+        self.publisher.publish(|step| *step.retried(id) = true);
     }
 
     /// Returns whether the daemon was still trying.
     pub(crate) fn end_retries(&self, id: ResourceId) -> bool {
-        self.0.publish(|step| core::mem::take(step.retried(id)))
+        self.publisher
+            .publish(|step| core::mem::take(step.retried(id)))
     }
 }
 
@@ -100,7 +177,7 @@ mod tests {
 
     #[test]
     fn the_result_of_an_attach_is_taken_once_and_not_by_the_next_attach() {
-        let attachments = Attachments::new(Board::with_publishers().1.attachments);
+        let attachments = Attachments::new(Board::with_publishers().1.attachments, None);
         attachments.end_attach(VM, Ok(ReplicaId(1)));
         attachments.begin_attach(VM);
         assert!(attachments.await_attach(VM, Duration::ZERO).is_none());
@@ -115,7 +192,7 @@ mod tests {
     #[test]
     fn a_resource_and_its_snapshot_go_in_one_step() {
         let (board, publishers, _) = Board::with_publishers();
-        let attachments = Attachments::new(publishers.attachments);
+        let attachments = Attachments::new(publishers.attachments, None);
         let engines = EngineStatus::new(publishers.engines);
         attachments.begin_add(VM);
         engines.note_snapshots(vec![(VM, Some(serving()))], |_, _, _| ());

@@ -366,6 +366,7 @@ fn the_only_replica_whose_metadata_failed_is_attached_again_in_place() {
     let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, Duration::from_secs(1)).unwrap();
     nbd.write(0, &[5; 4096]).unwrap();
     nbd.flush().unwrap();
+    nbd.write(4096, &[5; 4096]).unwrap();
     let hole = ["--punch-hole", "--offset", "8192", "--length", "16384"];
     let at = [&hole[..], &[backing.to_str().unwrap()]].concat();
     program("fallocate", &at).ok();
@@ -380,7 +381,6 @@ fn the_only_replica_whose_metadata_failed_is_attached_again_in_place() {
     let failed = |status: &serde_json::Value| status["volumes"][0]["disk"] == "Failed";
     cluster.wait_status(A, "its metadata failed", failed);
     small.grow();
-    cluster.adm(A, &["attach", RES]).ok();
     // What was not flushed may be gone, and the view says so.
     let served = |status: &serde_json::Value| {
         status["role"] == "Primary" && status["view"] == 2 && status["lossy"] == true
@@ -516,8 +516,8 @@ fn the_only_copy_is_served_without_a_vote_by_the_commands_that_status_shows() {
     drop(cluster);
 }
 
-/// Two filesystems of the same size are full at the same write. Once there is room guests go on, without any use of
-/// force.
+/// Two filesystems of the same size are full at the same write. Once there is room guests go on, without any
+/// command.
 #[test]
 fn full_filesystems_under_both_replicas_hold_guests_until_there_is_room() {
     require!(am_root() && have(&["mount", "umount"]));
@@ -531,14 +531,11 @@ fn full_filesystems_under_both_replicas_hold_guests_until_there_is_room() {
         cluster.wait_field(node, "/volumes/0/disk", "Failed");
     }
     small.iter().for_each(Small::grow);
-    cluster.adm(B, &["attach", RES]).ok();
     let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, 4 * LIMIT).unwrap();
     fill(&mut nbd, 16 << 20).unwrap();
     assert_eq!(nbd.read(15 << 20, 3).unwrap(), [7; 3]);
     drop(nbd);
-    cluster.adm(A, &["move", RES, "kvm-b"]).ok();
-    cluster.adm(A, &["attach", RES]).ok();
-    cluster.wait_both_up_to_date(B);
+    assert_eq!(cluster.wait_both_up_to_date(A)["lossy"], false);
     drop(cluster);
 }
 
@@ -608,8 +605,6 @@ fn a_disk_that_hangs_costs_a_stall_and_what_lands_late_is_overwritten() {
     });
     drop(nbd);
     hanging.freeze(false);
-    // As `status` advises.
-    cluster.adm(A, &["attach", RES]).ok();
     cluster.wait_both_up_to_date(A);
     let both = cluster.kill_and_compare_disks();
     assert_eq!(both[4096..8192], [3; 4096]);

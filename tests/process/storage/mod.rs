@@ -22,6 +22,7 @@ mod meta_options;
 mod metadata;
 mod power_loss;
 mod qualify_power_cut;
+mod reattach;
 mod resize;
 mod second_writer;
 mod snapshots;

@@ -110,10 +110,11 @@ fn sectors_that_fail_cost_the_guest_nothing_and_status_says_why() {
         }
         nbd.flush().unwrap();
         let status = cluster.wait_status(node, "its replica is out", |status| {
-            status["role"] == "Primary" && status["problem"] == "W0109"
+            status["role"] == "Primary"
+                && status["problem"] == "W0109"
+                && status["volumes"][0]["disk"] == "Failed"
         });
         let volume = &status["volumes"][0];
-        assert_eq!(volume["disk"], "Failed", "{status:#}");
         assert_eq!(volume["disk_error"], "the device reports an I/O error");
         assert_eq!(nbd.read(1 << 16, 4097).unwrap()[4095..], [8, 7]);
         drop(nbd);

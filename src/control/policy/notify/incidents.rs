@@ -45,6 +45,8 @@ pub struct Observation {
     pub failovers: Vec<String>,
     /// The guests and services that have ended unexpectedly on this host since the last observation.
     pub exits: Vec<ExitReport>,
+    /// The disks of this host that are in use again after a failure. They are counted and paced like exits.
+    pub disks: Vec<ExitReport>,
     /// Whether this node is about to go offline on purpose.
     pub intent: NodeIntent,
     /// The peer's findings and incidents; `None` if it has not answered just now.
@@ -82,6 +84,8 @@ pub enum Notice {
     },
     /// Guests or services have ended unexpectedly, and no problem has begun.
     Exits(Vec<ExitReport>),
+    /// Disks have failed, and are in use again.
+    Disks(Vec<ExitReport>),
     /// These incidents have ended.
     Resolved(Vec<Incident>),
     /// A test message that an operator has requested.
@@ -95,7 +99,7 @@ impl Notice {
             Self::Problem { incidents, .. } => {
                 incidents.iter().map(|it| it.topic.clone()).collect()
             }
-            Self::Exits(_) | Self::Resolved(_) | Self::Test => Vec::new(),
+            Self::Exits(_) | Self::Disks(_) | Self::Resolved(_) | Self::Test => Vec::new(),
         }
     }
 }
@@ -111,6 +115,8 @@ pub struct Ledger {
     failovers: BTreeSet<String>,
     #[serde(skip_serializing_if = "Unreported::is_empty")]
     exits: Unreported,
+    #[serde(skip_serializing_if = "Unreported::is_empty")]
+    disks: Unreported,
     /// By [`NodeId`].
     intents: [NodeIntent; 3],
     /// The peer has answered since its outage was reported, so another outage is a new one.
@@ -134,6 +140,7 @@ pub struct Incidents {
     peer_queued: Vec<Topic>,
     candidates: BTreeMap<Topic, Candidate>,
     exit_schedule: ExitSchedule,
+    disk_schedule: ExitSchedule,
     /// For each open incident that is no longer found: since when.
     over_since: BTreeMap<Topic, Instant>,
     findings: Vec<(Topic, Urgency)>,
@@ -151,6 +158,7 @@ impl Incidents {
         Self {
             node,
             exit_schedule: ExitSchedule::new(now, &ledger.exits),
+            disk_schedule: ExitSchedule::new(now, &ledger.disks),
             ledger,
             peer_queued: Vec::new(),
             candidates: BTreeMap::new(),
@@ -203,6 +211,9 @@ impl Incidents {
             .iter()
             .map(|(topic, finding)| (topic.clone(), finding.urgency))
             .collect();
+        for disk in observation.disks.iter().cloned() {
+            self.disk_schedule.add(now, &mut self.ledger.disks, disk);
+        }
         for exit in observation.exits.iter().cloned() {
             self.exit_schedule.add(now, &mut self.ledger.exits, exit);
         }
@@ -219,6 +230,8 @@ impl Incidents {
             self.end_incidents(now, observation),
             self.begin_incidents(now, observation),
             self.report_exits(now, observation.delay),
+            (self.disk_schedule.overdue(now, observation.delay))
+                .map(|_| Notice::Disks(self.disk_schedule.take(&mut self.ledger.disks))),
         ];
         self.observed_at = now;
         notices.into_iter().flatten().collect()

@@ -415,6 +415,7 @@ impl LoneHost {
         while self.now < end {
             sent.extend(self.incidents.observe(self.now, &self.seen));
             self.seen.exits.clear();
+            self.seen.disks.clear();
             self.now = self.now.plus(TICK);
         }
         sent
@@ -425,7 +426,7 @@ impl LoneHost {
 fn exits_in(sent: &[Notice]) -> Vec<Vec<(&str, u64)>> {
     let exits = sent.iter().map(|notice| match notice {
         Notice::Exits(exits) | Notice::Problem { exits, .. } => &exits[..],
-        Notice::Resolved(_) | Notice::Test => &[],
+        Notice::Disks(_) | Notice::Resolved(_) | Notice::Test => &[],
     });
     exits
         .map(|all| all.iter().map(|it| (&*it.resource, it.count)).collect())
@@ -441,6 +442,15 @@ fn exits_that_leave_no_problem_share_one_message() {
     }
     assert_eq!(exits_in(&host.run(DELAY)), [[("db", 1), ("web", 2)]]);
     assert_eq!(host.run(2 * WAIT_MAX), []);
+}
+
+#[test]
+fn a_disk_that_is_back_before_its_problem_is_due_is_reported_once() {
+    let mut host = LoneHost::new(NodeId::B);
+    host.ends("web");
+    host.seen.disks = core::mem::take(&mut host.seen.exits);
+    let expected = Notice::Disks(host.seen.disks.clone());
+    assert_eq!(host.run(WAIT_MAX), [expected]);
 }
 
 #[test]

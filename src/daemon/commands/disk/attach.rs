@@ -32,17 +32,22 @@ pub(crate) fn attach(
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     let _claim = claim_running(local, claims, timeout)?;
     if local.engine(is_attached) {
+        shards.attachments.set_detached(local.name(), false);
         return done(false, format!("{} is already attached", local.name()));
     }
     // An earlier `attach` or `detach` may have begun to release it, and still waits for the disk.
     if local.engine(|it| matches!(it.disk, DiskState::Failed | DiskState::Detaching)) {
-        let_failed_disk_go(local, shards, timeout)?;
+        check_peer_is_no_help(local)?;
+        // If this attempt fails, the daemon makes the next ones.
+        if !shards.attachments.is_detached(local.name()) {
+            shards.attachments.begin_retries(local.id());
+        }
+        release_failed_disk(local, shards, timeout)?;
     }
     attach_disk(local, shards, timeout).map_err(|report| {
         let serves = local.is_primary();
         or_another_disk(report, local.name(), serves)
     })?;
-    shards.attachments.end_retries(local.id());
     done(
         true,
         format!(
@@ -75,7 +80,6 @@ pub(crate) fn make_whole(
     let detached = local.engine(|it| it.disk == DiskState::Diskless && it.role != Role::Primary);
     if detached {
         attach_disk(local, shards, timeout)?;
-        shards.attachments.end_retries(local.id());
     }
     // If the peer was refused, trying again does not help.
     let alone =
@@ -86,18 +90,15 @@ pub(crate) fn make_whole(
     Ok(detached || alone)
 }
 
-/// Detaches a failed disk so that it can be attached from the beginning. Waits until no operation can land on it
-/// any more.
-fn let_failed_disk_go(
-    local: Local<'_>,
-    shards: &Shards,
-    timeout: Duration,
-) -> Result<(), ErrorReport> {
+/// Refuses to end the role of a Primary for its failed disk while the peer may be about to serve for that, or while no
+/// majority could give the role back. Guests of the only replica are held anyway.
+fn check_peer_is_no_help(local: Local<'_>) -> Result<(), ErrorReport> {
     let (name, peer) = (local.name(), local.peer_name());
-    // Guests of the only replica are held anyway, and are served again once it is attached.
-    let serves = local.is_primary();
-    let serves_from_peer = serves_from_peer(local);
-    if serves && !serves_from_peer && !is_only_replica(local) {
+    let is_peer_lost = local.board.read(|board| {
+        let node = board.node.as_ref();
+        node.is_some_and(|node| node.quorum && !node.voters[local.settings.peer().index()].seen)
+    });
+    if local.is_primary() && !serves_from_peer(local) && !is_only_replica(local) && !is_peer_lost {
         let what = format!("{name} cannot be attached on {} now", local.node_name());
         let why = format!("it is Primary here, and {peer} does not serve for its failed disk yet");
         return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
@@ -106,6 +107,17 @@ fn let_failed_disk_go(
                 "if {peer} is lost permanently, this says what helps: twinadm status {name}"
             )));
     }
+    Ok(())
+}
+
+/// Detaches a failed disk so that it can be attached from the beginning. Waits until no operation can land on it
+/// any more.
+pub(crate) fn release_failed_disk(
+    local: Local<'_>,
+    shards: &Shards,
+    timeout: Duration,
+) -> Result<(), ErrorReport> {
+    let (name, serves_from_peer) = (local.name(), serves_from_peer(local));
     shards.admin(local.resource, AdminRequest::Detach);
     let gone = |it: &replicator::engine::Snapshot| {
         it.disk == DiskState::Diskless && (serves_from_peer || it.role != Role::Primary)
@@ -200,6 +212,7 @@ pub(crate) fn detach(
     let name = local.name();
     let retried = shards.attachments.end_retries(local.id());
     if local.engine(|it| it.disk == DiskState::Diskless) {
+        shards.attachments.set_detached(name, true);
         return match retried {
             true => done(true, format!("{name} is no longer attached automatically")),
             false => done(false, format!("{name} is already detached")),
@@ -212,11 +225,13 @@ pub(crate) fn detach(
     let deadline = Deadline::after(timeout);
     if works {
         leave_guests_to_peer(local, quorum, shards, timeout)?;
-    } else if serves && !(failed && (serves_from_peer || is_only_replica(local))) {
+    } else if serves
+        && !(serves_from_peer && end_own_resync(local, shards) || failed && is_only_replica(local))
+    {
         let what = format!("{name} stays attached on {}", local.node_name());
         let why = match failed {
             true => "it is Primary here, and the view still counts on its failed disk",
-            false => "it is Primary here, and everything is being copied to this disk",
+            false => "it is Primary here, and the resync to this disk is just ending",
         };
         let peer = local.peer_name();
         return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
@@ -224,6 +239,7 @@ pub(crate) fn detach(
             .next(format!("then: twinadm detach {name}")));
     }
     check_no_guests_live_here(local, "attached", "detach")?;
+    shards.attachments.set_detached(name, true);
     shards.admin(local.resource, AdminRequest::Detach);
     let left = deadline.left().max(timeout / 4);
     if local.wait_engine(left, |it| it.disk == DiskState::Diskless) {
@@ -244,6 +260,14 @@ pub(crate) fn detach(
         what,
         "the engine did not release the disk",
     ))
+}
+
+/// Stops a resync to the disk of this Primary, which the daemon may have begun by itself. Returns whether the disk is
+/// out of use and out of the view.
+fn end_own_resync(local: Local<'_>, shards: &Shards) -> bool {
+    shards.admin(local.resource, AdminRequest::Leave);
+    local.wait_engine(Timeout::Thread.get(), |engine| !is_attached(engine))
+        && serves_from_peer(local)
 }
 
 /// Has the guests of this Primary use the peer's disk, although the one here works. Refuses if they might have to

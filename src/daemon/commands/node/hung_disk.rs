@@ -17,7 +17,9 @@ fn is_held(known: &ResourceBoard) -> bool {
             || it.engine.disk == DiskState::Detaching
             || it.engine.held == Some(HeldReason::Disk)
     };
-    known.presence == Presence::Leaving || known.shard.as_ref().is_some_and(hangs)
+    known.presence == Presence::Leaving
+        || known.returns.probe_hangs
+        || known.shard.as_ref().is_some_and(hangs)
 }
 
 /// A disk that does not answer, with the name of its resource.

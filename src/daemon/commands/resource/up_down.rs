@@ -45,11 +45,6 @@ use twinblk_host::config::{
 use twinblk_host::disk_owner::neighbours;
 use twinblk_host::wait::{Timeout, Wait, fixed};
 
-/// First pause before retrying to attach a resource that was up before the restart. It doubles up to
-/// `RETRY_PAUSE_MAX`.
-const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(15);
-
 fn hand_over_patience(board: &BoardState, resource: ResourceId) -> Duration {
     let is_held_off = board
         .controller_state(resource)
@@ -157,6 +152,7 @@ pub(crate) fn down(
     } else {
         shards.attachments.end_retries(local.id());
     }
+    shards.attachments.set_detached(local.name(), false);
     let outcome = match was_there || !ended.already {
         true => done(true, format!("{} is down", local.name())),
         false => done(false, format!("{} is already down", local.name())),
@@ -274,7 +270,7 @@ pub(crate) fn leave_down(claims: &Claims, shards: &Shards, resource: &ResourceCo
 }
 
 /// Brings a resource up again that was up when the daemon stopped. If its disk is missing or does not answer
-/// yet, that is logged and the resource comes up without it: it votes and learns, and attaching is retried
+/// yet, that is logged and the resource comes up without it: it votes and learns, and `monitors::reattach` retries
 /// until it succeeds or an operator takes over. The same goes for an NBD socket that cannot be created.
 pub(crate) fn up_again(
     settings: &Settings,
@@ -284,7 +280,7 @@ pub(crate) fn up_again(
     resource: &ResourceConfig,
 ) {
     let local = Local::new(settings, board, resource);
-    let claim = Claim::inherited(claims, resource);
+    let _claim = Claim::inherited(claims, resource);
     // The engine connects on its own. An explicit order to connect would clear a refusal by the peer.
     let Err(failure) = add_and_attach(local, shards) else {
         return tracing::info!(resource = resource.name, "is up");
@@ -293,18 +289,21 @@ pub(crate) fn up_again(
     tracing::error!(id = failure.id, resource = name, "{what} ({why})");
     if may_be_there_later(local) {
         shards.attachments.begin_retries(resource.id());
-        drop(claim);
-        attach_again(local, claims, shards);
     }
 }
 
-fn add_and_attach(local: Local<'_>, shards: &Shards) -> Result<(), ErrorReport> {
+/// Adds the resource, and attaches its replica unless a command has detached that.
+pub(crate) fn add_and_attach(local: Local<'_>, shards: &Shards) -> Result<(), ErrorReport> {
     add(local, shards)?;
+    if shards.attachments.is_detached(local.name()) {
+        shards.attachments.end_retries(local.id());
+        return Ok(());
+    }
     attach_disk(local, shards, Timeout::Change.get())
 }
 
 /// Whether the newest attempt failed for a reason that may pass, and not for what the metadata says.
-fn may_be_there_later(local: Local<'_>) -> bool {
+pub(crate) fn may_be_there_later(local: Local<'_>) -> bool {
     local.read(|known| {
         let failure = known.shard.as_ref().and_then(|it| it.attach_error.as_ref());
         match (known.presence, failure) {
@@ -317,57 +316,10 @@ fn may_be_there_later(local: Local<'_>) -> bool {
     })
 }
 
-/// Retries until the resource is attached, an operator takes over, or the daemon stops.
-fn attach_again(local: Local<'_>, claims: &Claims, shards: &Shards) {
-    let id = local.id();
-    let mut pause = RETRY_PAUSE_MIN;
-    loop {
-        let ended = local.board.wait(pause, |board| {
-            let given_up = !board.known(id).retried;
-            (board.stopping || given_up).then_some(())
-        });
-        if ended.is_some() {
-            return;
-        }
-        pause = (pause * 2).min(RETRY_PAUSE_MAX);
-        // `adjust` may have added volumes meanwhile.
-        let Some(current) = local.settings.resources().with_id(id) else {
-            return;
-        };
-        let local = Local {
-            resource: &current,
-            ..local
-        };
-        // An order that holds the claim goes first.
-        let Ok(_claim) = Claim::take(local.settings, claims, local.resource, Duration::ZERO) else {
-            continue;
-        };
-        // The order that had the claim until now may have been `down`.
-        if !is_retried(local.board, id) {
-            return;
-        }
-        // An engine that is still reading its metadata is left alone.
-        let over = match local.board.read(|board| disk_of(board, id)) {
-            None if local.presence() == Presence::Away => add_and_attach(local, shards).is_ok(),
-            Some(DiskState::Diskless) => attach_disk(local, shards, Timeout::Change.get()).is_ok(),
-            Some(DiskState::Attaching | DiskState::Detaching) | None => false,
-            Some(_) => true,
-        };
-        if over || !may_be_there_later(local) {
-            shards.attachments.end_retries(id);
-            return;
-        }
-    }
-}
-
 /// Whether the daemon tries again and again to bring the resource up, because it was up before.
 fn is_retried(board: &Board, id: ResourceId) -> bool {
     let known = |board: &BoardState| board.resources.get(&id).is_some_and(|it| it.retried);
     board.read(known)
-}
-
-fn disk_of(board: &BoardState, id: ResourceId) -> Option<DiskState> {
-    Some(board.shard_state(id)?.engine.disk)
 }
 
 /// Adds the resource to the shard: its engine and its NBD socket, but no disk yet.
@@ -482,6 +434,7 @@ pub(crate) fn attach_disk(
     loop {
         match attach_once(local, shards, timeout)? {
             Ok(()) => {
+                shards.attachments.set_detached(local.name(), false);
                 former_paths::note_attached(settings, resource);
                 return Ok(());
             }

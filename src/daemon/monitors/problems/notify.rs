@@ -25,10 +25,11 @@ const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) struct NotifyMonitor {
     notifier: Arc<Notifier>,
-    /// These four are as of the last pass.
+    /// These five are as of the last pass.
     tables: Arc<Extensions>,
     failovers: BTreeMap<ResourceId, u64>,
     exit_numbers: BTreeMap<ResourceId, u64>,
+    disk_returns: BTreeMap<ResourceId, u64>,
     is_cluster_stopping: bool,
 }
 
@@ -39,6 +40,7 @@ impl NotifyMonitor {
             tables: Arc::default(),
             failovers: BTreeMap::new(),
             exit_numbers: BTreeMap::new(),
+            disk_returns: BTreeMap::new(),
             is_cluster_stopping: false,
         }
     }
@@ -76,6 +78,26 @@ impl NotifyMonitor {
             })
         };
         new.into_iter().filter_map(report).collect()
+    }
+
+    /// The disks that have returned since the last pass.
+    fn take_disks(&mut self, board: &BoardState) -> Vec<ExitReport> {
+        let new = board.resources.iter().filter_map(|(id, known)| {
+            let taken = self
+                .disk_returns
+                .insert(*id, known.returns.count())
+                .unwrap_or(0);
+            let newest = known
+                .returns
+                .newest
+                .as_deref()
+                .filter(|newest| newest.count > taken)?;
+            Some(ExitReport {
+                count: newest.count - taken,
+                ..newest.clone()
+            })
+        });
+        new.collect()
     }
 
     fn observe(
@@ -160,6 +182,11 @@ impl Monitor for NotifyMonitor {
             .map(|(id, _)| node.settings.resource_name(*id))
             .collect();
         let exits = self.take_exits(node);
-        self.notifier.pass(|| self.observe(node, failovers, exits));
+        let mut disks = node.board.read(|board| self.take_disks(board));
+        disks.retain(|disk| was_enabled && !is_scratch(&node.board, &disk.resource));
+        self.notifier.pass(|| Observation {
+            disks,
+            ..self.observe(node, failovers, exits)
+        });
     }
 }

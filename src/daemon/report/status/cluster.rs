@@ -52,6 +52,7 @@ pub(super) fn cluster_status(
             .chain(&board.notify_failures)
             .chain(board.probed.iter().flat_map(|it| &it.notify_failures))
             .chain(resources().flat_map(|it| &it.snapshots.at_risk))
+            .chain(resources().filter_map(|known| known.returns.left_out.as_deref()))
             .chain(readiness::problems(board))
             .chain(alarms_of_peer(board))
             .cloned()

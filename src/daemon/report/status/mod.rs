@@ -320,7 +320,11 @@ fn volume_status(
         .nbd_socket(context.node, context.run_dir, &resource.name);
     let disk = up.then(|| match shard {
         Some(_) if known.presence == Presence::Leaving => DiskState::Detaching,
-        Some(shard) if known.retried && shard.engine.disk == DiskState::Diskless => {
+        Some(shard)
+            if known.retried
+                && known.returns.left_out.is_none()
+                && shard.engine.disk == DiskState::Diskless =>
+        {
             DiskState::Attaching
         }
         Some(shard) => match (shard.engine.disk, failed) {
@@ -510,7 +514,9 @@ fn peer_status(
         paths: paths(context, board, known.shard.as_ref()),
         volumes: {
             let held = engine.and_then(|it| {
-                held_words(context, board, it).or_else(|| unreadable_words(&resource.row(), it))
+                held_words(context, board, it)
+                    .or_else(|| unreadable_words(&resource.row(), it))
+                    .or_else(|| throttled_words(it))
             });
             let volumes = resource.volumes.iter().enumerate();
             volumes
@@ -678,7 +684,7 @@ fn resynced_now(volumes: &[VolumeSnapshot]) -> usize {
     marked.unwrap_or(volumes.len().saturating_sub(1))
 }
 
-/// Why the running resync is paused or slowed down, in words.
+/// Why the running resync is paused, in words.
 fn held_words(context: StatusContext<'_>, board: &BoardState, engine: &Snapshot) -> Option<String> {
     let paused = matches!(
         engine.replication,
@@ -691,7 +697,7 @@ fn held_words(context: StatusContext<'_>, board: &BoardState, engine: &Snapshot)
         let first = awaited(context, board, engine).unwrap_or("another one");
         return Some(format!("paused:waiting-for {first}"));
     }
-    throttled_words(engine)
+    None
 }
 
 /// Names the unreadable block that keeps the running resync from ending, by its offset in the volume.

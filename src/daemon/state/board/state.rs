@@ -10,6 +10,7 @@ use replicator::engine::HeldReason;
 use replicator::types::{DiskError, Instant, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
 
 use super::{GuestBoard, RateMeter};
+use crate::daemon::state::attachments::Returns;
 use crate::daemon::state::counters::Tally;
 use crate::daemon::state::disks::DiskReport;
 use crate::daemon::state::hook_state::HookBoard;
@@ -136,9 +137,11 @@ pub enum Presence {
 pub struct ResourceBoard {
     /// Whether the shard has it.
     pub presence: Presence,
-    /// It was up before a restart and could not be attached since, or not even be added. The daemon tries again and
-    /// again, until an order attaches it, detaches it or takes it down.
+    /// Its disk has failed, or it could not be attached or added after a restart. The daemon tries again and again,
+    /// until it is attached, or a command detaches it or takes it down.
     pub retried: bool,
+    /// What has come of these attempts.
+    pub(crate) returns: Returns,
     /// A command is bringing it up or down, attaching or detaching it. This only shows a lock of `operations`.
     pub claimed: bool,
     /// The commands that suspend writes or end the role of Primary. This only shows a lock of `operations`.

@@ -15,6 +15,7 @@ use super::{
     Board, GuestShown, Incoming, PlacementShown, Presence, Probed, Publisher, Received, Step,
     WayBackShown,
 };
+use crate::daemon::state::attachments::Returns;
 use crate::daemon::state::counters::Tally;
 use crate::daemon::state::disks::DiskReport;
 use crate::daemon::state::exits::ExitBoard;
@@ -260,6 +261,10 @@ subjects! {
     /// Owned by `ReadinessMonitor`.
     readiness: Readiness {
         each readiness: ReadinessReport = guest.readiness;
+    }
+    /// Owned by `ReattachMonitor`.
+    reattach: Reattach {
+        each returns: Returns = returns;
     }
     /// Owned by `ReconnectMonitor`.
     reconnect: Reconnect {

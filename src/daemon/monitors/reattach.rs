@@ -1,0 +1,351 @@
+//! Probes and attaches the replicas that are out of use without a command: after a hang, errors or a full filesystem,
+//! or because their disk was missing at the start. [`Reattach`] decides when.
+//!
+//! Each step runs on a thread of its own, at most one for each resource, so a disk that hangs delays no other.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::sys::statvfs::statvfs;
+use replicator::admin::{Code, Problem, rfc3339_seconds};
+use replicator::engine::{AdminRequest, HeldReason};
+use replicator::io::{clock, probe};
+use replicator::types::{DiskError, DiskState, InSync, NodeId, ResourceId, Role};
+
+use super::scheduler::{IDLE, Monitor, Node};
+use crate::daemon::commands::disk::attach::release_failed_disk;
+use crate::daemon::commands::local::Local;
+use crate::daemon::commands::resource::up_down::{
+    Claim, add_and_attach, attach_disk, may_be_there_later,
+};
+use crate::daemon::operations::claims::Claims;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::report::decisions::note_history;
+use crate::daemon::state::attachments::Returns;
+use crate::daemon::state::board::{BoardState, Presence, Publisher, subject};
+use crate::daemon::state::settings::Settings;
+use twinblk_control::policy::notify::exits::ExitReport;
+use twinblk_control::policy::reattach::{Outcome, RETURNS_MAX, Reattach, Replica, Stake, Step};
+use twinblk_host::config::ResourceConfig;
+use twinblk_host::wait::Timeout;
+
+/// Time between passes while a replica is out.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// A filesystem with fewer free bytes is still full.
+const FREE_MIN: u128 = 1 << 20;
+
+pub(crate) struct ReattachMonitor {
+    node: Arc<Node>,
+    claims: Arc<Claims>,
+    publisher: Publisher<subject::Reattach>,
+    replicas: BTreeMap<ResourceId, Watched>,
+    is_idle: bool,
+}
+
+#[derive(Default)]
+struct Watched {
+    policy: Reattach,
+    /// As of the last pass.
+    state: Option<Replica>,
+    cause: Option<DiskError>,
+    job: Option<(Step, JoinHandle<Ended>)>,
+    shown: Returns,
+}
+
+/// How the thread of a step has ended.
+enum Ended {
+    Attached,
+    With(Outcome),
+    /// The step has no result, or a command has overtaken it.
+    Nothing,
+}
+
+impl ReattachMonitor {
+    pub(crate) fn new(
+        node: &Arc<Node>,
+        claims: &Arc<Claims>,
+        publisher: Publisher<subject::Reattach>,
+    ) -> Self {
+        Self {
+            node: Arc::clone(node),
+            claims: Arc::clone(claims),
+            publisher,
+            replicas: BTreeMap::new(),
+            is_idle: false,
+        }
+    }
+
+    fn advance(&self, resource: &Arc<ResourceConfig>, watched: &mut Watched) {
+        let (node, now) = (&*self.node, clock::now());
+        let ended = watched.job.take_if(|(_, job)| job.is_finished());
+        watched.shown.probe_hangs = matches!(watched.job, Some((Step::Probe, _)));
+        let mut state = state_of(node, resource);
+        watched.state = Some(state);
+        match ended.and_then(|(_, job)| job.join().ok()) {
+            // It may have failed again by now, which is a relapse.
+            Some(Ended::Attached) if state != Replica::UpToDate => state = Replica::Behind,
+            Some(Ended::With(outcome)) => watched.policy.note(now, outcome),
+            _ if watched.job.is_some() => return,
+            _ => {}
+        }
+        watched.cause = match state {
+            Replica::Hanging => Some(DiskError::Timeout),
+            Replica::Failed(_) => node
+                .board
+                .read(|board| board.shard_state(resource.id())?.disk_failure),
+            _ => watched.cause,
+        };
+        let cause = watched.cause;
+        match watched
+            .policy
+            .next(now, state, cause == Some(DiskError::NoSpace))
+        {
+            None => {}
+            Some(Step::Announce) => announce(node, resource, watched),
+            Some(step) => {
+                let (node, claims, resource) = (
+                    Arc::clone(&self.node),
+                    Arc::clone(&self.claims),
+                    Arc::clone(resource),
+                );
+                let run = move || match step {
+                    Step::Probe => Ended::With(probe_all(&resource, node.settings.node(), cause)),
+                    _ => change(&node, &claims, &resource, state, step),
+                };
+                // Without a thread, the next pass comes to the same step.
+                watched.job = spawn_named("reattach-step", STACK_LEN, run)
+                    .ok()
+                    .map(|job| (step, job));
+            }
+        }
+        if !watched.policy.is_left_out() {
+            watched.shown.left_out = None;
+        } else if watched.shown.left_out.is_none() {
+            let problem = left_out(&resource.name, node.settings.name());
+            record(node, resource, problem.what.clone());
+            watched.shown.left_out = Some(Box::new(problem));
+        }
+    }
+}
+
+impl Monitor for ReattachMonitor {
+    fn interval(&self) -> Duration {
+        if self.is_idle { IDLE } else { INTERVAL }
+    }
+
+    fn has_news(&self, settings: &Settings, board: &BoardState) -> bool {
+        self.is_idle
+            && board.resources.keys().any(|id| {
+                let seen = self.replicas.get(id).and_then(|watched| watched.state);
+                seen.unwrap_or(Replica::Unwanted) != state_on(board, settings.node(), *id)
+            })
+    }
+
+    fn run(&mut self, node: &Node) {
+        let mut earlier = std::mem::take(&mut self.replicas);
+        for resource in node.settings.resources().all() {
+            let id = resource.id();
+            let mut watched = earlier.remove(&id).unwrap_or_default();
+            let before = watched.shown.clone();
+            self.advance(&resource, &mut watched);
+            if watched.shown != before {
+                self.publisher
+                    .publish(|step| *step.returns(id) = watched.shown.clone());
+            }
+            self.replicas.insert(id, watched);
+        }
+        for id in earlier.into_keys() {
+            self.publisher
+                .publish(|step| *step.returns(id) = Returns::default());
+        }
+        self.is_idle = node.shards.attachments.save()
+            && self.replicas.values().all(|watched| {
+                watched.job.is_none()
+                    && matches!(
+                        watched.state,
+                        Some(Replica::UpToDate | Replica::Behind | Replica::Unwanted)
+                    )
+            });
+        // News that a pass does not settle are polled for, or the passes would never pause.
+        self.is_idle &= !node
+            .board
+            .read(|board| self.has_news(&node.settings, board));
+    }
+}
+
+fn state_of(node: &Node, resource: &ResourceConfig) -> Replica {
+    let state = node
+        .board
+        .read(|board| state_on(board, node.settings.node(), resource.id()));
+    match state {
+        Replica::Failed(_) | Replica::Hanging
+            if node.shards.attachments.is_detached(&resource.name) =>
+        {
+            Replica::Unwanted
+        }
+        _ => state,
+    }
+}
+
+fn state_on(board: &BoardState, here: NodeId, id: ResourceId) -> Replica {
+    let known = board.known(id);
+    let closed = if known.retried {
+        Replica::Closed
+    } else {
+        Replica::Unwanted
+    };
+    let shard = match (known.presence, &known.shard) {
+        _ if board.stopping => return Replica::Unwanted,
+        (Presence::Running, Some(shard)) => shard,
+        (Presence::Away, _) => return closed,
+        _ => return Replica::Unwanted,
+    };
+    let in_sync = board
+        .controller_state(id)
+        .and_then(|state| Some(state.view?.in_sync));
+    let counts = in_sync.is_some_and(|in_sync| in_sync.contains(here));
+    let (engine, serves) = (&shard.engine, shard.engine.role == Role::Primary);
+    // Without a majority it could not serve, and the view may be about to make it the only copy.
+    let awaits_vote = engine.held == Some(HeldReason::Quiesce)
+        || counts && !board.node.as_ref().is_some_and(|node| node.quorum);
+    match engine.disk {
+        DiskState::Diskless => closed,
+        DiskState::Attaching | DiskState::Detaching => Replica::Unsettled,
+        DiskState::Failed if shard.unfinished || awaits_vote => Replica::Unsettled,
+        DiskState::Failed if serves && in_sync == Some(InSync::BOTH) => {
+            Replica::Failed(Stake::Stranded)
+        }
+        DiskState::Failed if counts => Replica::Failed(Stake::Needed),
+        DiskState::Failed => Replica::Failed(Stake::Spare),
+        _ if engine.held == Some(HeldReason::Disk) && !serves && !counts => Replica::Hanging,
+        DiskState::UpToDate => Replica::UpToDate,
+        _ => Replica::Behind,
+    }
+}
+
+/// Probes by path, since a disk that has returned may be another device than the one that is still open.
+fn probe_all(resource: &ResourceConfig, here: NodeId, cause: Option<DiskError>) -> Outcome {
+    let meta = resource.meta(here).path;
+    let disks = resource
+        .volumes
+        .iter()
+        .map(|volume| &volume.replica(here).disk);
+    let probed = disks.chain([&meta]).try_for_each(|path| match cause {
+        Some(DiskError::NoSpace) if lacks_space(path) => Err(Errno::ENOSPC),
+        // An image that was truncated has lost data, even if it is long enough again.
+        Some(DiskError::Short) if *path != meta && path.is_file() => Err(Errno::ENODATA),
+        _ => probe::read_path(path),
+    });
+    match probed {
+        Ok(()) => Outcome::Works,
+        Err(Errno::ENOENT | Errno::ENXIO | Errno::ENODEV | Errno::ENOMEDIUM) => Outcome::Gone,
+        Err(_) => Outcome::Fails,
+    }
+}
+
+/// Whether `path` is a file on a full filesystem. Some filesystems report no size at all.
+fn lacks_space(path: &Path) -> bool {
+    path.is_file()
+        && statvfs(path).is_ok_and(|space| {
+            space.blocks() > 0
+                && u128::from(space.blocks_available()) * u128::from(space.fragment_size())
+                    < FREE_MIN
+        })
+}
+
+/// Carries out a step that was chosen for `state`. A command goes first.
+fn change(
+    node: &Node,
+    claims: &Claims,
+    resource: &ResourceConfig,
+    state: Replica,
+    step: Step,
+) -> Ended {
+    let (local, shards) = (
+        Local::new(&node.settings, &node.board, resource),
+        &*node.shards,
+    );
+    let claim = Claim::take(local.settings, claims, resource, Duration::ZERO);
+    if claim.is_err() || state_of(node, resource) != state {
+        return Ended::Nothing;
+    }
+    if step == Step::GiveUp {
+        shards.attachments.end_retries(local.id());
+        return Ended::Nothing;
+    }
+    shards.attachments.begin_retries(local.id());
+    if step == Step::Release {
+        shards.admin(resource, AdminRequest::Detach);
+        return Ended::Nothing;
+    }
+    let is_closed =
+        state == Replica::Closed || release_failed_disk(local, shards, Timeout::Disk.get()).is_ok();
+    if !is_closed || node.board.read(|board| board.stopping) {
+        return Ended::With(Outcome::NotAttached);
+    }
+    let attached = match local.presence() {
+        Presence::Away => add_and_attach(local, shards),
+        _ => attach_disk(local, shards, Timeout::Change.get()),
+    };
+    match attached {
+        Ok(()) => Ended::Attached,
+        Err(_) if may_be_there_later(local) => Ended::With(Outcome::NotAttached),
+        Err(_) => Ended::With(Outcome::Refused),
+    }
+}
+
+fn announce(node: &Node, resource: &ResourceConfig, watched: &mut Watched) {
+    let (cause, why) = match watched.cause {
+        Some(DiskError::Timeout) => ("hung", "it had stopped answering"),
+        Some(DiskError::NoSpace) => ("full", "it had run out of space"),
+        _ => ("failed", "it had reported errors"),
+    };
+    let what = format!(
+        "the disk of {} on {} is in use again",
+        resource.name,
+        node.settings.name()
+    );
+    record(node, resource, format!("{what}: {why}"));
+    watched.shown.newest = Some(Box::new(ExitReport {
+        resource: resource.name.clone(),
+        count: watched.shown.count() + 1,
+        cause: cause.to_owned(),
+        time: rfc3339_seconds(clock::unix_millis()),
+        what,
+        why: Some(why.to_owned()),
+    }));
+}
+
+fn record(node: &Node, resource: &ResourceConfig, text: String) {
+    tracing::warn!(resource = resource.name, "{text}");
+    let by = Some(node.settings.name().to_owned());
+    note_history(
+        &node.settings,
+        &node.history,
+        resource.id(),
+        "disk",
+        None,
+        by,
+        text,
+    );
+}
+
+fn left_out(name: &str, node: &str) -> Problem {
+    Problem::new(
+        Code::DiskLeftOut,
+        format!("the disk of {name} on {node} keeps failing, and is left out"),
+    )
+    .why(format!(
+        "it was put back {RETURNS_MAX} times, and never stayed up to date for an hour"
+    ))
+    .steps([
+        format!("for a new disk, on {node}: twinadm replace-disk {name} --pool PLACE"),
+        format!("or, once the cause is fixed: twinadm attach {name} --node {node}"),
+    ])
+    .about(name)
+}
