@@ -514,6 +514,8 @@ impl Engine {
                 (Leg::Done, _) => self.local_usable().then_some(Ok(())),
                 // The write may still land, so no error may say that it did not.
                 (Leg::Failed(DiskError::Timeout), _) => None,
+                // Both replicas failed together. The client sends the write again once this one is attached again.
+                (Leg::Failed(_), Leg::Lost) if !self.local_usable() => None,
                 // The only good replica failed: the guest must know, even if a peer that catches up has the write.
                 (Leg::Failed(error), _) => Some(Err(error)),
                 // The only replica failed before it got the write, and may be attached again.

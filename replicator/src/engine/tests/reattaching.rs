@@ -89,6 +89,14 @@ fn it_also_serves_if_its_metadata_miss_that_or_lossy_after_a_restart() {
 }
 
 #[test]
+fn a_write_that_both_disks_have_refused_waits_for_the_next_attach() {
+    let mut pair = stranded(&[DiskError::Io]);
+    pair.remove_peer(A);
+    pair.live(SECOND);
+    assert_eq!(pair.state(A).unanswered.len(), 1);
+}
+
+#[test]
 fn a_failed_flush_costs_the_last_replica_only_what_was_not_flushed() {
     for was_flushed in [true, false] {
         let mut pair = Pair::solo();
