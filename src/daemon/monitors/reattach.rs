@@ -89,15 +89,22 @@ impl ReattachMonitor {
         match ended.and_then(|(_, job)| job.join().ok()) {
             // It may have failed again by now, which is a relapse.
             Some(Ended::Attached) if state != Replica::UpToDate => state = Replica::Behind,
-            Some(Ended::With(outcome)) => watched.policy.note(now, outcome),
+            Some(Ended::With(outcome)) => {
+                // A write to a device that was unplugged fails as if that were full.
+                if outcome == Outcome::Gone {
+                    watched.cause = Some(DiskError::Gone);
+                }
+                watched.policy.note(now, outcome);
+            }
             _ if watched.job.is_some() => return,
             _ => {}
         }
         watched.cause = match state {
             Replica::Hanging => Some(DiskError::Timeout),
-            Replica::Failed(_) => node
+            Replica::Failed(_) if watched.cause != Some(DiskError::Gone) => node
                 .board
                 .read(|board| board.shard_state(resource.id())?.disk_failure),
+            Replica::Unwanted => None,
             _ => watched.cause,
         };
         let cause = watched.cause;
@@ -300,9 +307,10 @@ fn change(
 }
 
 fn announce(node: &Node, resource: &ResourceConfig, watched: &mut Watched) {
-    let (cause, why) = match watched.cause {
+    let (cause, why) = match watched.cause.take() {
         Some(DiskError::Timeout) => ("hung", "it had stopped answering"),
         Some(DiskError::NoSpace) => ("full", "it had run out of space"),
+        Some(DiskError::Gone) => ("gone", "it had disappeared"),
         _ => ("failed", "it had reported errors"),
     };
     let what = format!(

@@ -464,6 +464,38 @@ fn a_disk_that_becomes_read_only_costs_the_guest_nothing() {
     assert_eq!(cluster.attach(B).read(0, 4096).unwrap(), [2; 4096]);
 }
 
+#[test]
+fn a_disk_that_vanishes_is_attached_when_it_returns_as_another_device() {
+    require!(am_root() && have(&["losetup"]));
+    let mut loops = Loops::default();
+    let mut cluster = Setup::default().prepare();
+    let (path, backing) = (cluster.disk(A), cluster.disk(A).with_extension("backing"));
+    fs::rename(&path, &backing).unwrap();
+    let device = loops.attach(&backing, "512");
+    symlink(&device, &path).unwrap();
+    cluster.bring_up().unwrap();
+    let mut nbd = cluster.attach(A);
+    // Like an unplugged disk, the open device has no length any more. It returns blank.
+    let file = fs::File::options().write(true).open(&backing).unwrap();
+    let len = file.metadata().unwrap().len();
+    file.set_len(0).unwrap();
+    program("losetup", &["--set-capacity", device.to_str().unwrap()]).ok();
+    fs::remove_file(&path).unwrap();
+    nbd.write(0, &[7; 4096]).unwrap();
+    cluster.wait_field(A, "/volumes/0/disk", "Attaching");
+    file.set_len(len).unwrap();
+    symlink(loops.attach(&backing, "512"), &path).unwrap();
+    cluster.wait_both_up_to_date(A);
+    nbd.flush().unwrap();
+    cluster.wait_status(A, "history tells of it", |_| {
+        cluster
+            .adm(A, &["history", RES])
+            .ok()
+            .contains("is in use again")
+    });
+    assert_eq!(cluster.kill_and_compare_disks()[..4096], [7; 4096]);
+}
+
 /// Story: guests of kvm-a are served from the disk of kvm-b, because their own one failed. Then both hosts go down, and
 /// kvm-b loses its root disk. Either node tells what helps, and that does not take force.
 #[test]

@@ -1,7 +1,5 @@
 //! Disks that work again are used again without a command, unless a command has detached them.
 
-use std::fs;
-
 use crate::support::cluster::{A, B, RES, Setup};
 use crate::support::fault_disks::{Fault, can_run};
 
@@ -25,29 +23,6 @@ fn both_disks_refuse_a_write_and_return_without_a_loss() {
     });
     let status = cluster.wait_both_up_to_date(A);
     assert_eq!([&status["forced"], &status["lossy"]], [false; 2]);
-    assert_eq!(cluster.kill_and_compare_disks()[..4096], [7; 4096]);
-}
-
-#[test]
-fn a_disk_that_vanishes_is_closed_and_attached_when_its_path_is_back() {
-    require!(can_run());
-    let mut cluster = Setup::default().fault_disks().serving();
-    let (path, mut nbd) = (cluster.disk(A), cluster.attach(A));
-    let away = path.with_extension("away");
-    fs::rename(&path, &away).unwrap();
-    cluster.set_disk(A, Some(Fault::Fail));
-    nbd.write(0, &[7; 4096]).unwrap();
-    cluster.wait_field(A, "/volumes/0/disk", "Attaching");
-    cluster.set_disk(A, None);
-    fs::rename(&away, &path).unwrap();
-    cluster.wait_both_up_to_date(A);
-    nbd.flush().unwrap();
-    cluster.wait_status(A, "history tells of it", |_| {
-        cluster
-            .adm(A, &["history", RES])
-            .ok()
-            .contains("is in use again: it had reported errors")
-    });
     assert_eq!(cluster.kill_and_compare_disks()[..4096], [7; 4096]);
 }
 

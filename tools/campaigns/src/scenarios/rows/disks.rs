@@ -9,8 +9,8 @@ use super::super::story::Step::*;
 use super::super::story::{Fact, ROW, Row};
 use super::{A, B, BOTH, at_most, seconds};
 
-/// The default of `disk-timeout`.
-const DISK_TIMEOUT: Duration = seconds(5);
+/// Four times the default of `disk-timeout`: the disk may freeze in a flush, which later writes wait behind.
+const FLUSH_TIMEOUT: Duration = seconds(20);
 
 pub(super) const ROWS: &[Row] = &[
     Row {
@@ -19,7 +19,7 @@ pub(super) const ROWS: &[Row] = &[
         story: &[
             Disk(A, Fault::Freeze),
             Serves(A, &[B]),
-            at_most(DISK_TIMEOUT),
+            at_most(FLUSH_TIMEOUT),
             Says(A, Fact::OwnDisk(DiskState::Failed)),
             Lasts(Duration::ZERO, seconds(30)),
             Heal,
@@ -34,7 +34,7 @@ pub(super) const ROWS: &[Row] = &[
         story: &[
             Disk(B, Fault::Freeze),
             Serves(A, &[A]),
-            at_most(DISK_TIMEOUT),
+            at_most(FLUSH_TIMEOUT),
             Heal,
             Serves(A, BOTH),
         ],
