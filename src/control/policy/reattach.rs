@@ -23,6 +23,8 @@ const PROBATION_FULL: Duration = Duration::from_secs(300);
 
 /// The least probation of a [`Stake::Stranded`] replica. Its guest loses nothing if the peer returns first.
 const PROBATION_STRANDED: Duration = Duration::from_secs(10);
+/// The same for [`Stake::StrandedWithLoss`]. It outlasts a passing fault of the peer.
+const PROBATION_LOSSY: Duration = Duration::from_secs(150);
 
 /// A replica that is up to date for this long begins with a clean record.
 const FORGET_AFTER: Duration = Duration::from_secs(3600);
@@ -31,8 +33,9 @@ const FORGET_AFTER: Duration = Duration::from_secs(3600);
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// A refusal is final when it has come this often in a row: read errors can make the right disk look wrong.
-const REFUSALS_MAX: u32 = 3;
+/// A refusal is final when it has come this often in a row, which takes over two minutes: read errors can make the
+/// right disk look wrong.
+const REFUSALS_MAX: u32 = 13;
 
 /// The state of the replica on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +65,8 @@ pub enum Stake {
     Needed,
     /// The view counts on both replicas, but the peer does not serve for this Primary.
     Stranded,
+    /// The same, and only the peer may have some unflushed writes: serving from this replica restarts the guest.
+    StrandedWithLoss,
 }
 
 /// The result of a [`Step`].
@@ -198,6 +203,7 @@ impl Reattach {
         let probation = match stake {
             _ if has_relapsed => PROBATION_FULL,
             Some(Stake::Stranded) => probation.max(PROBATION_STRANDED),
+            Some(Stake::StrandedWithLoss) => PROBATION_LOSSY,
             None if !outage.is_failure => Duration::ZERO,
             _ => probation,
         };
@@ -208,7 +214,9 @@ impl Reattach {
             }
             // A device that is held open cannot return under its old name. But a Primary that closes a replica of the
             // view stops serving, although its peer may still come to its aid.
-            (Some(Stake::Stranded), Some(Outcome::Gone)) => outage.works_since = None,
+            (Some(Stake::Stranded | Stake::StrandedWithLoss), Some(Outcome::Gone)) => {
+                outage.works_since = None
+            }
             (_, Some(_))
                 if outage
                     .works_since
@@ -327,6 +335,7 @@ mod tests {
             (SPARE, Some(2), Some(2)),
             (Replica::Failed(Stake::Needed), Some(2), Some(2)),
             (Replica::Failed(Stake::Stranded), Some(10), None),
+            (Replica::Failed(Stake::StrandedWithLoss), Some(150), None),
             (Replica::Unsettled, None, None),
             (Replica::Hanging, None, None),
             (Replica::Unwanted, None, None),
@@ -353,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_disk_is_tried_until_it_is_refused_three_times() {
+    fn a_missing_disk_is_tried_until_its_refusal_lasts() {
         use Outcome::{NotAttached, Refused};
         let mut disk = Disk::default();
         let waits = [NotAttached, Refused, NotAttached, Refused, Refused, Refused].map(|outcome| {
@@ -362,6 +371,13 @@ mod tests {
             waited.unwrap()
         });
         assert_eq!(waits, [0, 1, 2, 4, 8, 15]);
+        for _ in 3..REFUSALS_MAX {
+            assert_eq!(
+                disk.until_attach(Replica::Closed, |_| unreachable!()),
+                Some(15)
+            );
+            disk.policy.note(disk.now(), Refused);
+        }
         assert_eq!(disk.look(Replica::Closed), Some(Step::GiveUp));
     }
 }

@@ -38,6 +38,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 
 /// A filesystem with fewer free bytes is still full.
 const FREE_MIN: u128 = 1 << 20;
+/// The same including the blocks that are reserved for root. ext4 keeps 16 MiB of those for itself.
+const FREE_FOR_ROOT_MIN: u128 = 32 << 20;
 
 pub(crate) struct ReattachMonitor {
     node: Arc<Node>,
@@ -225,7 +227,11 @@ fn state_on(board: &BoardState, here: NodeId, id: ResourceId) -> Replica {
         DiskState::Attaching | DiskState::Detaching => Replica::Unsettled,
         DiskState::Failed if shard.unfinished || awaits_vote => Replica::Unsettled,
         DiskState::Failed if serves && in_sync == Some(InSync::BOTH) => {
-            Replica::Failed(Stake::Stranded)
+            Replica::Failed(if known.failed_intact {
+                Stake::Stranded
+            } else {
+                Stake::StrandedWithLoss
+            })
         }
         DiskState::Failed if counts => Replica::Failed(Stake::Needed),
         DiskState::Failed => Replica::Failed(Stake::Spare),
@@ -259,9 +265,10 @@ fn probe_all(resource: &ResourceConfig, here: NodeId, cause: Option<DiskError>) 
 fn lacks_space(path: &Path) -> bool {
     path.is_file()
         && statvfs(path).is_ok_and(|space| {
+            let bytes = |blocks| u128::from(blocks) * u128::from(space.fragment_size());
             space.blocks() > 0
-                && u128::from(space.blocks_available()) * u128::from(space.fragment_size())
-                    < FREE_MIN
+                && bytes(space.blocks_available()) < FREE_MIN
+                && bytes(space.blocks_free()) < FREE_FOR_ROOT_MIN
         })
 }
 

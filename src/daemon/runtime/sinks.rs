@@ -152,6 +152,13 @@ impl ShardSink for NodeSink {
             .note_long_wait(pid, resource, since);
     }
 
+    fn tell_disk_failed(&self, resource: ResourceId, is_intact: bool) {
+        self.node
+            .shards
+            .attachments
+            .note_failure(resource, is_intact);
+    }
+
     fn allows_fua(&self) -> bool {
         self.node.settings.extensions().allows_fua()
     }

@@ -469,6 +469,8 @@ pub trait ShardSink: Send {
     fn tell_half_written(&self, _resource: ResourceId, _volume: VolumeId) {}
     /// A local process has been waiting for a reply `since` then, or no longer waits for long (`None`).
     fn tell_long_wait(&self, _pid: i32, _resource: ResourceId, _since: Option<Instant>) {}
+    /// Takes the news of whether a disk that has just failed is expected to have every acknowledged write.
+    fn tell_disk_failed(&self, _resource: ResourceId, _is_intact: bool) {}
     /// The present `[disk] fua`. It is asked for each durable write, so that a change takes effect at once.
     fn allows_fua(&self) -> bool {
         true

@@ -333,6 +333,12 @@ impl Shard {
             return;
         };
         resource.note_change();
+        if let Event::DiskFailed(_) = event {
+            self.io.tell_disk_failed(
+                resource.setup().resource,
+                resource.engine().failed_without_loss(),
+            );
+        }
         let resource = resource.setup().resource;
         if matches!(event, Event::Replica(facts) if facts.doubtful) && !self.busy.is_sampled(key) {
             self.busy

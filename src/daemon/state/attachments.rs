@@ -155,6 +155,11 @@ impl Attachments {
         });
     }
 
+    pub(crate) fn note_failure(&self, id: ResourceId, is_intact: bool) {
+        self.publisher
+            .publish(|step| *step.failed_intact(id) = is_intact);
+    }
+
     /// Records that the daemon keeps trying to bring the resource up.
     pub(crate) fn begin_retries(&self, id: ResourceId) {
         self.publisher.publish(|step| *step.retried(id) = true);

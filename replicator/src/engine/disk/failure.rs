@@ -4,6 +4,7 @@
 //! flushed, so the guest need not be restarted. The metadata and the voter store assume the worst, since they must
 //! outlive a crash; only this process knows better.
 
+use crate::engine::Engine;
 use crate::meta::{ReplicaState, Superblock};
 use crate::types::{ReplicaId, ViewNumber};
 
@@ -68,5 +69,13 @@ impl Failure {
     pub(super) fn missed_state(self) -> Option<ReplicaState> {
         self.reinstated
             .map(|(_, since, _)| ReplicaState::InSync { since })
+    }
+}
+
+impl Engine {
+    /// Whether the disk that has just failed is expected to serve again without a lossy view.
+    #[must_use]
+    pub fn failed_without_loss(&self) -> bool {
+        self.disk.failure.intact.is_some()
     }
 }

@@ -179,6 +179,10 @@ impl Reactor {
         self.sink.tell_long_wait(pid, resource, since);
     }
 
+    pub(super) fn tell_disk_failed(&self, resource: ResourceId, is_intact: bool) {
+        self.sink.tell_disk_failed(resource, is_intact);
+    }
+
     pub(super) fn allows_fua(&self) -> bool {
         self.sink.allows_fua()
     }

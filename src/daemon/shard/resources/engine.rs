@@ -35,6 +35,10 @@ pub trait ReplicationEngine {
     fn doubts_disk(&self) -> bool {
         false
     }
+    /// See [`Engine::failed_without_loss`].
+    fn failed_without_loss(&self) -> bool {
+        false
+    }
     /// See [`Engine::note_device_busy`].
     fn note_device_busy(&mut self, _now: Instant, _place: Option<usize>) {}
     /// See [`Engine::set_evidence`].
@@ -122,6 +126,10 @@ impl ReplicationEngine for Engine {
 
     fn doubts_disk(&self) -> bool {
         self.replica_facts().is_some_and(|facts| facts.doubtful)
+    }
+
+    fn failed_without_loss(&self) -> bool {
+        Engine::failed_without_loss(self)
     }
 
     fn note_device_busy(&mut self, now: Instant, place: Option<usize>) {

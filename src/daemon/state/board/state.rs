@@ -140,7 +140,9 @@ pub struct ResourceBoard {
     /// Its disk has failed, or it could not be attached or added after a restart. The daemon tries again and again,
     /// until it is attached, or a command detaches it or takes it down.
     pub retried: bool,
-    /// What has come of these attempts.
+    /// The last failure of its disk is expected to have cost no acknowledged write.
+    pub(crate) failed_intact: bool,
+    /// What has come of the attempts to attach it again.
     pub(crate) returns: Returns,
     /// A command is bringing it up or down, attaching or detaching it. This only shows a lock of `operations`.
     pub claimed: bool,

@@ -109,6 +109,7 @@ subjects! {
     /// How far each resource is with being added to the shard, attached or removed.
     attachments: Attachments {
         each presence: Presence = presence;
+        each failed_intact: bool = failed_intact;
         each retried: bool = retried;
         each add_failed: Option<String> = add_failed;
         each attach: Option<Result<ReplicaId, AttachFailure>> = attach;

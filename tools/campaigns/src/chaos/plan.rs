@@ -36,7 +36,7 @@ const DELAY_MAX: u64 = 80;
 /// Slowest link, in kB/s; the writer writes some ten times as much.
 const RATE_MIN: u64 = 1000;
 /// Longest time in milliseconds that a disk is slow or frozen: a few of them together are still shorter than
-/// `disk-timeout`, after which a replica counts as failed until an operator attaches it again.
+/// `disk-timeout`, after which a replica counts as failed until it is attached again.
 const DISK_FAULT_MAX: u64 = 1200;
 /// Longest time in milliseconds that a slow disk takes for a request. It serves one after the other.
 const SLOWEST: u64 = 10;

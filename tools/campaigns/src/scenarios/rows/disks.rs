@@ -25,6 +25,7 @@ pub(super) const ROWS: &[Row] = &[
             Heal,
             Serves(A, BOTH),
         ],
+        patience: seconds(60),
         volatile: true,
         ..ROW
     },
@@ -38,6 +39,7 @@ pub(super) const ROWS: &[Row] = &[
             Heal,
             Serves(A, BOTH),
         ],
+        patience: seconds(60),
         volatile: true,
         ..ROW
     },
