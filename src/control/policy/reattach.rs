@@ -33,8 +33,8 @@ const FORGET_AFTER: Duration = Duration::from_secs(3600);
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// A refusal is final when it has come this often in a row, which takes over two minutes: read errors can make the
-/// right disk look wrong.
+/// After a failure, a refusal is final only when it has come this often in a row, which takes over two minutes: read
+/// errors can make the right disk look wrong.
 const REFUSALS_MAX: u32 = 13;
 
 /// The state of the replica on this node.
@@ -193,7 +193,7 @@ impl Reattach {
         let is_spare = stake.map_or(outage.attempts == 0, |stake| stake == Stake::Spare);
         let has_relapsed = is_spare && self.returns >= RETURNS_MAX;
         outage.is_left_out = has_relapsed && !is_full;
-        if outage.refusals >= REFUSALS_MAX {
+        if outage.refusals >= if outage.is_failure { REFUSALS_MAX } else { 1 } {
             return Some(Step::GiveUp);
         }
         if outage.is_left_out || now < outage.retry_at {
@@ -365,6 +365,15 @@ mod tests {
     fn a_missing_disk_is_tried_until_its_refusal_lasts() {
         use Outcome::{NotAttached, Refused};
         let mut disk = Disk::default();
+        disk.look(Replica::Closed);
+        disk.policy.note(disk.now(), Refused);
+        assert_eq!(
+            disk.look(Replica::Closed),
+            Some(Step::GiveUp),
+            "it has not failed"
+        );
+        disk.look(Replica::Unwanted);
+        disk.until_attach(SPARE, |_| Outcome::Gone);
         let waits = [NotAttached, Refused, NotAttached, Refused, Refused, Refused].map(|outcome| {
             let waited = disk.until_attach(Replica::Closed, |_| unreachable!());
             disk.policy.note(disk.now(), outcome);
