@@ -160,25 +160,35 @@ impl Engine {
         );
     }
 
+    /// Takes a working disk out of use. It is needed again if the peer's disk fails before the Leave.
+    pub(crate) fn give_up_local_disk(&mut self, out: &mut Outbox) {
+        self.judge_cache(true, Some(Cache::Flushing), out);
+        self.stop_local_disk(DiskError::Gone, out);
+    }
+
+    /// Notes whether a disk that goes out of use keeps every acknowledged write, if it `had_all` of them (D1).
+    fn judge_cache(&mut self, had_all: bool, cache: Option<Cache>, out: &mut Outbox) {
+        let disk = &mut self.disk;
+        let is_empty = disk.shared_flush.is_clean(&disk.ops);
+        let cache = is_empty
+            .then_some(Cache::Empty)
+            .or(cache)
+            .filter(|_| had_all && disk.kept_volatile());
+        disk.failure = Failure::new(disk.replica_id().zip(cache));
+        if cache == Some(Cache::Flushing) {
+            self.submit_io(DiskOp::RescueFlush, DiskCommand::Flush, out);
+        }
+    }
+
     /// `cache`: what the kind of the error says of it.
     fn fail_replica(&mut self, error: DiskError, cache: Option<Cache>, out: &mut Outbox) {
         // Any other Secondary may have acknowledged writes that its disk never got (protocol B).
         let only_for_peer = !self.authority.is_active() && self.is_only_for_peer();
         let serves = self.authority.own_in_sync() || only_for_peer;
-        let disk = &mut self.disk;
-        if disk.is_attached() {
-            let is_empty = disk.shared_flush.is_clean(&disk.ops);
-            let had_all = serves && disk.kept_volatile() && error != DiskError::Short;
-            let cache = is_empty
-                .then_some(Cache::Empty)
-                .or(cache)
-                .filter(|_| had_all);
-            disk.failure = Failure::new(disk.replica_id().zip(cache));
-            if cache == Some(Cache::Flushing) {
-                self.submit_io(DiskOp::FullFlush, DiskCommand::Flush, out);
-            }
+        if self.disk.is_attached() {
+            self.judge_cache(serves && error != DiskError::Short, cache, out);
         } else if cache.is_none() {
-            disk.failure.note_error();
+            self.disk.failure.note_error();
         }
         self.counters.io_errors += 1;
         self.missed.forget();

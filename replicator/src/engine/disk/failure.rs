@@ -13,8 +13,8 @@ use crate::types::{ReplicaId, ViewNumber};
 pub(super) enum Cache {
     /// It held no completed write, so no error can cost one.
     Empty,
-    /// The disk has only had no space for a plain write. A device that was unplugged says the same, so a flush has to
-    /// prove that the cache is still there.
+    /// The disk works, or has only had no space for a plain write. A device that was unplugged says the same, so a
+    /// flush has to prove that the cache is still there.
     Flushing,
 }
 

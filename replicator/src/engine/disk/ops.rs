@@ -56,8 +56,8 @@ pub(crate) enum DiskOp {
     GrowFlush(u64),
     /// The flush before checksums are written to the integrity map.
     MapFlush,
-    /// The flush that saves the cache of a disk that is full.
-    FullFlush,
+    /// The flush that saves the cache of a disk that is full, or is taken from a Primary.
+    RescueFlush,
     /// The flush before the device is closed.
     DetachFlush,
     /// Given up: nothing waits for the result, but the operation counts until the disk reports its end (R14).
@@ -116,7 +116,7 @@ impl DiskOp {
                 | Self::PeerFlush
                 | Self::GrowFlush(_)
                 | Self::MapFlush
-                | Self::FullFlush
+                | Self::RescueFlush
                 | Self::DetachFlush
         )
     }

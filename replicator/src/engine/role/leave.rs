@@ -91,7 +91,7 @@ impl Engine {
                 &self.write_log,
                 self.verify.may_differ(),
             );
-            self.stop_local_disk(DiskError::Gone, out);
+            self.give_up_local_disk(out);
         }
     }
 

@@ -97,6 +97,22 @@ fn a_write_that_both_disks_have_refused_waits_for_the_next_attach() {
 }
 
 #[test]
+fn a_disk_that_was_given_up_for_a_dead_one_returns_without_a_loss() {
+    let mut pair = Pair::in_sync();
+    pair.written(A, 1, 1);
+    pair.state(B).meta_failing = true;
+    pair.admin(A, AdminRequest::Leave);
+    pair.run();
+    pair.detach(A);
+    pair.attach(A);
+    assert!(
+        pair.facts(A)
+            .is_some_and(|facts| facts.eligible && !facts.lost_volatile)
+    );
+    assert_eq!(pair.durable(A, 1), block(1));
+}
+
+#[test]
 fn a_failed_flush_costs_the_last_replica_only_what_was_not_flushed() {
     for was_flushed in [true, false] {
         let mut pair = Pair::solo();
