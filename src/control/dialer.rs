@@ -9,6 +9,9 @@
 //! must show that the path carries a large packet, because each change of path starts a new session: guests see a short
 //! stall, or a long one if the path does not work.
 //!
+//! A path that merely loses packets ends no session. Its [`Grade`] moves the data to a better path, and keeps them there
+//! until it has worked for some minutes.
+//!
 //! Only the dialling node chooses. The listening node keeps the same state, to report why a path is unused. *Beacons*
 //! are the heartbeats that the nodes send on every path. This module does no I/O, and knows paths only by their index;
 //! the daemon and the simulator both run it.
@@ -16,6 +19,8 @@
 use core::time::Duration;
 
 use replicator::types::{Instant, PathFault};
+
+use crate::paths::Grade;
 
 /// First and longest pause after all paths have failed.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -71,6 +76,7 @@ pub struct Dialer {
 struct Path {
     /// No beacons arrive by this path, but they do by another one.
     silent: bool,
+    grade: Grade,
     /// It has failed since the last connection or pause.
     tried: bool,
     /// A probe has just got through.
@@ -95,6 +101,7 @@ impl Dialer {
     pub fn new(count: usize, now: Instant) -> Self {
         let path = Path {
             silent: false,
+            grade: Grade::Good,
             tried: false,
             probed: false,
             fault: None,
@@ -121,11 +128,19 @@ impl Dialer {
     pub fn next_attempt(&self) -> Option<(Instant, Attempt)> {
         let paths = self.paths.iter().enumerate();
         let Some(current) = self.path() else {
-            let (best, _) =
-                paths.min_by_key(|(_, path)| (path.tried, path.silent, path.fault.is_some()))?;
+            let (best, _) = paths.min_by_key(|(_, path)| {
+                (path.tried, path.silent, path.grade, path.fault.is_some())
+            })?;
             return Some((self.not_before, Attempt::Connect(best)));
         };
-        let better = paths.take(current).filter(|(_, path)| !path.silent);
+        let grade = self
+            .paths
+            .get(current)
+            .map_or(Grade::Good, |path| path.grade);
+        // The order counts only among good paths: a move between two bad ones gains nothing.
+        let better = paths.filter(|(index, path)| {
+            !path.silent && (path.grade < grade || path.grade == Grade::Good && *index < current)
+        });
         let attempts = better.map(|(index, path)| match path.probed {
             true => (path.since, Attempt::Connect(index)),
             false => (path.since.plus(path.backoff), Attempt::Probe(index)),
@@ -149,7 +164,11 @@ impl Dialer {
         let (_, since) = self.connected.filter(|(current, _)| index < *current)?;
         let path = self.paths.get(index).filter(|path| !path.silent)?;
         let lasts = now.since(path.since.max(since)) >= DETOUR_REPORTED_AFTER;
-        path.fault.or(lasts.then_some(PathFault::Unused))
+        match path.grade {
+            Grade::Good => path.fault.or(lasts.then_some(PathFault::Unused)),
+            Grade::Bad => path.fault,
+            Grade::Recovering => None,
+        }
     }
 
     /// An attempt by path `nr` has failed. Without a connection the next path is tried at once, and after all have
@@ -265,6 +284,24 @@ impl Dialer {
     }
 }
 
+/// Tells `dialer` the grade of each path.
+pub fn note_grades(dialer: &mut Dialer, grades: &[Grade], now: Instant) {
+    for (path, grade) in dialer.paths.iter_mut().zip(grades) {
+        if *grade < path.grade {
+            // The loss explains the sessions that failed there, and its hold-down replaces their backoff.
+            (path.fault, path.probed, path.since, path.backoff) = (None, false, now, BACKOFF_MIN);
+        }
+        path.grade = *grade;
+    }
+}
+
+/// Whether the present connection uses a path that loses packets.
+#[must_use]
+pub fn is_on_bad_path(dialer: &Dialer) -> bool {
+    let path = dialer.path().and_then(|index| dialer.paths.get(index));
+    path.is_some_and(|path| path.grade == Grade::Bad)
+}
+
 #[cfg(test)]
 mod tests {
     use super::Attempt::{Connect, Probe};
@@ -300,6 +337,40 @@ mod tests {
                 assert_eq!(dialer.next_attempt().unwrap().0 > now, index == 2);
             }
         }
+    }
+
+    #[test]
+    fn data_leave_a_bad_path_and_return_only_when_it_is_good() {
+        let mut dialer = Dialer::new(2, at(0));
+        dialer.note_up(0, at(0));
+        note_grades(&mut dialer, &[Grade::Bad, Grade::Good], at(10));
+        assert!(is_on_bad_path(&dialer) && next(&dialer) == Probe(1));
+        dialer.note_probed(1);
+        assert_eq!(next(&dialer), Connect(1));
+        dialer.note_up(1, at(10));
+        note_grades(&mut dialer, &[Grade::Recovering, Grade::Good], at(70));
+        assert_eq!(
+            (dialer.next_attempt(), dialer.fault(0, at(150))),
+            (None, None)
+        );
+        dialer.note_lost(None, at(150));
+        assert_eq!(next(&dialer), Connect(1));
+        dialer.note_up(1, at(150));
+        note_grades(&mut dialer, &[Grade::Good; 2], at(190));
+        assert_eq!((next(&dialer), dialer.fault(0, at(190))), (Probe(0), None));
+    }
+
+    #[test]
+    fn a_bad_path_is_used_if_no_other_is_better() {
+        let mut dialer = on_a_detour();
+        note_grades(&mut dialer, &[Grade::Bad; 2], at(110));
+        assert_eq!(dialer.next_attempt(), None);
+        note_grades(&mut dialer, &[Grade::Bad, Grade::Good], at(300));
+        dialer.note_heard(0b10, at(300));
+        dialer.note_lost(Some(Stalled), at(300));
+        assert_eq!(next(&dialer), Connect(0));
+        dialer.note_up(0, at(300));
+        assert_eq!(dialer.next_attempt(), None);
     }
 
     #[test]

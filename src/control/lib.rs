@@ -9,6 +9,7 @@
 //! | [`guests`] | when a guest or service is started, frozen, stopped and killed |
 //! | [`policy`] | fencing, exclusion of tasks, readiness, notifications and other single questions |
 //! | [`dialer`] | when to connect to the peer, and by which path |
+//! | [`paths`] | which network paths lose packets |
 //! | [`bridge`] | nothing: it translates between NBD requests and the engine |
 //! | [`engine_adapter`] | nothing: it translates between the engine and the controller |
 //! | [`explorer`] | whether the controller is safe: a model checker |
@@ -21,4 +22,5 @@ pub mod dialer;
 pub mod engine_adapter;
 pub mod explorer;
 pub mod guests;
+pub mod paths;
 pub mod policy;

@@ -20,6 +20,7 @@ use twinblk_control::controller::{
     Action, Configured, Controller, ControllerSettings, DATAGRAM_LEN_MAX, Datagram, Input, Order,
     OrderId, Timing, VoterRecord,
 };
+use twinblk_control::paths::Probe;
 use twinblk_host::identity::SECRET_LEN;
 use twinblk_host::identity::sealing::DatagramKeys;
 
@@ -178,6 +179,9 @@ impl Voter {
 /// Fuzzes what anybody can send to a node: one byte of choices, then a datagram. It passes only if a node of the
 /// cluster has sealed it, and nobody has changed it since.
 pub fn sealed(data: &[u8]) {
+    if let Ok(probe) = Probe::decode(&[b"TBKP", data].concat()) {
+        assert_eq!(Probe::decode(&probe.encode()), Ok(probe));
+    }
     let Some((choice, datagram)) = data.split_first() else {
         return;
     };

@@ -1,0 +1,212 @@
+//! Schedules the probes of one other node, and decides which of them were lost.
+//!
+//! Probes leave in *rounds*: a small and a large one on each path. No timeout makes a probe lost, because a dead or busy
+//! node would then condemn its paths. It is lost only once the node has echoed another probe of that round or of a later
+//! one.
+
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use replicator::types::{Instant, NodeId};
+
+use super::history::History;
+use super::{Grade, Probe, Quality, WINDOW};
+
+/// Least times between rounds. Each is a little less than a multiple of the beacons' interval, whose wake-ups they use.
+const PEER_INTERVAL: Duration = Duration::from_millis(350);
+const ARBITRATOR_INTERVAL: Duration = Duration::from_millis(1350);
+/// The same after a loss, which more probes confirm or refute sooner.
+const SUSPECT_INTERVAL: Duration = Duration::from_millis(150);
+/// The loss that makes a path bad, in percent. TCP suffers long before votes do.
+const PEER_LOSS_PERCENT: u32 = 1;
+const ARBITRATOR_LOSS_PERCENT: u32 = 4;
+/// An echo is lost if it comes this long after the first one of its round. The kernel keeps packets through a short
+/// loss of the carrier, and delivers them late.
+const STRAGGLER: Duration = Duration::from_millis(500);
+/// A path gets large probes only for this many rounds after an echo. Those to a dead host wait for ARP, and would fill the
+/// socket's buffer, which votes need.
+const LARGE_WITHIN_ROUNDS: u8 = 3;
+/// Most rounds that await their echoes. Of a long silence, the first and the last rounds are kept.
+const ROUNDS_MAX: usize = 32;
+
+/// The probes of all paths to one node.
+#[derive(Debug)]
+pub struct Meter {
+    interval: Duration,
+    due: Instant,
+    /// [`Probe::epoch`] of the newest echo.
+    epoch: Option<u64>,
+    rounds: VecDeque<Round>,
+    paths: Vec<Path>,
+}
+
+#[derive(Debug)]
+struct Round {
+    sent: Instant,
+    first_echo: Option<Instant>,
+    probes: Vec<Outstanding>,
+}
+
+#[derive(Debug)]
+struct Outstanding {
+    path: usize,
+    len: u16,
+    round_trip: Option<Duration>,
+}
+
+#[derive(Debug)]
+struct Path {
+    history: History,
+    rounds_since_echo: u8,
+    /// The other node's [`Probe::len_max`].
+    len_max: u16,
+    /// The other node's grade, and when it arrived.
+    remote_grade: (Grade, Instant),
+}
+
+impl Meter {
+    /// For `node`, which has `count` addresses.
+    #[must_use]
+    pub fn new(node: NodeId, count: usize) -> Self {
+        let (interval, percent) = match node.is_data() {
+            true => (PEER_INTERVAL, PEER_LOSS_PERCENT),
+            false => (ARBITRATOR_INTERVAL, ARBITRATOR_LOSS_PERCENT),
+        };
+        let path = |_| Path {
+            history: History::new(percent),
+            rounds_since_echo: u8::MAX,
+            len_max: 0,
+            remote_grade: (Grade::Good, Instant::ZERO),
+        };
+        Self {
+            interval,
+            due: Instant::ZERO,
+            epoch: None,
+            rounds: VecDeque::new(),
+            paths: (0..count).map(path).collect(),
+        }
+    }
+
+    /// Whether it is time for [`Self::begin_round`].
+    #[must_use]
+    pub fn is_due(&self, now: Instant) -> bool {
+        now >= self.due
+    }
+
+    /// Returns the path and length of each probe to send now. `len_max` gives the longest datagram of a path.
+    pub fn begin_round(
+        &mut self,
+        now: Instant,
+        len_max: impl Fn(usize) -> u16,
+    ) -> Vec<(usize, u16)> {
+        self.settle(now);
+        let is_suspect = self.paths.iter().any(|path| path.history.is_suspect(now));
+        self.due = now.plus(if is_suspect {
+            SUSPECT_INTERVAL
+        } else {
+            self.interval
+        });
+        let mut probes = Vec::new();
+        for (index, path) in self.paths.iter_mut().enumerate() {
+            probes.push((index, Probe::SMALL_LEN));
+            let len = len_max(index).min(path.len_max);
+            if path.rounds_since_echo < LARGE_WITHIN_ROUNDS && len > Probe::SMALL_LEN {
+                probes.push((index, len));
+            }
+            path.rounds_since_echo = path.rounds_since_echo.saturating_add(1);
+        }
+        if self.rounds.len() == ROUNDS_MAX {
+            self.rounds.remove(ROUNDS_MAX / 2);
+        }
+        let outstanding = |&(path, len): &(usize, u16)| Outstanding {
+            path,
+            len,
+            round_trip: None,
+        };
+        self.rounds.push_back(Round {
+            sent: now,
+            first_echo: None,
+            probes: probes.iter().map(outstanding).collect(),
+        });
+        probes
+    }
+
+    /// Returns whether the echo was awaited. A duplicate or a replay changes nothing.
+    pub fn note_echo(&mut self, now: Instant, echo: &Probe) -> bool {
+        let index = usize::from(echo.path);
+        let Some(round) = self.rounds.iter_mut().find(|round| round.sent == echo.sent) else {
+            return false;
+        };
+        let awaited = (index, echo.len, None);
+        let mut probes = round.probes.iter_mut();
+        let Some(probe) = probes.find(|probe| (probe.path, probe.len, probe.round_trip) == awaited)
+        else {
+            return false;
+        };
+        if now.since(*round.first_echo.get_or_insert(now)) < STRAGGLER {
+            probe.round_trip = Some(now.since(echo.sent));
+        }
+        let path = &mut self.paths[index];
+        (path.rounds_since_echo, path.len_max) = (0, echo.len_max);
+        path.remote_grade = (echo.grade, now);
+        if self.epoch.replace(echo.epoch) != Some(echo.epoch) {
+            self.excuse_silence();
+        }
+        true
+    }
+
+    /// Forgets the probes that await their echoes, since one of the nodes was not listening.
+    pub fn excuse_silence(&mut self) {
+        self.rounds.clear();
+        self.paths
+            .iter_mut()
+            .for_each(|path| path.history.restart());
+    }
+
+    /// The grade by this host's own probes.
+    #[must_use]
+    pub fn own_grade(&self, path: usize, now: Instant) -> Grade {
+        self.paths
+            .get(path)
+            .map_or(Grade::Good, |path| path.history.grade(now))
+    }
+
+    /// The result for each path.
+    #[must_use]
+    pub fn qualities(&self, now: Instant) -> Vec<Quality> {
+        let quality = |path: &Path| {
+            let (mut quality, (grade, heard)) = (path.history.quality(now), path.remote_grade);
+            if now.since(heard) < WINDOW {
+                quality.grade = quality.grade.max(grade);
+            }
+            quality
+        };
+        self.paths.iter().map(quality).collect()
+    }
+
+    /// Hands the rounds that can get no further echo to the histories.
+    fn settle(&mut self, now: Instant) {
+        let is_over = |round: &Round| {
+            round
+                .first_echo
+                .is_some_and(|at| now.since(at) >= STRAGGLER)
+        };
+        let count = self
+            .rounds
+            .iter()
+            .rposition(is_over)
+            .map_or(0, |last| last + 1);
+        for round in self.rounds.drain(..count) {
+            for probe in round.probes {
+                let (history, is_large) = (
+                    &mut self.paths[probe.path].history,
+                    probe.len > Probe::SMALL_LEN,
+                );
+                match probe.round_trip {
+                    Some(round_trip) => history.note_echo(round.sent, is_large, round_trip),
+                    None => history.note_loss(round.sent, is_large),
+                }
+            }
+        }
+    }
+}
