@@ -771,6 +771,14 @@ catalogue! {
     Unconfirmed = "E0611", exit::TIMEOUT, [
         "see the result in twinadm status RES, and repeat the command if you still want it",
     ];
+    /// A network path loses packets, or fails again and again.
+    PathUnreliable = "W0432", exit::DEGRADED, [
+        "check the cables, ports, network cards and MTU of that path; the warning ends a minute after the repair",
+    ];
+    /// The hosts have only one network path between them.
+    SinglePath = "W0439", exit::OK, [
+        "connect the hosts by a direct cable, and list its address first for each of them in twinblk.toml",
+    ];
     /// A host lacks something that a guest or service needs, now or after the host's next boot.
     HostNotReady = "W0320", exit::DEGRADED, ["provide what the message names; it is checked again within 30 s"];
     /// The last live migration of a guest failed, for a reason that may still hold.

@@ -141,6 +141,9 @@ metrics! {
     twinblk_peer_reconnects_total Counter ["resource,peer"]
         "How often the connection was made again without a change of the Primary.";
     twinblk_peer_rtt_seconds Gauge ["resource,peer"] "Round-trip time of the last ping to the peer.";
+    twinblk_path_loss_ratio Gauge ["peer,path"] "Share of the last minute's probes that this path lost, apart from outages.";
+    twinblk_path_round_trip_seconds Gauge ["peer,path"] "Round-trip time of the newest probe of this path.";
+    twinblk_path_unreliable Gauge ["peer,path"] "1 if this path loses packets or flaps.";
     twinblk_peer_path_up Gauge ["resource,peer,path"] "1 if data arrives from the peer by this path.";
     twinblk_peer_path_used Gauge ["resource,peer,path"] "1 if the resource's data uses this path.";
     twinblk_peer_sent_bytes_total Counter ["resource,peer,path"] "Bytes sent to the peer by this path."

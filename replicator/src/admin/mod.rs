@@ -39,6 +39,7 @@ mod metrics;
 mod net_bench;
 mod notify;
 mod operation;
+mod path_quality;
 mod power;
 mod problem;
 mod provision;
@@ -89,6 +90,7 @@ pub use operation::{
     OPERATION_LOCKS, Operation, OperationChange, OperationKind, OperationList, OperationProgress,
     OperationRequest, OperationState, QUALIFY_RESOURCE, Undo, UndoAction,
 };
+pub use path_quality::PathQuality;
 pub use power::{
     PowerAction, PowerReport, PowerRequest, RunIntent, StopLeftovers, StopPhase, StopReport,
     WorkloadStatus,

@@ -6,6 +6,7 @@ use super::compression::CompressionStatus;
 use super::disk_speed::DiskSpeed;
 use super::durability::DurabilityStatus;
 use super::operation::Operation;
+use super::path_quality::PathQuality;
 use super::power::WorkloadStatus;
 use super::status::Status;
 use crate::types::GuestPhase;
@@ -28,6 +29,9 @@ pub struct StatusReport {
     /// The guests and services of both hosts, in start order; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub workloads: Vec<WorkloadStatus>,
+    /// The network paths from this host to the other nodes; absent on the arbitrator.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<PathQuality>,
     /// How this node sends each resource's data. A resource is left out while compression is off and nothing was saved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub compression: Vec<CompressionStatus>,
@@ -66,6 +70,7 @@ impl From<Status> for StatusReport {
             status,
             operations: Vec::new(),
             workloads: Vec::new(),
+            paths: Vec::new(),
             compression: Vec::new(),
             disks: Vec::new(),
             durability: Vec::new(),

@@ -18,7 +18,7 @@ const ALL_PATHS: u8 = u8::MAX;
 pub struct Probe {
     /// Whether it answers a probe.
     pub is_echo: bool,
-    /// The sender gets no answers to its beacons.
+    /// The prober gets no answers to its beacons.
     pub is_unanswered: bool,
     /// The sender.
     pub from: NodeId,

@@ -14,8 +14,9 @@ use replicator::io::clock;
 use replicator::protocol::{ForwardPreamble, PreambleReply, PreambleStatus, VersionRange};
 
 use super::dial::{OTHER_TLS, OutgoingCall, introduce, negotiate_call, words};
+use super::prober::PathGrades;
+use super::route::source_for;
 use super::security::Security;
-use super::udp::source_for;
 use super::wire::Wire;
 
 /// Time for a call: a client that cannot be forwarded is refused within a second.
@@ -61,6 +62,8 @@ pub struct Caller {
     pub own: Vec<SocketAddr>,
     /// The peer's addresses, in order of preference.
     pub peer: Vec<SocketAddr>,
+    /// How fit each of them is.
+    pub(crate) grades: Arc<PathGrades>,
     /// Keys by which the peer is known; `None`: it is known by its address.
     pub security: Option<Arc<Security>>,
 }
@@ -82,7 +85,7 @@ impl Caller {
             return Err("the other node has no such address".to_owned());
         };
         let call = OutgoingCall {
-            from: source_for(&self.own, path, to).map(|at| self.own[at]),
+            from: source_for(&self.own, path, to, self.security.is_none()),
             to,
             privileged: true,
             deadline: clock::now().plus(CALL_TIMEOUT),

@@ -2,27 +2,49 @@
 //!
 //! Owns the UDP sockets of this node: one per address. Knows nothing of what the datagrams say. A
 //! datagram that cannot be sent is lost, like any other: the controller repeats what matters.
+//!
+//! NAT translates a flow as it did its first packet, and beacons keep that entry alive for ever, even if it leads to a
+//! container that is gone. So datagrams to a node that is not reached also leave from a *spare port*, which is a new flow.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
 use replicator::types::NodeId;
 
+use super::route::{Route, connected, paired_address};
+
 /// Longest datagram taken, in bytes. Controller messages have at most 1200, and a seal adds 32; a longer datagram is
-/// cut by the kernel and then fails its checksum.
+/// cut by the kernel and then fails its checksum, unless it is a probe, which only loses padding.
 pub const DATAGRAM_LEN_MAX: usize = 2048;
 
 /// Datagrams taken from one socket in one turn, so that a flood on one path delays neither the
 /// other paths nor the timers.
 const DATAGRAMS_PER_TURN: usize = 64;
 
+/// Largest packet that is probed: a jumbo frame.
+const MTU_MAX: usize = 9000;
+
 /// One way to reach another node: from one of our sockets to one of its addresses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Path {
-    socket: usize,
+#[derive(Debug)]
+pub(super) struct Path {
     to: SocketAddr,
+    /// The socket that lies on the route, if any does.
+    pub(super) routed: Option<u8>,
+    /// The socket to use otherwise; `None` if this node has no address of that family.
+    paired: Option<u8>,
+    /// The longest datagram that fits into one packet.
+    pub(super) len_max: u16,
+    spare: Option<UdpSocket>,
+}
+
+/// From where a datagram is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Port {
+    Configured,
+    /// Also from the spare port, if the path has one.
+    Both,
 }
 
 /// The sockets of this node and the paths to the other voters, by node index.
@@ -49,25 +71,88 @@ impl Carrier {
             socket.set_nonblocking(true)?;
             own.push(socket.local_addr()?);
         }
-        let paths = [0, 1, 2].map(|node: usize| {
-            let targets = others[node].iter().enumerate();
-            targets
-                .filter_map(|(index, to)| {
-                    source_for(&own, index, *to).map(|socket| Path { socket, to: *to })
-                })
-                .collect()
-        });
-        Ok(Self { sockets, paths })
+        let path = |(index, to): (usize, &SocketAddr)| Path {
+            to: *to,
+            routed: None,
+            paired: paired_address(&own, index, *to).and_then(|socket| socket.try_into().ok()),
+            len_max: 0,
+            spare: None,
+        };
+        let paths = others
+            .each_ref()
+            .map(|addresses| addresses.iter().enumerate().map(path).collect());
+        let mut carrier = Self { sockets, paths };
+        carrier.follow_routes();
+        Ok(carrier)
+    }
+
+    /// Looks up the source and the MTU of each path.
+    pub(super) fn follow_routes(&mut self) {
+        let own: io::Result<Vec<_>> = self
+            .sockets
+            .iter()
+            .map(|socket| socket.local_addr())
+            .collect();
+        let Ok(own) = own else { return };
+        for (index, path) in self
+            .paths
+            .iter_mut()
+            .flat_map(|paths| paths.iter_mut().enumerate())
+        {
+            let Some(route) = Route::to(path.to) else {
+                continue;
+            };
+            path.routed = route
+                .own_address(&own, index, path.to)
+                .and_then(|socket| socket.try_into().ok());
+            let headers_len = if path.to.is_ipv4() { 28 } else { 48 };
+            let len = route
+                .mtu
+                .map_or(0, |mtu| mtu.min(MTU_MAX).saturating_sub(headers_len));
+            path.len_max = len.try_into().unwrap_or(0);
+        }
+    }
+
+    /// In the order of the node's addresses.
+    pub(super) fn paths(&self, node: NodeId) -> &[Path] {
+        &self.paths[node.index()]
+    }
+
+    /// Gives each path to `node` a new spare port. Loopback needs none, since it has no router.
+    pub(super) fn open_spares(&mut self, node: NodeId) {
+        let paths = self.paths[node.index()].iter_mut();
+        for path in paths.filter(|path| !path.to.ip().is_loopback()) {
+            path.spare = connected(path.to)
+                .ok()
+                .filter(|spare| spare.set_nonblocking(true).is_ok());
+        }
+    }
+
+    pub(super) fn close_spare(&mut self, node: NodeId, path: usize) {
+        if let Some(path) = self.paths[node.index()].get_mut(path) {
+            path.spare = None;
+        }
+    }
+
+    /// Returns whether the kernel took the datagram. Any error counts as a loss, also an ICMP error that an earlier
+    /// datagram caused.
+    pub(super) fn send_on(&self, path: &Path, port: Port, bytes: &[u8]) -> bool {
+        let socket = path
+            .routed
+            .or(path.paired)
+            .map(|socket| &self.sockets[usize::from(socket)]);
+        let is_sent = socket.is_some_and(|socket| socket.send_to(bytes, path.to).is_ok());
+        let spare = path.spare.as_ref().filter(|_| port == Port::Both);
+        spare.is_some_and(|spare| spare.send(bytes).is_ok()) || is_sent
     }
 
     /// Sends `bytes` to the node with this index on every path to it. Returns on how many paths
     /// the kernel took it.
     pub fn send(&self, node: usize, bytes: &[u8]) -> usize {
         let paths = self.paths.get(node).map_or(&[][..], Vec::as_slice);
-        // Any error counts as a lost datagram, also an ICMP error that an earlier one caused.
         paths
             .iter()
-            .filter(|path| self.sockets[path.socket].send_to(bytes, path.to).is_ok())
+            .filter(|path| self.send_on(path, Port::Both, bytes))
             .count()
     }
 
@@ -97,105 +182,9 @@ impl Carrier {
     }
 }
 
-/// Which of `own` to send from towards `to`, the target's address number `index`: the one that
-/// shares most leading bits with it (the same subnet), else the one with the same number. Sending
-/// from the other link's address would have the answer come back on a link that may be down.
-pub(crate) fn source_for(own: &[SocketAddr], index: usize, to: SocketAddr) -> Option<usize> {
-    // Link-local addresses are alike on all links: only the interface tells them apart.
-    let scope = |address: &SocketAddr| match address {
-        SocketAddr::V4(_) => 0,
-        SocketAddr::V6(address) => address.scope_id(),
-    };
-    let shared = |source: &SocketAddr| {
-        let bits = shared_bits(source.ip(), to.ip())?;
-        Some((scope(source) == scope(&to), bits))
-    };
-    let best = own.iter().filter_map(shared).max()?;
-    let same_number = own
-        .get(index)
-        .is_some_and(|source| shared(source) == Some(best));
-    if same_number {
-        return Some(index);
-    }
-    own.iter().position(|source| shared(source) == Some(best))
-}
-
-/// Index of the peer's address that the data link uses, if `node` reports it as `path`. Node A listens, so its `path`
-/// is the index of one of its own addresses.
-pub(crate) fn address_of_path(
-    node: NodeId,
-    own: &[SocketAddr],
-    theirs: &[SocketAddr],
-    path: usize,
-) -> usize {
-    let leads = |(nr, to): &(usize, &SocketAddr)| source_for(own, *nr, **to) == Some(path);
-    let called = || theirs.iter().enumerate().find(leads);
-    match node {
-        NodeId::A => called().map_or(path, |(nr, _)| nr),
-        _ => path,
-    }
-}
-
-/// Leading bits two addresses share; `None` across address families.
-fn shared_bits(a: IpAddr, b: IpAddr) -> Option<u32> {
-    match (a, b) {
-        (IpAddr::V4(a), IpAddr::V4(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
-        (IpAddr::V6(a), IpAddr::V6(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_link_local_address_is_reached_from_its_own_link() {
-        let own = addresses(&["[fe80::1%4]:1", "[fe80::3%5]:1"]);
-        assert_eq!(
-            source_for(&own, 0, "[fe80::2%4]:1".parse().unwrap()),
-            Some(0)
-        );
-    }
-
-    #[test]
-    fn who_listens_knows_a_path_by_its_own_address() {
-        let own = addresses(&["10.0.0.1:7001", "192.168.1.1:7001"]);
-        let theirs = addresses(&["192.168.1.2:7001", "10.0.0.2:7001"]);
-        let number = |node, path| address_of_path(node, &own, &theirs, path);
-        assert_eq!([0, 1].map(|path| number(NodeId::A, path)), [1, 0]);
-        assert_eq!([0, 1].map(|path| number(NodeId::B, path)), [0, 1]);
-    }
-
-    fn addresses(texts: &[&str]) -> Vec<SocketAddr> {
-        texts.iter().map(|text| text.parse().unwrap()).collect()
-    }
-
-    #[test]
-    fn a_target_is_reached_from_the_address_in_its_subnet() {
-        let own = addresses(&["10.9.0.1:7790", "192.168.1.11:7790"]);
-        let arbitrator = "192.168.1.13:7790".parse().unwrap();
-        assert_eq!(source_for(&own, 0, arbitrator), Some(1));
-        assert_eq!(
-            source_for(&own, 0, "10.9.0.2:7790".parse().unwrap()),
-            Some(0)
-        );
-    }
-
-    #[test]
-    fn equal_candidates_are_paired_by_number() {
-        let own = addresses(&["127.0.0.1:1", "127.0.0.1:2"]);
-        assert_eq!(source_for(&own, 1, "127.0.0.1:4".parse().unwrap()), Some(1));
-        assert_eq!(source_for(&own, 7, "127.0.0.1:4".parse().unwrap()), Some(0));
-    }
-
-    #[test]
-    fn no_address_of_that_family_is_no_path() {
-        assert_eq!(
-            source_for(&addresses(&["127.0.0.1:1"]), 0, "[::1]:2".parse().unwrap()),
-            None
-        );
-    }
 
     fn bound() -> UdpSocket {
         UdpSocket::bind("127.0.0.1:0").unwrap()

@@ -9,6 +9,7 @@ use super::store;
 use crate::daemon::net::request::Answers;
 use crate::daemon::report::status::compression::compression;
 use crate::daemon::report::status::durability::durability;
+use crate::daemon::report::status::path_quality;
 use crate::daemon::report::status::power::{sort_in_start_order, workloads};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
@@ -64,6 +65,7 @@ pub(crate) fn with_operations(
     report.compression = board.read(|board| compression(board, configured, &report.status));
     let disks = board.read(|board| board.disks.clone());
     report.disks = disks.unwrap_or_default().speeds_of(resource);
+    report.paths = board.read(|board| path_quality::figures(settings.config(), board));
     let allows_fua = settings.extensions().allows_fua();
     report.durability = board.read(|board| durability(board, allows_fua, &report.status));
     report.operations = records_of(board, resource);

@@ -711,6 +711,7 @@ fn shard_setup(
     let caller = Caller {
         own: own_addresses(config, settings.node).to_vec(),
         peer: peer_addresses.clone(),
+        grades: Arc::clone(&node.shards.path_grades),
         security: node.security.clone(),
     };
     Ok(ShardSetup {

@@ -30,6 +30,7 @@ use crate::daemon::net::certificates::Certificates;
 use crate::daemon::net::forward::Caller;
 use crate::daemon::net::incoming::IncomingCall;
 use crate::daemon::net::isolation::Isolation;
+use crate::daemon::net::prober::PathGrades;
 use crate::daemon::net::security::Security;
 use crate::daemon::net::wire::Wire;
 use crate::daemon::state::attachments::Attachments;
@@ -507,6 +508,7 @@ pub trait ShardHandle: Send + Sync {
 pub(crate) struct Shards {
     pub(crate) attachments: Attachments,
     pub(crate) engines: EngineStatus,
+    pub(crate) path_grades: Arc<PathGrades>,
     running: OnceLock<Arc<dyn ShardHandle>>,
     silent_paths: Arc<AtomicU8>,
 }
@@ -516,6 +518,7 @@ impl Shards {
         Self {
             attachments,
             engines,
+            path_grades: Arc::default(),
             running: OnceLock::new(),
             silent_paths: Arc::default(),
         }

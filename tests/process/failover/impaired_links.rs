@@ -1,5 +1,7 @@
 //! Links that pass beacons and handshakes, but no data (promise 10).
 
+mod paths;
+
 use std::time::Duration;
 
 use nbd_frontend::client::ClientCommand;

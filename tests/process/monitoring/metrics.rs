@@ -144,6 +144,8 @@ const SOMETIMES: &[&str] = &[
     "twinblk_resync_done_bytes",
     "twinblk_resync_rate_bytes_per_second",
     "twinblk_resync_eta_seconds",
+    "twinblk_path_loss_ratio",
+    "twinblk_path_round_trip_seconds",
     "twinblk_resync_paused",
     "twinblk_resync_last_duration_seconds",
     "twinblk_resync_last_end_timestamp_seconds",

@@ -15,7 +15,7 @@ use crate::daemon::commands::checks::holds_no_data;
 use crate::daemon::commands::query::host::vote_time_max;
 use crate::daemon::net::path_probe::probe;
 use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::net::udp::source_for;
+use crate::daemon::net::route::source_for;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::quorum::store::StoreRequest;
@@ -66,7 +66,7 @@ fn probe_paths(settings: &Settings) -> Vec<PathProbe> {
         for target in others {
             let name = settings.node_name(target);
             for (path, to) in addresses(target).into_iter().enumerate() {
-                let from = source_for(&own, path, to).map(|at| own[at]);
+                let from = source_for(&own, path, to, false);
                 let run = move || PathProbe::new(name, path, probe(cluster, target, from, to));
                 probes.push(scope.spawn(run));
             }

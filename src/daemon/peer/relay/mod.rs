@@ -22,8 +22,8 @@ use crate::daemon::net::accept::ConnectionPermit;
 use crate::daemon::net::dial::{ATTEMPT_TIMEOUT, OTHER_TLS, OutgoingCall, open_call, words};
 use crate::daemon::net::isolation::Isolation;
 use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::net::route::{address_of_path, source_for};
 use crate::daemon::net::security::Security;
-use crate::daemon::net::udp::{address_of_path, source_for};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::peer::deadline::with_deadline;
 use crate::daemon::peer::view::PeerView;
@@ -369,9 +369,8 @@ impl PeerClient {
                 true => deadline,
                 false => deadline.min(clock::now().plus(ATTEMPT_TIMEOUT)),
             };
-            // The address by which the other node knows this one on that path.
             let call = OutgoingCall {
-                from: source_for(own, index, to).map(|at| own[at]),
+                from: source_for(own, index, to, self.security.is_none()),
                 to,
                 privileged: preamble.may_change,
                 deadline: attempt,

@@ -25,6 +25,7 @@ use super::restart_record;
 use super::shard_liveness::{HUNG_LOOKS, LOOK_EVERY, Liveness, LivenessCheck};
 use super::store::StoreRequest;
 use crate::daemon::net::isolation::Isolation;
+use crate::daemon::net::prober::Prober;
 use crate::daemon::net::security::{Mismatch, Mismatches, Security};
 use crate::daemon::net::udp::{Carrier, DATAGRAM_LEN_MAX};
 use crate::daemon::os::polling::poll_until;
@@ -47,6 +48,7 @@ use twinblk_control::controller::{
 };
 use twinblk_control::controller::{restart, set_parked};
 use twinblk_control::engine_adapter;
+use twinblk_control::paths::{Probe, Quality};
 use twinblk_control::policy::fencing::PeerProcess;
 use twinblk_control::policy::succession::Successions;
 use twinblk_host::identity::sealing::{Seals, named_sender};
@@ -119,6 +121,7 @@ pub(crate) struct Beacon {
     handles: BeaconHandles,
     controller: Controller,
     carrier: Carrier,
+    prober: Prober,
     /// Filled by the controller, emptied here; kept for its capacity.
     actions: Vec<Action>,
     /// The records of this turn.
@@ -152,7 +155,9 @@ pub(crate) struct Beacon {
 
 impl Beacon {
     pub(crate) fn new(handles: BeaconHandles, controller: Controller, carrier: Carrier) -> Self {
+        let (node, cluster) = (handles.settings.node(), handles.settings.cluster());
         Self {
+            prober: Prober::new(node, cluster, &carrier, clock::now()),
             keys: handles
                 .security
                 .as_ref()
@@ -245,7 +250,19 @@ impl Beacon {
         }
         self.publish();
         self.hand_to_store();
+        // Last, so that the work of this turn does not count as a round trip.
+        self.probe();
         true
+    }
+
+    fn probe(&mut self) {
+        let now = clock::now();
+        if self.cut_off {
+            return self.prober.note_drill(now);
+        }
+        let sees = |node: NodeId| self.controller.node_snapshot(now).voters[node.index()].seen;
+        self.prober
+            .poll(&mut self.carrier, self.keys.as_deref(), now, sees);
     }
 
     /// Hands over the records of a turn together. One by one, the first would begin a sync that the others miss.
@@ -393,6 +410,7 @@ impl Beacon {
     fn receive(&mut self, datagrams: impl FnOnce(&Carrier, &mut dyn FnMut(usize, &[u8]))) {
         let mut arrived = Vec::new();
         let mut strange = Vec::new();
+        let mut probes = Vec::new();
         let keys = self.keys.as_deref();
         let (cluster, node) = (
             self.handles.settings.cluster(),
@@ -403,6 +421,9 @@ impl Beacon {
         datagrams(&self.carrier, &mut |path, bytes| {
             if cut_off {
                 return;
+            }
+            if Probe::has_magic(bytes) {
+                return probes.extend(self.prober.open(bytes, keys, clock::now()));
             }
             // With keys, only datagrams that a node of the cluster has sealed are parsed.
             let (keys, inside) = match keys {
@@ -432,6 +453,10 @@ impl Beacon {
                 strange.extend(Mismatch::of(bytes, keys, cluster, node));
             }
         });
+        for probe in &probes {
+            self.prober
+                .handle(&mut self.carrier, keys, probe, clock::now());
+        }
         for input in arrived {
             self.step(input);
         }
@@ -671,6 +696,18 @@ impl Beacon {
         }
     }
 
+    /// Tells the shards which paths to avoid, and returns the results of the probes.
+    fn grade_paths(&self, now: Instant) -> Vec<(NodeId, Vec<Quality>)> {
+        let (paths, shards) = (self.prober.qualities(now), &self.handles.shards);
+        if let Some((_, to_peer)) = paths.iter().find(|(node, _)| node.is_data())
+            && shards.path_grades.store(to_peer)
+            && let Some(shard) = shards.get()
+        {
+            shard.wake();
+        }
+        paths
+    }
+
     /// Tells the controller if the state of this node's disks has changed.
     fn look_at_health(&mut self, now: Instant) {
         let health = self.handles.board.read(|board| health::of(board, now));
@@ -704,6 +741,7 @@ impl Beacon {
         };
         let node = self.controller.node_snapshot(now);
         self.tell_of_paths(&node);
+        let paths = self.grade_paths(now);
         let resources: Vec<_> = due
             .into_iter()
             .filter_map(|id| Some((id, self.controller.snapshot(now, id)?)))
@@ -724,6 +762,7 @@ impl Beacon {
         let text = |all: Vec<String>| (!all.is_empty()).then(|| all.join("; "));
         let refuted = self.handles.publisher.publish(|step| {
             *step.node() = Some(node);
+            *step.paths() = paths;
             *step.node_at() = Some(now);
             step.lease_margin().clone_from(&self.margin);
             *step.version_mismatch() = text(of_version);

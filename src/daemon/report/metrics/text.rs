@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use replicator::admin::{
-    CompressionStatus, PeerStatus, PeerVolumeStatus, ResourceStatus, Status, StatusReport,
-    VERIFY_DONE, VolumeStatus, unix_seconds, version,
+    CompressionStatus, PathQuality, PeerStatus, PeerVolumeStatus, ResourceStatus, Status,
+    StatusReport, VERIFY_DONE, VolumeStatus, unix_seconds, version,
 };
 use replicator::protocol::frame::PROTOCOL_VERSION;
 use replicator::types::{CompressionState, ConnectionState, DiskState, ReplicationState, Role};
@@ -31,6 +31,7 @@ pub(super) fn encode(
             out.put("twinblk_disk_latency_seconds", speed.latency_seconds);
             out.put("twinblk_disk_service_seconds", speed.service_seconds);
         }
+        of_paths(out, &report.paths);
         for resource in &status.resources {
             let out = &out.with("resource", &resource.name);
             of_resource(out, resource, &status.node);
@@ -48,6 +49,15 @@ fn of_process(out: &Series<'_>, about: About) {
         .with("commit", version::commit().unwrap_or("unknown"))
         .put("twinblk_build_info", 1);
     out.put("twinblk_start_time_seconds", about.started);
+}
+
+fn of_paths(out: &Series<'_>, paths: &[PathQuality]) {
+    for path in paths {
+        let out = out.with("peer", &path.node).with("path", &path.address);
+        out.known("twinblk_path_loss_ratio", path.loss_ratio);
+        out.known("twinblk_path_round_trip_seconds", path.round_trip_seconds);
+        out.flag("twinblk_path_unreliable", path.unreliable);
+    }
 }
 
 fn of_cluster(out: &Series<'_>, status: &Status) {
@@ -420,6 +430,9 @@ mod tests {
     fn what_is_promised_is_told_with_the_labels_that_are_promised() {
         let mut report = StatusReport::from(of_everything());
         report.disks.push(Default::default());
+        let mut path = PathQuality::default();
+        (path.loss_ratio, path.round_trip_seconds) = (Some(0.1), Some(0.001));
+        report.paths.push(path);
         let text = encode(&report, ABOUT, |_| Some(1));
         for metric in METRICS {
             let suffix = match metric.kind {

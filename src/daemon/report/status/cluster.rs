@@ -59,6 +59,7 @@ pub(super) fn cluster_status(
             .chain(context.resources.iter().filter_map(stays_off))
             .chain(super::guest::silent_libvirt(context, board))
             .chain(super::unjoined::problems(context, board))
+            .chain(super::path_quality::problems(config, context.node, board))
             .chain(super::client_errors::problems(context, board, moment))
             .chain(super::power::unagreed(context, board))
             .chain(super::power::cluster_stop(&board.power))

@@ -6,6 +6,7 @@ mod compared;
 pub(crate) mod compression;
 pub(crate) mod durability;
 mod guest;
+pub(crate) mod path_quality;
 pub(crate) mod power;
 mod unjoined;
 mod votes;
@@ -35,7 +36,7 @@ use self::compared::{
 use self::guest::guest_status;
 use self::votes::{nodes_without_vote, too_few_votes};
 use super::errors;
-use crate::daemon::net::udp::source_for;
+use crate::daemon::net::route::paired_address;
 use crate::daemon::state::board::{BoardState, Presence, ResourceBoard};
 use crate::daemon::state::counters::Tally;
 use crate::daemon::state::replicas::{is_finding_unrecorded, learnt_at};
@@ -551,7 +552,7 @@ fn paths(
     let voter = board.node.as_ref().map(|node| node.voters[peer.index()]);
     let up = voter.filter(|it| it.seen).map_or(0, |it| it.paths_up);
     let each = theirs.iter().enumerate().map(|(nr, address)| {
-        let socket = source_for(own, nr, *address);
+        let socket = paired_address(own, nr, *address);
         let traffic = by_path.get(nr).copied().unwrap_or_default();
         PathStatus {
             address: address.to_string(),

@@ -32,13 +32,14 @@ use super::buffers::LinkBuffers;
 use super::net::HandshakeBudget;
 use super::reactor::{LinkOp, LinkTimer, Reactor};
 use super::resources::{Resource, Resources};
+use crate::daemon::net::route::{address_of_path, paired_address};
 use crate::daemon::net::security::LogRateLimiter;
-use crate::daemon::net::udp::{address_of_path, source_for};
 use link::{Arrived, Incoming, Link, LinkPhase, Receive};
 use link_end::{LinkEnd, close_words};
 use peering::{PathStatus, Peering, Peerings};
 use tls::{Opened, TELL_INTERVAL};
-use twinblk_control::dialer::Dialer;
+use twinblk_control::dialer::{self, Dialer};
+use twinblk_control::paths::Grade;
 
 /// Time to send what is queued when this side closes a link.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,6 +61,8 @@ pub(super) struct PeerLinks {
     ended: Vec<Key>,
     /// Last value read from [`ShardSetup::silent_paths`].
     silent_paths: u8,
+    /// The grades of the peer's addresses that were read last.
+    grades: [u8; 8],
     /// For the TLS handshakes of links from the peer's addresses.
     peer_budget: HandshakeBudget,
     /// For those from all other addresses.
@@ -92,6 +95,7 @@ impl PeerLinks {
             starved: Vec::new(),
             ended: Vec::new(),
             silent_paths: 0,
+            grades: [0; 8],
             peer_budget: HandshakeBudget::new(io.now()),
             stranger_budget: HandshakeBudget::new(io.now()),
             fresh_writes: 0,
@@ -107,6 +111,7 @@ impl PeerLinks {
     pub(super) fn add(&mut self, now: Instant, key: Key) {
         let mut dialer = Dialer::new(self.setup.peer_addresses.len(), now);
         dialer.note_heard(self.silent_addresses(), now);
+        dialer::note_grades(&mut dialer, &self.path_grades(), now);
         // Node B dials, node A listens: one connection is enough, and two would race.
         self.peerings
             .add(key, Peering::new(dialer, self.setup.node == NodeId::B));
@@ -588,17 +593,19 @@ impl PeerLinks {
     }
 
     /// Drops links on paths where the peer has fallen silent while its beacons still arrive by another path: what
-    /// is sent there is lost, and there is no need to wait for a timeout.
+    /// is sent there is lost, and there is no need to wait for a timeout. Also passes new grades to the dialers.
     pub(super) fn poll_paths(&mut self, io: &mut Reactor, resources: &mut Resources) {
         let heard = self.setup.silent_paths.load(Ordering::Acquire);
-        if heard == self.silent_paths {
+        let grades = self.setup.caller.grades.load();
+        if heard == self.silent_paths && grades == self.grades {
             return;
         }
-        self.silent_paths = heard;
-        let silent = self.silent_addresses();
+        (self.silent_paths, self.grades) = (heard, grades);
+        let (silent, grades) = (self.silent_addresses(), self.path_grades());
         for key in resources.keys_where(|_| true) {
             if let Some(peering) = self.peerings.get_mut(resources, key) {
                 peering.dialer.note_heard(silent, io.now());
+                dialer::note_grades(&mut peering.dialer, &grades, io.now());
             }
         }
         let is_cut = |link: &Link| link.session().is_some() && silent >> link.path & 1 == 1;
@@ -622,6 +629,17 @@ impl PeerLinks {
         }
     }
 
+    /// The grades by the numbers that links give their paths.
+    fn path_grades(&self) -> [Grade; 8] {
+        let (own, theirs) = (&self.setup.caller.own, &self.setup.peer_addresses);
+        std::array::from_fn(|path| {
+            let raw = self
+                .grades
+                .get(address_of_path(self.setup.node, own, theirs, path));
+            raw.copied().map_or(Grade::Good, Grade::from_raw)
+        })
+    }
+
     /// Bit n: the path that links call n is silent. Links of the dialling node count the peer's addresses, beacons
     /// count this node's own.
     fn silent_addresses(&self) -> u8 {
@@ -631,7 +649,7 @@ impl PeerLinks {
         let own = &self.setup.caller.own;
         let addresses = self.setup.peer_addresses.iter().enumerate().take(8);
         addresses.fold(0, |bits, (nr, to)| {
-            let socket = source_for(own, nr, *to).unwrap_or(nr);
+            let socket = paired_address(own, nr, *to).unwrap_or(nr);
             bits | (self.silent_paths >> socket.min(7) & 1) << nr
         })
     }

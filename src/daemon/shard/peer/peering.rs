@@ -9,7 +9,7 @@ use super::link::Link;
 use crate::daemon::shard::api::PathTraffic;
 use crate::daemon::shard::reactor::KeyMap;
 use crate::daemon::shard::resources::{Resource, Resources};
-use twinblk_control::dialer::{Attempt, Dialer};
+use twinblk_control::dialer::{Attempt, Dialer, is_on_bad_path};
 
 /// A resource's connection to the peer, and the attempts to make one.
 pub(super) struct Peering {
@@ -54,13 +54,15 @@ impl Peering {
             return None;
         }
         // A better path is not worth a new session, if that would end a verify, or would have to resync what a lagging
-        // peer lacks.
+        // peer lacks. A bad path stalls guests, and is left all the same.
         let state = resource.published();
         let verifies = matches!(
             state.replication,
             ReplicationState::VerifyS | ReplicationState::VerifyT
         );
-        let stays = self.link.is_some() && (verifies || state.lag_bytes > 0);
+        let stays = self.link.is_some()
+            && (verifies || state.lag_bytes > 0)
+            && !is_on_bad_path(&self.dialer);
         self.dialer.next_attempt().filter(|_| !stays)
     }
 

@@ -27,6 +27,7 @@ use crate::daemon::state::times::StateTimes;
 use twinblk_control::controller::placement::PlacementState;
 use twinblk_control::controller::placement::reach::Target;
 use twinblk_control::controller::{self, Automation, NodeSnapshot};
+use twinblk_control::paths::Quality;
 
 /// Everything on the board.
 #[derive(Debug, Default)]
@@ -37,6 +38,8 @@ pub struct BoardState {
     pub node: Option<NodeSnapshot>,
     /// When `node` was recorded.
     pub node_at: Option<Instant>,
+    /// What the probes show of each address of the other nodes.
+    pub(crate) paths: Vec<(NodeId, Vec<Quality>)>,
     /// How close the leases of this node came to expiring.
     pub lease_margin: LeaseMargin,
     /// What is known of each resource.

@@ -34,6 +34,7 @@ use twinblk_control::controller::placement::reach::Target;
 use twinblk_control::controller::{self, NodeSnapshot, ResourceSnapshot, VoterRecord};
 use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::{Fence, PrimaryChange, Stop, Trial};
+use twinblk_control::paths::Quality;
 use twinblk_control::policy::cluster_stop::ClusterStop;
 use twinblk_control::policy::fencing::{Fencing, Witness};
 use twinblk_control::policy::run_intents::{Intents, RunIntents};
@@ -86,6 +87,7 @@ subjects! {
     controller: Controller {
         node node: Option<NodeSnapshot> = node;
         node node_at: Option<Instant> = node_at;
+        node paths: Vec<(NodeId, Vec<Quality>)> = paths;
         node lease_margin: LeaseMargin = lease_margin;
         node tls_mismatch: Option<String> = tls_mismatch;
         node version_mismatch: Option<String> = version_mismatch;

@@ -1,0 +1,116 @@
+//! Describes what the probes show of each network path, such as a direct link that loses a tenth of its packets.
+
+use std::net::SocketAddr;
+
+use replicator::admin::{Code, PathQuality, Problem, Severity};
+use replicator::types::NodeId;
+use twinblk_control::paths::{Count, Defect, Grade, HOLD_DOWN, Quality};
+use twinblk_host::config::Config;
+
+use crate::daemon::state::board::BoardState;
+use crate::daemon::state::guest_state::is_heard;
+
+/// One address of another node.
+struct Path<'a> {
+    node: NodeId,
+    name: &'a str,
+    address: SocketAddr,
+    quality: Quality,
+    /// Another path to that node works, and has a better grade.
+    has_better: bool,
+}
+
+fn paths<'a>(config: &'a Config, board: &'a BoardState) -> impl Iterator<Item = Path<'a>> {
+    board.paths.iter().flat_map(move |(node, all)| {
+        let addresses = config
+            .node(*node)
+            .into_iter()
+            .flat_map(|node| &node.addresses);
+        addresses.zip(all).map(move |(address, quality)| Path {
+            node: *node,
+            name: config.node_name(*node),
+            address: *address,
+            quality: *quality,
+            has_better: all
+                .iter()
+                .any(|other| other.grade < quality.grade && !other.is_down && other.count.sent > 0),
+        })
+    })
+}
+
+/// The figures for JSON and metrics.
+pub(crate) fn figures(config: &Config, board: &BoardState) -> Vec<PathQuality> {
+    let figures = |path: Path<'_>| {
+        let (mut shown, Count { sent, lost }) = (PathQuality::default(), path.quality.count);
+        (shown.node, shown.address) = (path.name.to_owned(), path.address.to_string());
+        if sent > 0 {
+            shown.loss_ratio = Some(f64::from(lost) / f64::from(sent));
+            shown.round_trip_seconds = path.quality.round_trip.map(|time| time.as_secs_f64());
+        }
+        shown.unreliable = path.quality.grade == Grade::Bad;
+        shown.avoided = path.has_better && path.node.is_data();
+        shown
+    };
+    paths(config, board).map(figures).collect()
+}
+
+/// The problems that the host `here` has found.
+pub(super) fn problems(config: &Config, here: NodeId, board: &BoardState) -> Vec<Problem> {
+    let problem = |path: Path<'_>| path.problem(config.node_name(here), is_heard(board, path.node));
+    paths(config, board).filter_map(problem).collect()
+}
+
+impl Path<'_> {
+    fn problem(&self, here: &str, is_heard: bool) -> Option<Problem> {
+        let (name, quality, minutes) = (self.name, self.quality, HOLD_DOWN.as_secs() / 60);
+        let problem = |fault: &str| {
+            Problem::new(
+                Code::PathUnreliable,
+                format!("the path from {here} to {name} at {} {fault}", self.address),
+            )
+        };
+        let loses = |Count { sent, lost }, packets| {
+            format!(
+                "loses {} % of its {packets} ({lost} of {sent} probes)",
+                (100 * lost).div_ceil(sent.max(1))
+            )
+        };
+        let detour = format!("replication avoids it until it has worked for {minutes} minutes");
+        let fault = match quality.defect {
+            Some(Defect::Loss(count)) => loses(count, "packets"),
+            Some(Defect::LargeLoss(count)) => loses(count, "large packets"),
+            Some(Defect::Flapping(outages)) => {
+                format!("has failed {outages} times within {minutes} minutes")
+            }
+            // A dead path to the peer is a problem of each resource.
+            None if quality.is_down && is_heard && !self.node.is_data() => {
+                "loses all packets".to_owned()
+            }
+            None if self.has_better && self.node.is_data() && !quality.is_down => {
+                let note = problem("has lost packets lately").why(detour);
+                return Some(Problem {
+                    severity: Severity::Note,
+                    next: Vec::new(),
+                    ..note
+                });
+            }
+            None => return None,
+        };
+        let why = match (self.node.is_data(), self.has_better) {
+            (true, true) => &detour,
+            (true, false) => "there is no better path, so writes may stall",
+            (false, _) => "votes may have to be repeated, which delays a failover",
+        };
+        let mtu = matches!(quality.defect, Some(Defect::LargeLoss(_)))
+            .then(|| format!("give {here}, {name} and every switch between them the same MTU"));
+        let hardware = format!(
+            "check the cables, ports and network cards between {here} and {name}, and whether other traffic overloads \
+             them; ip -s link counts the errors of each card"
+        );
+        Some(
+            problem(&fault)
+                .why(why)
+                .steps(mtu.into_iter().chain([hardware])),
+        )
+    }
+}
