@@ -6,6 +6,7 @@ pub mod event;
 pub mod health;
 pub mod history;
 pub mod message;
+pub(crate) mod network;
 pub mod quorum;
 pub(crate) mod scrub;
 pub(crate) mod tasks;

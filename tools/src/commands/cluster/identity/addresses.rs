@@ -5,9 +5,11 @@ use std::net::{SocketAddr, UdpSocket};
 
 use nix::net::if_::if_nametoindex;
 use replicator::admin::{ErrorId, ErrorReport};
+use replicator::types::NodeId;
 
 use super::Place;
 use crate::context::Context;
+use crate::render::network::single_path;
 
 /// Refuses a data node that has none of its addresses, since its daemon would not start, and otherwise warns of those
 /// that are missing. `correction` says how to change an address.
@@ -35,6 +37,22 @@ pub(super) fn warn(context: &Context, place: &Place) {
         let name = &place.name;
         context.tell_result(&format!(
             "warning: this machine does not have {address}, an address of {name}: {hint}"
+        ));
+    }
+}
+
+/// Says what it costs if a host has only one address, except in a trial on loopback.
+pub(super) fn note_single_path(context: &Context, place: &Place) {
+    let mut hosts = [NodeId::A, NodeId::B]
+        .into_iter()
+        .filter_map(|id| place.config.node(id));
+    if hosts.any(|host| matches!(host.addresses[..], [only] if !only.ip().is_loopback())) {
+        let ErrorReport {
+            what, why, next, ..
+        } = single_path();
+        context.tell(&format!(
+            "note: {what}: {why}. To avoid that, {}",
+            next.join("; ")
         ));
     }
 }

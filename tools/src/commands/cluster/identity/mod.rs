@@ -140,6 +140,7 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
         Some(_) => addresses::check(context, &place, "correct it in this command")?,
         None => addresses::warn(context, &place),
     }
+    addresses::note_single_path(context, &place);
     let keys_dir = state_dir.join(KEYS_DIR);
     let others = place.others();
     // Whoever writes the files may have more to write, and starts the daemon afterwards.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use replicator::admin::{ErrorId, ErrorReport, HostReport, LeasesStatus, Status};
 
 use super::judge::{Answer, Check, data_hosts};
+use crate::render::network::single_path;
 
 /// The timing profiles, from fast to slow.
 const TIMINGS: [&str; 3] = ["fast", "default", "relaxed"];
@@ -157,7 +158,7 @@ fn has_guest(host: &HostReport, guest: &HostReport) -> bool {
     cards.any(|(first, rest)| first != "fe" && ends.clone().any(|end| end == rest))
 }
 
-/// Whether the addresses of each node are on different interfaces: otherwise they are not separate paths.
+/// Whether the hosts have several paths, and each has an interface of its own.
 pub(super) fn shared_paths(hosts: &[&Answer]) -> Check {
     let findings = hosts.iter().flat_map(|it| {
         let mut by_interface = BTreeMap::<&str, Vec<&str>>::new();
@@ -175,5 +176,7 @@ pub(super) fn shared_paths(hosts: &[&Answer]) -> Check {
             ErrorReport::new(ErrorId::PathsShared, what, why)
         })
     });
-    Check::new("paths", "each on its own interface", findings)
+    let has_one = |host: &HostReport| matches!(&host.addresses[..], [only] if only.interface.as_deref().is_some_and(|name| name != "lo"));
+    let single = data_hosts(hosts).into_iter().any(has_one).then(single_path);
+    Check::new("paths", "each on its own interface", findings.chain(single))
 }

@@ -131,7 +131,8 @@ fn each_fault_is_found_and_is_the_only_one() {
 #[test]
 fn what_costs_only_on_a_bad_day_is_a_note() {
     type Change = fn(&mut HostReport);
-    let notes: [(&str, Change); 4] = [
+    let notes: [(&str, Change); 5] = [
+        ("W0439", |host| host.addresses.truncate(1)),
         ("W0194", |it| it.refused.push("priority".to_owned())),
         ("W0195", |it| it.clock_source = Some("kvm-clock".to_owned())),
         ("W0204", |it| {

@@ -1,0 +1,13 @@
+//! What `init` and `doctor` say about the layout of the network.
+
+use replicator::admin::{Code, ErrorReport};
+
+/// The cost of hosts that reach each other only through the switch of their LAN.
+pub(crate) fn single_path() -> ErrorReport {
+    ErrorReport::new(
+        Code::SinglePath,
+        "the hosts have only one network path between them",
+        "while its switch is away, all guests are frozen and services stop; if a host's cable fails, its guests boot \
+         on the other host; if the path loses packets, writes stall",
+    )
+}
