@@ -102,7 +102,8 @@ pub(super) fn stop(lab: &Lab) -> Result<()> {
     expect(is_clean, "the paused guest did not unmount its filesystem")
 }
 
-/// The Primary is cut off, and has to end its guest before the peer boots another one.
+/// The Primary is cut off, and has to freeze its guest before the peer boots another one. It kills that guest when it
+/// learns of the takeover.
 pub(super) fn fence(lab: &Lab) -> Result<()> {
     let primary = lab.wait_for_writes(&HOSTS)?;
     let peer = primary.peer();
@@ -111,15 +112,23 @@ pub(super) fn fence(lab: &Lab) -> Result<()> {
     // The peer's QEMU exists before its guest can write.
     let fenced = lab
         .retry(peer, "test -e /run/libvirt/qemu/web.pid")
-        .and_then(|()| {
-            let script = format!("! grep -s '^State:.[^Z]' /proc/{}/status", pid.trim());
-            lab.run(primary, &script)
-        })
+        .and_then(|()| lab.run(primary, &is_frozen(&pid)))
         .and_then(|_| lab.wait_for_writes(&[peer]));
+    let has_ended = format!("! grep -s '^State:.[^Z]' /proc/{}/status", pid.trim());
     without_guest_boot(lab, || {
         lab.run(primary, &filter_cluster("-D"))?;
-        fenced.and_then(|_| settle(lab))
+        fenced.and_then(|_| lab.retry(primary, &has_ended))?;
+        settle(lab)
     })
+}
+
+/// The script that fails unless each thread of a process is in a frozen cgroup.
+pub(super) fn is_frozen(pid: &str) -> String {
+    format!(
+        "groups=$(cut -d: -f3 /proc/{}/task/*/cgroup | sort -u)
+        for group in $groups; do grep -Hx 'frozen 1' \"/sys/fs/cgroup$group/cgroup.events\"; done",
+        pid.trim()
+    )
 }
 
 /// After [`fence`], the host that was fenced has to take over.
@@ -135,11 +144,11 @@ pub(super) fn cut_power(lab: &Lab) -> Result<()> {
 }
 
 /// The next checksum that the guest reports on `host`.
-fn memory_checksum(lab: &Lab, host: Node) -> Result<u16> {
+pub(super) fn memory_checksum(lab: &Lab, host: Node) -> Result<u16> {
     lab.wait_for_report(host, MEMORY, lab.reports(host, MEMORY)?.len())
 }
 
-fn settle(lab: &Lab) -> Result<()> {
+pub(super) fn settle(lab: &Lab) -> Result<()> {
     wait_healthy(lab)?;
     lab.run(lab.wait_for_writes(&HOSTS)?, USES_KVM)?;
     judge(lab, &HOSTS)

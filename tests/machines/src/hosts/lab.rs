@@ -175,6 +175,15 @@ impl Lab {
         Qemu::kill_all(&all.iter().collect::<Vec<_>>())
     }
 
+    /// Cuts the power of the LAN's switch during `action`. The cards lose their carrier.
+    pub(super) fn without_switch(&self, action: impl FnOnce() -> Result<()>) -> Result<()> {
+        self.log("the switch is off")?;
+        Qemu::kill_all(&[&network::hub(&self.dir)])?;
+        let result = action();
+        self.log("the switch is on")?;
+        network::start_hub(&self.dir).and(result)
+    }
+
     /// Cuts their power, and gives them new disks without twinblk.
     pub(super) fn wipe(&self, nodes: &[Node]) -> Result<()> {
         self.cut_power(nodes)?;

@@ -29,6 +29,13 @@ END
 chmod +x /bin/freeze-hook
 qemu-ga --path /dev/vport*p1 --statedir /run --pidfile /run/agent.pid --fsfreeze-hook=/bin/freeze-hook &
 
+# With a network card, it answers each line on port 7 with its uptime.
+if [ -e /sys/class/net/eth0 ]; then
+    ip address add 192.168.1.50/24 dev eth0
+    ip link set eth0 up
+    nc -ll -p 7 -e sh -c 'while read -r _; do cat /proc/uptime; done' &
+fi
+
 button=$(grep -lx 'Power Button' /sys/class/input/event*/device/name | cut -d/ -f5)
 (dd if="/dev/input/$button" of=/dev/null bs=24 count=1 status=none && touch /run/pressed) &
 

@@ -11,7 +11,7 @@ cp "$(command -v busybox)" /usr/sbin/qemu-ga bin/
 ldd bin/qemu-ga | grep -o '/[^ ]*' | xargs cp --parents -t .
 
 # The names give the order in which the modules are loaded.
-modprobe --set-version "$release" --all --show-depends virtio_pci virtio_blk virtio_console button evdev |
+modprobe --set-version "$release" --all --show-depends virtio_pci virtio_blk virtio_console virtio_net button evdev |
     awk '$1 == "insmod" && !seen[$2]++ { print 10 + n++, $2 }' | while read -r number file; do
     case $file in
         *.xz) busybox xzcat "$file" ;;

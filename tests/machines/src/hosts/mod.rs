@@ -36,6 +36,7 @@ mod qualify;
 mod recovery;
 mod services;
 mod steps;
+mod switch;
 mod ups;
 mod verdict;
 mod wait;

@@ -13,7 +13,7 @@ use super::network::{HOSTS, NODES};
 use super::payload::{CURRENT, GUEST, RELEASED};
 use super::{
     backups, container, conversion, daily, defaults, disaster, encryption, import, kvm, nfs,
-    pacemaker, protection, qualify, recovery, services, ups,
+    pacemaker, protection, qualify, recovery, services, switch, ups,
 };
 
 pub(super) struct Step {
@@ -94,7 +94,10 @@ pub(super) const STEPS: &[Step] = &[
     check("kvm-backup", "back it up on the Secondary; its agent freezes its filesystem", kvm::back_up),
     check("kvm-migrate", "migrate it live, there and back; it keeps its memory", kvm::migrate),
     step("kvm-stop", "pause it; `stop` shuts it down cleanly, and `start` boots it", kvm::stop),
-    step("kvm-fence", "cut its host off, which kills it before the peer boots it", kvm::fence),
+    step("kvm-card", "give it a network card on the LAN", switch::add_card),
+    step("kvm-switch", "switch the network off for 60 s; it keeps its uptime and a TCP connection", switch::power_cycle),
+    step("kvm-vhost-user", "`guest transport` it to vhost-user", switch::use_vhost_user),
+    step("kvm-fence", "cut its host off, which freezes it before the peer boots it", kvm::fence),
     step("kvm-cut", "cut its host's power; it fails over", kvm::cut_power),
     check("import", "map a volume, fill its partition by rsync, boot a guest from it", import::run),
     step("services", "set up Samba and PostgreSQL by the manual, and a client that writes to both", services::set_up),
@@ -184,7 +187,7 @@ pub(super) const STORIES: &[(&str, &str)] = &[
     (
         "kvm",
         "kvm-boot init relax kvm-qualify kvm-guest kvm-protect kvm-backup kvm-migrate kvm-stop kvm-fence \
-         kvm-cut import",
+         kvm-cut kvm-card kvm-switch kvm-vhost-user kvm-switch import",
     ),
     (
         "recovery",
