@@ -18,9 +18,14 @@ use crate::support::programs::{Ran, run, twinadm};
 const WALL_MAX: f64 = 20.0;
 
 /// The options of each run. A run takes a fifth of a core for 15 s, so those of a row share their turn.
-const RUNS: [[&str; 3]; 2] = [
-    ["--fault kill", "--fault pause", "--fault partition"],
-    [
+const RUNS: [&[&str]; 2] = [
+    &[
+        "--fault kill",
+        "--fault pause",
+        "--fault partition",
+        "--fault switch",
+    ],
+    &[
         "--fault arbitrator-loss",
         "--fault both-power-loss",
         "--corrupt",
@@ -34,7 +39,9 @@ static ENDED: LazyLock<BTreeMap<&str, Ran>> = LazyLock::new(|| {
         command.args(["demo", "--json"]).args(options.split(' '));
         thread::spawn(move || (options, run(&mut command)))
     };
-    let rows = RUNS.into_iter().flat_map(|row| row.map(start));
+    let rows = RUNS
+        .into_iter()
+        .flat_map(|row| Vec::from_iter(row.iter().copied().map(start)));
     rows.map(|it| it.join().unwrap()).collect()
 });
 
@@ -75,6 +82,14 @@ fn a_paused_primary_loses_nothing() {
 #[test]
 fn a_partitioned_primary_loses_nothing() {
     passes("partition");
+}
+
+#[test]
+fn after_a_reboot_of_the_switch_the_same_host_serves() {
+    let verdict = passes("switch");
+    assert!(verdict["stall_seconds"].as_f64().unwrap() > 4.0);
+    let story = &demo("--fault switch").0.stderr;
+    assert!(story.contains("kvm-a still serves"), "{story}");
 }
 
 #[test]

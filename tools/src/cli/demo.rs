@@ -6,27 +6,27 @@ use clap::{Args, ValueEnum};
 
 /// Flags of `twinadm demo`.
 #[derive(Args, Clone, Debug, Default)]
-pub struct DemoArgs {
+pub(crate) struct DemoArgs {
     /// Which failure to cause
     #[arg(long, value_enum, default_value_t)]
-    pub fault: Fault,
+    pub(crate) fault: Fault,
     /// Repeat an earlier run with the same blocks, order and pace (default: a new seed)
     #[arg(long, value_name = "N")]
-    pub seed: Option<u64>,
+    pub(crate) seed: Option<u64>,
     /// Keep the directory with configuration, disks, logs and journal
     #[arg(long)]
-    pub keep: bool,
+    pub(crate) keep: bool,
     /// Print the verdict as one JSON object; progress goes to stderr
     #[arg(long)]
-    pub json: bool,
+    pub(crate) json: bool,
     /// Flip one bit on one disk before the verdict, which must then be FAIL
     #[arg(long)]
-    pub corrupt: bool,
+    pub(crate) corrupt: bool,
 }
 
 /// What happens to the running pair.
 #[derive(ValueEnum, Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// SIGKILL of the Primary's daemon
     #[default]
     Kill,
@@ -34,6 +34,8 @@ pub enum Fault {
     Pause,
     /// The Primary cut off from both others, TCP and UDP, then reconnected
     Partition,
+    /// The switch away for 4 s; the Primary's port is the last to return
+    Switch,
     /// SIGKILL of the arbitrator
     ArbitratorLoss,
     /// SIGKILL of both daemons at once

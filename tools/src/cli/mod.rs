@@ -11,7 +11,7 @@ mod backup;
 mod bench;
 mod boot;
 mod command;
-mod compat;
+pub(crate) mod compat;
 mod config;
 pub(crate) mod demo;
 mod diagnosis;

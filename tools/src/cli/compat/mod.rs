@@ -5,6 +5,7 @@
 //! Both trees share the arguments of the verbs that have not changed.
 
 mod arguments;
+pub(crate) mod demo;
 #[cfg(test)]
 mod tests;
 mod verb;

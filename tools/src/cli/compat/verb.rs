@@ -2,8 +2,8 @@
 
 use clap::Subcommand;
 
+use super::demo::DemoArgs;
 use super::{Apply, Backup, Guest, NodeVerb, Primary, ReplaceDisk, Restore, Schema, VolumeVerb};
-use crate::cli::demo::DemoArgs;
 use crate::cli::{
     Adjust, Adopt, Bench, Check, CompleteNames, Completions, ConfirmFenced, Create, CreateMd,
     Drill, Dump, Events2, Forceable, Help, History, IdentityVerb, ImportDrbd, Init, Invalidate,

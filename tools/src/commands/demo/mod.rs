@@ -11,7 +11,7 @@
 mod report;
 mod story;
 
-pub use crate::cli::demo::{DemoArgs, Fault};
+pub use crate::cli::compat::demo::{DemoArgs, Fault};
 #[cfg(feature = "campaigns")]
 #[doc(hidden)]
 pub use campaigns::{chaos, scenarios, trials};
@@ -25,6 +25,11 @@ use testkit::wait;
 /// object on stdout and moves the story to stderr.
 #[must_use]
 pub fn run(args: &DemoArgs, json: bool) -> u8 {
+    show(&args.into(), json)
+}
+
+/// Like [`run`], with the faults of this version.
+pub(crate) fn show(args: &crate::cli::demo::DemoArgs, json: bool) -> u8 {
     // `cargo xtask demo` sets this: its users have no `twinadm` on the path.
     let typed = std::env::var("TWINBLK_DEMO_AS").unwrap_or_else(|_| "twinadm demo".to_owned());
     let mut reporter = Reporter::new(json || args.json, typed);

@@ -255,7 +255,11 @@ fn next(outcome: &Outcome, typed: &str) -> String {
         fault => format!("{typed} --fault {fault} --seed {}", outcome.seed),
     };
     let other = match outcome.fault {
-        Fault::Partition => ("kill a host instead:", typed.to_owned()),
+        Fault::Partition => (
+            "reboot the switch instead:",
+            format!("{typed} --fault switch"),
+        ),
+        Fault::Switch => ("kill a host instead:", typed.to_owned()),
         _ => (
             "cut the network instead:",
             format!("{typed} --fault partition"),

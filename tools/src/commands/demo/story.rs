@@ -27,11 +27,14 @@ const TAKEOVER_BOUND: Duration = Duration::from_millis(1500);
 const WRITE_BEFORE: Duration = Duration::from_millis(2000);
 const WRITE_DURING: Duration = Duration::from_millis(1500);
 const WRITE_AFTER: Duration = Duration::from_millis(1000);
+/// How long the switch is away, and how much later than the others the Primary's port returns.
+const SWITCH_OUTAGE: Duration = Duration::from_secs(4);
+const LAST_PORT_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs the whole story.
 pub(super) fn tell(args: &DemoArgs, reporter: &mut Reporter) -> Result<Outcome, TestError> {
     let seed = args.seed.unwrap_or_else(fresh_seed);
-    let relayed = args.fault == Fault::Partition;
+    let relayed = matches!(args.fault, Fault::Partition | Fault::Switch);
     let cluster = Cluster::prepare(&Setup {
         seed,
         relayed,
@@ -99,6 +102,7 @@ impl Story<'_> {
             Fault::Kill => self.kill(&writer)?,
             Fault::Pause => self.pause(&writer)?,
             Fault::Partition => self.partition(&writer)?,
+            Fault::Switch => self.reboot_switch(&writer)?,
             Fault::ArbitratorLoss => self.lose_arbitrator(&writer)?,
             Fault::BothPowerLoss => self.lose_power(&writer)?,
         };
@@ -161,6 +165,37 @@ impl Story<'_> {
         self.cluster.isolate_by_relay(A, false);
         self.reporter.say("the network works again");
         self.finish_outage(writer, Some(takeover))
+    }
+
+    fn reboot_switch(&mut self, writer: &Writer) -> Result<Outage, TestError> {
+        self.strike(writer, "the switch reboots: no node hears another");
+        for node in [ARBITRATOR, B, A] {
+            self.cluster.isolate_by_relay(node, true);
+        }
+        self.reporter
+            .say("nobody has a majority, so writes wait; a managed guest would be frozen");
+        self.cluster.write_for(writer, SWITCH_OUTAGE)?;
+        for node in [ARBITRATOR, B] {
+            self.cluster.isolate_by_relay(node, false);
+        }
+        self.reporter
+            .say("the ports of kvm-b and the arbitrator are back, which makes a majority");
+        self.cluster.write_for(writer, LAST_PORT_DELAY)?;
+        self.cluster.isolate_by_relay(A, false);
+        self.reporter.say("the port of kvm-a is back");
+        self.cluster.wait_for_write(writer, now())?;
+        let served = writer.progress();
+        let result = match served.stretches.iter().all(|(_, node)| *node == A) {
+            true => "kvm-b has waited, and kvm-a still serves, so its guests need no reboot",
+            false => "kvm-b has taken over, so guests would boot there",
+        };
+        self.reporter.say(result);
+        self.reporter.say(&format!(
+            "writes waited {:.2} s, {}",
+            served.stall.as_secs_f64(),
+            failures(served.errors)
+        ));
+        self.finish_outage(writer, None)
     }
 
     fn lose_arbitrator(&mut self, writer: &Writer) -> Result<Outage, TestError> {
