@@ -20,7 +20,7 @@ use crate::client::wait::Goal;
 use crate::commands::cluster::{config_verbs, identity, nodes, notify, verify, voter};
 use crate::commands::drbd::import;
 use crate::commands::drbd::queries::{self, VolumeQuery};
-use crate::commands::observe::{doctor, events, explain, status, support, top};
+use crate::commands::observe::{doctor, events, explain, status, support, top, what_if_switch};
 use crate::commands::role::{accept_loss, drill, force, split_brain};
 use crate::commands::{bench, demo, drbd, guest, manual, metadata, power, schema, tasks};
 use crate::context::interrupt::{exit_on_interrupt, exit_on_termination};
@@ -237,7 +237,8 @@ fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
         Command::Top(args) => top::top(context, args),
         Command::Why(args) => explain::why(context, args),
         Command::Quorum(cli::Quorum::Show) => explain::quorum(context),
-        Command::WhatIf(cli::WhatIf::Kill(args)) => explain::what_if(context, args),
+        Command::WhatIf(cli::WhatIfCommand::Kill(args)) => explain::what_if(context, args),
+        Command::WhatIf(cli::WhatIfCommand::Switch) => what_if_switch::run(context),
         Command::Drill(cli::Drill::Isolate(args)) => drill::isolate(context, args),
         Command::History(args) => explain::history(context, args),
         Command::Role(args) => queries::put_states(context, args, words::role).map(|_| exit::OK),

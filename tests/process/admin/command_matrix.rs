@@ -28,6 +28,7 @@ const LOOKS: &[&str] = &[
     "tasks",
     "quorum show",
     "what-if kill kvm-b",
+    "what-if switch",
     "role vm-web",
     "cstate vm-web",
     "dstate vm-web",

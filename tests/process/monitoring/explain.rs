@@ -288,6 +288,8 @@ fn what_if_foretells_what_then_happens() {
         let goes_on = wait_fate(&cluster, asked, B, "goes-on");
         assert_eq!(goes_on["primary_then"], "kvm-a");
         assert_eq!(fate(&cluster, asked, ARBITRATOR)["fate"], "unaffected");
+        let outage = cluster.adm(asked, &["what-if", "switch"]).ok();
+        assert_contains!(outage, "stays on kvm-a; its requests wait");
     }
     let text = cluster.adm(A, &["what-if", "kill", "arb"]).ok();
     assert_contains!(text, "the arbitrator is away");

@@ -279,7 +279,7 @@ pub(crate) enum Command {
     Quorum(Quorum),
     /// Show what a failure would do now, without causing one
     #[command(subcommand)]
-    WhatIf(WhatIf),
+    WhatIf(WhatIfCommand),
     /// Cause a failure on purpose, to test the cluster
     #[command(subcommand)]
     Drill(Drill),

@@ -41,15 +41,15 @@ mod volumes;
 use std::time::Duration;
 
 pub(crate) use self::{
-    backup::*, boot::*, command::*, config::*, guest::*, node::*, notify::*, power::*, qualify::*,
-    repair::*, role::*, tasks::*, volumes::*,
+    backup::*, boot::*, command::*, config::*, guest::*, node::*, notify::*, observe::*, power::*,
+    qualify::*, repair::*, role::*, tasks::*, volumes::*,
 };
 
 // The released names.
 pub use self::bench::{Bench, BenchCompare, BenchDisk, BenchExport, BenchNet, BenchVolume};
 pub use self::compat::{
     Apply, Backup, BackupCreate, BackupVerb, Cli, Guest, NodeVerb, Primary, ReplaceDisk, Restore,
-    Schema, SchemaOf, Verb, VolumeAdd, VolumeVerb,
+    Schema, SchemaOf, Verb, VolumeAdd, VolumeVerb, WhatIf,
 };
 pub use self::config::{Adjust, Check, Dump, DumpFormat};
 pub use self::diagnosis::SupportBundle;
@@ -63,9 +63,7 @@ pub use self::identity::{IdentityVerb, Init, Join, Leave, StateDir};
 pub use self::manual::{CompleteNames, Completions, Man};
 pub use self::metadata::{CreateMd, RepairMd, WipeMd};
 pub use self::node::{ConfirmFenced, Move, OnOff, Switch, WhichNode};
-pub use self::observe::{
-    Events2, History, Quorum, Status, StatusSchema, Top, WhatIf, WhatIfKill, Why,
-};
+pub use self::observe::{Events2, History, Quorum, Status, StatusSchema, Top, WhatIfKill, Why};
 pub use self::provision::{
     Adopt, Create, ImportDrbd, Pool, Remove, RemoveHalf, RemoveHalfStep, Source, VolumeSize,
 };

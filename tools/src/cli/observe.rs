@@ -76,9 +76,11 @@ pub enum Quorum {
 
 /// `what-if`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum WhatIf {
+pub(crate) enum WhatIfCommand {
     /// If a node died now: show which resources would move where, after how long, or why not
     Kill(WhatIfKill),
+    /// If a switch failed now, so that no node heard another: show which guests would be frozen, and which killed
+    Switch,
 }
 
 /// `what-if kill`.

@@ -7,6 +7,7 @@ pub(crate) mod keys;
 pub(crate) mod local;
 pub(crate) mod nbd;
 pub(crate) mod orders;
+pub(crate) mod outage;
 pub(crate) mod standing;
 mod typed;
 pub(crate) mod unknown_resource;

@@ -8,7 +8,11 @@ use replicator::admin::text::wrapped;
 #[must_use]
 pub fn what_if_text(report: &WhatIfReport) -> String {
     let WhatIfReport { dead, node, .. } = report;
-    let mut lines = vec![format!("if {dead} died now, as {node} sees it:")];
+    fates_text(&format!("if {dead} died now, as {node} sees it:"), report)
+}
+
+pub(crate) fn fates_text(heading: &str, report: &WhatIfReport) -> String {
+    let mut lines = vec![heading.to_owned()];
     for fate in &report.resources {
         push_fate(fate, &mut lines);
     }

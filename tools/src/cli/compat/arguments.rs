@@ -13,8 +13,15 @@ use crate::cli::repair::node_disk;
 use crate::cli::selector::{Selector, one_volume, whole_resource};
 use crate::cli::{
     CopyInto, CopyTo, IntoResource, NodeDisk, OneResource, Over, Pool, Protect, Release, ToPath,
-    VolumeDel, WhichNode, discard, duration,
+    VolumeDel, WhatIfKill, WhichNode, discard, duration,
 };
+
+/// `what-if`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum WhatIf {
+    /// If a node died now: show which resources would move where, after how long, or why not
+    Kill(WhatIfKill),
+}
 
 /// `volume`.
 #[derive(Clone, Debug, Subcommand)]

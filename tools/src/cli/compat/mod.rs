@@ -16,7 +16,7 @@ use clap::Parser;
 
 pub use self::arguments::{
     Apply, Backup, BackupCreate, BackupVerb, Guest, NodeVerb, Primary, ReplaceDisk, Restore,
-    Schema, SchemaOf, VolumeAdd, VolumeVerb,
+    Schema, SchemaOf, VolumeAdd, VolumeVerb, WhatIf,
 };
 pub use self::verb::Verb;
 use super::{EXIT_CODES, Globals, help};

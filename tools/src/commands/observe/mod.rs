@@ -6,3 +6,4 @@ pub(crate) mod explain;
 pub(crate) mod status;
 pub(crate) mod support;
 pub(crate) mod top;
+pub(crate) mod what_if_switch;

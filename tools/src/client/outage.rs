@@ -1,0 +1,137 @@
+//! Predicts what becomes of a resource while its Primary hears no other node, for `what-if switch` and `qualify`. Pure.
+//!
+//! For example, the only switch reboots. Most guests are frozen and continue, but one with a passed-through network
+//! card is killed, and its administrator wants to know that beforehand.
+
+use replicator::admin::{ResourceStatus, StatusReport};
+use replicator::types::GuestPhase;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Outage {
+    /// The Primary has the only copy in sync, so it needs no lease.
+    Unaffected,
+    /// No managed guest runs, and requests wait.
+    Held,
+    Frozen {
+        limit_seconds: u64,
+    },
+    Killed(Reason),
+    /// The host does not say whether it can freeze the guest.
+    Unknown,
+}
+
+/// Why a workload is not frozen.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Reason {
+    Service,
+    ZeroLimit,
+    Obstacle(String),
+}
+
+impl Outage {
+    /// `host` is the status of the node that serves `resource`.
+    pub(crate) fn of(host: &StatusReport, resource: &ResourceStatus) -> Self {
+        if resource.in_sync == [host.status.node.as_str()] {
+            return Self::Unaffected;
+        }
+        let guest = resource.guest.as_ref();
+        let is_off = |phase| matches!(phase, GuestPhase::Off | GuestPhase::Blocked);
+        let Some(guest) = guest.filter(|guest| !is_off(guest.phase())) else {
+            return Self::Held;
+        };
+        let mut workloads = host.workloads.iter();
+        let workload = workloads.find(|workload| workload.resource == resource.name);
+        let obstacle = workload.and_then(|workload| workload.freeze_obstacle.clone());
+        match (
+            workload.and_then(|workload| workload.freeze_limit_seconds),
+            obstacle,
+        ) {
+            _ if guest.service => Self::Killed(Reason::Service),
+            (_, Some(obstacle)) => Self::Killed(Reason::Obstacle(obstacle)),
+            (Some(0), None) => Self::Killed(Reason::ZeroLimit),
+            (Some(limit_seconds), None) => Self::Frozen { limit_seconds },
+            (None, None) => Self::Unknown,
+        }
+    }
+}
+
+impl Reason {
+    pub(crate) fn words(&self) -> &str {
+        match self {
+            Self::Service => "a service is never frozen",
+            Self::ZeroLimit => "its freeze-limit is zero",
+            Self::Obstacle(obstacle) => obstacle,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::admin::{GuestStatus, Status, WorkloadStatus};
+
+    use super::Outage::{Frozen, Held, Killed, Unaffected, Unknown};
+    use super::*;
+
+    #[test]
+    fn a_freeze_is_promised_only_if_the_host_confirms_that_it_can() {
+        let card = Reason::Obstacle("card".to_owned());
+        for (in_sync, state, service, limit, obstacle, expected) in [
+            (
+                "a b",
+                "running",
+                false,
+                Some(9),
+                None,
+                Frozen { limit_seconds: 9 },
+            ),
+            (
+                "b",
+                "paused",
+                false,
+                Some(9),
+                None,
+                Frozen { limit_seconds: 9 },
+            ),
+            ("a", "running", true, None, None, Unaffected),
+            ("a b", "off", false, None, None, Held),
+            (
+                "a b",
+                "running",
+                true,
+                Some(9),
+                None,
+                Killed(Reason::Service),
+            ),
+            (
+                "a b",
+                "running",
+                false,
+                Some(0),
+                None,
+                Killed(Reason::ZeroLimit),
+            ),
+            ("a b", "running", false, Some(9), Some("card"), Killed(card)),
+            ("a b", "running", false, None, None, Unknown),
+            ("a b", "unknown", false, None, None, Unknown),
+        ] {
+            let mut workload = WorkloadStatus::default();
+            workload.freeze_limit_seconds = limit;
+            workload.freeze_obstacle = obstacle.map(str::to_owned);
+            let mut host = StatusReport::from(Status {
+                node: "a".to_owned(),
+                ..Status::default()
+            });
+            host.workloads.push(workload);
+            let resource = ResourceStatus {
+                in_sync: in_sync.split(' ').map(str::to_owned).collect(),
+                guest: Some(GuestStatus {
+                    state: state.to_owned(),
+                    service,
+                    ..GuestStatus::default()
+                }),
+                ..ResourceStatus::default()
+            };
+            assert_eq!(Outage::of(&host, &resource), expected, "{resource:?}");
+        }
+    }
+}
