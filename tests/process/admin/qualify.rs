@@ -331,6 +331,9 @@ fn a_whole_run_passes_beside_another_resource() {
     };
     let counts = ["guest-start", "live-migration", "failover", "cleanup"].map(count);
     assert_eq!(counts, [2, 2, 2, 1], "{result:#}");
+    let outages = checks.filter(|check| check["id"] == "switch-outage");
+    let verdicts = Vec::from_iter(outages.map(|check| &check["verdict"]));
+    assert_eq!(verdicts, ["passed"; 2], "{result:#}");
     ran.ok();
     assert_eq!(remains(cluster), [""; 0]);
     assert_eq!(cluster.wait_both_up_to_date(A)["view"], view);

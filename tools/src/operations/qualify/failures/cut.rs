@@ -1,7 +1,7 @@
 //! Decides what is cut off, and has the daemon do it. A cut ends by itself, even if this process is killed.
 //!
 //! `drill isolate` is closest to a real failure, but reboots the other guests of that host. So beside other resources
-//! only the scratch resource is cut off. Its lease expires, its guest is killed and the voters elect the other host
+//! only the scratch resource is cut off. Its lease expires, its guest is frozen and the voters elect the other host
 //! just the same; only the watchdog takes no part.
 
 use std::time::{Duration, Instant};
@@ -95,7 +95,7 @@ pub(in crate::operations::qualify) fn announcement(
     let cuts = cuts.iter().filter(|(_, nodes)| !nodes.is_empty());
     let cuts = Vec::from_iter(cuts.map(|(what, nodes)| format!("{what}{}", nodes.join(", "))));
     Ok(format!(
-        "write at full speed, and in turn cut off {}{others}",
+        "write at full speed, take the network from the scratch resource, and in turn cut off {}{others}",
         cuts.join(", and ")
     ))
 }

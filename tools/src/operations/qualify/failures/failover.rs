@@ -81,7 +81,7 @@ fn start_timeout(time_left: Duration, longest_start: Duration) -> Duration {
 }
 
 /// How long a host is cut off whose peer takes over after `takeover_seconds`.
-fn cut_time(takeover_seconds: Option<f64>) -> Duration {
+pub(super) fn cut_time(takeover_seconds: Option<f64>) -> Duration {
     let takeover = takeover_seconds.and_then(|it| Duration::try_from_secs_f64(it).ok());
     shortest_drill(takeover.unwrap_or_default()).max(CUT_MIN)
 }

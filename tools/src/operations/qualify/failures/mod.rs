@@ -1,10 +1,11 @@
-//! The stage `failures`: each host in turn serves under load, and is cut off while it runs the guest. Then the
-//! arbitrator is cut off.
+//! The stage `failures`: each host in turn serves under load, and runs the guest while first all nodes are cut off, and
+//! then itself. Then the arbitrator is cut off.
 //!
 //! | file | job |
 //! |---|---|
 //! | `cut.rs` | decides whether a node or only the scratch resource is cut off, and does it |
 //! | `failover.rs` | the loss of a host |
+//! | `switch.rs` | the loss of the whole network |
 //! | `arbitrator.rs` | the loss of the arbitrator |
 //! | `leases.rs` | the margin of a host's leases under load |
 //!
@@ -15,6 +16,7 @@ mod arbitrator;
 mod cut;
 mod failover;
 mod leases;
+mod switch;
 
 use std::time::Duration;
 
@@ -43,6 +45,7 @@ pub(super) enum Probe {
 #[derive(Clone, Copy, Debug)]
 enum Trial {
     Leases,
+    Switch,
     Failover,
     Arbitrator,
 }
@@ -51,6 +54,7 @@ impl Trial {
     const fn id(self) -> &'static str {
         match self {
             Self::Leases => leases::ID,
+            Self::Switch => switch::ID,
             Self::Failover => failover::ID,
             Self::Arbitrator => arbitrator::ID,
         }
@@ -61,6 +65,7 @@ impl Trial {
     fn time_needed(self, must_move: bool, longest_start: Duration) -> Duration {
         let own = match self {
             Self::Leases => leases::TIME_NEEDED,
+            Self::Switch => switch::TIME_NEEDED,
             Self::Failover => failover::time_needed(longest_start),
             Self::Arbitrator => arbitrator::TIME_NEEDED,
         };
@@ -81,6 +86,12 @@ pub(super) fn run(run: &Run<'_>) -> Result<(), Failure> {
             serve_on(run, host)?;
             leases::check(run, host)
         })?;
+        if let Some(arbitrator) = &run.arbitrator {
+            attempt(run, Trial::Switch, host, || {
+                serve_on(run, host)?;
+                switch::check(run, host, survivor, arbitrator)
+            })?;
+        }
         attempt(run, Trial::Failover, host, || {
             serve_on(run, host)?;
             failover::check(run, host, survivor)
@@ -104,7 +115,7 @@ fn attempt(
     check: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let guest_host = match trial {
-        Trial::Leases | Trial::Failover => node,
+        Trial::Leases | Trial::Switch | Trial::Failover => node,
         Trial::Arbitrator => &run.node,
     };
     let (id, must_move) = (trial.id(), !serves(run, guest_host));

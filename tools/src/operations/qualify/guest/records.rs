@@ -111,6 +111,10 @@ impl Ledger {
         lengths.map(|length| u64::from(length) + 1).sum()
     }
 
+    pub(in super::super) fn boots(&self) -> usize {
+        self.0.len()
+    }
+
     /// 0 without any record.
     pub(in super::super) fn highest(&self) -> u32 {
         self.0.iter().map(|series| series.last).max().unwrap_or(0)
