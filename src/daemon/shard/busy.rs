@@ -51,7 +51,7 @@ impl BusyDisks {
         for ((place, number), (count, before)) in
             devices.into_iter().zip(counts.iter().zip(&earlier))
         {
-            if count > before && !is_idle(number) {
+            if is_busy(*before, *count, inflight(number).as_deref()) {
                 resource.note_device_busy(io.now(), place);
             }
         }
@@ -64,10 +64,34 @@ impl BusyDisks {
     }
 }
 
-/// Whether the block device has no request in flight. The engine's requests then hang above it, as in a frozen
-/// filesystem or a suspended logical volume.
-fn is_idle(number: DiskNumber) -> bool {
+/// The kernel's counts of reads and writes in flight; `None` if no single block device holds the file.
+fn inflight(number: DiskNumber) -> Option<String> {
     let (DiskNumber::BlockDevice(device) | DiskNumber::File { device, .. }) = number;
-    let counts = std::fs::read_to_string(sysfs(device).join("inflight"));
-    counts.is_ok_and(|counts| counts.split_whitespace().all(|count| count == "0"))
+    std::fs::read_to_string(sysfs(device).join("inflight")).ok()
+}
+
+/// Whether the hardware has completed requests, and the engine's may be queued there. If their device has none in
+/// flight, they hang above it, as in a frozen filesystem or a suspended logical volume.
+fn is_busy(before: u64, count: u64, inflight: Option<&str>) -> bool {
+    count > before
+        && inflight.is_none_or(|counts| counts.split_whitespace().any(|word| word != "0"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_busy_only_if_it_makes_progress_and_may_have_our_requests() {
+        for (inflight, may_be_queued) in [
+            (Some("      40        0\n"), true),
+            (Some("       0       10\n"), true),
+            (Some("       0        0\n"), false),
+            (None, true),
+        ] {
+            assert_eq!(is_busy(7, 8, inflight), may_be_queued, "{inflight:?}");
+            assert!(!is_busy(7, 7, inflight), "it hangs");
+            assert!(!is_busy(7, 0, inflight), "it has vanished");
+        }
+    }
 }
