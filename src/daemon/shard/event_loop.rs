@@ -333,11 +333,10 @@ impl Shard {
             return;
         };
         resource.note_change();
-        if let Event::DiskFailed(_) = event {
-            self.io.tell_disk_failed(
-                resource.setup().resource,
-                resource.engine().failed_without_loss(),
-            );
+        let is_intact = resource.engine().failed_without_loss();
+        if is_intact || matches!(event, Event::DiskFailed(_)) {
+            self.io
+                .tell_disk_failed(resource.setup().resource, is_intact);
         }
         let resource = resource.setup().resource;
         if matches!(event, Event::Replica(facts) if facts.doubtful) && !self.busy.is_sampled(key) {

@@ -73,9 +73,10 @@ impl Failure {
 }
 
 impl Engine {
-    /// Whether the disk that has just failed is expected to serve again without a lossy view.
+    /// Whether the disk that has failed can serve again without a lossy view. If a flush has to prove that first,
+    /// `Event::Changed` follows it.
     #[must_use]
     pub fn failed_without_loss(&self) -> bool {
-        self.disk.failure.intact.is_some()
+        matches!(self.disk.failure.intact, Some((_, Cache::Empty)))
     }
 }

@@ -137,7 +137,10 @@ impl Engine {
             DiskOp::GrowZeroes(run) => self.on_grow_zeroes(run, done(result), out),
             DiskOp::GrowFlush(run) => self.on_grow_flush(run, done(result), out),
             DiskOp::MapFlush => self.on_map_flush(done(result), out),
-            DiskOp::RescueFlush => self.disk.failure.end_flush(result.is_ok()),
+            DiskOp::RescueFlush => {
+                self.disk.failure.end_flush(result.is_ok());
+                out.push(Action::Event(Event::Changed));
+            }
             DiskOp::DetachFlush => self.on_detach_flush(done(result), out),
         }
     }

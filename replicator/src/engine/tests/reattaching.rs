@@ -33,6 +33,7 @@ fn stranded(errors: &[DiskError]) -> Pair {
     let write = pair.write(A, 2, 2);
     for error in errors {
         refuse(&mut pair, *error);
+        assert!(!pair.state(A).engine.failed_without_loss(), "not proven");
     }
     pair.release_disk(A);
     pair.cut_link();
@@ -49,6 +50,7 @@ fn a_primary_that_no_peer_has_served_for_serves_again_from_its_own_disk() {
         (&[DiskError::Io], true),
     ] {
         let mut pair = stranded(errors);
+        assert_eq!(pair.state(A).engine.failed_without_loss(), !may_have_lost);
         pair.detach(A);
         assert_eq!(
             pair.snapshot(A).role,
