@@ -190,6 +190,7 @@ impl Engine {
         } else if cache.is_none() {
             self.disk.failure.note_error();
         }
+        self.disk.failure.is_truncated |= error == DiskError::Short;
         self.counters.io_errors += 1;
         self.missed.forget();
         if !matches!(
@@ -315,7 +316,7 @@ impl Engine {
 
     /// A Primary lets go of a failed replica that its view still counts on. Nothing was acknowledged without it, so
     /// it is left as after a power cut, and may serve again by R16. The activation ends first, or a Leave could follow
-    /// without a record of the failure (D1).
+    /// without a record of the failure (D1). A truncated replica stays failed.
     fn reinstate(&mut self, out: &mut Outbox) {
         let Some(began) = self.authority.activation().filter(|_| self.leaving()) else {
             return;
@@ -324,6 +325,9 @@ impl Engine {
             self.step_down(out);
             out.push(Action::Event(Event::NotActivated { view: began }));
         } else if self.disk.replica_state() != Some(ReplicaState::Failed) {
+            return;
+        }
+        if self.disk.failure.is_truncated {
             return;
         }
         self.disk

@@ -24,6 +24,8 @@ pub(super) struct Failure {
     intact: Option<(ReplicaId, Cache)>,
     /// The replica that counts as in sync again since this view, and the sequence of the superblock that says so.
     reinstated: Option<(ReplicaId, ViewNumber, u64)>,
+    /// The device ended before its volume did, so it may have lost flushed data, too.
+    pub(super) is_truncated: bool,
 }
 
 impl Failure {
@@ -31,7 +33,7 @@ impl Failure {
     pub(super) fn new(intact: Option<(ReplicaId, Cache)>) -> Self {
         Self {
             intact,
-            reinstated: None,
+            ..Self::default()
         }
     }
 

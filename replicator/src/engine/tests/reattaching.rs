@@ -115,6 +115,14 @@ fn a_disk_that_was_given_up_for_a_dead_one_returns_without_a_loss() {
 }
 
 #[test]
+fn a_truncated_replica_stays_failed() {
+    let mut pair = stranded(&[DiskError::Short]);
+    pair.detach(A);
+    pair.attach(A);
+    assert!(!pair.facts(A).unwrap().eligible);
+}
+
+#[test]
 fn a_failed_flush_costs_the_last_replica_only_what_was_not_flushed() {
     for was_flushed in [true, false] {
         let mut pair = Pair::solo();
