@@ -175,7 +175,13 @@ impl Reattach {
                 };
                 (!outage.is_left_out).then_some(Step::Announce)
             }
-            Replica::Unsettled => None,
+            Replica::Unsettled => {
+                // A time without a majority is no time in which the peer could have returned.
+                if let Some(outage) = &mut self.outage {
+                    (outage.works_since, outage.probed) = (None, None);
+                }
+                None
+            }
             Replica::Hanging => {
                 self.outage.get_or_insert_default().is_failure = true;
                 (self.returns > 0).then_some(Step::Release)
@@ -327,6 +333,15 @@ mod tests {
             false => Outcome::Works,
         };
         assert_eq!(Disk::default().until_attach(SPARE, flaps), Some(122));
+    }
+
+    #[test]
+    fn the_wait_for_the_peer_begins_again_with_the_majority() {
+        let (mut disk, stranded) = (Disk::default(), Replica::Failed(Stake::StrandedWithLoss));
+        disk.look(stranded);
+        disk.policy.note(disk.now(), Outcome::Works);
+        assert_eq!(disk.relapse(Replica::Unsettled), None);
+        assert_eq!(disk.relapse(stranded), Some(150));
     }
 
     #[test]
