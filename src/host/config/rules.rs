@@ -97,8 +97,8 @@ fn check_nodes(mut drafts: Vec<DraftNode>, found: &mut Findings) -> Option<Vec<N
         metrics: None,
         written_addresses: draft
             .addresses
-            .into_iter()
-            .map(|address| address.value)
+            .iter()
+            .map(|address| address.value.clone())
             .collect(),
     });
     fits.then(|| nodes.collect())
