@@ -61,6 +61,14 @@ pub fn read() -> io::Result<Vec<MountEntry>> {
     Ok(parse(&fs::read(MOUNT_TABLE)?))
 }
 
+/// Like [`read`], for the mount namespace of another process.
+///
+/// # Errors
+/// The process is gone.
+pub fn read_of(pid: i32) -> io::Result<Vec<MountEntry>> {
+    Ok(parse(&fs::read(format!("/proc/{pid}/mountinfo"))?))
+}
+
 /// Parses a mount table, and skips malformed lines.
 #[must_use]
 pub fn parse(table: &[u8]) -> Vec<MountEntry> {

@@ -42,7 +42,7 @@ pub(super) fn of_process(pid: i32) -> Option<FreezeObstacle> {
 
 fn in_open_files(pid: i32) -> io::Result<Option<FreezeObstacle>> {
     // libvirt gives each guest a mount namespace.
-    let mounts = mounts::parse(&fs::read(format!("/proc/{pid}/mountinfo"))?);
+    let mounts = mounts::read_of(pid)?;
     let files = fs::read_dir(format!("/proc/{pid}/fd"))?;
     // A file that cannot be examined has just been closed.
     Ok(files.flatten().find_map(|file| {
