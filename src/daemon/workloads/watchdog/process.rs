@@ -451,3 +451,41 @@ fn complain(what: &str) {
         nix::unistd::write(&stderr, format!("twinblk-warden: {what}\n").as_bytes()).ok();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use test_common::{StandIn, TestDir};
+
+    #[test]
+    fn only_a_guest_that_its_guardian_has_frozen_is_spared_and_only_until_its_next_lease() {
+        let dir = TestDir::new("warden-spares");
+        let guest = StandIn::start(&dir, "spared", &[]);
+        let (pid, start) = (guest.pid(), process::start_of(guest.pid()).unwrap());
+        let ward = Ward::parse(&format!("vm-web 1 {pid} {start} 1 500000000")).unwrap();
+        let (id, bound) = (ward.process, ward.bound);
+        let mut held = Held {
+            ward,
+            process: process::hold(id).unwrap(),
+            killed: None,
+            frozen: None,
+            is_over: false,
+        };
+        held.process.signal(Signal::SIGSTOP).unwrap();
+        assert!(!held.is_spared(bound.kill_at()), "SIGCONT would wake it");
+
+        let guardian = tracer::Tracer::start(id).unwrap();
+        guardian.freeze();
+        for _ in (0..6000).take_while(|_| !guardian.is_confirmed()) {
+            poll_until(&mut [], Some(clock::now().plus(LOOK_EVERY)));
+        }
+        assert!(!held.is_spared(bound.dead_by()), "too late to measure");
+        assert!(held.is_spared(bound.kill_at()) && !held.is_over);
+        assert!(held.is_spared(bound.kill_at().plus(Stillness::LASTS)) && held.is_over);
+        held.renew(bound.until);
+        assert!(held.is_over, "that lease has expired");
+        held.renew(Instant::NEVER);
+        guardian.finish();
+        assert!(!held.is_over && !held.is_spared(bound.kill_at()));
+    }
+}

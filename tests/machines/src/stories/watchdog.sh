@@ -72,7 +72,7 @@ echo 'while :; do sleep 1; done' > /guest.sh
 ln -s /sbin/dash /bin/qemu-guest
 
 # Both hosts, an arbitrator, and the guest on kvm-a.
-bring_up() { # DOMAIN
+bring_up() { # DOMAIN [FREEZE-LIMIT]
   configure
   sed -i -e '/kvm-a\]/a libvirt = "test:///kvm-a"' -e '/kvm-b\]/a libvirt = "test:///kvm-b"' \
     -e 's/watchdog = "off"/watchdog = "required"/' /etc/twinblk/twinblk.toml
@@ -85,6 +85,7 @@ disk = { kvm-a = "/run/a.img", kvm-b = "/run/b.img" }
 meta = { kvm-a = "/run/a.md", kvm-b = "/run/b.md" }
 [resource.vm-web.guest]
 domain = "$1"
+freeze-limit = "${2:-10m}"
 EOF
   truncate -s 8M /run/a.img /run/b.img
   for node in kvm-a kvm-b arb; do start $node; done
@@ -116,6 +117,19 @@ case $(head -c 9 /dev/vda | tr -d '\0') in
     start kvm-b
     until_is 30 active
 
+    chapter without a lease the guest is frozen, and neither killed nor reset
+    guest=$(cat /run/virsh-kvm-a/pid)
+    try a wait-sync vm-web
+    kill -STOP $(cat /run/arb/pid /run/kvm-b/pid)
+    until_is 15 inactive
+    survive
+    grep "tracing stop" /proc/$guest/status || fail "the guest is not frozen"
+    kill -CONT $(cat /run/arb/pid)
+    until_guest_runs
+    kill -CONT $(cat /run/kvm-b/pid)
+    until_is 30 active
+    [ "$(cat /run/virsh-kvm-a/pid)" = $guest ] || fail "the guest has booted again"
+
     chapter the process that feeds the watchdog is killed
     try kill -9 $(pidof twinblk-warden)
     survive
@@ -144,8 +158,8 @@ case $(head -c 9 /dev/vda | tr -d '\0') in
     kill -9 $(cat /run/*/pid) 2> /dev/null
     while pidof twinblk-warden > /dev/null; do sleep 1; done
     rm -r /run/kvm-* /run/virsh-* /run/arb /run/*.img /run/*.md /var/lib/*
-    # This machine's first process; it has the arguments of a guest.
-    bring_up immortal
+    # This machine's first process; it has the arguments of a guest. A freeze would halt even that one.
+    bring_up immortal 0s
     until_is 30 active
     kill -USR1 1
     stage immortal
