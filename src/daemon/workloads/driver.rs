@@ -107,7 +107,7 @@ impl Driver {
                 condition: self.condition,
                 was_reset: self.was_reset.take(),
                 process,
-                build: self.build.clone(),
+                build: Box::new(self.build.clone()),
                 preserves_crash: self.preserves_crash,
                 freeze_obstacle,
                 failure: self.hypervisor.failure(),

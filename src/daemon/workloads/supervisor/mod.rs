@@ -76,7 +76,7 @@ pub(crate) enum Finished {
         condition: Option<Condition>,
         was_reset: Option<bool>,
         process: Option<(ProcessId, PidFd)>,
-        build: Build,
+        build: Box<Build>,
         preserves_crash: bool,
         freeze_obstacle: Option<FreezeObstacle>,
         failure: Option<Failure>,
@@ -210,7 +210,7 @@ impl Guests {
                         self.look_at(resource);
                         let one = self.watched.get_mut(&resource);
                         if let Some(one) = one.filter(|it| it.guest.awaits(order)) {
-                            one.build = build;
+                            one.build = *build;
                             one.failure = failure;
                             one.freeze.obstacle = freeze_obstacle;
                             one.guest.set_preserves_crash(preserves_crash);
