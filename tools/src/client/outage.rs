@@ -119,7 +119,10 @@ mod tests {
             workload.freeze_obstacle = obstacle.map(str::to_owned);
             let mut host = StatusReport::from(Status {
                 node: "a".to_owned(),
-                ..Status::default()
+                schema: String::new(),
+                generated: String::new(),
+                cluster: Default::default(),
+                resources: Vec::new(),
             });
             host.workloads.push(workload);
             let resource = ResourceStatus {
