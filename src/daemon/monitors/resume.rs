@@ -77,6 +77,7 @@ fn forwarded_count(board: &BoardState) -> usize {
 
 /// Why a guest stays paused.
 enum Obstacle {
+    Unchecked,
     NotServed,
     NotConnected,
     Hypervisor(Fault),
@@ -280,6 +281,7 @@ impl ResumeMonitor {
 impl Obstacle {
     fn problem(&self, guest: &str, resource: &str) -> Problem {
         let cause = match self {
+            Self::Unchecked => "they are being checked".to_owned(),
             Self::NotServed => {
                 "its volumes are not served here, nor forwarded to a Primary".to_owned()
             }
@@ -321,7 +323,7 @@ impl Monitor for ResumeMonitor {
         if held != self.paused_for_io {
             self.paused_for_io = held;
             // A move has to wait for these resumes, too.
-            let all = Vec::from_iter(all.iter().map(|pause| (pause, Obstacle::NotConnected)));
+            let all = Vec::from_iter(all.iter().map(|pause| (pause, Obstacle::Unchecked)));
             self.publish(&node.settings, &all);
         }
         for batch in all.chunks(PARALLEL_MAX) {
