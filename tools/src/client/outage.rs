@@ -10,7 +10,7 @@ use replicator::types::GuestPhase;
 pub(crate) enum Outage {
     /// The Primary has the only copy in sync, so it needs no lease.
     Unaffected,
-    /// No managed guest runs, and requests wait.
+    /// No managed guest runs, and requests are not served.
     Held,
     Frozen {
         limit_seconds: u64,

@@ -5,6 +5,7 @@ use replicator::admin::{
     FateKind, FateReport, ResourceStatus, StatusReport, WHAT_IF_SCHEMA, WhatIfReport,
 };
 use replicator::types::Role;
+use twinblk_host::config::OnNoQuorum;
 use twinblk_host::rpc;
 
 use crate::client;
@@ -15,6 +16,8 @@ use crate::render::what_if::fates_text;
 
 pub(crate) fn run(context: &Context) -> Result<u8, Failure> {
     let quorum = client::query(context, rpc::quorum())?;
+    let loaded = context.load_config().ok();
+    let policy = loaded.map(|loaded| loaded.config.quorum.on_no_quorum);
     let (mut resources, mut outlook, mut has_second_path) = (Vec::new(), Vec::new(), false);
     for voter in quorum.voters.iter().filter(|voter| voter.role == "data") {
         has_second_path |= voter.node != quorum.node && voter.paths_up > 1;
@@ -27,7 +30,7 @@ pub(crate) fn run(context: &Context) -> Result<u8, Failure> {
         };
         let all = host.status.resources.iter();
         let served = all.filter(|resource| resource.role == Some(Role::Primary));
-        resources.extend(served.map(|resource| fate(&host, resource)));
+        resources.extend(served.map(|resource| fate(&host, resource, policy)));
     }
     resources.sort_by(|one, other| one.resource.cmp(&other.resource));
     outlook.push("each host continues when the network is back, unless its own port stays down much longer than the others".to_owned());
@@ -50,16 +53,27 @@ pub(crate) fn run(context: &Context) -> Result<u8, Failure> {
     context.put_as(&report, &fates_text(heading, &report))
 }
 
-fn fate(host: &StatusReport, resource: &ResourceStatus) -> FateReport {
+/// `policy` is `None` if the configuration cannot be read.
+fn requests(policy: Option<OnNoQuorum>) -> &'static str {
+    match policy {
+        Some(OnNoQuorum::SuspendIo) => "its requests wait",
+        Some(OnNoQuorum::IoError) => "its requests fail, since on-no-quorum is io-error",
+        None => "its requests wait or fail, as on-no-quorum says",
+    }
+}
+
+fn fate(host: &StatusReport, resource: &ResourceStatus, policy: Option<OnNoQuorum>) -> FateReport {
     let (node, outage) = (&host.status.node, Outage::of(host, resource));
     let guest = resource.guest.as_ref().map_or("", |guest| &guest.domain);
     let (effect, why) = match &outage {
         Outage::Unaffected => ("it has one copy in sync, so nothing waits".to_owned(), None),
-        Outage::Held => ("its requests wait".to_owned(), None),
+        Outage::Held => (requests(policy).to_owned(), None),
         Outage::Frozen { limit_seconds } => {
-            let limit = duration(*limit_seconds);
+            let (limit, requests) = (duration(*limit_seconds), requests(policy));
             (
-                format!("{guest} is frozen, and continues if the network is back within {limit}"),
+                format!(
+                    "{guest} is frozen, and continues if the network is back within {limit}; {requests}"
+                ),
                 None,
             )
         }
@@ -84,5 +98,19 @@ fn fate(host: &StatusReport, resource: &ResourceStatus) -> FateReport {
         why: why.into_iter().map(str::to_owned).collect(),
         guest_stays_off: None,
         help: Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_are_predicted_unless_requests_are_known_to_wait() {
+        let all = [Some(OnNoQuorum::SuspendIo), Some(OnNoQuorum::IoError), None];
+        assert_eq!(
+            all.map(|policy| requests(policy).contains("fail")),
+            [false, true, true]
+        );
     }
 }
