@@ -66,7 +66,6 @@ const ANSWERS_MAX: usize = 8 * 1024;
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Messages to the thread. A change of the board only wakes it.
-#[allow(clippy::large_enum_variant, reason = "the small one is sent only once")]
 pub(crate) enum Finished {
     /// A driver's job ended, and this is what it saw afterwards.
     Job {
