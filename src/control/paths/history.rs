@@ -240,7 +240,8 @@ impl History {
             count(samples()),
             count(samples().filter(|sample| sample.is_large)),
         );
-        match large.lost == all.lost {
+        // Bit errors also hit large packets first, but only a wrong MTU stops most of them.
+        match large.lost == all.lost && 2 * large.lost >= large.sent {
             true => Defect::LargeLoss(large),
             false => Defect::Loss(all),
         }

@@ -46,7 +46,7 @@ impl Grade {
 pub enum Defect {
     /// It loses single packets.
     Loss(Count),
-    /// It loses large packets, and no small ones.
+    /// It loses at least half of its large packets, and no small ones.
     LargeLoss(Count),
     /// It has had this many outages within [`HOLD_DOWN`].
     Flapping(usize),

@@ -141,6 +141,15 @@ fn the_loss_of_large_packets_is_named() {
 }
 
 #[test]
+fn the_loss_of_a_few_large_packets_is_not_put_down_to_the_mtu() {
+    let mut rig = Rig::new(NodeId::B, 2, 0);
+    rig.run(60, |packet| {
+        (!packet.is_large || packet.dice >= 150).then_some(1)
+    });
+    assert!(matches!(rig.quality().defect, Some(Defect::Loss(_))));
+}
+
+#[test]
 fn flapping_is_found_within_a_minute() {
     for (down, up) in [
         (500, 2500),
