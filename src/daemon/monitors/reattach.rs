@@ -123,6 +123,7 @@ impl ReattachMonitor {
                     Arc::clone(resource),
                 );
                 let run = move || match step {
+                    Step::Probe if needs_peer(state, cause) => Ended::With(Outcome::Fails),
                     Step::Probe => Ended::With(probe_all(&resource, node.settings.node(), cause)),
                     _ => change(&node, &claims, &resource, state, step),
                 };
@@ -239,6 +240,15 @@ fn state_on(board: &BoardState, here: NodeId, id: ResourceId) -> Replica {
         DiskState::UpToDate => Replica::UpToDate,
         _ => Replica::Behind,
     }
+}
+
+/// Whether an attach would only end the role of the Primary: a truncated replica stays failed.
+fn needs_peer(state: Replica, cause: Option<DiskError>) -> bool {
+    cause == Some(DiskError::Short)
+        && matches!(
+            state,
+            Replica::Failed(Stake::Stranded | Stake::StrandedWithLoss)
+        )
 }
 
 /// Probes by path, since a disk that has returned may be another device than the one that is still open.
@@ -363,4 +373,18 @@ fn left_out(name: &str, node: &str) -> Problem {
         format!("or, once the cause is fixed: twinadm attach {name} --node {node}"),
     ])
     .about(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stranded_primary_with_a_truncated_disk_waits_for_its_peer() {
+        let waits = |stake, cause| needs_peer(Replica::Failed(stake), Some(cause));
+        assert!(waits(Stake::Stranded, DiskError::Short));
+        assert!(waits(Stake::StrandedWithLoss, DiskError::Short));
+        assert!(!waits(Stake::Stranded, DiskError::Io));
+        assert!(!waits(Stake::Spare, DiskError::Short));
+    }
 }

@@ -91,20 +91,34 @@ pub(crate) fn make_whole(
 }
 
 /// Refuses to end the role of a Primary for its failed disk while the peer may be about to serve for that, or while no
-/// majority could give the role back. Guests of the only replica are held anyway.
+/// majority could give the role back, or if only the peer may have some writes. Guests of the only replica are held
+/// anyway.
 fn check_peer_is_no_help(local: Local<'_>) -> Result<(), ErrorReport> {
     let (name, peer) = (local.name(), local.peer_name());
     let is_peer_lost = local.board.read(|board| {
         let node = board.node.as_ref();
         node.is_some_and(|node| node.quorum && !node.voters[local.settings.peer().index()].seen)
     });
-    if local.is_primary() && !serves_from_peer(local) && !is_only_replica(local) && !is_peer_lost {
-        let what = format!("{name} cannot be attached on {} now", local.node_name());
+    if !local.is_primary() || serves_from_peer(local) || is_only_replica(local) {
+        return Ok(());
+    }
+    let what = format!("{name} cannot be attached on {} now", local.node_name());
+    if !is_peer_lost {
         let why = format!("it is Primary here, and {peer} does not serve for its failed disk yet");
         return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
             .next(format!("once {peer} does: twinadm attach {name}"))
             .next(format!(
                 "if {peer} is lost permanently, this says what helps: twinadm status {name}"
+            )));
+    }
+    let id = local.id();
+    if !local.board.read(|board| board.known(id).failed_intact) {
+        let why = format!("its disk may have lost unflushed writes that {peer} still has");
+        return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+            .next(format!("bring back {peer} or the link to it; no data is lost then"))
+            .next("or wait: a disk that works for 150 s is attached without them, and the guest restarts")
+            .next(format!(
+                "or: twinadm secondary {name} && twinadm attach {name} && twinadm primary {name} --force"
             )));
     }
     Ok(())

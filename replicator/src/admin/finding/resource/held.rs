@@ -67,9 +67,19 @@ fn no_quorum(facts: Facts<'_>, effect: &str) -> Text {
 }
 
 fn no_copy(facts: Facts<'_>) -> Text {
-    let (name, _, peer) = facts.names();
+    let (name, node, peer) = facts.names();
+    let what = "no up-to-date copy is reachable, so all reads and writes are held";
+    if facts.is_in_sync(node) && facts.is_in_sync(peer) && !facts.is_connected() {
+        return Text::new(
+            what,
+            advice!(
+                "bring back {peer} or the link to it; no data is lost then. Otherwise fix the disk: it is attached \
+                 automatically, which may lose unflushed writes and restart the guest"
+            ),
+        );
+    }
     Text::new(
-        "no up-to-date copy is reachable, so all reads and writes are held",
+        what,
         advice!("fix the disk and run `" ["twinadm attach {name}"] "`, or bring {peer} back"),
     )
 }

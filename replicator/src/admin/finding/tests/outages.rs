@@ -125,6 +125,19 @@ fn advised(change: impl FnOnce(&mut ResourceStatus)) -> [String; 3] {
 }
 
 #[test]
+fn a_primary_without_disk_and_peer_is_advised_to_bring_back_the_peer() {
+    let [_, _, action] = advised(|resource| {
+        resource.suspended = Some("no-data".to_owned());
+        resource.in_sync = vec!["kvm-a".to_owned(), "kvm-b".to_owned()];
+        resource.volumes[0].disk = Some(DiskState::Failed);
+        resource.peers[0].connection = ConnectionState::Connecting;
+        resource.peers[0].volumes[0].disk = DiskState::DUnknown;
+    });
+    assert!(action.contains("bring back kvm-b"), "{action}");
+    assert!(action.contains("may lose unflushed writes"), "{action}");
+}
+
+#[test]
 fn the_words_of_a_hook_are_shown_with_the_way_past_it() {
     let [id, status, action] =
         advised(|resource| resource.hook_refusal = Some("no licence".to_owned()));
