@@ -38,6 +38,28 @@ fn both_disks_refuse_a_write_and_return_without_a_loss() {
 }
 
 #[test]
+fn disks_that_fail_in_turn_with_all_writes_flushed_cause_no_lossy_view() {
+    require!(can_run());
+    let mut cluster = Setup::default().fault_disks().serving();
+    let mut nbd = cluster.attach(A);
+    cluster.set_disk(B, Some(Fault::Fail));
+    nbd.write(0, &[7; 4096]).unwrap();
+    cluster.wait_in_sync(A, 1);
+    nbd.flush().unwrap();
+    cluster.set_disk(A, Some(Fault::Fail));
+    std::thread::scope(|scope| {
+        scope.spawn(move || nbd.write(4096, &[8; 4096]).is_ok());
+        cluster.wait_field(A, "/volumes/0/disk", "Failed");
+        for node in [A, B] {
+            cluster.set_disk(node, None);
+        }
+    });
+    let status = cluster.wait_both_up_to_date(A);
+    assert_eq!([&status["forced"], &status["lossy"]], [false; 2]);
+    assert_eq!(cluster.kill_and_compare_disks()[..4096], [7; 4096]);
+}
+
+#[test]
 fn a_detach_outlasts_a_restart_and_ends_with_attach() {
     let mut cluster = Setup::default().serving();
     cluster.adm(B, &["detach", RES]).ok();
