@@ -48,7 +48,8 @@ fn disks_that_fail_in_turn_with_all_writes_flushed_cause_no_lossy_view() {
     nbd.flush().unwrap();
     cluster.set_disk(A, Some(Fault::Fail));
     std::thread::scope(|scope| {
-        scope.spawn(move || nbd.write(4096, &[8; 4096]).is_ok());
+        // A refused write alone does not fail the last replica. The record of a new extent does, or the flush.
+        scope.spawn(move || [nbd.write(9 << 20, &[8; 4096]).is_ok(), nbd.flush().is_ok()]);
         cluster.wait_field(A, "/volumes/0/disk", "Failed");
         for node in [A, B] {
             cluster.set_disk(node, None);
