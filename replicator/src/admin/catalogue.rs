@@ -771,7 +771,7 @@ catalogue! {
     Unconfirmed = "E0611", exit::TIMEOUT, [
         "see the result in twinadm status RES, and repeat the command if you still want it",
     ];
-    /// A network path loses packets, or fails again and again.
+    /// A network path loses or delays packets, or fails again and again.
     PathUnreliable = "W0432", exit::DEGRADED, [
         "check the cables, ports, network cards and MTU of that path; the warning ends a minute after the repair",
     ];

@@ -2,7 +2,8 @@
 //!
 //! Consecutive losses form a *gap*, and a long gap is an *outage*. Gaps are counted rather than packets, so a switch that
 //! reboots once is no defect. A full queue drops packets too, but it also delays those that pass. So a gap beside a
-//! delayed echo is put down to congestion, unless far more is lost than TCP causes by filling a link.
+//! delayed echo is put down to congestion, unless far more is lost than TCP causes by filling a link. A host that
+//! is quiet fills no queue: then a delay excuses nothing, and is itself a defect if it is long and lasts.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -26,6 +27,10 @@ const OUTAGES_MIN: usize = 3;
 const DOWN_AFTER: Duration = Duration::from_secs(10);
 /// The delay that shows a full queue. On a long path it must also double the round-trip time.
 const QUEUED: Duration = Duration::from_millis(2);
+/// A path is slow if each echo of [`SLOW_FOR`] has this delay, and takes [`SLOW_FACTOR`] times as long as usual.
+const SLOW_DELAY: Duration = Duration::from_millis(20);
+const SLOW_FACTOR: u32 = 10;
+const SLOW_FOR: Duration = Duration::from_secs(20);
 /// An outage after an echo with this delay is the overflow of a queue, such as the socket of a stalled daemon.
 const BACKLOGGED: Duration = Duration::from_millis(250);
 /// More loss than this, in percent, is a defect even in congestion.
@@ -47,6 +52,7 @@ pub(super) struct History {
     /// The least round-trip time of small and of large probes, and when it was measured.
     baselines: [Option<(Duration, Instant)>; 2],
     newest_echo: Option<Echo>,
+    slow_since: Option<Instant>,
     suspect_until: Instant,
     /// The newest defect, and its last sign.
     defect: Option<(Defect, Instant)>,
@@ -72,12 +78,8 @@ struct Echo {
     round_trip: Duration,
     /// The part of it that was spent in queues.
     delay: Duration,
-}
-
-impl Echo {
-    fn was_queued(self) -> bool {
-        self.delay >= QUEUED.max(self.round_trip / 2)
-    }
+    /// It has met a full queue, which this host may have filled.
+    is_congested: bool,
 }
 
 /// The losses since the newest echo.
@@ -102,7 +104,7 @@ impl History {
 
     /// Ignores all losses between the newest echo and the next one.
     pub(super) fn restart(&mut self) {
-        (self.gap, self.newest_echo) = (Gap::None, None);
+        (self.gap, self.newest_echo, self.slow_since) = (Gap::None, None, None);
     }
 
     pub(super) fn note_loss(&mut self, sent: Instant, is_large: bool) {
@@ -135,21 +137,38 @@ impl History {
         }
     }
 
-    pub(super) fn note_echo(&mut self, sent: Instant, is_large: bool, round_trip: Duration) {
+    /// `is_quiet` is called only for a delayed echo.
+    pub(super) fn note_echo(
+        &mut self,
+        sent: Instant,
+        is_large: bool,
+        round_trip: Duration,
+        is_quiet: impl FnOnce() -> bool,
+    ) {
         let baseline = &mut self.baselines[usize::from(is_large)];
         baseline.take_if(|(least, at)| round_trip <= *least || sent.since(*at) >= BASELINE_LIFE);
-        let (least, _) = *baseline.get_or_insert((round_trip, sent));
+        let (usual, _) = *baseline.get_or_insert((round_trip, sent));
+        let delay = round_trip.saturating_sub(usual);
         let echo = Echo {
             round_trip,
-            delay: round_trip.saturating_sub(least),
+            delay,
+            is_congested: delay >= QUEUED.max(round_trip / 2) && !is_quiet(),
         };
+        // Echoes that a stalled node sends all at once show one delay, not a lasting one.
+        if delay < SLOW_DELAY || round_trip < SLOW_FACTOR * usual {
+            self.slow_since = None;
+        } else if !echo.is_congested
+            && sent.since(*self.slow_since.get_or_insert(sent.plus(round_trip))) >= SLOW_FOR
+        {
+            self.condemn(Defect::Slow { round_trip, usual }, sent);
+        }
         let before = self.newest_echo.replace(echo);
         let expired = self
             .samples
             .partition_point(|sample| sent.since(sample.sent) >= WINDOW);
         self.samples.drain(..expired);
         if let Gap::Short(lost) = core::mem::take(&mut self.gap) {
-            let fate = match echo.was_queued() || before.is_some_and(Echo::was_queued) {
+            let fate = match echo.is_congested || before.is_some_and(|echo| echo.is_congested) {
                 true => Fate::LostInCongestion,
                 false => Fate::Lost,
             };

@@ -94,12 +94,14 @@ impl Meter {
     }
 
     /// Returns the path and length of each probe to send now. `len_max` gives the longest datagram of a path.
+    /// `is_quiet` tells whether this host is known to have too little traffic to fill a queue.
     pub fn begin_round(
         &mut self,
         now: Instant,
         len_max: impl Fn(usize) -> u16,
+        is_quiet: impl FnMut() -> bool,
     ) -> Vec<(usize, u16)> {
-        self.settle(now);
+        self.settle(now, is_quiet);
         let is_suspect = self.paths.iter().any(|path| path.history.is_suspect(now));
         self.due = now.plus(if is_suspect {
             SUSPECT_INTERVAL
@@ -185,7 +187,7 @@ impl Meter {
     }
 
     /// Hands the rounds that can get no further echo to the histories.
-    fn settle(&mut self, now: Instant) {
+    fn settle(&mut self, now: Instant, mut is_quiet: impl FnMut() -> bool) {
         let is_over = |round: &Round| {
             round
                 .first_echo
@@ -203,7 +205,9 @@ impl Meter {
                     probe.len > Probe::SMALL_LEN,
                 );
                 match probe.round_trip {
-                    Some(round_trip) => history.note_echo(round.sent, is_large, round_trip),
+                    Some(round_trip) => {
+                        history.note_echo(round.sent, is_large, round_trip, &mut is_quiet)
+                    }
                     None => history.note_loss(round.sent, is_large),
                 }
             }

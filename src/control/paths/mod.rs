@@ -1,4 +1,4 @@
-//! Finds network paths that lose packets, also while no data use them.
+//! Finds network paths that lose or delay packets, also while no data use them.
 //!
 //! A cable that drops a tenth of its packets passes enough heartbeats to look alive, while TCP stalls on it for seconds.
 //! So each host sends small and large datagrams on every path, and the other node echoes them.
@@ -50,6 +50,13 @@ pub enum Defect {
     LargeLoss(Count),
     /// It has had this many outages within [`HOLD_DOWN`].
     Flapping(usize),
+    /// It delays all packets, although this host sends and receives little.
+    Slow {
+        /// The newest round-trip time.
+        round_trip: Duration,
+        /// The least one of the last hours.
+        usual: Duration,
+    },
 }
 
 /// The probes of some time, and how many of them got no echo.

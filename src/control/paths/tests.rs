@@ -36,6 +36,7 @@ struct Rig {
     echo: Probe,
     under_way: Vec<(Instant, Probe)>,
     sent: usize,
+    is_quiet: bool,
 }
 
 impl Rig {
@@ -47,6 +48,7 @@ impl Rig {
             echo: PROBE,
             under_way: Vec::new(),
             sent: 0,
+            is_quiet: true,
         };
         assert_eq!(rig.run(60, healthy), Grade::Good);
         rig
@@ -65,7 +67,7 @@ impl Rig {
             if !self.meter.is_due(now) {
                 continue;
             }
-            for (index, len) in self.meter.begin_round(now, |_| 1472) {
+            for (index, len) in self.meter.begin_round(now, |_| 1472, || self.is_quiet) {
                 self.sent += 1;
                 self.random = self
                     .random
@@ -214,11 +216,43 @@ fn restarts_and_stalls_of_the_other_daemon_are_no_defect() {
 }
 
 #[test]
-fn a_full_queue_excuses_only_moderate_loss() {
-    for (per_mille, grade) in [(50, Grade::Good), (300, Grade::Bad)] {
+fn a_full_queue_excuses_only_moderate_loss_of_a_busy_host() {
+    for (is_quiet, per_mille, grade) in [
+        (false, 50, Grade::Good),
+        (false, 300, Grade::Bad),
+        (true, 50, Grade::Bad),
+    ] {
         let congested = |packet: Packet| (packet.dice >= per_mille).then_some(12);
-        assert_eq!(Rig::new(NodeId::B, 2, 0).run(1800, congested), grade);
+        let mut rig = Rig {
+            is_quiet,
+            ..Rig::new(NodeId::B, 2, 0)
+        };
+        assert_eq!(rig.run(1800, congested), grade);
     }
+}
+
+#[test]
+fn only_a_long_and_lasting_delay_of_a_quiet_host_is_a_defect() {
+    for (is_quiet, millis, seconds, is_slow) in [
+        (true, 50, 25, true),
+        (false, 50, 600, false),
+        (true, 15, 600, false),
+        (true, 50, 15, false),
+    ] {
+        let mut rig = Rig {
+            is_quiet,
+            ..Rig::new(NodeId::B, 2, 0)
+        };
+        rig.run(seconds, |_| Some(millis));
+        let [round_trip, usual] = [millis, 1].map(Duration::from_millis);
+        assert_eq!(
+            rig.quality().defect,
+            is_slow.then_some(Defect::Slow { round_trip, usual })
+        );
+    }
+    let mut rig = Rig::new(NodeId::B, 1, 0);
+    rig.run(40, |packet| Some(40_000 - packet.millis));
+    assert_eq!(rig.run(5, healthy), Grade::Good, "one stall of the peer");
 }
 
 #[test]

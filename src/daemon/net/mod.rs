@@ -14,5 +14,6 @@ pub(crate) mod prober;
 pub(crate) mod request;
 pub(crate) mod route;
 pub(crate) mod security;
+mod traffic;
 pub(crate) mod udp;
 pub(crate) mod wire;

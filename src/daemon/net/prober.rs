@@ -9,6 +9,7 @@ use replicator::types::{Instant, NodeId};
 use twinblk_control::paths::{Grade, Meter, Probe, Quality};
 use twinblk_host::identity::sealing::{Seals, TAG_LEN};
 
+use super::traffic::Traffic;
 use super::udp::{Carrier, DATAGRAM_LEN_MAX, Port};
 
 const _: () = assert!(Probe::ENCODED_LEN + TAG_LEN == Probe::SMALL_LEN as usize);
@@ -51,6 +52,7 @@ pub(crate) struct Prober {
     /// Empty on the arbitrator.
     meters: Vec<(NodeId, Meter)>,
     spares: [SpareTimer; 3],
+    traffic: Traffic,
     refresh_at: Instant,
     echoes_left: u8,
 }
@@ -95,6 +97,7 @@ impl Prober {
                 .map(|other| (other, Meter::new(other, carrier.paths(other).len())))
                 .collect(),
             spares: Default::default(),
+            traffic: Traffic::default(),
             refresh_at: now,
             echoes_left: ECHOES_MAX,
         }
@@ -199,7 +202,9 @@ impl Prober {
                 carrier.open_spares(*other);
             }
             let paths = carrier.paths(*other);
-            for (index, len) in meter.begin_round(now, |index| paths[index].len_max) {
+            // The arbitrator may lie behind a site's uplink, whose queue others fill.
+            let is_quiet = || other.is_data() && self.traffic.is_quiet(now);
+            for (index, len) in meter.begin_round(now, |index| paths[index].len_max, is_quiet) {
                 let probe = Probe {
                     is_echo: false,
                     is_unanswered,

@@ -82,12 +82,17 @@ impl Path<'_> {
             Some(Defect::Flapping(outages)) => {
                 format!("has failed {outages} times within {minutes} minutes")
             }
+            Some(Defect::Slow { round_trip, usual }) => format!(
+                "takes {} ms for a round trip, instead of {:.1} ms",
+                round_trip.as_millis(),
+                usual.as_secs_f64() * 1e3
+            ),
             // A dead path to the peer is a problem of each resource.
             None if quality.is_down && is_heard && !self.node.is_data() => {
                 "loses all packets".to_owned()
             }
             None if self.has_better && self.node.is_data() && !quality.is_down => {
-                let note = problem("has lost packets lately").why(detour);
+                let note = problem("has lost or delayed packets lately").why(detour);
                 return Some(Problem {
                     severity: Severity::Note,
                     next: Vec::new(),

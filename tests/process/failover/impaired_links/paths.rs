@@ -1,9 +1,12 @@
 //! Paths between hosts of their own that lose packets, lead through a router, or have a stale NAT entry.
 
 use std::fs;
+use std::time::Duration;
 
+use testkit::clock::pause;
 use testkit::cluster::command_behind;
 use testkit::network::Net;
+use testkit::parallel::Workers;
 
 use super::{PROBED_WITHIN, uses};
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, Setup};
@@ -54,6 +57,35 @@ fn loss_in_one_direction_is_reported_by_both_hosts_and_avoided() {
     cluster.wait_status_within(PROBED_WITHIN, A, "it uses the LAN", uses(1));
     cluster.attach(A).write(0, &[7; 4096]).unwrap();
     cluster.wait_both_up_to_date(A);
+}
+
+#[test]
+fn foreign_traffic_that_delays_a_path_is_reported_by_both_hosts_and_avoided() {
+    let Some(mut cluster) = prepared() else {
+        return;
+    };
+    cluster.bring_up().unwrap();
+    cluster.wait_status(A, "it uses the backplane", uses(0));
+    for node in [A, B] {
+        wait_for("the usual round trips are known", PATIENCE, || {
+            let status = cluster.ask_status_of_all(node)?;
+            let paths = status["paths"].as_array()?;
+            let is_known = |path: &serde_json::Value| path["round_trip_seconds"].is_number();
+            (!paths.is_empty() && paths.iter().all(is_known)).then_some(())
+        });
+    }
+    let port = cluster.change_network(|network| network.congest(Net::Backplane, B));
+    let port = std::sync::Arc::new(port.unwrap());
+    let _traffic = Workers::start(1, move |_, continues| {
+        while continues() {
+            port.fill();
+            pause(Duration::from_millis(20));
+        }
+    });
+    for node in [A, B] {
+        cluster.wait_problem(node, "W0432", "ms for a round trip, instead of");
+    }
+    cluster.wait_status_within(PROBED_WITHIN, A, "it uses the LAN", uses(1));
 }
 
 /// Its address resembles those of the backplane, and the route to it appears while the daemons run.

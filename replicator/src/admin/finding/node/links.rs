@@ -49,7 +49,8 @@ pub(crate) fn to(node: &str, cluster: &ClusterStatus, other: &NodeStatus) -> Opt
     let what = format!("{to} answers by UDP, but {from} cannot connect to it by TCP ({error})");
     let finding = Finding::new(node, Code::TcpBlocked, what).advise([advice!(
         "allow TCP as well as UDP to that address, in the firewalls of {from}, of {to} and between them; if it is \
-         allowed, check that the hosts and switches have the same MTU, and that {to} is not overloaded"
+         allowed, check that the hosts and switches have the same MTU, and that neither {to} nor the network \
+         is overloaded"
     )]);
     Some(match is_arbitrator {
         true => finding
