@@ -22,18 +22,11 @@ fn both_disks_refuse_a_write_and_return_without_a_loss() {
             cluster.set_disk(node, None);
         }
     });
-    let healed = cluster.wait_status(A, "a later view has both copies", |status| {
+    cluster.wait_status(A, "a later view has both copies", |status| {
         status["view"] != view && status["in_sync"].as_array().map(Vec::len) == Some(2)
     });
-    let primary = if healed["view_primary"] == "kvm-a" {
-        A
-    } else {
-        B
-    };
-    let status = cluster.wait_both_up_to_date(primary);
-    assert_eq!(status["forced"], false);
-    // Known limit: if kvm-b fails while kvm-a leaves the view, it may take over in a needlessly lossy view.
-    assert!(primary == B || status["lossy"] == false, "{status}");
+    let status = cluster.wait_both_up_to_date(A);
+    assert_eq!([&status["forced"], &status["lossy"]], [false; 2]);
     assert_eq!(cluster.kill_and_compare_disks()[..4096], [7; 4096]);
 }
 

@@ -169,7 +169,11 @@ impl Engine {
     /// Notes whether a disk that goes out of use keeps every acknowledged write, if it `had_all` of them (D1).
     fn judge_cache(&mut self, had_all: bool, cache: Option<Cache>, out: &mut Outbox) {
         let disk = &mut self.disk;
-        let is_empty = disk.shared_flush.is_clean(&disk.ops);
+        let is_empty = match self.authority.is_active() {
+            true => disk.shared_flush.is_clean(&disk.ops),
+            // The session ends, so a write that is under way is never acknowledged.
+            false => disk.shared_flush.is_flushed(),
+        };
         let cache = is_empty
             .then_some(Cache::Empty)
             .or(cache)

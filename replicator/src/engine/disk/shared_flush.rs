@@ -52,9 +52,14 @@ impl SharedFlush {
         self.cache = Cache::Dirty;
     }
 
+    /// Whether every plain write that has ended is flushed.
+    pub(super) fn is_flushed(&self) -> bool {
+        self.cache == Cache::Clean
+    }
+
     /// Whether every plain write has ended and is flushed.
     pub(super) fn is_clean(&self, ops: &PendingOps) -> bool {
-        self.cache == Cache::Clean && ops.keys_of(DiskOp::writes_plainly).next().is_none()
+        self.is_flushed() && ops.keys_of(DiskOp::writes_plainly).next().is_none()
     }
 
     pub(super) fn is(&self, op: Key) -> bool {

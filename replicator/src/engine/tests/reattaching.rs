@@ -115,6 +115,31 @@ fn a_disk_that_was_given_up_for_a_dead_one_returns_without_a_loss() {
 }
 
 #[test]
+fn a_write_under_way_is_no_loss_to_a_secondary_that_fails_while_its_primary_leaves() {
+    for was_flushed in [true, false] {
+        let mut pair = Pair::in_sync();
+        pair.written(A, 1, 1);
+        if was_flushed {
+            pair.flushed(A);
+        }
+        pair.hold_disk(A, true);
+        pair.hold_disk(B, true);
+        let write = pair.write(A, 1, 2);
+        refuse(&mut pair, DiskError::Io);
+        pair.state(B).meta_failing = true;
+        pair.release_disk(A);
+        assert_eq!(pair.snapshot(B).disk, DiskState::Failed);
+        pair.state(B).meta_failing = false;
+        pair.release_disk(B);
+        assert!(pair.answer(write).is_none());
+        pair.detach(B);
+        pair.attach(B);
+        let facts = pair.facts(B).unwrap();
+        assert_eq!((facts.eligible, facts.lost_volatile), (true, !was_flushed));
+    }
+}
+
+#[test]
 fn a_truncated_replica_stays_failed() {
     let mut pair = stranded(&[DiskError::Short]);
     pair.detach(A);
