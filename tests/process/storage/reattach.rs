@@ -1,7 +1,8 @@
 //! Disks that work again are used again without a command, unless a command has detached them.
 
-use crate::support::cluster::{A, B, RES, Setup};
+use crate::support::cluster::{A, B, PATIENCE, RES, Setup};
 use crate::support::fault_disks::{Fault, can_run};
+use crate::support::programs::wait_until;
 
 #[test]
 fn both_disks_refuse_a_write_and_return_without_a_loss() {
@@ -50,6 +51,34 @@ fn disks_that_fail_in_turn_with_all_writes_flushed_cause_no_lossy_view() {
     });
     let status = cluster.wait_both_up_to_date(A);
     assert_eq!([&status["forced"], &status["lossy"]], [false; 2]);
+    assert_eq!(cluster.kill_and_compare_disks()[..4096], [7; 4096]);
+}
+
+#[test]
+fn attach_gives_up_no_unflushed_write_that_an_absent_peer_has() {
+    require!(can_run());
+    let mut cluster = Setup::default().fault_disks().serving();
+    let mut nbd = cluster.attach(A);
+    nbd.write(0, &[7; 4096]).unwrap();
+    // The peer can neither prepare a Leave, nor be removed once this disk has failed.
+    cluster.set_disk(B, Some(Fault::Freeze));
+    cluster.set_disk(A, Some(Fault::Fail));
+    std::thread::spawn(move || nbd.write(4096, &[8; 4096]).is_ok());
+    cluster.wait_field(A, "/volumes/0/disk", "Failed");
+    cluster.pause(B, true);
+    cluster.set_disk(A, None);
+    wait_until("the peer is lost", PATIENCE, || {
+        cluster
+            .typed_status(A, None)
+            .is_some_and(|status| status.cluster.voters_seen == 2)
+    });
+    assert_contains!(
+        cluster.adm(A, &["attach", RES]).exits(4),
+        "unflushed writes that kvm-b still has"
+    );
+    cluster.set_disk(B, None);
+    cluster.pause(B, false);
+    assert_eq!(cluster.wait_both_up_to_date(A)["lossy"], false);
     assert_eq!(cluster.kill_and_compare_disks()[..4096], [7; 4096]);
 }
 
