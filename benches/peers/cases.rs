@@ -16,6 +16,11 @@ pub(crate) enum Server {
     Plaintext,
     /// twinblk with `compression = "lz4"`.
     Compressing,
+    /// twinblk with another protocol than its default, C.
+    ProtocolA,
+    ProtocolB,
+    /// twinblk with `integrity = "crc32c"`.
+    Checksums,
     /// QEMU's write-blocking mirror.
     Mirror,
     /// The kernel's DRBD, in an emulated host.
@@ -26,7 +31,10 @@ pub(crate) enum Server {
 
 impl Server {
     pub(crate) fn is_twinblk(self) -> bool {
-        matches!(self, Self::Twinblk | Self::Plaintext | Self::Compressing)
+        !matches!(
+            self,
+            Self::Local | Self::Mirror | Self::Drbd | Self::DrbdCrc
+        )
     }
 }
 
@@ -53,6 +61,9 @@ impl fmt::Display for Route {
             Server::Twinblk => "twinblk",
             Server::Plaintext => "twinblk without TLS",
             Server::Compressing => "twinblk with LZ4",
+            Server::ProtocolA => "twinblk with protocol A",
+            Server::ProtocolB => "twinblk with protocol B",
+            Server::Checksums => "twinblk with checksums",
             Server::Mirror => "mirror",
         };
         let client = match self.1 {
@@ -64,21 +75,22 @@ impl fmt::Display for Route {
     }
 }
 
-const LOCAL: Route = Route(Server::Local, Client::Qemu);
+pub(crate) const LOCAL: Route = Route(Server::Local, Client::Qemu);
 pub(crate) const VHOST: Route = Route(Server::Twinblk, Client::Vhost);
-const MIRROR_VHOST: Route = Route(Server::Mirror, Client::Vhost);
+pub(crate) const MIRROR_VHOST: Route = Route(Server::Mirror, Client::Vhost);
 pub(crate) const QEMU: Route = Route(Server::Twinblk, Client::Qemu);
-const MIRROR_QEMU: Route = Route(Server::Mirror, Client::Qemu);
+pub(crate) const MIRROR_QEMU: Route = Route(Server::Mirror, Client::Qemu);
 pub(crate) const LEAN: Route = Route(Server::Twinblk, Client::Lean);
 pub(crate) const MIRROR_LEAN: Route = Route(Server::Mirror, Client::Lean);
 pub(crate) const DRBD: Route = Route(Server::Drbd, Client::Qemu);
 pub(crate) const DRBD_CRC: Route = Route(Server::DrbdCrc, Client::Qemu);
+const CHECKSUMS: Route = Route(Server::Checksums, Client::Vhost);
 const PLAINTEXT: Route = Route(Server::Plaintext, Client::Lean);
 
 /// The columns of the table of rates.
 #[rustfmt::skip]
-pub(crate) const ROUTES: [Route; 10] = [LOCAL, VHOST, MIRROR_VHOST, QEMU, MIRROR_QEMU, LEAN, MIRROR_LEAN, PLAINTEXT, DRBD, DRBD_CRC];
-const USUAL: &[Route] = ROUTES.split_at(7).0;
+pub(crate) const ROUTES: [Route; 11] = [LOCAL, VHOST, MIRROR_VHOST, QEMU, MIRROR_QEMU, LEAN, MIRROR_LEAN, CHECKSUMS, PLAINTEXT, DRBD, DRBD_CRC];
+const USUAL: &[Route] = ROUTES.split_at(8).0;
 const BOTH: &[Route] = &[VHOST, MIRROR_VHOST, LEAN, MIRROR_LEAN];
 const NBD: &[Route] = &[LEAN, MIRROR_LEAN];
 
@@ -179,7 +191,7 @@ pub(crate) const CASES: [Case; 20] = [
     case("flush", Memory, "write and flush", COMMIT, USUAL),
     case("write-32", Memory, "4 KiB writes, depth 32", MANY, USUAL),
     case("scattered", Memory, "4 KiB writes over 32 GiB, depth 32", MANY.everywhere(), BOTH),
-    case("large", Memory, "1 MiB writes, depth 4", LARGE, &[VHOST, MIRROR_VHOST, LEAN, MIRROR_LEAN, PLAINTEXT]),
+    case("large", Memory, "1 MiB writes, depth 4", LARGE, &[VHOST, MIRROR_VHOST, LEAN, MIRROR_LEAN, CHECKSUMS, PLAINTEXT]),
     case("quiet", Memory, "a commit every 2 ms", QUIET, &[LEAN]).with(Setting::Alone),
     case("neighbour", Memory, "a commit every 2 ms beside a stream", QUIET, &[LEAN]).with(Setting::Neighbour),
 ];
@@ -223,6 +235,13 @@ pub(crate) const fn compare(name: &'static str, title: &'static str, a: Route, b
     }
 }
 
+const fn checksums(case: &'static str) -> Target {
+    Target {
+        name: "checksums",
+        ..compare(case, "checksums ÷ none", CHECKSUMS, VHOST)
+    }
+}
+
 const fn neighbour(name: &'static str, alone: &'static str) -> Target {
     Target {
         name,
@@ -233,7 +252,7 @@ const fn neighbour(name: &'static str, alone: &'static str) -> Target {
 }
 
 #[rustfmt::skip]
-pub(crate) const TARGETS: [Target; 15] = [
+pub(crate) const TARGETS: [Target; 18] = [
     nbd("disk-paced"),
     nbd("disk-cold"),
     nbd("disk-scattered"),
@@ -248,5 +267,8 @@ pub(crate) const TARGETS: [Target; 15] = [
     nbd("scattered"),
     Target { name: "read-32", title: "vhost-user ÷ local disk", cells: [("read-32", VHOST), ("read-32", LOCAL)], bound: Bound::AtLeast(0.8) },
     Target { name: "tls", title: "TLS ÷ none", cells: [("large", LEAN), ("large", PLAINTEXT)], bound: Bound::Open },
+    checksums("flush"),
+    checksums("write-32"),
+    checksums("read-32"),
     neighbour("neighbour", "quiet"),
 ];

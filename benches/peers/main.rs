@@ -6,7 +6,7 @@
 //!                   ─▶ compare every disk with what was written ─▶ memory ─▶ resyncs ─▶ idle ─▶ report
 //! ```
 //!
-//! With `--link` it measures the cases of [`link`] instead.
+//! With `--link` it measures the cases of [`link`] instead, and with `--guest` those of [`link::linux`].
 //!
 //! Absolute rates on one machine mean little. All systems run at the same time and take turns seconds apart, so
 //! disturbances affect them alike, and the ratios within a pass mean more.
@@ -56,6 +56,9 @@ use systems::{RESIDENT, System};
 const VOLUME_SIZE: u64 = 32 << 30;
 
 fn main() -> Result<()> {
+    if let Some(result) = link::linux::probe::run() {
+        return result;
+    }
     let options = options::read()?;
     if let Some(sockets) = &options.drbd_sockets {
         print!("{}", drbd::compare(sockets, &options)?);
@@ -67,6 +70,7 @@ fn main() -> Result<()> {
     let busy = machine::busy_percent(Duration::from_millis(200));
     let report = match options.link_rates.is_empty() {
         true => measure_all(&options).map(|results| report::of(&results, busy, &options)),
+        false if options.guest => link::linux::measure_all(busy, &options),
         false => link::measure_all(busy, &options),
     };
     // After a failure, the daemons' logs may explain it.
@@ -81,7 +85,8 @@ fn main() -> Result<()> {
     print!("{}", report.markdown);
     if let Some(dir) = &options.reports {
         std::fs::create_dir_all(dir)?;
-        for (extension, text) in [("md", &report.markdown), ("svg", &report.svg)] {
+        let files = [("md", &report.markdown), ("svg", &report.svg)];
+        for (extension, text) in files.into_iter().filter(|file| !file.1.is_empty()) {
             let path = dir.join(report.name).with_extension(extension);
             std::fs::write(&path, text)?;
             eprintln!("written: {}", path.display());
@@ -157,7 +162,7 @@ fn start(key: (Medium, Server, usize), all: &[Series], options: &Options) -> Res
         Server::Local => return qemu::local(&storage),
         Server::Mirror => qemu::mirror(&storage, None)?,
         Server::Drbd | Server::DrbdCrc => bail!("DRBD needs `cargo xtask bench drbd`"),
-        Server::Twinblk | Server::Plaintext | Server::Compressing => {
+        _ => {
             let settings = twinblk::Settings {
                 vhost_user: own().any(|it| it.route.1 == Client::Vhost),
                 server,

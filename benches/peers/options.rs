@@ -14,13 +14,25 @@ use crate::{idle, link, memory, resync};
 const SEPARATE: [&str; 3] = [memory::CASE, resync::CASE, idle::CASE];
 
 /// A run of everything, or of all targets, also writes benchmarks.md and benchmarks.svg to target/reports; with --link
-/// they are link.md and link.svg.
+/// they are link.md and link.svg, and with --guest it is guest.md.
 #[derive(clap::Parser)]
-#[command(bin_name = "cargo xtask bench peers", after_help = format!("Cases: {}\nCases with --link: {}", cases(false).join(" "), cases(true).join(" ")))]
+#[command(bin_name = "cargo xtask bench peers", after_help = format!("Cases: {}\nCases with --link: {}\nCases with --guest: {}", cases(false, false).join(" "), cases(true, false).join(" "), cases(true, true).join(" ")))]
 pub(crate) struct Options {
     /// Measure on a shaped link, not on loopback: in Gbit/s, such as 1,2.5,10. Needs root
     #[arg(long = "link", value_name = "RATES", value_delimiter = ',', value_parser = link_rate)]
     pub(crate) link_rates: Vec<u64>,
+    /// Add this to the link's round trip, in ms
+    #[arg(long, value_name = "MS", default_value = "0", value_parser = round_trip, requires = "link_rates")]
+    pub(crate) round_trip: Duration,
+    /// Measure in an emulated Linux guest. Needs libvirt, busybox-static and e2fsprogs
+    #[arg(long, requires = "link_rates", conflicts_with = "files")]
+    pub(crate) guest: bool,
+    /// The guest's processors
+    #[arg(long, default_value_t = 1, requires = "guest")]
+    pub(crate) vcpus: u8,
+    /// The guest's kernel: a directory in which one of Debian's is unpacked
+    #[arg(long, value_parser = flags::directory, requires = "guest")]
+    pub(crate) kernel: Option<PathBuf>,
     /// The files whose bytes the link's case rootfs writes
     #[arg(long, default_value = "/usr")]
     pub(crate) rootfs: PathBuf,
@@ -78,6 +90,14 @@ impl Options {
             .iter()
             .map(|it| it.file_name().unwrap_or_default());
         Vec::from_iter(names.map(|it| it.to_string_lossy().into_owned()))
+    }
+
+    pub(crate) fn link_name(&self, mbit: u64) -> String {
+        let rate = format!("{} Gbit/s", mbit as f64 / 1e3);
+        match self.round_trip {
+            Duration::ZERO => rate,
+            time => format!("{rate} with a round trip of {time:?}"),
+        }
     }
 
     /// The directory of this run on a medium.
@@ -142,9 +162,15 @@ fn link_rate(gbit: &str) -> Result<u64> {
     Ok(mbit.context("a rate is from 0.01 to 100 Gbit/s")? as u64)
 }
 
+fn round_trip(ms: &str) -> Result<Duration> {
+    let ms = ms.parse().ok().filter(|ms| (0.0..=200.0).contains(ms));
+    let ms: f64 = ms.context("a round trip is from 0 to 200 ms")?;
+    Ok(Duration::from_secs_f64(ms / 1e3))
+}
+
 pub(crate) fn read() -> Result<Options> {
     let mut options: Options = flags::parse();
-    let known = cases(!options.link_rates.is_empty());
+    let known = cases(!options.link_rates.is_empty(), options.guest);
     for name in &options.cases {
         if !known.contains(&name.as_str()) {
             bail!("there is no {name}; there are: {}", known.join(" "));
@@ -158,8 +184,9 @@ pub(crate) fn read() -> Result<Options> {
     Ok(options)
 }
 
-fn cases(is_link: bool) -> Vec<&'static str> {
+fn cases(is_link: bool, is_guest: bool) -> Vec<&'static str> {
     match is_link {
+        true if is_guest => link::linux::CASES.map(|case| case.0).into(),
         true => link::CASES.map(|case| case.name).into(),
         false => CASES.iter().map(|case| case.name).chain(SEPARATE).collect(),
     }
@@ -167,5 +194,7 @@ fn cases(is_link: bool) -> Vec<&'static str> {
 
 fn targets() -> Vec<&'static str> {
     let names = TARGETS.iter().map(|target| target.name);
-    names.chain([memory::CASE, "all"]).collect()
+    let mut names = Vec::from_iter(names.chain([memory::CASE, "all"]));
+    names.dedup();
+    names
 }

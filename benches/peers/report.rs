@@ -276,11 +276,15 @@ pub(crate) fn conditions(busy: u64, options: &Options) -> String {
     let qemu = Command::new("qemu-img").arg("--version").output();
     let qemu = qemu.map_or(String::new(), |output| Ran::of(&output).stdout);
     let loops = (!options.files).then_some("loop devices over ");
+    let check = match options.guest {
+        true => "the replicas were compared, and checked by e2fsck",
+        false => "every disk was compared with what was written",
+    };
     let warning = (busy > BUSY_MAX).then_some(" **These figures are not reliable.**");
     format!(
         "\n## Conditions\n\n{}, QEMU {}. The disks in memory are {}files in {}. Figures are medians of {} passes of at \
-         least {} s, each in a new order, with the quartiles in brackets. Afterwards every disk was compared with what \
-         was written. Other programs used {busy} % of the machine.{}\n",
+         least {} s, each in a new order, with the quartiles in brackets. Afterwards {check}. \
+         Other programs used {busy} % of the machine.{}\n",
         describe(),
         qemu.split_whitespace().nth(2).unwrap_or("–"),
         loops.unwrap_or_default(),

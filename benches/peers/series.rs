@@ -33,7 +33,8 @@ impl<C, S> Series<C, S> {
         for &route in routes {
             let builds = match route.0 {
                 _ if !options.has_cell((name, route)) => 0,
-                Server::Twinblk | Server::Plaintext => options.builds.len().max(1),
+                Server::Compressing => 1,
+                server if server.is_twinblk() => options.builds.len().max(1),
                 _ => 1,
             };
             all.extend((0..builds).map(|build| Self {

@@ -10,9 +10,9 @@ use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
 use testkit::cluster::Cluster;
 
-use crate::cases::{Client, LARGE};
+use crate::cases::{Client, LARGE, ONE};
 use crate::ledger::Ledger;
-use crate::load::{self, BLOCK, Load, Queue, Run, WORKING_SET};
+use crate::load::{self, BLOCK, Load, Queue, Request, Run, WORKING_SET};
 use crate::nbd::NbdQueue;
 use crate::replicas::Replicas;
 use crate::vhost::VhostQueue;
@@ -93,6 +93,12 @@ impl System {
     pub(crate) fn fill(&mut self, span: usize) -> Result<()> {
         let mut queue = self.connect(Client::Lean, LARGE)?;
         fill(&mut *queue, span, &mut self.ledger)
+    }
+
+    pub(crate) fn flush(&self) -> Result<()> {
+        let mut queue = self.connect(Client::Lean, ONE)?;
+        queue.push(0, Request::Flush)?;
+        queue.submit_and_wait(&mut Vec::new())
     }
 
     pub(crate) fn check(&self) -> Result<()> {

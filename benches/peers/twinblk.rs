@@ -50,6 +50,8 @@ pub(crate) fn start(storages: &[&Storage], settings: Settings<'_>) -> Result<Vec
     let (tls, net) = match settings.server {
         Server::Plaintext => ("off", ""),
         Server::Compressing => ("required", "compression = \"lz4\"\n"),
+        Server::ProtocolA => ("required", "protocol = \"A\"\n"),
+        Server::ProtocolB => ("required", "protocol = \"B\"\n"),
         _ => ("required", ""),
     };
     let mut cluster = Cluster::prepare(&cluster::Setup {
@@ -122,10 +124,14 @@ fn create(
         true => "vhost-user = true\n",
         false => "",
     };
+    let volume = match settings.server {
+        Server::Checksums => "integrity = \"crc32c\"\n",
+        _ => "",
+    };
     let configure = |disks: &[PathBuf]| {
         let disks = [A, B].map(|node| disks[node].clone());
         let file = format!("resources.d/{name}.toml");
-        let table = resource_table(name, lines, "", &disks, &metas);
+        let table = resource_table(name, lines, volume, &disks, &metas);
         std::fs::write(cluster.config_dir(A).join(file), table)
     };
     // `create-md` sees that a sparse file is empty, but not that a loop device is. The first sync would fill memory.

@@ -244,6 +244,7 @@ const BINCODE: &[&str] = &["replicator/src/protocol/hello.rs"];
 
 /// The only files with `unsafe` code.
 const UNSAFE: &[&str] = &[
+    "benches/peers/link/delay.rs",
     "benches/runtime.rs",
     "replicator/src/io/ring.rs",
     "replicator/src/io/sys.rs",

@@ -25,6 +25,8 @@ pub(crate) enum Work {
     Commits {
         stream_mib: usize,
     },
+    /// Single writes of 4 KiB, which take the place of commits.
+    Writes,
     /// One commit of a guest that has only been streaming.
     FirstCommit,
     BesideNeighbour,
@@ -56,11 +58,16 @@ const fn case(
 }
 
 const LZ4: Route = Route(Server::Compressing, Client::Lean);
+const PROTOCOLS: &[Route] = &[
+    Route(Server::ProtocolA, Client::Vhost),
+    Route(Server::ProtocolB, Client::Vhost),
+    VHOST,
+];
 const BOTH: &[Route] = &[LEAN, MIRROR_LEAN];
 const ALL: &[Route] = &[LEAN, QEMU, VHOST, MIRROR_LEAN];
 
 #[rustfmt::skip]
-pub(crate) const CASES: [Case; 12] = [
+pub(crate) const CASES: [Case; 15] = [
     case("large", "random bytes", Work::Stream, BOTH),
     case("resync", "random bytes", Work::Resync, &[LEAN]),
     case("random", "random bytes", Work::Image(Content::Random), &[LZ4]),
@@ -73,4 +80,7 @@ pub(crate) const CASES: [Case; 12] = [
     case("neighbour", "beside another guest's stream", Work::BesideNeighbour, BOTH),
     case("own-resync", "beside its own resync", Work::BesideResync(Whose::Own), &[LEAN]),
     case("other-resync", "beside another guest's resync", Work::BesideResync(Whose::Neighbour), &[LEAN]),
+    case("protocols-write", "alone, without the flush", Work::Writes, PROTOCOLS),
+    case("protocols-commit", "alone", Work::Commits { stream_mib: 0 }, PROTOCOLS),
+    case("protocols-stream", "beside its own stream of 4 MiB", Work::Commits { stream_mib: 4 }, PROTOCOLS),
 ];

@@ -12,10 +12,14 @@
 //! | [`guest`] | a stream and commits on one queue |
 //! | [`resync`] | follows a resync by what arrives on the second disk |
 //! | [`sampling`] | one measurement |
+//! | [`delay`] | a cable with a round trip |
+//! | [`linux`] | a real guest, with cases of its own |
 //! | [`report`] | tables and the plot |
 
 mod cases;
+mod delay;
 mod guest;
+pub(crate) mod linux;
 mod report;
 mod resync;
 mod sampling;
@@ -25,16 +29,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use testkit::network::Cable;
 
 pub(crate) use self::cases::CASES;
 use self::cases::{Content, Work};
 use self::report::{Link, Series};
 use self::sampling::Bench;
 use self::site::Site;
+use crate::cases::Server;
 use crate::options::Options;
 use crate::report::Report;
 use crate::series::take_turns;
+use crate::systems::System;
 
 /// Bounds of a volume's size in MiB. It must hold more than a stream has in flight, and all volumes are in memory.
 const VOLUME_MIB_MIN: usize = 48;
@@ -68,7 +73,8 @@ fn measure_link(mbit: u64, options: &Options) -> Result<Link> {
         rootfs = sample.with_context(|| options.rootfs.display().to_string())?;
     }
     let bench = Bench { time, rootfs };
-    let cable = Cable::new().context("making network namespaces, which needs root, ip and tc")?;
+    let cable = delay::cable(options.round_trip)
+        .context("making network namespaces, which needs root, ip and tc")?;
     let mut sites = BTreeMap::new();
     for key in BTreeSet::from_iter(all.iter().map(Series::site)) {
         let name = format!("{mbit}-{:?}-{}", key.0, key.1);
@@ -79,6 +85,12 @@ fn measure_link(mbit: u64, options: &Options) -> Result<Link> {
     take_turns(&mut all, options, |series| {
         let site = sites.get_mut(&series.site()).context("no such system")?;
         let sample = bench.sample(site, series.case.work, series.route.1)?;
+        if matches!(series.route.0, Server::ProtocolA | Server::ProtocolB) {
+            // Acknowledged writes may still be on their way, and would disturb the next measurement.
+            site.volumes[..site::IMAGE]
+                .iter()
+                .try_for_each(System::flush)?;
+        }
         if !sample.commit_ms.is_empty() {
             site.flushed = Instant::now();
         }
@@ -86,7 +98,7 @@ fn measure_link(mbit: u64, options: &Options) -> Result<Link> {
     })?;
     sites.values().try_for_each(Site::check)?;
     Ok(Link {
-        name: format!("{} Gbit/s", mbit as f64 / 1e3),
+        name: options.link_name(mbit),
         mbit,
         volume_mib,
         series: all,

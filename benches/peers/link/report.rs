@@ -133,7 +133,11 @@ impl Link {
 
     fn panels(&self) -> [Panel; 2] {
         // Zeroes hardly need the link, and their bars would dwarf the others.
-        let is_shown = |it: &&Series| it.build == 0 && it.case.work != Work::Image(Content::Zeroes);
+        let is_shown = |it: &&Series| {
+            it.build == 0
+                && !it.name.starts_with("protocols")
+                && it.case.work != Work::Image(Content::Zeroes)
+        };
         let mut shares = Vec::new();
         for (what, rate) in RATES {
             for series in self.with_commits(false).filter(is_shown) {
@@ -176,8 +180,8 @@ pub(super) fn of(links: &[Link], busy: u64, options: &Options) -> Report {
         .iter()
         .flat_map(|it| [it.throughput(&builds), it.commits(&builds)]);
     let markdown = format!(
-        "# Benchmarks on a link\n{}{}\nThe hosts are network namespaces, joined by veth and shaped by tbf, with CUBIC \
-         and no added delay. twinblk uses TLS, and the mirror does not. The root filesystem is a sample of {}.\n",
+        "# Benchmarks on a link\n{}{}\nThe hosts are network namespaces, and their link is shaped by tbf, with CUBIC. \
+         twinblk uses TLS, and the mirror does not. The root filesystem is a sample of {}.\n",
         String::from_iter(tables),
         conditions(busy, options),
         options.rootfs.display(),

@@ -13,8 +13,8 @@ use super::guest::{self, Guest};
 use super::report::Sample;
 use super::resync;
 use super::site::{IMAGE, NEIGHBOUR, OWN, Site};
-use crate::cases::{Client, LARGE};
-use crate::load::BLOCK;
+use crate::cases::{Client, LARGE, ONE};
+use crate::load::{self, BLOCK, Load};
 use crate::qemu;
 use crate::replicas::spoil;
 use crate::series::beside;
@@ -55,6 +55,15 @@ impl Bench {
             Work::Commits { stream_mib } => {
                 let guest = guest(stream_mib, COMMITTER.commits_after);
                 Ok(measure(own, client, guest, self.time)?.0)
+            }
+            Work::Writes => {
+                let (span, pause) = (own.ledger.blocks(), guest::COMMIT_PAUSE);
+                let run = own.run(client, Load { span, pause, ..ONE }, load::during(self.time))?;
+                let latencies = run.latencies.iter().map(|time| time.as_secs_f64() * 1e3);
+                Ok(Sample {
+                    commit_ms: latencies.collect(),
+                    ..Sample::default()
+                })
             }
             Work::FirstCommit => {
                 std::thread::sleep(QUIET_TIME.saturating_sub(site.flushed.elapsed()));

@@ -228,7 +228,8 @@ const RIGS: &[Verb] = &[
 const BENCHMARKS: &[Verb] = &[
     Verb {
         name: "peers",
-        synopsis: "[--link RATES] [--target NAMES] [--case NAMES] [--client NAME] [--no-peers] [--programs DIR] \
+        synopsis: "[--link RATES] [--round-trip MS] [--guest] [--vcpus N] [--kernel DIR] \
+            [--target NAMES] [--case NAMES] [--client NAME] [--no-peers] [--programs DIR] \
             [--against DIR] [--passes N] [--seconds N] [--dir DIR] [--disk-dir DIR] [--rootfs DIR] [--files] \
             [--seed S] [--keep] [--drbd-sockets DIR] [-- WORD...]",
         summary: "twinblk beside a local disk and QEMU's mirror; writes target/reports",

@@ -47,10 +47,13 @@ pub(crate) fn bench(name: &str, arguments: &[String]) -> Outcome {
 
 pub(crate) fn bench_peers(arguments: &[String]) -> Outcome {
     let reports = run::target_dir().join("reports").display().to_string();
-    bench(
-        "peers",
-        &[arguments, &["--reports".into(), reports]].concat(),
-    )
+    let mut words = [arguments, &["--reports".into(), reports]].concat();
+    if has_flag(arguments, "--guest") && !has_flag(arguments, "--kernel") {
+        let kernel = kernel::LINUX_6_12_43;
+        kernel.fetch()?;
+        words.extend(["--kernel".into(), kernel.dir().display().to_string()]);
+    }
+    bench("peers", &words)
 }
 
 /// Builds the programs of the packages, and returns their directory. Whatever needs optimised programs takes these.

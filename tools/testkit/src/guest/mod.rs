@@ -4,6 +4,7 @@
 //! [`Record`] tells from outside whether it has shut down cleanly, and whether it has kept its memory.
 
 mod faulty_disk;
+pub mod linux;
 mod program;
 mod slow_exit;
 

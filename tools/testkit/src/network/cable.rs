@@ -7,7 +7,9 @@ use std::fs::File;
 use std::io;
 use std::net::IpAddr;
 
-use super::{Net, new_namespace, path_of, run, within, words_of};
+use nix::sched::{CloneFlags, setns};
+
+use super::{Net, in_thread, new_namespace, path_of, run, within, words_of};
 
 /// As long as a network card's queue: 1,000 packets. All connections share it.
 const QUEUE_KIB: u64 = 1500;
@@ -28,6 +30,23 @@ impl Cable {
         let cable = Self { hosts };
         let pair = format!("link add name cable type veth peer name cable netns {far}\n");
         cable.batch(0, "ip", &pair)?;
+        cable.with_addresses()
+    }
+
+    /// A cable whose packets the caller carries. `make` runs on each host, and makes a device with the given name.
+    pub fn of_devices(make: fn(&str) -> io::Result<File>) -> io::Result<(Self, [File; 2])> {
+        let hosts = [new_namespace()?, new_namespace()?];
+        let [near, far] = hosts.each_ref().map(|host| {
+            in_thread(|| {
+                setns(host, CloneFlags::CLONE_NEWNET)?;
+                make("cable")
+            })
+        });
+        let devices = [near?, far?];
+        Ok((Self { hosts }.with_addresses()?, devices))
+    }
+
+    fn with_addresses(self) -> io::Result<Self> {
         for host in [0, 1] {
             let (own, other) = (Self::address(host), Self::address(1 - host));
             // Debian's congestion control, whatever this machine's default is.
@@ -35,9 +54,9 @@ impl Cable {
                 "link set lo up\naddress add {own}/32 dev cable\nlink set dev cable up\n\
                  route add {other}/32 dev cable congctl cubic\n"
             );
-            cable.batch(host, "ip", &orders)?;
+            self.batch(host, "ip", &orders)?;
         }
-        Ok(cable)
+        Ok(self)
     }
 
     pub fn address(host: usize) -> IpAddr {
