@@ -459,12 +459,16 @@ fn send_content<B, R: AsRef<[u8]> + Clone>(
                 offset: to.offset + range.start as u64,
                 len: u32::try_from(range.len()).expect("a read has at most 64 MiB"),
                 is_hole,
-                is_last: range.end == bytes.len(),
+                is_last: false,
             },
         ));
         if !is_hole {
             wire.send_payload(data.clone(), range);
         }
+    }
+    // After a last chunk with content, QEMU 10.0 completes the read only once the reply to another request arrives.
+    if style != ReplyStyle::Simple {
+        wire.send(style.done(to));
     }
 }
 
