@@ -82,6 +82,15 @@ impl FlushRounds {
         self.running.is_some()
     }
 
+    /// Whether a guest's FLUSH waits for a round.
+    pub(crate) fn has_guests(&self) -> bool {
+        !self.next.guests.is_empty()
+            || self
+                .running
+                .as_ref()
+                .is_some_and(|it| !it.guests.is_empty())
+    }
+
     pub(crate) fn peer_round_began(&self) -> Instant {
         self.peer_round_began
     }

@@ -1,7 +1,7 @@
 //! The writes whose durability on both replicas is not known yet, and when they call for a flush round.
 //!
 //! After a lost session these are copied again, which takes about as long as it took to write them. So beyond a base
-//! amount, a *batch*, their limit is one of time: a fast stream is flushed once a second, and goes on meanwhile.
+//! amount, a *batch*, their limit is one of time: a fast stream is flushed at least once a second.
 //! Zeroes are limited by amount alone, since a disk may make gigabytes of them in a moment.
 
 use core::time::Duration;
@@ -48,6 +48,7 @@ struct Epoch {
     number: WriteEpoch,
     first_at: Instant,
     writes: usize,
+    data_blocks: u64,
     zero_blocks: u64,
 }
 
@@ -59,19 +60,21 @@ impl Unretired {
         range: BlockRange,
         kind: &DataKind,
     ) {
-        let zero_blocks = match kind {
-            DataKind::Write(_) => 0,
-            DataKind::Zeroes { .. } => range.count().0,
+        let (data_blocks, zero_blocks) = match kind {
+            DataKind::Write(_) => (range.count().0, 0),
+            DataKind::Zeroes { .. } => (0, range.count().0),
         };
         match self.epochs.back_mut().filter(|it| it.number == epoch) {
             Some(open) => {
                 open.writes += 1;
+                open.data_blocks += data_blocks;
                 open.zero_blocks += zero_blocks;
             }
             None => self.epochs.push_back(Epoch {
                 number: epoch,
                 first_at: now,
                 writes: 1,
+                data_blocks,
                 zero_blocks,
             }),
         }
@@ -98,6 +101,11 @@ impl Unretired {
 
     pub(super) fn len(&self) -> usize {
         self.writes.len()
+    }
+
+    pub(super) fn data_blocks(&self, up_to: WriteEpoch) -> u64 {
+        let epochs = self.epochs.iter().filter(|it| it.number <= up_to);
+        epochs.map(|it| it.data_blocks).sum()
     }
 
     /// Whether a flush round is due.

@@ -151,6 +151,11 @@ impl WriteLog {
         self.unretired.len()
     }
 
+    /// Blocks of the unretired writes with data, up to and including `epoch`.
+    pub(crate) fn unretired_data_blocks(&self, epoch: WriteEpoch) -> u64 {
+        self.unretired.data_blocks(epoch)
+    }
+
     /// Whether there are enough unretired writes for a flush round.
     pub(crate) fn unretired_is_long(&self) -> bool {
         self.unretired.is_long()

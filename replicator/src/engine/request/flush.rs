@@ -26,6 +26,10 @@ use crate::protocol::Message;
 use crate::types::slab::Key;
 use crate::types::{DiskError, Instant, RequestId, WriteEpoch};
 
+/// No flush is predicted with more unflushed blocks, 4 MiB. The round trip that it could save is short beside such a flush,
+/// and a wrong prediction would stall a stream.
+const PREDICTED_BLOCKS_MAX: u64 = 1 << 10;
+
 /// What is done for a write so that the next FLUSH need not wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Durability {
@@ -83,7 +87,7 @@ impl Engine {
         let is_expected = needs_flush
             && (self.guests.flush_predictor.note_write(range.start())
                 || crate::buggify!("a flush is expected"));
-        if !is_expected {
+        if !is_expected || self.unflushed_blocks() > PREDICTED_BLOCKS_MAX {
             return Durability::AsRequested;
         }
         let is_small = has_data && range.count() <= FUA_BLOCKS_MAX;
@@ -100,6 +104,20 @@ impl Engine {
             self.want_round(out);
             self.rounds.offer_running();
         }
+    }
+
+    /// Starts a round if a stream has written as much as the disks flush in a moment.
+    pub(super) fn flush_stream(&mut self, out: &mut Outbox) {
+        let is_due = self.unflushed_blocks() >= self.guests.flush_stride.blocks();
+        if is_due && !self.rounds.is_running() && self.is_mirrored() {
+            crate::rare!("a stream is flushed after its stride");
+            self.want_round(out);
+        }
+    }
+
+    fn unflushed_blocks(&self) -> u64 {
+        self.write_log
+            .unretired_data_blocks(self.rounds.open_epoch())
     }
 
     /// Whether both replicas count, work, and are equal. Then only the writes of an epoch change their disks.
@@ -196,6 +214,7 @@ impl Engine {
             return;
         }
         if let Some(epoch) = self.rounds.begin_local_flush() {
+            self.guests.flush_stride.begin_flush(self.now);
             self.submit_io(DiskOp::RoundFlush(epoch), DiskCommand::Flush, out);
         }
         self.settle_round(out);
@@ -242,6 +261,10 @@ impl Engine {
         let local_ok = matches!(round.local, Leg::Done | Leg::Unneeded);
         let retired = local_ok && round.peer != Leg::Lost;
         if retired {
+            if round.local == Leg::Done && round.equal {
+                let flushed = self.write_log.unretired_data_blocks(round.epoch);
+                self.guests.flush_stride.end_flush(self.now, flushed);
+            }
             self.retire(round.epoch, round.peer == Leg::Done, out);
         }
         // Guests whose data are not durable yet, because the peer went away or became needed, wait for a later round.

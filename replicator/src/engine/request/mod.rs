@@ -9,6 +9,7 @@ pub(super) mod alignment;
 mod backlog;
 pub(super) mod flush;
 pub(super) mod flush_prediction;
+mod flush_stride;
 pub(super) mod gate;
 pub(super) mod latency;
 pub(super) mod no_quorum;
@@ -25,6 +26,7 @@ pub(super) mod zeroing;
 
 use self::admission::{Request, place_of};
 use self::flush_prediction::FlushPredictor;
+use self::flush_stride::FlushStride;
 use self::no_quorum::NoQuorum;
 use self::pacing::Pacing;
 use self::pending_write::{Write, WriteTotals};
@@ -50,6 +52,7 @@ pub(crate) struct GuestIo {
     unmapping: Unmapping,
     no_quorum: NoQuorum,
     flush_predictor: FlushPredictor,
+    flush_stride: FlushStride,
     pacing: Pacing,
 }
 

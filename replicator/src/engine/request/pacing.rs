@@ -8,19 +8,20 @@
 //! Two rules keep the backlog out of everything else:
 //! * A request that overlaps a write in it makes that write begin first. The locks then keep their order.
 //! * When the gate closes or writes are suspended, all of it begins. Nothing could pass it then, and whatever waits for
-//!   admitted writes finds them under way.
+//!   admitted writes finds them under way. Only a gate that waits for the peer to catch up leaves the backlog as it is.
 
 use core::ops::Range;
 use core::time::Duration;
 
-use super::GuestIo;
 use super::admission::Asks;
 use super::backlog::Cut;
+use super::gate::Closed;
 use super::window::{Width, Window};
 use super::zeroing::bytes_of;
+use super::{GuestIo, payload_len};
 use crate::engine::{Engine, GuestKind, GuestRequest, Outbox};
 use crate::types::slab::Key;
-use crate::types::{Instant, ReplicationProtocol};
+use crate::types::{CongestionPolicy, Instant, ReplicationProtocol};
 
 /// Longest write that never waits for the window: a few pages of a database, or of a journal.
 const SMALL_LEN_MAX: usize = 32 << 10;
@@ -31,7 +32,7 @@ const NARROW_FOR: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pacing {
     window: Window,
-    /// The request of the newest large write. While it is not answered, there is a stream.
+    /// The request of the newest large write.
     newest: Key,
     narrow_until: Instant,
 }
@@ -39,13 +40,25 @@ pub(super) struct Pacing {
 impl Engine {
     /// The window that applies now; `None`: large writes begin at once.
     fn window_width(&self) -> Option<Width> {
-        if !self.is_mirrored() || self.may_admit().is_err() || self.guests.is_suspended() {
+        // A stream that got around the window whenever the peer lags would keep it lagging.
+        let is_open = match self.may_admit() {
+            Err(Closed::Busy) => !self.guests.is_full(),
+            gate => gate.is_ok(),
+        };
+        if !self.is_mirrored() || !is_open || self.guests.is_suspended() {
             return None;
         }
         let has_commits = self.now < self.guests.pacing.narrow_until;
+        let terms = self.config.ahead;
         // Protocols A and B are chosen so that writes do not wait for the link, or for the peer's disk.
         match (self.protocol_now(), has_commits) {
-            (ReplicationProtocol::A, _) | (ReplicationProtocol::B, false) => None,
+            (ReplicationProtocol::A | ReplicationProtocol::B, false) => None,
+            // Local flushes gain nothing, and the other policies promise not to slow a guest to the link's speed.
+            (ReplicationProtocol::A, true)
+                if !terms.flush_sync || terms.beyond != CongestionPolicy::Block =>
+            {
+                None
+            }
             (_, true) => Some(Width::Narrow),
             (_, false) => Some(Width::Wide),
         }
@@ -71,6 +84,7 @@ impl Engine {
                 guests.pacing.newest = request;
                 let backlog = &mut guests.queues.backlog;
                 backlog.push(self.now, request, offset, payload, fua);
+                self.flush_stream(out);
                 self.pump_backlog(out);
                 None
             }
@@ -100,8 +114,13 @@ impl Engine {
                 self.guests.release_backlog(&(0..u64::MAX));
                 return self.pump_waiting_parts(out);
             };
+            if width == Width::Narrow && self.rounds.has_guests() {
+                // The first commit waits for the whole lag, which may take longer than the window stays narrow.
+                self.guests.pacing.narrow_until = self.now.plus(NARROW_FOR);
+            }
             let Some(cut) = self.guests.next_in_backlog(width) else {
                 crate::rare!("a large write waits for the window");
+                crate::rare!("a write under protocol A waits for the window", if self.protocol_now() == ReplicationProtocol::A);
                 return;
             };
             let bytes = cut.part.content.payload_len();
@@ -131,9 +150,15 @@ impl GuestIo {
         }
         // A guest that flushes only after its large writes have ended gains nothing by shorter parts.
         let commits = matches!(kind, GuestKind::Flush | GuestKind::Write { fua: true, .. });
-        if commits && self.requests.get(self.pacing.newest).is_some() {
+        if commits && self.has_stream() {
             self.pacing.narrow_until = now.plus(NARROW_FOR);
         }
+    }
+
+    /// Whether a large write is not answered yet. Under protocol A it mostly waits at the gate.
+    fn has_stream(&self) -> bool {
+        let is_large = |guest| payload_len(guest) > SMALL_LEN_MAX as u64;
+        self.requests.get(self.pacing.newest).is_some() || self.queues.held.iter().any(is_large)
     }
 
     /// Takes the part that may begin now out of the backlog.

@@ -4,7 +4,7 @@ use super::pair::Shape;
 use super::*;
 use crate::engine::request::no_quorum::NO_QUORUM_GRACE;
 use crate::protocol::Message;
-use crate::types::{BlockCount, RequestId};
+use crate::types::{AheadTerms, BlockCount, CongestionPolicy, RequestId};
 
 const DONE: Option<Result<GuestReply, GuestError>> = Some(Ok(GuestReply::Done));
 const KIB: u64 = 1 << 10;
@@ -110,9 +110,24 @@ fn a_guest_that_flushes_after_each_large_write_gets_whole_parts() {
 #[test]
 fn nothing_is_held_back_where_writes_are_not_meant_to_wait_for_the_peer() {
     let under = |protocol| Pair::in_sync_shaped(Shape::under(protocol));
+    let under_a = |flush_sync, beyond| {
+        let ahead = AheadTerms {
+            flush_sync,
+            beyond,
+            ..AheadTerms::default()
+        };
+        Pair::in_sync_shaped(Shape {
+            ahead,
+            ..Shape::under(ReplicationProtocol::A)
+        })
+    };
     for (mut pair, has_commits, is_paced) in [
         (Pair::solo(), true, false),
-        (under(ReplicationProtocol::A), true, false),
+        (under(ReplicationProtocol::A), false, false),
+        (under(ReplicationProtocol::A), true, true),
+        (under_a(false, CongestionPolicy::Block), true, false),
+        (under_a(true, CongestionPolicy::PullAhead), true, false),
+        (under_a(true, CongestionPolicy::Disconnect), true, false),
         (under(ReplicationProtocol::B), false, false),
         (under(ReplicationProtocol::B), true, true),
     ] {
@@ -342,4 +357,56 @@ fn a_write_whose_first_part_fails_gets_the_error_only_after_its_last_part() {
     assert!(matches!(pair.answer(request), Some(Err(GuestError::Io(_)))));
     assert!(!pair.nodes[0].engine.guests.has_queued());
     assert_eq!(pair.disk(B, MIB / BLOCK - 1), block(7));
+}
+
+#[test]
+fn under_protocol_a_a_commit_ends_a_full_lag_however_long_that_takes() {
+    let mut pair = Pair::in_sync_shaped(Shape::under(ReplicationProtocol::A));
+    pair.hold_disk(B, true);
+    for _ in 0..Engine::AHEAD_BYTES_MAX / MIB {
+        pair.guest(A, write(8 * MIB, MIB, 1, false));
+        pair.run();
+    }
+    let flush = pair.flush(A);
+    let last = pair.guest(A, write(0, STREAM_MIB * MIB, 7, false));
+    pair.end_disk_op(B, 0);
+    pair.run();
+    // These close the gate again.
+    for nr in 0..32 {
+        pair.guest(A, write(10 * MIB + nr * 32 * KIB, 32 * KIB, 1, false));
+    }
+    for _ in 0..6 {
+        pair.run();
+        pair.live(Duration::from_millis(500));
+        assert!(pair.disk(A, 0) == block(7) && pair.disk(A, LAST) == block(0));
+    }
+    pair.release_disk(B);
+    assert_eq!([flush, last].map(|it| pair.answer(it)), [DONE, DONE]);
+    pair.assert_replicas_equal();
+}
+
+#[test]
+fn a_stream_is_flushed_in_strides_that_grow_on_fast_disks() {
+    let mut pair = Pair::in_sync();
+    let flushes_at = |nr: &u64| {
+        let before = pair.nodes[1].disk.flushes;
+        pair.guest(A, write(nr % 8 * MIB, MIB, 7, false));
+        pair.run();
+        pair.nodes[1].disk.flushes > before
+    };
+    assert_eq!(Vec::from_iter((0..40).filter(flushes_at)), [8, 24]);
+}
+
+#[test]
+fn a_stream_that_passes_the_place_of_the_last_commit_is_not_flushed_for_that() {
+    for (mib, is_predicted) in [(2, true), (6, false)] {
+        let mut pair = super::flushing::committing(1);
+        for nr in 0..mib {
+            pair.guest(A, write((8 + nr) * MIB, MIB, 7, false));
+            pair.run();
+        }
+        pair.guest(A, write(0, MIB, 7, false));
+        pair.run();
+        assert_eq!(pair.durable(B, 0) == block(7), is_predicted);
+    }
 }
