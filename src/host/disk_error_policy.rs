@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use crate::qemu_disks::names_without_delay;
+use twinblk_control::guests::definition::queue::usual_socket;
 use twinblk_control::guests::definition::{Connection, ConnectionKind, connections};
 use twinblk_control::guests::risk::OnDisconnect;
 
@@ -59,7 +60,7 @@ pub fn in_arguments(arguments: &[String], resource: &str) -> Vec<OnDisconnect> {
 }
 
 fn is_vhost_socket(path: &str, resource: &str) -> bool {
-    let rest = path
+    let rest = usual_socket(path)
         .rsplit_once("/vhost/")
         .and_then(|(_, file)| file.strip_prefix(resource));
     rest.is_some_and(|rest| {

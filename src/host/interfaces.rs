@@ -1,8 +1,17 @@
-//! Finds this host's network interfaces.
+//! Finds this host's network interfaces, and their speed.
 
+use std::fs;
 use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 
 use nix::ifaddrs::getifaddrs;
+use serde_json::Value;
+
+use crate::program::Program;
+use crate::wait::Timeout;
+
+/// Deeper than anybody stacks network interfaces.
+const DEPTH_MAX: usize = 16;
 
 /// The name of the interface that has `address`, as it is in `/sys/class/net`.
 #[must_use]
@@ -21,9 +30,81 @@ pub fn interface_with(address: IpAddr) -> Option<String> {
     Some(found?.interface_name.split(':').next()?.to_owned())
 }
 
+/// The network cards at or below the interface that sysfs describes at `place`. A bridge reports the speed of its
+/// fastest port, which may be a guest's, so only real cards count.
+#[must_use]
+pub fn cards(place: &Path) -> Vec<PathBuf> {
+    cards_below(place, 0)
+}
+
+fn cards_below(place: &Path, depth: usize) -> Vec<PathBuf> {
+    if place.join("device").exists() {
+        return vec![place.to_owned()];
+    }
+    let entries = fs::read_dir(place).into_iter().flatten().flatten();
+    let lower = entries.filter(|entry| {
+        depth < DEPTH_MAX && entry.file_name().to_string_lossy().starts_with("lower_")
+    });
+    let mut cards = Vec::from_iter(lower.flat_map(|entry| cards_below(&entry.path(), depth + 1)));
+    cards.sort();
+    cards
+}
+
+/// The negotiated speed of one of the [`cards`] in Mbit/s; `None` without a carrier, and for virtio.
+#[must_use]
+pub fn card_speed(card: &Path) -> Option<u32> {
+    fs::read_to_string(card.join("speed"))
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
+}
+
+/// The most that one connection can send through an interface: the speed of its fastest card, or a lower limit that was
+/// set with `tc`. `None` if neither is known.
+#[must_use]
+pub fn megabits_per_second(interface: &str) -> Option<u32> {
+    let cards = cards(&Path::new("/sys/class/net").join(interface));
+    let speed = cards.iter().filter_map(|card| card_speed(card)).max();
+    let tc = Program::new("tc").args(["-j", "qdisc", "show", "dev", interface]);
+    let output = tc.run(Timeout::Brief).ok();
+    let limit = output.and_then(|output| rate_limit(&output.success().ok()?));
+    speed
+        .into_iter()
+        .chain(limit)
+        .filter(|rate| *rate > 0)
+        .min()
+}
+
+/// The lowest rate of a tbf, netem or cake queueing discipline that all packets pass, in Mbit/s.
+fn rate_limit(qdiscs: &str) -> Option<u32> {
+    let qdiscs: Vec<Value> = serde_json::from_str(qdiscs).ok()?;
+    let root = qdiscs.iter().find(|qdisc| qdisc["root"] == true)?;
+    // Below any other root, a limit may be that of one class of packets.
+    let is_chain = root["kind"] == "tbf" || root["kind"] == "netem";
+    let passed = qdiscs.iter().filter(|qdisc| is_chain || *qdisc == root);
+    let rates = passed.flat_map(|qdisc| {
+        ["/rate", "/rate/rate", "/bandwidth"].map(|key| qdisc["options"].pointer(key)?.as_u64())
+    });
+    u32::try_from(rates.flatten().min()?.div_ceil(125_000)).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_limit_for_all_packets_counts() {
+        let below = |root| {
+            rate_limit(&format!(
+                r#"[{{"kind":"{root}","root":true}},{{"kind":"tbf","options":{{"rate":125000000}}}}]"#
+            ))
+        };
+        assert_eq!(
+            [below("netem"), below("prio"), rate_limit("")],
+            [Some(1000), None, None]
+        );
+    }
 
     #[test]
     fn the_interface_of_an_address_is_found() {

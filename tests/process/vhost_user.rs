@@ -10,7 +10,9 @@ use std::process::{Child, Command as Process, Stdio};
 use std::time::Duration;
 
 use nbd_frontend::ClientCommand;
-use vhost_blk::driver::{Answer, Command, Driver, Layout, NEXT, QUEUES, SLOTS, memory_file};
+use vhost_blk::driver::{
+    Answer, Command, Driver, INDIRECT, Layout, NEXT, QUEUES, SLOTS, WRITE, memory_file,
+};
 use virtio_driver::{VhostUser, VirtioBlkQueue, VirtioBlkTransport};
 
 use crate::guests::{BOOT, write_boot_sector};
@@ -92,6 +94,36 @@ fn wait_logged(cluster: &Cluster, words: &str) {
             .into_iter()
             .find(|node| log(*node).unwrap().contains(words))
     });
+}
+
+/// Running guests have read these limits, so no release may change them.
+#[test]
+fn each_socket_has_its_own_limits_and_serves_drivers_that_ignore_them() {
+    let cluster = setup().serving();
+    for (ending, limits, byte) in [
+        ("sock", [262_144, 126], 1),
+        ("sock+short.sock", [8192, 17], 2),
+    ] {
+        let mut driver = attach(&socket(&cluster, A).with_extension(ending));
+        assert_eq!(
+            driver.config().unwrap()[8..16],
+            limits.map(u32::to_le_bytes).concat()
+        );
+        // Older Windows drivers send more segments than even the queue has entries.
+        let (layout, data) = (Layout::of(0), vec![byte; 256 * 512]);
+        driver.prepare(0, 0, Command::Write(0, &data));
+        let mut chain = vec![(layout.header(0), 16, NEXT, 1)];
+        chain.extend(
+            (0..256_u16).map(|nr| (layout.data(0) + 512 * u64::from(nr), 512, NEXT, nr + 2)),
+        );
+        chain.push((layout.header(0) + 16, 1, WRITE, 0));
+        driver.describe(layout.data(1), &chain);
+        driver.describe(layout.table, &[(layout.data(1), 258 * 16, INDIRECT, 0)]);
+        driver.offer(0, 0);
+        assert_eq!(answer(&mut driver, 0).status, 0);
+        // Firmware reads into one long segment.
+        assert_eq!(done(&mut driver, Command::Read(0, data.len())), data);
+    }
 }
 
 #[test]

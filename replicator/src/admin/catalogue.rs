@@ -779,6 +779,10 @@ catalogue! {
     SinglePath = "W0439", exit::OK, [
         "connect the hosts by a direct cable, and list its address first for each of them in twinblk.toml",
     ];
+    /// A guest's disk queue is too long for the link, so its commits wait behind its large writes.
+    QueueTooLong = "W0445", exit::OK, ["twinadm guest transport DOMAIN --queue auto"];
+    /// The shared memory of a guest with vhost-user gets no transparent huge pages.
+    SmallPages = "W0446", exit::OK, ["write advise to /sys/kernel/mm/transparent_hugepage/shmem_enabled at each boot"];
     /// A host lacks something that a guest or service needs, now or after the host's next boot.
     HostNotReady = "W0320", exit::DEGRADED, ["provide what the message names; it is checked again within 30 s"];
     /// The last live migration of a guest failed, for a reason that may still hold.

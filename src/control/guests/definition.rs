@@ -16,6 +16,7 @@ mod freezing;
 mod inventory;
 pub mod isolated;
 pub mod needs;
+pub mod queue;
 mod state_files;
 mod xml;
 
@@ -116,7 +117,7 @@ impl Source {
 /// The NBD export name (`RES` or `RES/NUMBER`) of the volume behind a vhost-user socket of twinblk; `None` for any
 /// other path.
 pub fn export_at(socket: &str) -> Option<String> {
-    let (_, file) = socket.rsplit_once("/vhost/")?;
+    let (_, file) = queue::usual_socket(socket).rsplit_once("/vhost/")?;
     let stem = file
         .strip_suffix(".sock")
         .filter(|stem| !stem.contains('/'))?;
@@ -332,6 +333,12 @@ pub fn shares_memory(domain: &str) -> bool {
         Some(is_in_memory && (value("access", "mode") == Some("shared") || cells_share))
     };
     read(domain, shares).ok().flatten().unwrap_or(false)
+}
+
+/// Whether the guest's memory is in reserved huge pages.
+#[must_use]
+pub fn has_huge_pages(domain: &str) -> bool {
+    read(domain, |tree| tree.elements("hugepages").next().is_some()).unwrap_or(false)
 }
 
 /// The virtual hardware of a guest, which should be the same on both hosts.

@@ -187,7 +187,8 @@ impl Libvirt {
 }
 
 /// The first two numbers of a version.
-fn release(version: &str) -> Option<(u32, u32)> {
+#[must_use]
+pub fn release(version: &str) -> Option<(u32, u32)> {
     let mut numbers = version.trim().split('.').map(str::parse);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }

@@ -27,7 +27,7 @@ pub use self::disks::Scope;
 pub use self::domain::{Description, Domain, Start, Xml};
 pub use self::error::{LibvirtError, if_defined};
 use self::error::{batch_reply, reply};
-pub use self::host::{Listed, Versions};
+pub use self::host::{Listed, Versions, release};
 pub use self::job::{BACKUP_PREFIX, MigrationProgress, Pending};
 pub use self::needs::{qemu_uid_in, remedy_words};
 use crate::config::NodeConfig;

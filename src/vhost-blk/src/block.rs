@@ -12,9 +12,9 @@ pub const SECTOR_LEN: u64 = 512;
 /// Longest read or write of a [`Request`], in bytes. A guest that ignores the limits it is told may ask for more, and the
 /// disk then gets several requests.
 pub const REQUEST_LEN_MAX: usize = 32 << 20;
-/// With header and status, a request fits QEMU's default queue without an indirect table.
-const SEGMENTS_MAX: u32 = 126;
-const SEGMENT_LEN_MAX: u32 = 256 << 10;
+/// The number of segments in a request, and the bytes in each. With header and status, a request fits QEMU's default
+/// queue without an indirect table.
+pub(crate) const SEGMENT_LIMITS: (u32, u32) = (126, 256 << 10);
 /// Sectors in a block of 4 KiB. A smaller write has to read its block first.
 const BLOCK_SECTORS: u8 = 8;
 /// Most sectors of a discard or of zeroes: 1 GiB.
@@ -213,14 +213,14 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 }
 
 /// The beginning of the configuration space of a disk of `len` bytes; the rest is zeroes.
-pub(crate) fn config_space(len: u64) -> Vec<u8> {
+pub(crate) fn config_space(len: u64, (segments_max, segment_len_max): (u32, u32)) -> Vec<u8> {
     let (geometry, alignment_offset, optimal_io, caches_writes, may_unmap) =
         ([0; 4], 0, [0; 4], 1, 1);
     let (one_range, block_exponent) = (1_u32.to_le_bytes(), 3);
     let fields: [&[u8]; 16] = [
         &(len / SECTOR_LEN).to_le_bytes(),
-        &SEGMENT_LEN_MAX.to_le_bytes(),
-        &SEGMENTS_MAX.to_le_bytes(),
+        &segment_len_max.to_le_bytes(),
+        &segments_max.to_le_bytes(),
         &geometry,
         &SECTOR_LEN.to_le_bytes()[..4],
         &[block_exponent, alignment_offset],

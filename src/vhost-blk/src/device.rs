@@ -15,7 +15,9 @@ use vhost::vhost_user::message::{
 };
 use vm_memory::ByteValued;
 
-use crate::block::{Disk, ID_LEN, Parsed, Pool, Request, Status, config_space, feature};
+use crate::block::{
+    Disk, ID_LEN, Parsed, Pool, Request, SEGMENT_LIMITS, Status, config_space, feature,
+};
 use crate::chain::Chain;
 use crate::channel::{Channel, Frame, send};
 use crate::error::{Error, RingError};
@@ -108,6 +110,7 @@ pub struct Device {
     events: Arc<OwnedFd>,
     serial: [u8; ID_LEN],
     capacity: Capacity,
+    segment_limits: (u32, u32),
     shared: Shared,
     queues: Vec<Queue>,
     /// The queue that is read first: they take turns.
@@ -140,6 +143,7 @@ impl Device {
             events: Arc::new(events),
             serial: core::array::from_fn(|at| serial.as_bytes().get(at).copied().unwrap_or(0)),
             capacity: Capacity::default(),
+            segment_limits: SEGMENT_LIMITS,
             shared: Shared::default(),
             queues: Vec::new(),
             next_queue: 0,
@@ -159,6 +163,14 @@ impl Device {
     #[must_use]
     pub fn polled(mut self) -> Self {
         self.shared.is_polled = true;
+        self
+    }
+
+    /// Asks the guest for requests of at most `count` segments of `len` bytes. Larger requests are still served, since
+    /// firmware and some drivers ignore the limits.
+    #[must_use]
+    pub fn with_segment_limits(mut self, (count, len): (u32, u32)) -> Self {
+        self.segment_limits = (count, len);
         self
     }
 
@@ -552,7 +564,9 @@ impl Device {
     fn send_config(&mut self, part: VhostUserConfig) -> Result<(), Error> {
         let len = self.capacity.len.ok_or(Error::NotServed)?;
         (self.capacity.read, self.capacity.told) = (Some(len), Some(len));
-        let space = config_space(len).into_iter().chain(core::iter::repeat(0));
+        let space = config_space(len, self.segment_limits)
+            .into_iter()
+            .chain(core::iter::repeat(0));
         let mut payload = part.as_slice().to_vec();
         payload.extend(space.skip(part.offset as usize).take(part.size as usize));
         self.channel.reply(FrontendReq::GET_CONFIG, &payload, &[])

@@ -257,10 +257,15 @@ impl Driver {
 
     /// Reads the size of the disk in bytes.
     pub fn capacity(&mut self) -> io::Result<u64> {
+        Ok(u64::from_le_bytes(self.config()?[..8].try_into().unwrap()) * crate::SECTOR_LEN)
+    }
+
+    /// Reads the configuration space.
+    pub fn config(&mut self) -> io::Result<Vec<u8>> {
         let mut payload = [0_u32, 60, 0].map(u32::to_le_bytes).concat();
         payload.resize(12 + 60, 0);
         let (reply, _) = self.ask(FrontendReq::GET_CONFIG, &payload, &[])?;
-        Ok(u64::from_le_bytes(reply[12..20].try_into().unwrap()) * crate::SECTOR_LEN)
+        Ok(reply[12..].to_vec())
     }
 
     /// Adds or removes the guest's memory between two addresses.

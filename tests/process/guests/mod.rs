@@ -38,6 +38,7 @@ mod pause;
 pub(crate) mod plain;
 mod power;
 mod protection;
+mod queues;
 mod readiness;
 mod reconnect;
 mod replicated_state;

@@ -26,7 +26,7 @@ pub(crate) enum GuestSubcommand {
     Release(Release),
     /// Print the XML that gives the resource to a libvirt domain as its disk; needs no daemon
     #[command(mut_arg("resource", |arg| arg.value_name("RES[/VOL]").help("A resource, or one of its volumes")))]
-    Xml(Over<OneResource>),
+    Xml(GuestXml),
     /// Copy a running guest's disk into the resource, and switch the guest over to it
     ///
     /// QEMU copies the disk while the guest writes. Ctrl-C stops the copy, and the guest keeps its old disk.
@@ -38,7 +38,7 @@ pub(crate) enum GuestSubcommand {
     Bind(Over<IntoResource>),
     /// The way back: give a guest that is shut off a device or file as its disk; copies no data
     Unbind(ToPath),
-    /// Switch a guest's volumes to vhost-user or to NBD, from its next start on
+    /// Switch a guest's volumes to vhost-user or to NBD, or change their queue, from its next start on
     ///
     /// The guest may run, and keeps running. For vhost-user its memory becomes shared; if its resource has no such
     /// sockets yet, both daemons are restarted in turn. A reboot from within the guest is no new start.
@@ -179,7 +179,31 @@ pub(crate) struct GuestTransport {
     /// The libvirt domain
     #[arg(value_name = "DOMAIN")]
     pub(crate) domain: String,
-    /// How it reaches its volumes
-    #[arg(value_enum)]
-    pub(crate) transport: Transport,
+    /// How it reaches its volumes; omit it to change only their queue
+    #[arg(value_enum, required_unless_present = "queue")]
+    pub(crate) transport: Option<Transport>,
+    /// The length of its disks' queues
+    #[arg(long, value_enum, default_value_t = QueueChoice::Auto)]
+    pub(crate) queue: QueueChoice,
+}
+
+/// `guest xml`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct GuestXml {
+    #[command(flatten)]
+    pub(crate) over: Over<OneResource>,
+    /// The length of the disk's queue
+    #[arg(long, value_enum, default_value_t = QueueChoice::Auto)]
+    pub(crate) queue: QueueChoice,
+}
+
+/// `--queue`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum QueueChoice {
+    /// Short on a link of up to 2.5 Gbit/s, unless the definition sets a length
+    Auto,
+    /// Commits do not wait behind the guest's large writes
+    Short,
+    /// QEMU's default, for the highest throughput
+    Long,
 }

@@ -178,7 +178,10 @@ pub fn with_shared_memory(domain: &str) -> Option<String> {
 }
 
 /// Parses `domain`, and applies the edits that `find` returns. `None` if parsing or `find` fails, or if edits overlap.
-fn edited(domain: &str, find: impl FnOnce(&Tree<'_>) -> Option<Vec<Edit>>) -> Option<String> {
+pub(super) fn edited(
+    domain: &str,
+    find: impl FnOnce(&Tree<'_>) -> Option<Vec<Edit>>,
+) -> Option<String> {
     let mut edits = read(domain, find).ok()??;
     edits.sort_by_key(|(range, _)| (range.start, range.end));
     let (mut text, mut done) = (String::new(), 0);
@@ -244,7 +247,12 @@ fn driver_edits<'a>(tree: &Tree<'a>, driver: Node<'a, 'a>, wanted: &str) -> Opti
 }
 
 /// Replaces an attribute of one of libvirt's elements, or adds it after the others.
-fn set_attribute(tree: &Tree<'_>, element: Node<'_, '_>, name: &str, value: &str) -> Edit {
+pub(super) fn set_attribute(
+    tree: &Tree<'_>,
+    element: Node<'_, '_>,
+    name: &str,
+    value: &str,
+) -> Edit {
     let attribute = format!("{name}='{}'", escaped(value));
     if let Some(old) = element.attribute_node(name) {
         return (tree.locate(old.range()), attribute);

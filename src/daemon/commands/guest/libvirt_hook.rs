@@ -22,6 +22,7 @@ use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::workload_handle::WorkloadRequest;
 use crate::daemon::workloads::hypervisor::guest_state::state_layout;
+use twinblk_control::guests::definition::queue::usual_socket;
 use twinblk_control::guests::definition::{Source, sources};
 use twinblk_control::policy::libvirt_hook::{Facts, Refusal, Served, Verdict, decide};
 use twinblk_host::config::{self, Config, Earlier, ResourceConfig};
@@ -163,7 +164,7 @@ pub(super) fn has_volume(
         [NodeId::A, NodeId::B].map(|node| config.nbd_socket(node, run_dir, &resource.name));
     let is_listed = |own: PathBuf| {
         let own = std::path::absolute(&own).unwrap_or(own);
-        sockets.iter().any(|it| Path::new(it) == own)
+        sockets.iter().any(|it| Path::new(usual_socket(it)) == own)
     };
     let of_vhost = resource.vhost_sockets(run_dir);
     of_nbd.into_iter().chain(of_vhost).any(is_listed)

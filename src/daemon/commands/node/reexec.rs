@@ -34,7 +34,7 @@ use crate::daemon::commands::volume::add::size_in_force;
 use crate::daemon::net::request::Answers;
 use crate::daemon::operations::claims::Claims;
 use crate::daemon::operations::guest_pause::forwarded::ForwardedPause;
-use crate::daemon::operations::guest_pause::{Scope, pause_guests};
+use crate::daemon::operations::guest_pause::{Scope, VolumeUse, pause_guests};
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::preflight::rehearsal::Predecessor;
@@ -48,6 +48,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::daemon::state::shutdown::Shutdown;
 use twinblk_control::guests::Stop;
+use twinblk_control::guests::definition::queue::SHORT_SOCKET_SUFFIX;
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::program::{Program, ProgramError};
 use twinblk_host::wait::{Timeout, Wait, within};
@@ -180,9 +181,31 @@ fn check_reexec<'a>(
         await_votes(&written, Timeout::Disk.get()).map(|()| scope)
     });
     let scope = rehearsed.map_err(|error| refusal(settings, error.to_string()))?;
+    // The programs that resume no guests are those before 0.5.0.
+    if scope == Scope::Nobody {
+        check_no_short_socket(settings, board)?;
+    }
     check_changes(settings, board)?;
     check_no_stop(settings, board)?;
     Ok((passings, scope))
+}
+
+/// Refuses a downgrade while a guest uses a socket that the older program would not open.
+fn check_no_short_socket(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
+    let uses_one = |guest: &VolumeUse| {
+        let line = std::fs::read(format!("/proc/{}/cmdline", guest.pid)).unwrap_or_default();
+        String::from_utf8_lossy(&line).contains(SHORT_SOCKET_SUFFIX)
+    };
+    let Some(guest) = VolumeUse::all(settings, board).into_iter().find(uses_one) else {
+        return Ok(());
+    };
+    let why = format!(
+        "the guest of {} would lose its disk: the older program serves no short queue over vhost-user",
+        guest.resource.name
+    );
+    Err(refusal(settings, why)
+        .next("with this version's packages: twinadm guest transport DOMAIN --queue long")
+        .next("then shut the guest down, start it, and downgrade again"))
 }
 
 fn check_still_possible(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {

@@ -1,4 +1,4 @@
-//! The vhost-user sockets: one for each volume, since the protocol cannot name one.
+//! The vhost-user sockets: two for each volume, since the protocol can neither name one nor ask for small requests.
 //!
 //! They are not kept across a restart as those of NBD are: QEMU connects again until it succeeds.
 
@@ -18,11 +18,14 @@ use crate::daemon::os::socket_group;
 use crate::daemon::shard::api::ResourceSetup;
 use crate::daemon::shard::net::ACCEPT_PAUSE;
 use crate::daemon::shard::reactor::{KeyMap, Reactor, VhostOp, VhostTimer};
+use twinblk_control::guests::definition::queue::SHORT_SOCKET_SUFFIX;
 use twinblk_host::config::vhost_socket_of;
 
 /// A listening socket. Its path is removed with it.
 pub(crate) struct VolumeSocket {
     volume: VolumeId,
+    /// It is for guests with a short queue.
+    is_short: bool,
     path: PathBuf,
     socket: Socket,
 }
@@ -33,14 +36,19 @@ impl VolumeSocket {
         io: &Reactor,
         setup: &ResourceSetup,
         volume: VolumeId,
+        is_short: bool,
     ) -> io::Result<Option<Self>> {
         let Some(first) = &setup.vhost_socket else {
             return Ok(None);
         };
-        let path = vhost_socket_of(first, &setup.row, volume);
+        let mut path = vhost_socket_of(first, &setup.row, volume);
+        if is_short {
+            path.as_mut_os_string().push(SHORT_SOCKET_SUFFIX);
+        }
         match listen(io, &path, &setup.nbd_socket) {
             Ok(socket) => Ok(Some(Self {
                 volume,
+                is_short,
                 path,
                 socket,
             })),
@@ -88,6 +96,7 @@ struct Listener {
 pub(super) struct Accepted {
     pub(super) resource: Key,
     pub(super) volume: VolumeId,
+    pub(super) is_short: bool,
     pub(super) socket: Socket,
 }
 
@@ -101,8 +110,15 @@ pub(super) struct Listeners {
 
 impl Listeners {
     /// Begins to accept on the socket of a resource's first volume. The others follow with [`Self::update`].
-    pub(super) fn add_resource(&mut self, io: &mut Reactor, resource: Key, first: VolumeSocket) {
+    pub(super) fn add_resource(
+        &mut self,
+        io: &mut Reactor,
+        resource: Key,
+        setup: &ResourceSetup,
+        first: VolumeSocket,
+    ) {
         self.volumes.insert(resource, vec![first.volume]);
+        self.open(io, resource, setup, first.volume, true);
         self.add(io, resource, first);
     }
 
@@ -126,11 +142,24 @@ impl Listeners {
             it.resource == resource && setup.row.disk_ids().all(|id| id != it.socket.volume)
         });
         for volume in setup.row.disk_ids().filter(|it| !before.contains(it)) {
-            match VolumeSocket::open(io, setup, volume) {
-                Ok(socket) => socket.into_iter().for_each(|it| self.add(io, resource, it)),
-                Err(error) => {
-                    tracing::error!(resource = setup.name, %error, "a vhost-user socket cannot be created")
-                }
+            for is_short in [false, true] {
+                self.open(io, resource, setup, volume, is_short);
+            }
+        }
+    }
+
+    fn open(
+        &mut self,
+        io: &mut Reactor,
+        resource: Key,
+        setup: &ResourceSetup,
+        volume: VolumeId,
+        is_short: bool,
+    ) {
+        match VolumeSocket::open(io, setup, volume, is_short) {
+            Ok(socket) => socket.into_iter().for_each(|it| self.add(io, resource, it)),
+            Err(error) => {
+                tracing::error!(resource = setup.name, %error, "a vhost-user socket cannot be created")
             }
         }
     }
@@ -154,6 +183,7 @@ impl Listeners {
             Ok(Done::Accepted(socket)) => Some(Accepted {
                 resource,
                 volume,
+                is_short: listener.socket.is_short,
                 socket,
             }),
             Ok(Done::Count(_)) | Err(Errno::ECONNABORTED) => None,

@@ -13,6 +13,7 @@ use std::io;
 use replicator::engine::{GuestError, GuestReply};
 use replicator::io::{Completion, Polled};
 use replicator::types::slab::Key;
+use twinblk_control::guests::definition::queue::SHORT_SEGMENT_LIMITS;
 use vhost_blk::{Device, Error};
 
 use super::api::ResourceSetup;
@@ -48,7 +49,7 @@ impl VhostServer {
         io: &Reactor,
         setup: &ResourceSetup,
     ) -> io::Result<Option<VolumeSocket>> {
-        VolumeSocket::open(io, setup, setup.row.first())
+        VolumeSocket::open(io, setup, setup.row.first(), false)
     }
 
     /// Begins to accept the clients of a new resource.
@@ -60,7 +61,7 @@ impl VhostServer {
         socket: VolumeSocket,
     ) {
         self.interruptions.insert(key, 0);
-        self.listeners.add_resource(io, key, socket);
+        self.listeners.add_resource(io, key, setup, socket);
         self.listeners.update(io, key, setup);
     }
 
@@ -242,6 +243,7 @@ impl VhostServer {
         Accepted {
             resource,
             volume,
+            is_short,
             socket,
         }: Accepted,
     ) {
@@ -252,6 +254,7 @@ impl VhostServer {
         let fd = socket.try_clone().map_err(Error::System);
         let device = match fd.and_then(|fd| Device::new(fd, &serial(&setup.name, place, volume.0)))
         {
+            Ok(device) if is_short => device.polled().with_segment_limits(SHORT_SEGMENT_LIMITS),
             Ok(device) => device.polled(),
             Err(error) => {
                 return tracing::warn!(resource = setup.name, %error, "accepting a vhost-user client");

@@ -135,7 +135,7 @@ fn redefine(
     if context.dry_run {
         return put_plan(context, &[told]);
     }
-    found.define(backing)?;
+    found.define(context, backing)?;
     context.tell_result(&told);
     Ok(exit::OK)
 }

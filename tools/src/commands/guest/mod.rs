@@ -18,7 +18,7 @@ pub(crate) fn guest(context: &Context, verb: &GuestSubcommand) -> Result<u8, Fai
     match verb {
         GuestSubcommand::Protect(arguments) => protect::protect(context, arguments),
         GuestSubcommand::Release(arguments) => protect::release(context, arguments),
-        GuestSubcommand::Xml(over) => xml(context, &over.arguments, over.transport),
+        GuestSubcommand::Xml(arguments) => xml(context, arguments),
         GuestSubcommand::MigrateIn(arguments) => migrate::migrate_in(context, arguments),
         GuestSubcommand::MigrateOut(arguments) => migrate::migrate_out(context, arguments),
         GuestSubcommand::Bind(over) => bind::bind(context, &over.arguments, over.transport),

@@ -13,8 +13,9 @@ use twinblk_control::guests::definition::{
 use twinblk_host::config::{Config, is_no_domain_name};
 use twinblk_host::libvirt::{Domain, Libvirt, Xml};
 
+use super::queue::QueuePolicy;
 use super::{settle, with_storage};
-use crate::cli::GuestDisk;
+use crate::cli::{GuestDisk, QueueChoice};
 use crate::client::local;
 use crate::client::orders::missing;
 use crate::context::Context;
@@ -22,6 +23,7 @@ use crate::context::interrupt::{left_to_child, spawn_interruptible};
 
 /// A guest's disk as libvirt has it.
 pub(crate) struct Found<'a> {
+    config: Config,
     pub(crate) node: NodeId,
     pub(crate) libvirt: Libvirt,
     pub(crate) disk: &'a GuestDisk,
@@ -64,6 +66,7 @@ impl<'a> Found<'a> {
         };
         let found = Self {
             path: libvirt.paths_of(defined.top.source.as_slice())?.pop(),
+            config: config.clone(),
             node,
             libvirt,
             disk,
@@ -208,18 +211,37 @@ impl<'a> Found<'a> {
 
     /// Changes the definition so that the guest is next started with `backing`, which has the same bytes as the old
     /// disk.
-    pub(crate) fn define(&self, backing: &Backing) -> Result<(), ErrorReport> {
+    pub(crate) fn define(&self, context: &Context, backing: &Backing) -> Result<(), ErrorReport> {
         let new = existing(with_storage(&self.definition, &self.disk.target, backing))?;
-        Ok(self.libvirt.define(&new)?)
+        self.define_fitted(context, &new)
     }
 
     /// Like [`Self::define`], after [`Self::copy_to`].
-    pub(crate) fn define_copy(&self, backing: &Backing) -> Result<(), ErrorReport> {
+    pub(crate) fn define_copy(
+        &self,
+        context: &Context,
+        backing: &Backing,
+    ) -> Result<(), ErrorReport> {
         // The copy may have taken hours. libvirt has put the new disk into the definition itself, but not how to open
         // it.
         let definition = self.domain().xml(Xml::Editable)?;
         let new = with_copy(&definition, &self.disk.target, backing)?;
-        Ok(self.libvirt.define(&new)?)
+        self.define_fitted(context, &new)
+    }
+
+    /// Defines `new`, in which the disk gets the queue for the link if it is a volume.
+    fn define_fitted(&self, context: &Context, new: &str) -> Result<(), ErrorReport> {
+        let target = &self.disk.target;
+        let is_volume = matches!(behind(new, target), Some(Behind::Export(..)));
+        let policy = QueuePolicy::new(context, &self.config, QueueChoice::Auto);
+        let fitted = policy.fit(
+            &self.definition,
+            new,
+            is_volume.then(|| target.clone()).as_slice(),
+        );
+        self.libvirt.define(&fitted.xml)?;
+        policy.tell(context, &fitted);
+        Ok(())
     }
 }
 

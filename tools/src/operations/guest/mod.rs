@@ -4,6 +4,7 @@ pub(crate) mod block_jobs;
 pub(crate) mod defined;
 pub(crate) mod disk;
 pub(crate) mod format;
+pub(crate) mod queue;
 mod settle;
 pub(crate) mod vhost_user;
 
@@ -12,8 +13,9 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::ErrorReport;
 use replicator::types::NodeId;
+use twinblk_control::guests::definition::queue::{Queue, queue_of, with_queue};
 use twinblk_control::guests::definition::{
-    Backing, VHOST_USER, escaped, with_backing, with_snapshots,
+    Backing, VHOST_USER, disk_of, escaped, with_backing, with_snapshots,
 };
 use twinblk_host::config::{Config, GuestConfig, ResourceConfig};
 use twinblk_host::disk_users::is_device;
@@ -117,9 +119,14 @@ fn element(backing: &Backing, target: &str, bus: &str) -> String {
 }
 
 /// The domain with `backing` behind the disk `target`. libvirt may take no snapshot of a volume: the guest would then write
-/// to a local file.
+/// to a local file. A short queue is removed if it does not suit the new storage.
 pub(crate) fn with_storage(domain: &str, target: &str, backing: &Backing) -> Option<String> {
     let is_volume = matches!(backing.kind, "network" | VHOST_USER);
+    let suits = backing.kind == "network" && !disk_of(domain, target)?.is_vhost_user;
+    let domain = match queue_of(domain, target) {
+        Some(Queue::Short) if !suits => &with_queue(domain, target, Queue::Unset)?,
+        _ => domain,
+    };
     with_snapshots(&with_backing(domain, target, backing)?, target, !is_volume)
 }
 

@@ -142,7 +142,7 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
     let steps = steps(Destination::Unused, &found, &format!("into {export}"));
     task.perform(&steps, |step| {
         if *step == Step::Define {
-            return Ok(found.define_copy(&backing)?);
+            return Ok(found.define_copy(context, &backing)?);
         }
         context.tell(&format!("{}: copying it into {export}; the guest keeps running", found.name()));
         let next = format!(
@@ -226,7 +226,7 @@ fn copy_out(
                 quoted(&path)
             ),
         ),
-        Step::Define => found.define_copy(&backing("raw")),
+        Step::Define => found.define_copy(context, &backing("raw")),
     }
     };
     let steps = steps(destination, &found, &format!("to {path}"));
@@ -256,7 +256,7 @@ fn finish(
     place: &str,
 ) -> Result<u8, Failure> {
     task.execute(&steps(Destination::InUse, found, place), |_| {
-        Ok(found.define(&backing(&found.defined.top.format))?)
+        Ok(found.define(context, &backing(&found.defined.top.format))?)
     })?;
     context.tell_result(&format!("{} is {place} already", found.name()));
     Ok(exit::OK)

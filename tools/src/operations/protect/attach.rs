@@ -8,6 +8,7 @@
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, OperationKind};
 use twinblk_control::guests::condition::Action;
+use twinblk_control::guests::definition::queue::{Queue, queue_of, with_queue};
 use twinblk_control::guests::definition::{Source, WritableDisk, disk_with};
 use twinblk_host::config::GuestConfig;
 use twinblk_host::libvirt::Scope;
@@ -113,6 +114,13 @@ fn run(
             Step::AddVolume => return add_volume(&inner, &addition).map(drop),
             Step::Define => {
                 let disk = disk(&volume, facts.socket(name).as_ref(), &target, reconnects());
+                let is_short = |other: &WritableDisk| {
+                    queue_of(&facts.domain.definition, &other.target) == Some(Queue::Short)
+                };
+                let has_short = facts.domain.defined.disks.iter().any(is_short);
+                let disk = with_queue(&disk, &target, Queue::Short)
+                    .filter(|_| has_short)
+                    .unwrap_or(disk);
                 hosts
                     .libvirt
                     .domain(facts.domain.uuid())

@@ -30,6 +30,7 @@ use replicator::admin::{ErrorReport, OperationKind, exit};
 use replicator::types::{Failover, HostRequirement};
 use twinblk_control::guests::condition::Condition;
 use twinblk_host::config::Config;
+use twinblk_host::libvirt::Xml;
 
 pub(crate) use self::attach::attach_volume;
 use self::domain::Domain;
@@ -39,10 +40,11 @@ use self::plan::{Facts, Plan, is_on};
 use self::preparation::Preparation;
 use self::steps::{Executor, place};
 use self::survey::NoMigration;
-use crate::cli::{Protect, Release};
+use crate::cli::{Protect, QueueChoice, Release};
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
 use crate::operations::advice::amend;
+use crate::operations::guest::queue::QueuePolicy;
 use crate::operations::guest::reconnects;
 use crate::operations::hosts::Hosts;
 use crate::operations::provision::lines_of;
@@ -86,10 +88,14 @@ fn run_protect(
             "{name}: it will not fail over automatically: {why}"
         ));
     }
+    let policy = QueuePolicy::new(context, &hosts.config, QueueChoice::Auto);
+    let disks = facts.domain.all_disks().filter(|_| !plan.steps.is_empty());
+    let targets = Vec::from_iter(disks.map(|disk| disk.target.clone()));
     if context.dry_run {
+        let queues = policy.lines(&policy.fit("", &facts.domain.definition, &targets));
         return put_plan(
             context,
-            &[preparation.steps()?, lines_of(&preview)].concat(),
+            &[preparation.steps()?, lines_of(&preview), queues].concat(),
         );
     }
     preparation.offer(&lines_of(&preview))?;
@@ -110,6 +116,9 @@ fn run_protect(
             .run(&preview)
             .map_err(|failure| amend(failure, |report| report.next(ways_on)))?;
         tell_protected(hosts, &facts, &plan);
+        if let Err(report) = fit_queues(hosts, &policy, &facts.domain, resource, &targets) {
+            context.tell_warning(&report.next(format!("{name} is protected; to fit its queues to the link: twinadm guest transport {typed} --queue auto")));
+        }
     }
     let table = facts.guest_of(resource);
     if let Some(why) = no_migration.filter(|_| table.is_none_or(|it| it.migration.is_none())) {
@@ -117,6 +126,27 @@ fn run_protect(
     }
     preparation.tell_problems();
     Ok(exit::OK)
+}
+
+/// Comes last, since the guest is safe with any queue. If it is interrupted, `doctor` notes the long one.
+fn fit_queues(
+    hosts: &Hosts<'_>,
+    policy: &QueuePolicy<'_>,
+    domain: &Domain,
+    resource: &str,
+    targets: &[String],
+) -> Result<(), ErrorReport> {
+    if policy.slow_link.is_none() {
+        return Ok(());
+    }
+    let defined = hosts.libvirt.domain(domain.uuid()).xml(Xml::Editable)?;
+    let fitted = policy.fit("", &defined, targets);
+    policy.tell(hosts.context, &fitted);
+    if fitted.xml != defined {
+        hosts.libvirt.define(&fitted.xml)?;
+        hosts.send_state(resource, domain.name())?;
+    }
+    Ok(())
 }
 
 /// `guest release`.

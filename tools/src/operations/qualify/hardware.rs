@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use twinblk_host::config::Config;
 use twinblk_host::disk_cache::place_of;
-use twinblk_host::interfaces::interface_with;
+use twinblk_host::interfaces::{card_speed, cards, interface_with};
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::wait::Timeout;
 use twinblk_host::{mounts, rpc};
@@ -19,7 +19,7 @@ use twinblk_host::{mounts, rpc};
 use crate::client;
 use crate::context::Context;
 
-/// Deeper than anybody stacks disks or network interfaces.
+/// Deeper than anybody stacks disks.
 const DEPTH_MAX: usize = 16;
 
 /// sysfs counts sectors of this size, whatever the disk's own are.
@@ -226,23 +226,16 @@ fn link(interfaces: &Path, interface: String) -> Link {
     Link {
         interface,
         mtu: line_of(&place.join("mtu")).and_then(|it| it.parse().ok()),
-        cards: cards(&place, 0),
+        cards: cards(&place).iter().map(|place| card(place)).collect(),
     }
 }
 
-/// A bridge reports the speed of its fastest port, which may be a guest's. So only real cards count.
-fn cards(place: &Path, depth: usize) -> Vec<Card> {
-    if place.join("device").exists() {
-        let driver = fs::read_link(place.join("device/driver"));
-        return vec![Card {
-            driver: driver.ok().map(|it| name_of(&it)),
-            // It is -1 without a carrier, and for virtio.
-            megabits_per_second: line_of(&place.join("speed")).and_then(|it| it.parse().ok()),
-        }];
+fn card(place: &Path) -> Card {
+    let driver = fs::read_link(place.join("device/driver"));
+    Card {
+        driver: driver.ok().map(|it| name_of(&it)),
+        megabits_per_second: card_speed(place),
     }
-    let is_lower = |entry: &PathBuf| depth < DEPTH_MAX && name_of(entry).starts_with("lower_");
-    let lower = entries(place).into_iter().filter(is_lower);
-    lower.flat_map(|it| cards(&it, depth + 1)).collect()
 }
 
 /// The value of the first line with this key, without quotes.

@@ -28,7 +28,7 @@ pub(super) enum Sockets {
 
 /// A disk that is a volume on a Unix socket.
 pub(super) struct VolumeDisk {
-    target: String,
+    pub(super) target: String,
     export: String,
     /// Its place among the volumes of its resource.
     index: usize,
@@ -85,22 +85,22 @@ pub(super) fn volumes_in(definition: &str, resource: &ResourceConfig) -> Vec<Vol
     volumes.collect()
 }
 
-/// `None` if all its volumes use these sockets already. Shared memory stays on the way back: other devices may need it.
+/// Without `sockets` the transport stays. Shared memory stays on the way back: other devices may need it.
 pub(super) fn switched(
     definition: &str,
     resource: &ResourceConfig,
-    sockets: &Sockets,
-) -> Result<Option<String>, Unfit> {
+    sockets: Option<&Sockets>,
+) -> Result<String, Unfit> {
     let mut new = definition.to_owned();
     for disk in volumes_in(definition, resource) {
         let backing = match (sockets, disk.is_vhost_user) {
-            (Sockets::Nbd { socket, reconnects }, true) => backing_of_export(
+            (Some(Sockets::Nbd { socket, reconnects }), true) => backing_of_export(
                 socket,
                 &disk.export,
                 driver("raw", EXPORT_TUNING),
                 *reconnects,
             ),
-            (Sockets::VhostUser(all), false) => {
+            (Some(Sockets::VhostUser(all)), false) => {
                 check_disk(definition, disk.target.clone())?;
                 new = with_shared_memory(&new).ok_or(Unfit::Unreadable)?;
                 vhost_user::backing(all.get(disk.index).ok_or(Unfit::Unreadable)?)
@@ -109,7 +109,7 @@ pub(super) fn switched(
         };
         new = with_storage(&new, &disk.target, &backing).ok_or(Unfit::Unreadable)?;
     }
-    Ok(Some(new).filter(|it| it != definition))
+    Ok(new)
 }
 
 fn check_disk(definition: &str, target: String) -> Result<(), Unfit> {

@@ -1,4 +1,4 @@
-//! `guest transport`: switches a guest's volumes between NBD and vhost-user, in its definition for the next start.
+//! `guest transport`: switches a guest's volumes between NBD and vhost-user, and sets their queue, for its next start.
 //!
 //! Invariant: at each step both hosts can run the old definition and the new one. So the vhost-user sockets are opened
 //! on both first, and stay on the way back.
@@ -13,13 +13,14 @@ use twinblk_host::config::{Configuration, ResourceConfig, is_no_domain_name};
 use twinblk_host::libvirt::Xml;
 
 use self::definition::{Sockets, switched, volumes_in};
-use crate::cli::{GuestTransport, Transport};
+use crate::cli::{GuestTransport, QueueChoice, Transport};
 use crate::context::{Context, Failure, Output};
 use crate::operations::backup::can_snapshot;
 use crate::operations::config::apply::{apply_resource, check_resource};
 use crate::operations::config::edit::{ConfigFile, Table};
 use crate::operations::config::rolling;
 use crate::operations::guest::disk::unfit;
+use crate::operations::guest::queue::QueuePolicy;
 use crate::operations::guest::{reconnects, socket_of, vhost_user};
 use crate::operations::hosts::Hosts;
 use crate::operations::resource::is_primary;
@@ -37,7 +38,9 @@ struct Switch<'a> {
     hosts: &'a Hosts<'a>,
     domain: &'a str,
     resource: &'a ResourceConfig,
-    transport: Transport,
+    /// `None` if only the queue changes.
+    transport: Option<Transport>,
+    queue: QueueChoice,
 }
 
 /// `guest transport`.
@@ -68,32 +71,44 @@ pub(crate) fn transport(context: &Context, arguments: &GuestTransport) -> Result
         }
     };
     let sockets = match arguments.transport {
-        Transport::Nbd => Sockets::Nbd {
+        Some(Transport::Nbd) => Some(Sockets::Nbd {
             socket: socket_of(context, config, &resource.name)?,
             reconnects: reconnects(),
-        },
-        Transport::VhostUser => Sockets::VhostUser(vhost_user::paths(context, resource)),
+        }),
+        Some(Transport::VhostUser) => {
+            Some(Sockets::VhostUser(vhost_user::paths(context, resource)))
+        }
+        None => None,
     };
     let switch = Switch {
         hosts,
         domain,
         resource,
         transport: arguments.transport,
+        queue: arguments.queue,
     };
-    switch.run(&sockets)
+    switch.run(sockets.as_ref())
 }
 
 impl Switch<'_> {
-    fn run(&self, sockets: &Sockets) -> Result<u8, Failure> {
+    fn run(&self, sockets: Option<&Sockets>) -> Result<u8, Failure> {
         let (context, name) = (self.hosts.context, self.resource.name.as_str());
+        let policy = QueuePolicy::new(context, &self.hosts.config, self.queue);
         let new_definition = || -> Result<_, ErrorReport> {
             self.check_host()?;
             let defined = self.hosts.libvirt.domain(self.domain).xml(Xml::Editable)?;
-            switched(&defined, self.resource, sockets).map_err(|it| it.report(self.domain))
+            let new =
+                switched(&defined, self.resource, sockets).map_err(|it| it.report(self.domain))?;
+            let volumes = volumes_in(&new, self.resource).into_iter();
+            let targets = Vec::from_iter(volumes.map(|disk| disk.target));
+            let fitted = policy.fit(&defined, &new, &targets);
+            policy.check(&fitted, &targets)?;
+            Ok((new != defined, fitted.xml != defined, fitted))
         };
         let intent = Intent::new(OperationKind::Transport, name);
         task::run(context, intent, |task| {
-            let (steps, mut restarted) = (self.plan(new_definition()?.is_some())?, Vec::new());
+            let (switches, changes, mut fitted) = new_definition()?;
+            let (steps, mut restarted) = (self.plan(switches, changes)?, Vec::new());
             let executed = task.execute(&steps, |(action, text)| {
                 context.tell(text);
                 match action {
@@ -108,14 +123,18 @@ impl Switch<'_> {
                             rolling::restart(context, |node| nodes.iter().any(|it| it == node))?
                     }
                     // Somebody may have edited the guest during the restarts.
-                    Action::Define => new_definition()?.map_or(Ok(()), |it| self.define(&it))?,
+                    Action::Define => {
+                        (_, _, fitted) = new_definition()?;
+                        self.define(&fitted.xml)?;
+                    }
                 }
                 Ok(())
             })?;
+            policy.tell(context, &fitted);
             if let Executed::DryRun(code) = executed {
                 return Ok(code);
             }
-            self.tell_result();
+            self.tell_result(changes);
             if context.output == Output::Json {
                 let done = json!({
                     "domain": self.domain, "resource": name, "transport": self.word(),
@@ -127,19 +146,21 @@ impl Switch<'_> {
         })
     }
 
-    fn word(&self) -> &'static str {
-        match self.transport {
+    fn word(&self) -> Option<&'static str> {
+        self.transport.map(|transport| match transport {
             Transport::Nbd => "nbd",
             Transport::VhostUser => "vhost-user",
-        }
+        })
     }
 
     fn command(&self) -> String {
-        format!(
-            "twinadm guest transport {} {}",
-            quoted(self.domain),
-            self.word()
-        )
+        let queue = match self.queue {
+            QueueChoice::Auto => self.transport.is_none().then_some("--queue auto"),
+            QueueChoice::Short => Some("--queue short"),
+            QueueChoice::Long => Some("--queue long"),
+        };
+        let words = Vec::from_iter(self.word().into_iter().chain(queue)).join(" ");
+        format!("twinadm guest transport {} {words}", quoted(self.domain))
     }
 
     fn is_replicated(&self) -> bool {
@@ -162,13 +183,17 @@ impl Switch<'_> {
     }
 
     /// Refuses now what a step would refuse.
-    fn plan(&self, needs_definition: bool) -> Result<Vec<(Action, String)>, Failure> {
+    fn plan(
+        &self,
+        switches: bool,
+        needs_definition: bool,
+    ) -> Result<Vec<(Action, String)>, Failure> {
         let (name, mut steps) = (&self.resource.name, Vec::new());
-        if self.transport == Transport::VhostUser {
+        if self.transport == Some(Transport::VhostUser) {
             let nodes = [&self.hosts.here, &self.hosts.peer];
             let status = |node: &str| self.hosts.status_on(node, name);
             let statuses = [status(nodes[0])?, status(nodes[1])?];
-            if needs_definition && !can_snapshot(&statuses[0]) {
+            if switches && !can_snapshot(&statuses[0]) {
                 self.check_backups()?;
             }
             let is_closed =
@@ -197,7 +222,10 @@ impl Switch<'_> {
         if needs_definition {
             steps.push((
                 Action::Define,
-                format!("{}: define it with {} disks", self.domain, self.word()),
+                match self.word().filter(|_| switches) {
+                    Some(word) => format!("{}: define it with {word} disks", self.domain),
+                    None => format!("{}: define it with another queue", self.domain),
+                },
             ));
         }
         Ok(steps)
@@ -256,8 +284,13 @@ impl Switch<'_> {
         Ok(())
     }
 
-    fn tell_result(&self) {
-        let (domain, word) = (self.domain, self.word());
+    fn tell_result(&self, has_changed: bool) {
+        let (domain, word) = (self.domain, self.word().unwrap_or("the new queue"));
+        if self.transport.is_none() && !has_changed {
+            return self.hosts.context.tell(&format!(
+                "{domain} keeps the queues that it is defined with"
+            ));
+        }
         self.hosts.context.tell(&format!(
             "{domain} uses {word} from its next start on; a reboot from within is no new start"
         ));

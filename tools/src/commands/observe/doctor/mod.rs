@@ -11,6 +11,7 @@ mod look;
 mod on_time;
 mod programs;
 mod syncs;
+mod tuning;
 
 use replicator::admin::{ErrorReport, Severity, Status, exit};
 use serde_json::json;
@@ -41,6 +42,7 @@ pub(crate) fn doctor(context: &Context) -> Result<u8, Failure> {
     let mut checks = judge(&facts);
     checks.extend(programs::checks(context, &facts));
     checks.extend(encryption::check(context, &facts));
+    checks.extend(tuning::check(context, &facts.status));
     context.put_as(&json!({ "checks": as_json(&checks) }), &text(&checks))?;
     Ok(worst(&facts, &checks).exit())
 }

@@ -49,7 +49,7 @@ pub(super) fn checks(context: &Context, facts: &Facts) -> Vec<Check> {
 }
 
 /// The configuration, and the data node of this host; `None` if `--node` names another one.
-fn this_host(context: &Context) -> Option<(Config, NodeId)> {
+pub(super) fn this_host(context: &Context) -> Option<(Config, NodeId)> {
     let name = node_name(context, "doctor").ok()?;
     let config = context.load_usable().ok()?.checked.config;
     let node = data_node(&config, &name).ok()?;

@@ -1,0 +1,97 @@
+//! Notes settings that slow this host's guests down: a long queue on a slow link, and shared memory in small pages.
+
+use std::fs;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{Code, ErrorReport, Status};
+use twinblk_control::guests::definition::{Inventory, has_huge_pages};
+use twinblk_host::libvirt::{Libvirt, LibvirtError, Xml};
+
+use super::judge::Check;
+use super::programs::this_host;
+use crate::cli::QueueChoice;
+use crate::context::Context;
+use crate::operations::guest::defined::is_export_of;
+use crate::operations::guest::libvirt_table;
+use crate::operations::guest::queue::QueuePolicy;
+
+const SHMEM_ENABLED: &str = "/sys/kernel/mm/transparent_hugepage/shmem_enabled";
+
+/// `None` if there is nothing to note.
+pub(super) fn check(context: &Context, status: &Status) -> Option<Check> {
+    let (config, node) = this_host(context)?;
+    let libvirt = Libvirt::for_checks(config.node(node)?);
+    let policy = QueuePolicy::new(context, &config, QueueChoice::Auto);
+    let (mut findings, mut in_memfd) = (Vec::new(), Vec::new());
+    for resource in &config.resources {
+        let is_relevant = policy.slow_link.is_some() || resource.vhost_user;
+        let Some(guest) = libvirt_table(resource).filter(|_| is_relevant) else {
+            continue;
+        };
+        let xml = match libvirt.domain(&guest.domain).xml(Xml::Next) {
+            Ok(xml) => xml,
+            Err(LibvirtError::NoDomain { .. } | LibvirtError::Failed { .. }) => continue,
+            // Each further guest could take as long.
+            Err(_) => break,
+        };
+        let mut disks = Inventory::of(&xml).unwrap_or_default().disks;
+        disks
+            .retain(|disk| (disk.source.iter()).any(|source| is_export_of(source, &resource.name)));
+        if disks.iter().any(|disk| disk.is_vhost_user) && !has_huge_pages(&xml) {
+            in_memfd.push(guest.domain.as_str());
+        }
+        let targets = Vec::from_iter(disks.into_iter().map(|disk| disk.target));
+        let long = policy.fit(&xml, &xml, &targets).shortened.join(", ");
+        if let Some(rate) = policy.slow_link.filter(|_| !long.is_empty()) {
+            // A replicated definition is edited on the Primary.
+            let own = status
+                .resources
+                .iter()
+                .find(|own| own.name == resource.name);
+            let primary = own.and_then(|own| own.view_primary.as_ref());
+            let host = primary
+                .filter(|_| guest.replicate_state)
+                .unwrap_or(&status.node);
+            let what = format!(
+                "the commits of {} wait behind its large writes",
+                guest.domain
+            );
+            let why = format!("the queue of {long} is too long for a link of {rate} Mbit/s");
+            findings.push(
+                ErrorReport::new(Code::QueueTooLong, what, why).next(format!(
+                    "on {host}: twinadm guest transport {} --queue auto",
+                    quoted(&guest.domain)
+                )),
+            );
+        }
+    }
+    let setting = fs::read_to_string(SHMEM_ENABLED).unwrap_or_default();
+    findings.extend(small_pages(&setting, &in_memfd));
+    (!findings.is_empty()).then(|| Check::new("speed", "", findings))
+}
+
+/// `setting` is the text of [`SHMEM_ENABLED`]. QEMU asks for huge pages, so `advise` is enough.
+fn small_pages(setting: &str, guests: &[&str]) -> Option<ErrorReport> {
+    let is_off = setting.contains("[never]") || setting.contains("[deny]");
+    (is_off && !guests.is_empty()).then(|| {
+        let what = format!("the memory of {} gets no transparent huge pages on this host", guests.join(", "));
+        let why = "vhost-user needs shared memory, for which they are off; that slows the guest's memory accesses";
+        ErrorReport::new(Code::SmallPages, what, why).next(format!(
+            "echo 'w {SHMEM_ENABLED} - - - - advise' > /etc/tmpfiles.d/shmem.conf && systemd-tmpfiles --create shmem.conf"
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_pages_are_noted_only_where_a_guest_is_known_to_get_them() {
+        let note = small_pages("always advise [never] deny", &["web"]).unwrap();
+        assert_eq!((note.id.as_str(), note.exit), ("W0446", 0));
+        assert!(small_pages("always advise [never] deny", &[]).is_none());
+        assert!(small_pages("always [advise] never deny", &["web"]).is_none());
+        assert!(small_pages("", &["web"]).is_none());
+    }
+}

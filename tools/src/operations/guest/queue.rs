@@ -1,0 +1,272 @@
+//! Chooses the queue of a guest's volumes: a short one where the replication link is slow, so that the guest's commits do
+//! not wait behind its own file copies. Only definitions for the next start pass through here.
+
+use replicator::admin::ErrorReport;
+use replicator::admin::text::quoted;
+use replicator::types::NodeId;
+use twinblk_control::guests::definition::queue::{
+    Queue, QueueObstacle, queue_obstacle, queue_of, with_queue,
+};
+use twinblk_control::guests::definition::{Inventory, disk_of};
+use twinblk_host::config::Config;
+use twinblk_host::interfaces::{interface_with, megabits_per_second};
+use twinblk_host::libvirt::release;
+use twinblk_host::rpc;
+
+use super::disk::unfit;
+use crate::cli::QueueChoice;
+use crate::client;
+use crate::context::Context;
+
+/// Up to this rate, in Mbit/s, the link is slower than any SSD.
+const SLOW_LINK_MAX: u32 = 2500;
+
+/// The first release with vhost-user sockets for short queues. A host without them could not start the guest.
+const SHORT_SOCKETS_SINCE: (u32, u32) = (0, 5);
+
+/// What decides about queues on this host.
+pub(crate) struct QueuePolicy<'a> {
+    choice: QueueChoice,
+    /// The link's rate in Mbit/s, if it is known to be slow.
+    pub(crate) slow_link: Option<u32>,
+    has_short_sockets: Box<dyn Fn() -> bool + 'a>,
+}
+
+/// A definition after [`QueuePolicy::fit`].
+#[derive(Debug, Default)]
+pub(crate) struct Fitted {
+    pub(crate) xml: String,
+    /// The disks that have got a short queue.
+    pub(crate) shortened: Vec<String>,
+    /// The disks that should have one, and cannot.
+    skipped: Vec<(String, QueueObstacle)>,
+}
+
+impl<'a> QueuePolicy<'a> {
+    pub(crate) fn new(context: &'a Context, config: &'a Config, choice: QueueChoice) -> Self {
+        let nodes = [NodeId::A, NodeId::B];
+        let interface = |id| interface_with(config.node(id)?.addresses.first()?.ip());
+        let interface = nodes.into_iter().find_map(interface);
+        let rate = interface.and_then(|name| megabits_per_second(&name));
+        let is_new = move |id| {
+            let daemon = client::send(context, Some(config.node_name(id)), rpc::version());
+            daemon.is_ok_and(|daemon| release(&daemon.version) >= Some(SHORT_SOCKETS_SINCE))
+        };
+        Self {
+            choice,
+            slow_link: rate.filter(|rate| *rate <= SLOW_LINK_MAX),
+            has_short_sockets: Box::new(move || nodes.into_iter().all(is_new)),
+        }
+    }
+
+    /// Sets the queues of the disks `targets` in `xml`. A disk that had a short queue `before` its storage was changed
+    /// gets that of its new transport.
+    pub(crate) fn fit(&self, before: &str, xml: &str, targets: &[String]) -> Fitted {
+        let mut fitted = Fitted {
+            xml: xml.to_owned(),
+            ..Fitted::default()
+        };
+        for target in targets {
+            let is_due = self.slow_link.is_some() || queue_of(before, target) == Some(Queue::Short);
+            let (queue, obstacle) = match (self.choice, queue_of(xml, target)) {
+                (QueueChoice::Long, Some(_)) => (Queue::Custom, None),
+                (QueueChoice::Short, now) if now != Some(Queue::Short) => (Queue::Short, None),
+                (QueueChoice::Auto, None | Some(Queue::Unset)) if is_due => {
+                    (Queue::Short, queue_obstacle(xml, target, targets))
+                }
+                _ => continue,
+            };
+            let lacks_socket = queue == Queue::Short
+                && disk_of(xml, target).is_some_and(|disk| disk.is_vhost_user)
+                && !(self.has_short_sockets)();
+            let new = match obstacle.or(lacks_socket.then_some(QueueObstacle::OlderDaemon)) {
+                Some(obstacle) => Err(obstacle),
+                None => with_queue(&fitted.xml, target, queue).ok_or(QueueObstacle::Bus),
+            };
+            match new {
+                Ok(new) => {
+                    fitted.xml = new;
+                    (fitted.shortened).extend((queue == Queue::Short).then(|| target.clone()));
+                }
+                Err(obstacle) => fitted.skipped.push((target.clone(), obstacle)),
+            }
+        }
+        fitted
+    }
+
+    /// Refuses `--queue short` if none of the `targets` can have it.
+    pub(crate) fn check(&self, fitted: &Fitted, targets: &[String]) -> Result<(), ErrorReport> {
+        let is_vain = self.choice == QueueChoice::Short && fitted.skipped.len() == targets.len();
+        let Some((target, obstacle)) = fitted.skipped.first().filter(|_| is_vain) else {
+            return Ok(());
+        };
+        let what = format!("{target} cannot have a short queue");
+        Err(unfit(&what, &obstacle.to_string()).next("change that, or omit --queue"))
+    }
+
+    /// Says what was chosen and why, and how to choose otherwise.
+    pub(crate) fn lines(&self, fitted: &Fitted) -> Vec<String> {
+        let domain = Inventory::of(&fitted.xml).unwrap_or_default().name;
+        let (subject, when, undo) = match domain.as_str() {
+            "" => (String::new(), "", "add".to_owned()),
+            name => (
+                format!("{name}: "),
+                " from the next start on",
+                format!("twinadm guest transport {}", quoted(name)),
+            ),
+        };
+        let mut lines = Vec::new();
+        if !fitted.shortened.is_empty() {
+            let link = self
+                .slow_link
+                .map(|rate| format!(" on this link of {rate} Mbit/s"));
+            lines.push(format!(
+                "{subject}the queue of {} is short{when}, so that commits do not wait behind large writes{}",
+                fitted.shortened.join(", "),
+                link.unwrap_or_default()
+            ));
+            lines.push(format!(
+                "{subject}for the highest throughput, or for OpenBSD, which needs a long queue: {undo} --queue long"
+            ));
+        }
+        let skipped = fitted.skipped.iter();
+        lines.extend(skipped.map(|(target, why)| format!("{subject}{target} has a long queue, in which commits wait behind large writes: {why}")));
+        lines
+    }
+
+    pub(crate) fn tell(&self, context: &Context, fitted: &Fitted) {
+        for line in self.lines(fitted) {
+            context.tell_result(&line);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::super::{backing_of_export, backing_of_path, driver, vhost_user, with_storage};
+    use super::*;
+    use QueueChoice::{Auto, Long, Short};
+
+    const SHORT: &str = " queue_size='16' queues='1'";
+
+    fn fit(choice: QueueChoice, is_slow: bool, is_new: bool, before: &str, xml: &str) -> Fitted {
+        let policy = QueuePolicy {
+            choice,
+            slow_link: is_slow.then_some(1000),
+            has_short_sockets: Box::new(move || is_new),
+        };
+        policy.fit(before, xml, &["a".to_owned()])
+    }
+
+    fn disk(bus: &str, attributes: &str) -> String {
+        format!(
+            "<disk type='network'><driver{attributes}/><source/><target dev='a' bus='{bus}'/></disk>"
+        )
+    }
+
+    fn scsi(driver: &str) -> String {
+        let disk = disk("scsi", "");
+        format!(
+            "{disk}<controller type='scsi' index='0' model='virtio-scsi'>{driver}<address/></controller>"
+        )
+    }
+
+    #[test]
+    fn only_an_option_replaces_what_the_administrator_has_set() {
+        for (choice, is_slow, old, new) in [
+            (Auto, false, "", ""),
+            (Auto, true, "", SHORT),
+            (Auto, false, SHORT, SHORT),
+            (Auto, true, " queue_size='256'", " queue_size='256'"),
+            (Auto, true, " queues='4'", " queues='4' queue_size='16'"),
+            (Short, false, " queue_size='64'", SHORT),
+            (Long, true, SHORT, " queue_size='256'"),
+            (Long, true, " queues='1'", " queues='1' queue_size='256'"),
+        ] {
+            let old = disk("virtio", old);
+            assert_eq!(
+                fit(choice, is_slow, true, &old, &old).xml,
+                disk("virtio", new)
+            );
+        }
+        let auto = |xml: String| fit(Auto, true, true, "", &xml).xml;
+        assert_eq!(
+            auto(scsi("")),
+            scsi("<driver cmd_per_lun='16' max_sectors='256'/>")
+        );
+        let threads = disk("virtio", "").replace("<driver/>", "<driver><iothreads/></driver>");
+        assert!(auto(threads).contains("<driver queue_size='16'>"));
+    }
+
+    #[test]
+    fn a_guest_that_a_short_queue_could_hurt_keeps_its_own() {
+        use QueueObstacle::*;
+        let virtio = disk("virtio", "");
+        let machine = |name| format!("<os><type machine='{name}'/></os>{virtio}");
+        let system = |id| format!("<metadata><libosinfo:os id='{id}'/></metadata>{virtio}");
+        let beside = |device| scsi("") + device;
+        for (xml, obstacle) in [
+            (disk("sata", ""), Some(Bus)),
+            (scsi("").replace("virtio-scsi", "lsilogic"), Some(Bus)),
+            (machine("pc-i440fx-4.2"), Some(OldMachine)),
+            (machine("pc-q35-focal"), Some(OldMachine)),
+            (machine("pc-q35-10.0"), None),
+            (system("http://openbsd.org/openbsd/7.4"), Some(Driver)),
+            (system("http://debian.org/debian/12"), None),
+            (
+                "<os><type arch='aarch64'/></os>".to_owned()
+                    + &virtio.replace("network", "vhostuser"),
+                Some(Driver),
+            ),
+            (beside("<hostdev type='scsi'/>"), Some(SharedController)),
+            (
+                beside("<disk><target bus='scsi'/></disk>"),
+                Some(SharedController),
+            ),
+            (
+                beside("<disk><target bus='scsi'/><address controller='1'/></disk>"),
+                None,
+            ),
+            (
+                beside("<disk device='cdrom'><target bus='scsi'/></disk>"),
+                None,
+            ),
+        ] {
+            let fitted = fit(Auto, true, true, "", &xml);
+            assert_eq!(
+                fitted.skipped.first().map(|skipped| skipped.1),
+                obstacle,
+                "{xml}"
+            );
+            assert_eq!(fitted.xml == xml, obstacle.is_some());
+        }
+    }
+
+    #[test]
+    fn a_short_queue_follows_the_transport_and_ends_with_the_volume() {
+        let (socket, raw) = (Path::new("/run/vhost/db.sock"), || driver("raw", ""));
+        let switch = |old: &str, backing, is_new| {
+            fit(
+                Auto,
+                false,
+                is_new,
+                old,
+                &with_storage(old, "a", &backing).unwrap(),
+            )
+            .xml
+        };
+        let nbd = disk("virtio", SHORT);
+        let vhost = switch(&nbd, vhost_user::backing(socket), true);
+        assert!(vhost.contains("queue_size='32'") && vhost.contains("db.sock+short.sock"));
+        assert!(switch(&vhost, backing_of_export(socket, "db", raw(), true), true).contains(SHORT));
+        assert!(!fit(Long, true, true, "", &vhost).xml.contains("short"));
+        // The usual socket allows requests that would not fit a short queue.
+        let beside_older = switch(&nbd, vhost_user::backing(socket), false);
+        let file = with_storage(&nbd, "a", &backing_of_path(socket, raw())).unwrap();
+        for xml in [beside_older, file] {
+            assert!(!xml.contains("queue") && !xml.contains("short"), "{xml}");
+        }
+    }
+}
