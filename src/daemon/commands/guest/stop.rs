@@ -47,14 +47,15 @@ impl Drop for GuestStopped {
 }
 
 impl GuestStopped {
-    /// Waits until the guest is off, at most `patience`. Returns whether it is.
+    /// Waits until the guest is off or libvirt has failed to ask it, at most `patience`. Returns whether it is off.
     pub(crate) fn is_off_within(&self, patience: Duration) -> bool {
         self.resource.is_none_or(|id| {
             let off = self.board.wait(patience, |board| {
                 let guest = &board.known(id).guest;
-                stop_end(guest, guest.wish).filter(|end| *end == StopEnd::Off)
+                stop_end(guest, guest.wish)
+                    .filter(|end| *end == StopEnd::Off || guest.has_libvirt_failed_stop)
             });
-            off.is_some()
+            off == Some(StopEnd::Off)
         })
     }
 
@@ -203,15 +204,8 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
                  there stays there"
             ));
     }
-    if end == StopEnd::Stays && local.read(|known| known.guest.has_libvirt_failed_stop) {
-        let why = "it was not asked to shut down, because libvirt has failed or not answered";
-        let domain = quoted(domain);
-        return ErrorReport::new(ErrorId::GuestStays, what, why)
-            .next(format!(
-                "on {node}, check the load and libvirt's daemon; run the command again when \
-                 `virsh dumpxml {domain}` answers promptly"
-            ))
-            .next("or kill it: the same command with --force");
+    if let (StopEnd::Stays, Some(report)) = (end, not_asked_report(local, domain, &what)) {
+        return report;
     }
     let why = match (end, stop) {
         (StopEnd::TimedOut, _) => "it could not be stopped in time",
@@ -236,6 +230,22 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
             "run the command again, and shut {domain} down from within the guest meanwhile"
         ))
         .next("or kill it: the same command with --force")
+}
+
+/// The refusal for a stop that has failed, if libvirt is the cause and not the guest.
+pub(crate) fn not_asked_report(local: Local<'_>, domain: &str, what: &str) -> Option<ErrorReport> {
+    local
+        .read(|known| known.guest.has_libvirt_failed_stop)
+        .then(|| {
+            let why = "it was not asked to shut down, because libvirt has failed or not answered";
+            let (node, domain) = (local.node_name(), quoted(domain));
+            ErrorReport::new(ErrorId::GuestStays, what, why)
+                .next(format!(
+                    "on {node}, check the load and libvirt's daemon; run the command again when \
+                 `virsh dumpxml {domain}` answers promptly"
+                ))
+                .next("or kill it: the same command with --force")
+        })
 }
 
 /// Whether the resource's guest is here, or was until it was stopped for a move.

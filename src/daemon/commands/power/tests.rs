@@ -320,6 +320,20 @@ fn a_guest_that_ignores_the_shutdown_runs_on_and_still_fails_over() {
 }
 
 #[test]
+fn a_guest_is_not_waited_for_when_libvirt_has_not_asked_it() {
+    for command in ["stop web", "restart web"] {
+        let (a, _b) = pair();
+        a.set_guest(Guest::CannotBeInspected);
+        let report = a.run(command).assert_refused(Code::GuestStays);
+        assert!(report.why.contains("libvirt has failed"), "{report:?}");
+        assert!(a.runs_guest() && !a.keeps_guest_off());
+
+        a.set_guest(Guest::Healthy);
+        a.run(command).assert_changed();
+    }
+}
+
+#[test]
 fn a_forced_stop_kills_the_guest_that_another_stop_waits_for() {
     let (a, b) = pair();
     a.set_guest(Guest::IgnoresShutdown);

@@ -18,7 +18,8 @@ use super::{Power, agreement, is_located, is_on_peer};
 use crate::daemon::commands::guest::halted::check_not_halted;
 use crate::daemon::commands::guest::kills::name_kill;
 use crate::daemon::commands::guest::stop::{
-    ask_guest, has_guest, stop_grace, time_to_exit, time_to_shut_down, time_to_stop,
+    ask_guest, has_guest, not_asked_report, stop_grace, time_to_exit, time_to_shut_down,
+    time_to_stop,
 };
 use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::change_role::clients_leave;
@@ -361,6 +362,11 @@ impl<'a> Workload<'a> {
         settings.workloads().send(id, WorkloadRequest::HoldOff);
         let request = ask_guest(self.local, stop);
         while !request.is_off_within(deadline().since(clock::now()).min(SPEAKS_EVERY)) {
+            if request.is_over()
+                && let Some(report) = not_asked_report(self.local, domain, &self.not_done())
+            {
+                return Err(report);
+            }
             let left = deadline().since(clock::now());
             if !left.is_zero() {
                 voice.tell(format!(
