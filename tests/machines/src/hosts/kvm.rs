@@ -122,13 +122,12 @@ pub(super) fn fence(lab: &Lab) -> Result<()> {
     })
 }
 
-/// The script that fails unless each thread of a process is traced, and in a frozen cgroup.
+/// The script that fails unless each thread of a process is halted by its guardian (G1).
 pub(super) fn is_frozen(pid: &str) -> String {
     format!(
         "cd /proc/{}; tracer=$(sed -n 's/^TracerPid:.//p' task/*/status | sort -u)
         grep -x twinblk-frozen \"/proc/$tracer/comm\"
-        groups=$(cut -d: -f3 task/*/cgroup | sort -u)
-        for group in $groups; do grep -Hx 'frozen 1' \"/sys/fs/cgroup$group/cgroup.events\"; done",
+        test -z \"$(grep -L '^State:.t' task/*/status)\"",
         pid.trim()
     )
 }
