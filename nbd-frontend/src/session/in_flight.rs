@@ -70,6 +70,8 @@ pub(super) struct InFlight {
     slots: Vec<Slot>,
     free: Vec<u32>,
     bytes: u64,
+    /// Requests with [`Answer::Done`].
+    updates: usize,
 }
 
 #[derive(Debug)]
@@ -85,6 +87,11 @@ impl InFlight {
 
     pub(super) const fn is_empty(&self) -> bool {
         self.count() == 0
+    }
+
+    /// Whether a write, flush, trim or request for zeroes is in flight.
+    pub(super) const fn has_updates(&self) -> bool {
+        self.updates > 0
     }
 
     pub(super) const fn has_slot(&self) -> bool {
@@ -103,6 +110,7 @@ impl InFlight {
             self.count()
         );
         self.bytes += u64::from(pending.bytes);
+        self.updates += usize::from(pending.answer == Answer::Done);
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(Slot {
                 generation: 0,
@@ -130,6 +138,7 @@ impl InFlight {
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(handle.slot);
         self.bytes -= u64::from(pending.bytes);
+        self.updates -= usize::from(pending.answer == Answer::Done);
         Some(pending)
     }
 

@@ -420,7 +420,10 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Transmission<B> {
                 if u32::try_from(data.as_ref().len()) != Ok(len) {
                     return Progress::Close(CloseReason::Bug("a read completed at wrong length"));
                 }
-                send_content(style, to, &data, whole, wire);
+                // After a last chunk with content, QEMU 10.0 completes the read only with the next reply, which may wait
+                // for the link. An empty last chunk avoids that, but would cost a queue of reads a sixth of its rate.
+                let ends_empty = style != ReplyStyle::Simple && self.in_flight.has_updates();
+                send_content(style, to, &data, whole, ends_empty, wire);
             }
             (Answer::Status { contexts, len, one }, Completion::Status(status)) => {
                 let mut contexts = contexts.iter().peekable();
@@ -447,6 +450,7 @@ fn send_content<B, R: AsRef<[u8]> + Clone>(
     to: ReplyTo,
     data: &R,
     whole: bool,
+    ends_empty: bool,
     wire: &mut Wire<'_, B, R>,
 ) {
     let bytes = data.as_ref();
@@ -459,15 +463,14 @@ fn send_content<B, R: AsRef<[u8]> + Clone>(
                 offset: to.offset + range.start as u64,
                 len: u32::try_from(range.len()).expect("a read has at most 64 MiB"),
                 is_hole,
-                is_last: false,
+                is_last: !ends_empty && range.end == bytes.len(),
             },
         ));
         if !is_hole {
             wire.send_payload(data.clone(), range);
         }
     }
-    // After a last chunk with content, QEMU 10.0 completes the read only once the reply to another request arrives.
-    if style != ReplyStyle::Simple {
+    if ends_empty {
         wire.send(style.done(to));
     }
 }

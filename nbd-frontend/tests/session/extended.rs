@@ -99,10 +99,7 @@ fn reads_and_writes_are_answered_with_long_heads() {
         assert_eq!(kind, expected);
         server.complete(handle, Completion::Data(b"abc".to_vec()));
         let payload = [4096u64.to_be_bytes().as_slice(), b"abc"].concat();
-        let mut content = chunk(1, 7, 4096, &payload);
-        // Not DONE.
-        content[5] = 0;
-        assert_eq!(server.sent, [content, chunk(0, 7, 4096, &[])].concat());
+        assert_eq!(server.sent, chunk(1, 7, 4096, &payload));
     }
     let mut server = attached("r0");
     server.feed(&extended_write(1, 9, 513, b"payload"));

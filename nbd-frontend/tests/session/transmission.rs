@@ -25,15 +25,8 @@ const ENOSPC: u32 = 28;
 const EOVERFLOW: u32 = 75;
 const ENOTSUP: u32 = 95;
 
-/// The last content of a read, without DONE, and the empty chunk that has it.
-fn read_end(kind: u16, cookie: u64, payload: &[u8]) -> Vec<u8> {
-    let mut content = chunk(kind, cookie, payload);
-    content[5] = 0;
-    [content, chunk(0, cookie, &[])].concat()
-}
-
 #[test]
-fn a_read_is_answered_simply_or_ends_with_an_empty_chunk() {
+fn a_read_is_answered_simply_or_in_one_chunk() {
     let mut server = Server::attached("r0", false);
     server.feed(&request(READ, 0, 7, 4096, 3));
     let (handle, kind) = server.take_request();
@@ -53,7 +46,35 @@ fn a_read_is_answered_simply_or_ends_with_an_empty_chunk() {
         let (handle, _) = server.take_request();
         server.complete(handle, Completion::Data(b"abc".to_vec()));
         let payload = [4096u64.to_be_bytes().as_slice(), b"abc"].concat();
-        assert_eq!(server.sent, read_end(1, 7, &payload));
+        assert_eq!(server.sent, chunk(1, 7, &payload));
+    }
+}
+
+#[test]
+fn a_read_is_answered_with_an_empty_last_chunk_only_beside_an_update() {
+    let last = chunk(1, 7, &[4096u64.to_be_bytes().as_slice(), b"abc"].concat());
+    let mut two = [last.clone(), chunk(0, 7, &[])].concat();
+    // Not DONE.
+    two[5] = 0;
+    let plain = [simple(0, 7).as_slice(), b"abc"].concat();
+    for (structured, flags, beside, alone) in [
+        (true, 0, &two, &last),
+        (true, DF, &two, &last),
+        (false, 0, &plain, &plain),
+    ] {
+        let read = |server: &mut Server| {
+            server.feed(&request(READ, flags, 7, 4096, 3));
+            let (handle, _) = server.take_request();
+            server.complete(handle, Completion::Data(b"abc".to_vec()));
+            server.take_sent()
+        };
+        let mut server = Server::attached("r0", structured);
+        server.feed(&request(FLUSH, 0, 8, 0, 0));
+        let (flush, _) = server.take_request();
+        assert_eq!(&read(&mut server), beside);
+        server.complete(flush, Completion::Done);
+        server.take_sent();
+        assert_eq!(&read(&mut server), alone);
     }
 }
 
@@ -70,13 +91,13 @@ fn zeroes_in_a_read_are_told_as_holes_unless_it_must_stay_whole() {
         server.complete(handle, Completion::Data(data.clone()));
         let at = |offset: u64| offset.to_be_bytes().to_vec();
         let expected = if chunks == 1 {
-            read_end(1, 7, &[at(4096), data.clone()].concat())
+            chunk(1, 7, &[at(4096), data.clone()].concat())
         } else {
             let mut first = chunk(1, 7, &[at(4096), vec![7; 4096]].concat());
             // Not DONE.
             first[5] = 0;
             let hole = [at(8192), (LEN - 4096).to_be_bytes().to_vec()].concat();
-            [first, read_end(2, 7, &hole)].concat()
+            [first, chunk(2, 7, &hole)].concat()
         };
         assert!(server.sent == expected, "{flags}");
     }
@@ -93,7 +114,7 @@ fn no_chunk_is_longer_than_what_is_advertised() {
     assert_eq!(server.sent[16..20], ((32u32 << 20) + 8).to_be_bytes());
     let second = &server.sent[20 + 8 + (32 << 20)..];
     let payload = [(32u64 << 20).to_be_bytes().as_slice(), &[1]].concat();
-    assert_eq!(second, read_end(1, 2, &payload));
+    assert_eq!(second, chunk(1, 2, &payload));
 }
 
 #[test]
