@@ -108,7 +108,7 @@ impl Engine {
 
     /// Starts a round if a stream has written as much as the disks flush in a moment.
     pub(super) fn flush_stream(&mut self, out: &mut Outbox) {
-        let is_due = self.unflushed_blocks() >= self.guests.flush_stride.blocks();
+        let is_due = self.unflushed_blocks() >= self.guests.flush_stride.blocks(self.now);
         if is_due && !self.rounds.is_running() && self.is_mirrored() {
             crate::rare!("a stream is flushed after its stride");
             self.want_round(out);

@@ -2,7 +2,7 @@
 //!
 //! Many disks take no write while they flush. After a second of a stream at 250 MiB/s, that stops it for most of the next
 //! second. So the stride follows the time that flushes take. A disk that is slow with any flush, however little there
-//! is to write, would only lose throughput by a short stride, and is allowed longer flushes.
+//! is to write, would only lose throughput by that. It shows in slow commits, or in strides that never get quick.
 
 use core::time::Duration;
 
@@ -10,40 +10,39 @@ use crate::types::Instant;
 
 /// The time that a flush should take.
 const FLUSH_TIME: Duration = Duration::from_millis(40);
-/// It may also take this many times as long as a flush of next to nothing.
+/// It may also take this many times as long as the flush of a commit.
 const OVERHEAD_FACTOR: u32 = 8;
 /// A commit at most doubles the overhead, plus this: it may have waited for another resource's data.
 const OVERHEAD_STEP: Duration = Duration::from_millis(2);
-/// Shortest stride, 1 MiB. The time of such a flush counts as overhead.
-const BLOCKS_MIN: u64 = 1 << 8;
-/// The stride on unknown disks: 8 MiB.
-const BLOCKS_FIRST: u64 = 1 << 11;
+/// Most blocks of a commit: 256 KiB.
+const COMMIT_BLOCKS_MAX: u64 = 64;
+/// The first and shortest stride: 8 MiB.
+const BLOCKS_MIN: u64 = 1 << 11;
 /// Longest stride, 1 GiB. By then `unretired.rs` calls for a round anyway.
 const BLOCKS_MAX: u64 = 1 << 18;
+/// After so many flushes in a row that were too slow even for the shortest stride, strides pause.
+const MISSES_MAX: u32 = 8;
+/// The pause lasts for this many such flushes, so that trying again costs a sixteenth of the time.
+const PAUSE_FLUSHES: u32 = 16 * MISSES_MAX;
 
 /// What the rounds so far say about the slower of the two disks.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FlushStride {
-    blocks: u64,
+    learned: u64,
     /// How long a flush of next to nothing takes.
     overhead: Duration,
+    misses: u32,
+    paused_until: Instant,
     /// When the disks began to flush for the newest round. The link has delivered its writes by then.
     began: Instant,
 }
 
-impl Default for FlushStride {
-    fn default() -> Self {
-        Self {
-            blocks: BLOCKS_FIRST,
-            overhead: Duration::ZERO,
-            began: Instant::ZERO,
-        }
-    }
-}
-
 impl FlushStride {
-    pub(super) fn blocks(&self) -> u64 {
-        self.blocks
+    pub(super) fn blocks(&self, now: Instant) -> u64 {
+        match now < self.paused_until {
+            true => BLOCKS_MAX,
+            false => self.learned.clamp(BLOCKS_MIN, BLOCKS_MAX),
+        }
     }
 
     pub(super) fn begin_flush(&mut self, now: Instant) {
@@ -53,23 +52,22 @@ impl FlushStride {
     /// Both disks have `flushed` so many blocks.
     pub(super) fn end_flush(&mut self, now: Instant, flushed: u64) {
         let took = now.since(self.began);
-        if self.blocks == BLOCKS_MIN {
-            self.overhead = took;
-        } else if (1..=BLOCKS_MIN).contains(&flushed) {
+        if (1..=COMMIT_BLOCKS_MAX).contains(&flushed) {
             self.overhead = took.min(2 * self.overhead + OVERHEAD_STEP);
         }
-        if flushed < BLOCKS_MIN {
+        if flushed < BLOCKS_MIN || now < self.paused_until {
             return;
         }
         let allowed = FLUSH_TIME.max(OVERHEAD_FACTOR * self.overhead);
-        let fitting =
-            u128::from(flushed.min(self.blocks)) * allowed.as_nanos() / took.as_nanos().max(1);
+        let fitting = u128::from(flushed) * allowed.as_nanos() / took.as_nanos().max(1);
         let fitting = u64::try_from(fitting).unwrap_or(u64::MAX);
-        let blocks = match took > allowed {
-            true => fitting.max(BLOCKS_FIRST.min(self.blocks / 2)),
-            false => fitting.min(2 * flushed).max(self.blocks),
-        };
-        self.blocks = blocks.clamp(BLOCKS_MIN, BLOCKS_MAX);
+        // It grows slowly: one flush may be quick by chance.
+        self.learned = fitting.min(self.blocks(now) / 4 * 5);
+        let is_miss = fitting < BLOCKS_MIN / 4 * 3;
+        self.misses = if is_miss { self.misses + 1 } else { 0 };
+        if self.misses == MISSES_MAX {
+            (self.misses, self.paused_until) = (0, now.plus(PAUSE_FLUSHES * took));
+        }
     }
 }
 
@@ -77,13 +75,28 @@ impl FlushStride {
 mod tests {
     use super::*;
 
-    /// The stride in MiB after `rounds`, on disks that flush in `fixed_ms`, plus `ms_per_mib`.
-    fn after(stride: &mut FlushStride, rounds: u32, fixed_ms: u64, ms_per_mib: u64) -> u64 {
-        for _ in 0..rounds {
-            let micros = 1000 * fixed_ms + 1000 * ms_per_mib * stride.blocks / 256;
-            stride.end_flush(Instant(1000 * micros), stride.blocks);
+    /// A stream on disks whose flushes take given times.
+    #[derive(Default)]
+    struct Stream {
+        stride: FlushStride,
+        now: Instant,
+    }
+
+    impl Stream {
+        fn flush(&mut self, blocks: u64, micros: u64) {
+            self.stride.begin_flush(self.now);
+            self.now = self.now.plus(Duration::from_micros(micros));
+            self.stride.end_flush(self.now, blocks);
         }
-        stride.blocks / 256
+
+        /// The stride in MiB after `rounds`, each of which takes `fixed_ms`, plus `ms_per_mib`.
+        fn after(&mut self, rounds: u32, fixed_ms: u64, ms_per_mib: u64) -> u64 {
+            for _ in 0..rounds {
+                let blocks = self.stride.blocks(self.now);
+                self.flush(blocks, 1000 * fixed_ms + 1000 * ms_per_mib * blocks / 256);
+            }
+            self.stride.blocks(self.now) / 256
+        }
     }
 
     #[test]
@@ -93,31 +106,34 @@ mod tests {
             (10, 0, 1024),
             (100, 0, 1024),
             (0, 2, 20),
-            (0, 10, 4),
+            (0, 6, 8),
         ] {
-            let mut stride = FlushStride::default();
-            assert_eq!(
-                after(&mut stride, 60, fixed_ms, ms_per_mib),
-                mib,
-                "{fixed_ms} {ms_per_mib}"
-            );
+            assert_eq!(Stream::default().after(30, fixed_ms, ms_per_mib), mib);
         }
     }
 
     #[test]
-    fn the_stride_follows_a_disk_that_changes_and_outlasts_a_pause() {
-        let mut stride = FlushStride::default();
-        after(&mut stride, 20, 0, 0);
-        assert_eq!(after(&mut stride, 1, 0, 2), 20);
-        assert_eq!(after(&mut stride, 1, 5000, 2), 8);
-        assert_eq!(after(&mut stride, 2, 0, 2), 20);
+    fn no_earlier_state_of_a_disk_leaves_a_long_stride_behind() {
+        for fixed_ms in [0, 100] {
+            let mut stream = Stream::default();
+            stream.after(30, fixed_ms, 0);
+            assert_eq!(stream.after(12, 0, 2), 20);
+        }
     }
 
     #[test]
-    fn commits_show_the_overhead_and_leave_the_stride() {
-        let mut stride = FlushStride::default();
-        (0..10).for_each(|_| stride.end_flush(Instant(20_000_000), 1));
-        assert_eq!(stride.blocks, BLOCKS_FIRST);
-        assert_eq!(after(&mut stride, 20, 20, 3), 46);
+    fn the_long_flushes_of_a_deep_queue_do_not_count_as_a_slow_disk() {
+        let mut stream = Stream::default();
+        (0..30).for_each(|_| stream.flush(64 * 256, 128_000));
+        assert_eq!(stream.after(0, 0, 0), 20);
+    }
+
+    #[test]
+    fn slow_commits_allow_longer_flushes_until_one_is_quick() {
+        let mut stream = Stream::default();
+        (0..10).for_each(|_| stream.flush(1, 20_000));
+        assert_eq!(stream.after(20, 20, 3), 46);
+        stream.flush(1, 500);
+        assert_eq!(stream.after(1, 0, 3), 13);
     }
 }

@@ -394,7 +394,7 @@ fn a_stream_is_flushed_in_strides_that_grow_on_fast_disks() {
         pair.run();
         pair.nodes[1].disk.flushes > before
     };
-    assert_eq!(Vec::from_iter((0..40).filter(flushes_at)), [8, 24]);
+    assert_eq!(Vec::from_iter((0..40).filter(flushes_at)), [8, 18, 31]);
 }
 
 #[test]
