@@ -349,6 +349,18 @@ fn what_happens_to_a_peer_that_cannot_keep_up_comes_over_with_protocol_a() {
 }
 
 #[test]
+fn protocol_a_says_that_flushes_wait_for_the_peer_and_its_advice_works() {
+    let scratch = scratch(&VM_WEB.replace("device", "net { protocol A; } device"));
+    let ran = import(&scratch, &[]);
+    assert_contains!(ran.err, "flushes under protocol A");
+    let local = ran.out.replace("# flush-sync", "flush-sync");
+    scratch.write("etc/twinblk.toml", &local);
+    let checked = scratch.twinadm(&["check"]);
+    assert_eq!(checked.code, 0, "{checked:?}");
+    assert_contains!(format!("{checked:?}"), "W0157");
+}
+
+#[test]
 fn a_mistake_is_marked_where_it_stands() {
     let scratch = scratch("resource r {\n\tdisk /dev/x\n\tmeta-disk internal;\n}\n");
     let ran = import(&scratch, &[]);

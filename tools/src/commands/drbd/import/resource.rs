@@ -113,6 +113,11 @@ impl<'d> Draft<'d> {
                           acknowledged.\n";
             let to = "failover = \"manual\": an automatic takeover could lose acknowledged writes";
             self.note(Verdict::Mapped, "protocol A", to);
+            self.text += "# flush-sync = false  # As in DRBD: flushes do not wait for the other node, which may then lack \
+                          flushed writes.\n";
+            let to = "unlike in DRBD, each flush waits for a peer that is in sync; `flush-sync = false` in the resource's \
+                      file keeps flushes local, and a takeover can then lose flushed writes";
+            self.note(Verdict::Mapped, "flushes under protocol A", to);
         }
         // A table must come after all other settings.
         if let Some(policy) = self.wishes.congestion {
