@@ -35,11 +35,12 @@ use crate::twinblk::{self, Settings};
 /// A name, and what the guest does besides its commits.
 type Case = (&'static str, &'static str);
 
-pub(crate) const CASES: [Case; 5] = [
+pub(crate) const CASES: [Case; 6] = [
     ("alone", "nothing"),
     ("copy", "a running cp"),
     ("backlog", "the writeback of a cp"),
     ("backlog-only", "the same, without reads"),
+    ("append", "that writeback; commits append and fsync"),
     ("direct", "direct writes of 16 MiB"),
 ];
 const ROUTES: [Route; 5] = [QEMU, VHOST, MIRROR_QEMU, MIRROR_VHOST, LOCAL];
@@ -87,7 +88,8 @@ fn measure_link(mbit: u64, kernel: &Kernel, options: &Options) -> Result<Vec<Ser
     let mut all = Vec::from_iter(CASES.iter().flat_map(plan));
     ensure!(!all.is_empty(), "a guest does not have that client");
     let copy_mib = volume_mib(mbit, 2 * options.time).next_multiple_of(SOURCE_MIB);
-    let size = ((copy_mib + SPARE_MIB) * MIB) as u64;
+    // ext4 starts writeback by itself once half of its free space is dirty.
+    let size = ((2 * copy_mib + SPARE_MIB) * MIB) as u64;
     let storage = |name: &str| options.storage(Medium::Memory, &format!("{mbit}-{name}"), size);
     let cable = delay::cable(options.round_trip)?;
     // Before `guest xml`, which goes by the link's rate.
@@ -244,7 +246,8 @@ fn table(all: &[Series], mbit: u64, options: &Options) -> String {
     ];
     let note = format!(
         "Milliseconds. A commit overwrites 4 KiB of a file and calls fdatasync; a read has 4 KiB. Both use direct I/O, \
-         and pause for {:?}. The share is the rate at which the guest's disk writes.",
+         and pause for {:?}. The share is the rate at which the guest's disk writes. For the writeback of a cp, the guest's \
+         dirty thresholds hold the data back until cp has ended. The mirror and the local disk have QEMU's default queue.",
         probe::PAUSE
     );
     section(

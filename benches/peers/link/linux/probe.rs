@@ -1,7 +1,7 @@
 //! The part of the benchmark that runs inside the guest, since fio takes seconds to start under emulation.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::thread::sleep;
@@ -23,21 +23,25 @@ const DIRECT_LEN: usize = 16 * MIB;
 pub(crate) fn run() -> Option<Result<()>> {
     let words = Vec::from_iter(std::env::args().skip(1));
     Some(match Vec::from_iter(words.iter().map(String::as_str))[..] {
-        ["--probe", disk, mib, reads] => probe(disk, mib.parse().ok()?, reads == "reads"),
+        ["--probe", disk, mib, mode] => probe(disk, mib.parse().ok()?, mode),
         ["--stream", mib] => stream(mib.parse().ok()?),
         _ => return None,
     })
 }
 
 /// Commits, and perhaps reads, until `disk` has written `mib`. Prints the disk's MiB/s and the latencies.
-fn probe(disk: &str, mib: f64, has_reads: bool) -> Result<()> {
+fn probe(disk: &str, mib: f64, mode: &str) -> Result<()> {
     let (journal, table) = (direct("journal")?, direct("table")?);
+    let log = File::create("copy.log")?;
     let commit = |block: &mut [u8], offset| {
+        if mode == "appends" {
+            return (&log).write_all(block).and_then(|()| log.sync_all());
+        }
         journal.write_all_at(block, offset)?;
         journal.sync_data()
     };
     let read = |block: &mut [u8], offset| table.read_exact_at(block, offset);
-    let reader = |goes_on: &dyn Fn() -> bool| paced(&|| has_reads && goes_on(), read);
+    let reader = |goes_on: &dyn Fn() -> bool| paced(&|| mode != "no-reads" && goes_on(), read);
     let (commits, (reads, (window, rate))) = beside(
         |goes_on| paced(goes_on, commit),
         || beside(reader, || watch(disk, mib)),
@@ -69,6 +73,7 @@ fn watch(disk: &str, mib: f64) -> Result<(Range<Instant>, f64)> {
         sleep(PAUSE);
     };
     let (_, before) = reach(0.0)?;
+    std::fs::write("/started", "\n")?;
     let (start, first) = reach(before + mib.min(1.0))?;
     sleep(if mib == 0.0 {
         Duration::from_secs(1)
