@@ -47,6 +47,12 @@ fn doctors_command_shortens_a_queue_which_then_outlasts_a_switch_a_reexec_and_a_
     let doctor = |hosts: &Cluster, node| hosts.adm(node, &["doctor"]).stdout;
     hosts.follow(A, &doctor(&hosts, A), "twinadm guest transport");
     assert!(!doctor(&hosts, B).contains("W0445"));
+    // Its definition names no operating system.
+    assert_contains!(
+        hosts.libvirt(B).virsh(&["dumpxml", DOMAIN]).ok(),
+        "queue_size='32'"
+    );
+    adm(&hosts, A, "guest transport web --queue short");
     adm(&hosts, A, "restart web");
     hosts.wait_boots(A, 2);
     assert_contains!(command_line(&hosts, A, DOMAIN), "\"queue-size\":16");
@@ -67,10 +73,12 @@ fn doctors_command_shortens_a_queue_which_then_outlasts_a_switch_a_reexec_and_a_
     adm(&hosts, A, "reexec");
     hosts.wait_boots(A, 3);
     // Only a daemon that was started from its node's directory can be replaced there.
-    hosts.install(A, twinadm().parent().unwrap()).unwrap();
-    hosts.restart(A);
-    hosts.wait_boots(A, 3);
-    hosts.wait_both_up_to_date(A);
+    for node in [A, B] {
+        hosts.install(node, twinadm().parent().unwrap()).unwrap();
+        hosts.restart(node);
+        hosts.wait_boots(A, 3);
+        hosts.wait_both_up_to_date(A);
+    }
     assert!(!doctor(&hosts, B).contains("W032"));
     let older = hosts.dir.to_path_buf();
     write_with_mode(
@@ -78,8 +86,10 @@ fn doctors_command_shortens_a_queue_which_then_outlasts_a_switch_a_reexec_and_a_
         "#!/bin/sh\necho would start",
         0o755,
     );
-    hosts.install(A, &older).unwrap();
-    assert_contains!(hosts.adm(A, &["reexec"]).stderr, "would lose its disk");
+    for node in [A, B] {
+        hosts.install(node, &older).unwrap();
+        assert_contains!(hosts.adm(node, &["reexec"]).stderr, "would lose its disk");
+    }
     hosts.lose(A);
     hosts.wait_boots(B, 4);
     assert_contains!(
@@ -106,13 +116,13 @@ fn protect_shortens_the_queues_that_the_administrator_has_not_set_and_release_un
     let protect = format!("guest protect db --pool=kvm-a:{dir}/a --pool=kvm-b:{dir}/b --yes");
     let plan = run(&mut hosts.shell(A, &format!("twinadm {protect} -n")));
     for said in [plan.stdout, adm(&hosts, A, &protect)] {
-        assert_contains!(said, "the queue of sda, vda is short");
+        assert_contains!(said, "the queue of sda, vda is short", "if it runs Linux");
     }
-    let is_long = |xml: String| !xml.contains("queue_size='16'") && !xml.contains("cmd_per_lun");
+    let is_long = |xml: String| !xml.contains("queue_size='32'") && !xml.contains("cmd_per_lun");
     assert!(is_long(virsh(A, "dumpxml db")));
     assert_contains!(
         virsh(B, "dumpxml db"),
-        "queue_size='16'",
+        "queue_size='32'",
         "queue_size='64'",
         "cmd_per_lun"
     );
@@ -120,7 +130,7 @@ fn protect_shortens_the_queues_that_the_administrator_has_not_set_and_release_un
     adm(&hosts, A, "start db");
     assert_contains!(
         command_line(&hosts, A, "db"),
-        "\"queue-size\":16",
+        "\"queue-size\":32",
         "cmd_per_lun"
     );
 
@@ -129,7 +139,7 @@ fn protect_shortens_the_queues_that_the_administrator_has_not_set_and_release_un
     assert!(is_long(virsh(A, "dumpxml db")));
     assert_contains!(virsh(A, "dumpxml db"), "queue_size='64'");
     adm(&hosts, A, "guest bind db vda --into vm-db/1 --yes");
-    assert_contains!(virsh(A, "dumpxml db"), "queue_size='16'");
+    assert_contains!(virsh(A, "dumpxml db"), "queue_size='32'");
 }
 
 #[test]

@@ -20,9 +20,18 @@ pub const SHORT_SOCKET_SUFFIX: &str = "+short.sock";
 /// needs as many for 64 KiB. Running guests have read these values: other ones need another socket.
 pub const SHORT_SEGMENT_LIMITS: (u32, u32) = (17, 8 << 10);
 
+/// The length of [`Queue::Medium`]. QEMU allows a request two segments fewer.
+const MEDIUM_LEN: &str = "32";
+
 /// Parts of the names of machine types before QEMU 5.0, whose disks offer 126 segments however short their queue is.
 const OLD_MACHINES: &str = "-0. -1. -2. -3. -4. rhel6 rhel7 rhel8.0 rhel8.1. rhel8.2 \
                             trusty wily xenial yakkety zesty artful bionic cosmic disco eoan focal";
+
+/// Parts of libosinfo's ids of operating systems other than Linux.
+const OTHER_SYSTEMS: [&str; 4] = ["bsd", "microsoft.com/win", "solaris", "haiku"];
+
+/// The kernel's limit, in bytes.
+const SOCKET_PATH_MAX: usize = 107;
 
 /// What a definition says about a disk's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +40,18 @@ pub enum Queue {
     Unset,
     /// The values for a slow link.
     Short,
+    /// The shortest queue over NBD that OpenBSD accepts, for a guest whose operating system is unknown.
+    Medium,
     /// Another length. [`with_queue`] writes QEMU's default, which records that the administrator wants it.
     Custom,
+}
+
+impl Queue {
+    /// Whether it is one of those for a slow link.
+    #[must_use]
+    pub fn is_shortened(self) -> bool {
+        matches!(self, Self::Short | Self::Medium)
+    }
 }
 
 /// Why a disk gets no short queue.
@@ -46,10 +65,12 @@ pub enum QueueObstacle {
     SharedController,
     #[error("a machine type before QEMU 5.0 allows requests that do not fit a short queue")]
     OldMachine,
-    #[error("the guest's disk driver may refuse a short queue")]
+    #[error("a short one is tested only with Linux on x86, and some other drivers refuse it")]
     Driver,
     #[error("with vhost-user, both hosts' daemons must answer, and run version 0.5.0 or newer")]
     OlderDaemon,
+    #[error("the path of the socket for a short one would be too long")]
+    SocketPath,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,11 +102,16 @@ impl Device {
     }
 
     fn queue<'a>(self, element: Node<'a, 'a>) -> Queue {
-        let ([(name, short), _], _) = self.settings();
+        let ([(name, short), (other, ours)], _) = self.settings();
         let socket = value(element, "source", "path").unwrap_or_default();
         match value(element, "driver", name) {
             _ if socket.ends_with(SHORT_SOCKET_SUFFIX) => Queue::Short,
             Some(length) if length == short && self != Self::VhostUser => Queue::Short,
+            Some(MEDIUM_LEN)
+                if self == Self::Virtio && value(element, "driver", other) == Some(ours) =>
+            {
+                Queue::Medium
+            }
             Some(_) => Queue::Custom,
             None => Queue::Unset,
         }
@@ -103,6 +129,36 @@ fn controller_of<'a>(tree: &Tree<'a>, device: Node<'a, 'a>) -> Option<Node<'a, '
         let text = |name| controller.attribute(name).unwrap_or_default();
         text("type") == "scsi" && text("index") == index && text("model").starts_with("virtio")
     })
+}
+
+/// libosinfo's id of the operating system, which virt-install and virt-manager note in the metadata.
+fn system_id<'a>(tree: &Tree<'a>) -> Option<&'a str> {
+    let mut systems = tree
+        .top
+        .descendants()
+        .filter(|node| node.has_tag_name("os"));
+    systems
+        .find_map(|node| node.attribute("id"))
+        .filter(|id| !id.contains("unknown"))
+}
+
+/// The queue that `target` gets on a slow link, unless it has a [`queue_obstacle`]. Disks without their domain get the
+/// short one, since the administrator tries them at once.
+#[must_use]
+pub fn safe_queue(domain: &str, target: &str) -> Queue {
+    let is_unproven = |tree: &Tree<'_>| {
+        let is_short = |disk| {
+            Device::Virtio.queue(disk) == Queue::Short && value(disk, "source", "path").is_none()
+        };
+        matches!(Device::of(tree, target), Some((Device::Virtio, _)))
+            && child(tree.top, "domain").is_some()
+            && system_id(tree).is_none()
+            && !tree.elements("disk").any(is_short)
+    };
+    match read(domain, is_unproven) {
+        Ok(false) => Queue::Short,
+        _ => Queue::Medium,
+    }
 }
 
 /// The path of a volume's usual vhost-user socket, given either of its two.
@@ -126,10 +182,10 @@ pub fn queue_obstacle(domain: &str, target: &str, volumes: &[String]) -> Option<
         let (device, element) = Device::of(tree, target)?;
         let system = |name| value(tree.elements("os").next()?, "type", name);
         let is_old = |machine: &str| OLD_MACHINES.split(' ').any(|part| machine.contains(part));
-        // virt-install and virt-manager note the operating system in the metadata.
-        let is_bsd = tree.top.descendants().any(|node| {
-            node.has_tag_name("os") && node.attribute("id").is_some_and(|id| id.contains("bsd"))
-        });
+        let is_other = |id: &str| OTHER_SYSTEMS.iter().any(|part| id.contains(part));
+        let is_not_linux =
+            system_id(tree).is_some_and(is_other) || tree.elements("hyperv").next().is_some();
+        let socket = value(element, "source", "path").unwrap_or_default();
         let disks = tree.elements("disk").filter(|disk| {
             let source = child(*disk, "source").and_then(Source::of);
             value(*disk, "target", "bus") == Some("scsi")
@@ -141,7 +197,10 @@ pub fn queue_obstacle(domain: &str, target: &str, volumes: &[String]) -> Option<
         let mut others = disks.chain(tree.elements("hostdev").filter(is_scsi));
         let is_shared = others.any(|other| controller_of(tree, other) == Some(element));
         match device {
-            _ if is_bsd => Some(QueueObstacle::Driver),
+            _ if is_not_linux => Some(QueueObstacle::Driver),
+            _ if socket.len() + SHORT_SOCKET_SUFFIX.len() > SOCKET_PATH_MAX => {
+                Some(QueueObstacle::SocketPath)
+            }
             // Linux refuses segments that are smaller than its pages.
             Device::VhostUser => (!system("arch")?.contains("86")).then_some(QueueObstacle::Driver),
             Device::Virtio => is_old(system("machine")?).then_some(QueueObstacle::OldMachine),
@@ -175,13 +234,14 @@ pub fn with_queue(domain: &str, target: &str, queue: Queue) -> Option<String> {
         let length = match queue {
             Queue::Unset => remove(length),
             Queue::Short => set(length, short),
+            Queue::Medium => set(length, MEDIUM_LEN),
             Queue::Custom => set(length, default),
         };
-        let other = match (queue, driver.attribute(other)) {
+        let other = match (queue.is_shortened(), driver.attribute(other)) {
             // Each of several I/O threads needs a queue.
-            (Queue::Short, None) if child(driver, "iothreads").is_none() => set(other, ours),
-            (Queue::Short, _) => None,
-            (_, old) if old == Some(ours) && device.queue(element) == Queue::Short => remove(other),
+            (true, None) if child(driver, "iothreads").is_none() => set(other, ours),
+            (true, _) => None,
+            (_, old) if old == Some(ours) && device.queue(element).is_shortened() => remove(other),
             _ => None,
         };
         let socket = child(element, "source").and_then(|source| {

@@ -50,6 +50,7 @@ use crate::daemon::state::shutdown::Shutdown;
 use twinblk_control::guests::Stop;
 use twinblk_control::guests::definition::queue::SHORT_SOCKET_SUFFIX;
 use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::libvirt::{Libvirt, Xml, if_defined};
 use twinblk_host::program::{Program, ProgramError};
 use twinblk_host::wait::{Timeout, Wait, within};
 
@@ -190,18 +191,29 @@ fn check_reexec<'a>(
     Ok((passings, scope))
 }
 
-/// Refuses a downgrade while a guest uses a socket that the older program would not open.
+/// Refuses a downgrade while a guest needs a socket that the older program would not open: now, or after a failover.
 fn check_no_short_socket(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
     let uses_one = |guest: &VolumeUse| {
         let line = std::fs::read(format!("/proc/{}/cmdline", guest.pid)).unwrap_or_default();
         String::from_utf8_lossy(&line).contains(SHORT_SOCKET_SUFFIX)
     };
-    let Some(guest) = VolumeUse::all(settings, board).into_iter().find(uses_one) else {
-        return Ok(());
-    };
+    let running = VolumeUse::all(settings, board).into_iter().find(uses_one);
+    let mut needed = running.map(|guest| guest.resource.name.clone());
+    let libvirt = Libvirt::of(settings.config().node(settings.node()))
+        .with_timeout(Timeout::Brief + Timeout::Brief);
+    for resource in settings.resources().all() {
+        if let Some(guest) = resource.guest.as_ref().filter(|_| resource.vhost_user)
+            && guest.qemu.is_none()
+            && guest.service.is_none()
+            && if_defined(libvirt.domain(&guest.domain).xml(Xml::Next))?
+                .is_some_and(|xml| xml.contains(SHORT_SOCKET_SUFFIX))
+        {
+            needed = Some(resource.name.clone());
+        }
+    }
+    let Some(name) = needed else { return Ok(()) };
     let why = format!(
-        "the guest of {} would lose its disk: the older program serves no short queue over vhost-user",
-        guest.resource.name
+        "the guest of {name} would lose its disk: the older program serves no short queue over vhost-user"
     );
     Err(refusal(settings, why)
         .next("with this version's packages: twinadm guest transport DOMAIN --queue long")

@@ -124,7 +124,7 @@ pub(crate) fn with_storage(domain: &str, target: &str, backing: &Backing) -> Opt
     let is_volume = matches!(backing.kind, "network" | VHOST_USER);
     let suits = backing.kind == "network" && !disk_of(domain, target)?.is_vhost_user;
     let domain = match queue_of(domain, target) {
-        Some(Queue::Short) if !suits => &with_queue(domain, target, Queue::Unset)?,
+        Some(Queue::Short | Queue::Medium) if !suits => &with_queue(domain, target, Queue::Unset)?,
         _ => domain,
     };
     with_snapshots(&with_backing(domain, target, backing)?, target, !is_volume)

@@ -5,7 +5,7 @@ use replicator::admin::ErrorReport;
 use replicator::admin::text::quoted;
 use replicator::types::NodeId;
 use twinblk_control::guests::definition::queue::{
-    Queue, QueueObstacle, queue_obstacle, queue_of, with_queue,
+    Queue, QueueObstacle, queue_obstacle, queue_of, safe_queue, with_queue,
 };
 use twinblk_control::guests::definition::{Inventory, disk_of};
 use twinblk_host::config::Config;
@@ -67,13 +67,15 @@ impl<'a> QueuePolicy<'a> {
             ..Fitted::default()
         };
         for target in targets {
-            let is_due = self.slow_link.is_some() || queue_of(before, target) == Some(Queue::Short);
+            let is_due = self.slow_link.is_some()
+                || queue_of(before, target).is_some_and(Queue::is_shortened);
             let (queue, obstacle) = match (self.choice, queue_of(xml, target)) {
                 (QueueChoice::Long, Some(_)) => (Queue::Custom, None),
                 (QueueChoice::Short, now) if now != Some(Queue::Short) => (Queue::Short, None),
-                (QueueChoice::Auto, None | Some(Queue::Unset)) if is_due => {
-                    (Queue::Short, queue_obstacle(xml, target, targets))
-                }
+                (QueueChoice::Auto, None | Some(Queue::Unset)) if is_due => (
+                    safe_queue(xml, target),
+                    queue_obstacle(xml, target, targets),
+                ),
                 _ => continue,
             };
             let lacks_socket = queue == Queue::Short
@@ -86,7 +88,7 @@ impl<'a> QueuePolicy<'a> {
             match new {
                 Ok(new) => {
                     fitted.xml = new;
-                    (fitted.shortened).extend((queue == Queue::Short).then(|| target.clone()));
+                    (fitted.shortened).extend(queue.is_shortened().then(|| target.clone()));
                 }
                 Err(obstacle) => fitted.skipped.push((target.clone(), obstacle)),
             }
@@ -125,8 +127,16 @@ impl<'a> QueuePolicy<'a> {
                 fitted.shortened.join(", "),
                 link.unwrap_or_default()
             ));
+            let is_medium = |target: &String| queue_of(&fitted.xml, target) == Some(Queue::Medium);
+            if fitted.shortened.iter().any(is_medium) {
+                lines.push(format!("{subject}if it runs Linux, a still shorter queue cuts the wait further: {undo} --queue short"));
+            }
+            let is_unchecked = domain.is_empty() || self.choice == QueueChoice::Short;
+            let unfit =
+                is_unchecked.then_some(", for OpenBSD, or for a machine type before QEMU 5.0");
             lines.push(format!(
-                "{subject}for the highest throughput, or for OpenBSD, which needs a long queue: {undo} --queue long"
+                "{subject}for the highest throughput{}: {undo} --queue long",
+                unfit.unwrap_or_default()
             ));
         }
         let skipped = fitted.skipped.iter();
@@ -196,6 +206,16 @@ mod tests {
             auto(scsi("")),
             scsi("<driver cmd_per_lun='16' max_sectors='256'/>")
         );
+        let system = |id| {
+            auto(format!(
+                "<domain><metadata><os id='{id}'/></metadata>{}</domain>",
+                disk("virtio", "")
+            ))
+        };
+        assert!(system("http://debian.org/debian/12").contains(SHORT));
+        let unknown = system("http://libosinfo.org/unknown");
+        assert!(unknown.contains("queue_size='32' queues='1'"));
+        assert!(fit(Short, true, true, "", &unknown).xml.contains(SHORT));
         let threads = disk("virtio", "").replace("<driver/>", "<driver><iothreads/></driver>");
         assert!(auto(threads).contains("<driver queue_size='16'>"));
     }
@@ -214,6 +234,12 @@ mod tests {
             (machine("pc-q35-focal"), Some(OldMachine)),
             (machine("pc-q35-10.0"), None),
             (system("http://openbsd.org/openbsd/7.4"), Some(Driver)),
+            (system("http://microsoft.com/win/11"), Some(Driver)),
+            (format!("<hyperv/>{virtio}"), Some(Driver)),
+            (
+                virtio.replace("<source", &format!("<source path='{:97}'", "/")),
+                Some(SocketPath),
+            ),
             (system("http://debian.org/debian/12"), None),
             (
                 "<os><type arch='aarch64'/></os>".to_owned()

@@ -8,7 +8,9 @@
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, OperationKind};
 use twinblk_control::guests::condition::Action;
-use twinblk_control::guests::definition::queue::{Queue, queue_of, with_queue};
+use twinblk_control::guests::definition::queue::{
+    Queue, queue_obstacle, queue_of, safe_queue, with_queue,
+};
 use twinblk_control::guests::definition::{Source, WritableDisk, disk_with};
 use twinblk_host::config::GuestConfig;
 use twinblk_host::libvirt::Scope;
@@ -115,11 +117,14 @@ fn run(
             Step::Define => {
                 let disk = disk(&volume, facts.socket(name).as_ref(), &target, reconnects());
                 let is_short = |other: &WritableDisk| {
-                    queue_of(&facts.domain.definition, &other.target) == Some(Queue::Short)
+                    queue_of(&facts.domain.definition, &other.target)
+                        .is_some_and(Queue::is_shortened)
                 };
-                let has_short = facts.domain.defined.disks.iter().any(is_short);
-                let disk = with_queue(&disk, &target, Queue::Short)
-                    .filter(|_| has_short)
+                let whole = facts.domain.definition.clone() + &disk;
+                let shortens = facts.domain.defined.disks.iter().any(is_short)
+                    && queue_obstacle(&whole, &target, &[]).is_none();
+                let disk = with_queue(&disk, &target, safe_queue(&whole, &target))
+                    .filter(|_| shortens)
                     .unwrap_or(disk);
                 hosts
                     .libvirt

@@ -57,12 +57,12 @@ pub(super) fn check(context: &Context, status: &Status) -> Option<Check> {
                 guest.domain
             );
             let why = format!("the queue of {long} is too long for a link of {rate} Mbit/s");
-            findings.push(
-                ErrorReport::new(Code::QueueTooLong, what, why).next(format!(
-                    "on {host}: twinadm guest transport {} --queue auto",
-                    quoted(&guest.domain)
-                )),
-            );
+            let domain = quoted(&guest.domain);
+            let report = ErrorReport::new(Code::QueueTooLong, what, why);
+            let report = report.next(format!(
+                "on {host}: twinadm guest transport {domain} --queue auto"
+            ));
+            findings.push(report);
         }
     }
     let setting = fs::read_to_string(SHMEM_ENABLED).unwrap_or_default();
