@@ -49,7 +49,7 @@ pub use cues::Cue;
 use cues::{draw_cues, draw_lone_cue};
 pub use damage::DAMAGE_FROM;
 use damage::{draw_bad_links, draw_lost_write};
-pub use fast_paths::{FAST_PATHS_FROM, WriteThrough};
+pub use fast_paths::{COPIES_FROM, FAST_PATHS_FROM, WriteThrough};
 use fast_paths::{draw_burst, draw_commits, draw_fast_paths};
 pub use fault::{DiskOp, FAULT_KINDS, Fault, FaultKind, FaultWhat};
 use given_up::draw_given_up;

@@ -17,8 +17,8 @@ use std::process::ExitCode;
 
 use sim::flags::{self, Flags};
 use sim::plan::{
-    COMPLETE_FROM, FAST_PATHS_FROM, HASTE_FROM, IMPAIRED_FROM, PACKING_FROM, Plan, SAMPLES_FROM,
-    SEGMENTS_FROM, STREAMS_FROM,
+    COMPLETE_FROM, COPIES_FROM, FAST_PATHS_FROM, HASTE_FROM, IMPAIRED_FROM, PACKING_FROM, Plan,
+    SAMPLES_FROM, SEGMENTS_FROM, STREAMS_FROM,
 };
 use sim::planted;
 use sim::replay::{How, replay};
@@ -96,6 +96,7 @@ fn first_seed(name: &str) -> u64 {
     match name.split_once('-').unwrap_or_default().0 {
         "link" => IMPAIRED_FROM,
         "paced" => STREAMS_FROM,
+        "copy" => COPIES_FROM,
         "sample" => SAMPLES_FROM,
         "packing" => PACKING_FROM,
         "segment" => SEGMENTS_FROM,

@@ -2,11 +2,11 @@
 //! between two flushes.
 
 use replicator::meta::activity_log::{SLOTS_DEFAULT, SLOTS_ELASTIC};
-use replicator::types::NodeId;
+use replicator::types::{NodeId, ReplicationProtocol};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    EXTENT_BLOCKS, Fault, FaultWhat, LOAD_FROM, Op, OpKind, Options, Plan, both, draw_op,
+    EXTENT_BLOCKS, Failover, Fault, FaultWhat, LOAD_FROM, Op, OpKind, Options, Plan, both, draw_op,
     draw_options, draw_row,
 };
 use crate::clock::{MICROS, MILLIS, SECS, SimTime};
@@ -15,6 +15,8 @@ use crate::stamp::CELLS_PER_BLOCK;
 
 /// First seed whose plan may have these. Seeds from [`LOAD_FROM`] on keep their plans.
 pub const FAST_PATHS_FROM: u64 = 26_000_000_000_000;
+/// First seed whose plan may be a file copy.
+pub const COPIES_FROM: u64 = 28_000_000_010_000;
 /// Key of the draws.
 const FAST_PATHS: u64 = 1 << 27;
 /// Extents of the volume of a burst: enough for misses that continue no stream.
@@ -95,7 +97,7 @@ pub(super) fn draw_commits(seed: u64, options: &Options, ops: &mut Vec<Op>) {
 pub(super) fn draw_burst(seed: u64) -> Option<Plan> {
     let mut rng = draws(seed, 1)?;
     if !rng.chance(8) {
-        return None;
+        return (seed >= COPIES_FROM && rng.chance(6)).then(|| draw_copy(seed, &mut rng));
     }
     let mut options = burst_options(seed, &mut rng);
     let (began, blocks) = (SimTime(2 * SECS), options.volume_blocks);
@@ -131,6 +133,55 @@ pub(super) fn draw_burst(seed: u64) -> Option<Plan> {
         ops,
         faults,
     })
+}
+
+/// A guest commits, copies more than the first stride of a stream across the place of its commits, and then commits
+/// beside its copy. The power fails around the stride's flush, or later. Most of these runs are under protocol A.
+fn draw_copy(seed: u64, rng: &mut Rng) -> Plan {
+    const WRITE_BLOCKS: u64 = 64;
+    const JOURNAL: u64 = 40 * WRITE_BLOCKS;
+    let mut options = burst_options(seed, rng);
+    if rng.chance(600) {
+        (options.protocol, options.failover) = (ReplicationProtocol::A, Failover::Manual);
+    }
+    // About as long as a write takes on the link.
+    let pause = rng.log_between(2 * MILLIS, 8 * MILLIS);
+    let moment = |step: u64| SimTime(2 * SECS + step * pause);
+    let op = |at, kind, block: u64, blocks: u64| Op {
+        at,
+        client: 0,
+        follows: at < moment(0),
+        kind,
+        first_cell: block * CELLS_PER_BLOCK,
+        cells: blocks * CELLS_PER_BLOCK,
+    };
+    let commit =
+        |at| [OpKind::Write { fua: false }, OpKind::Flush].map(|kind| op(at, kind, JOURNAL, 1));
+    let mut ops = commit(SimTime(1_900 * MILLIS)).repeat(12);
+    let commits_from = rng.between(38, 48);
+    for step in 0..56 {
+        let commits = step >= commits_from;
+        let fua = commits && rng.chance(100);
+        ops.push(op(
+            moment(step),
+            OpKind::Write { fua },
+            step * WRITE_BLOCKS,
+            WRITE_BLOCKS,
+        ));
+        if commits && rng.chance(400) {
+            ops.extend(commit(moment(step)));
+        }
+    }
+    let at = moment(32).plus(rng.below(32 * pause));
+    let outage = rng.log_between(5 * MILLIS, 2 * SECS);
+    let mut faults = both(rng, at, outage, FaultWhat::Power);
+    faults.truncate(rng.pick(&[1, 1, 2]));
+    Plan {
+        seed,
+        options,
+        ops,
+        faults,
+    }
 }
 
 fn burst_options(seed: u64, rng: &mut Rng) -> Options {
