@@ -182,9 +182,9 @@ pub(crate) struct GuestTransport {
     /// How it reaches its volumes; omit it to change only their queue
     #[arg(value_enum, required_unless_present = "queue")]
     pub(crate) transport: Option<Transport>,
-    /// The length of its disks' queues
-    #[arg(long, value_enum, default_value_t = QueueChoice::Auto)]
-    pub(crate) queue: QueueChoice,
+    /// The length of its disks' queues; auto unless given
+    #[arg(long, value_enum)]
+    pub(crate) queue: Option<QueueChoice>,
 }
 
 /// `guest xml`.
@@ -192,9 +192,9 @@ pub(crate) struct GuestTransport {
 pub(crate) struct GuestXml {
     #[command(flatten)]
     pub(crate) over: Over<OneResource>,
-    /// The length of the disk's queue
-    #[arg(long, value_enum, default_value_t = QueueChoice::Auto)]
-    pub(crate) queue: QueueChoice,
+    /// The length of the disk's queue; auto unless given
+    #[arg(long, value_enum)]
+    pub(crate) queue: Option<QueueChoice>,
 }
 
 /// `--queue`.

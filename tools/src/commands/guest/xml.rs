@@ -3,7 +3,7 @@
 use replicator::admin::exit;
 
 use crate::cli::selector::VolumeName;
-use crate::cli::{GuestXml, Transport};
+use crate::cli::{GuestXml, QueueChoice, Transport};
 use crate::client::local;
 use crate::context::{Context, Failure};
 use crate::operations::guest::queue::QueuePolicy;
@@ -51,7 +51,7 @@ pub(super) fn xml(context: &Context, GuestXml { over, queue }: &GuestXml) -> Res
             disks += &disk(&export, &socket, target, reconnects);
         }
     }
-    let policy = QueuePolicy::new(context, &config, *queue);
+    let policy = QueuePolicy::new(context, &config, queue.unwrap_or(QueueChoice::Auto));
     let fitted = policy.fit("", &(disks + CONTROLLER), &targets);
     policy.check(&fitted, &targets)?;
     let (disks, controller) = fitted.xml.rsplit_once('\n').unwrap_or_default();

@@ -85,7 +85,7 @@ pub(crate) fn transport(context: &Context, arguments: &GuestTransport) -> Result
         domain,
         resource,
         transport: arguments.transport,
-        queue: arguments.queue,
+        queue: arguments.queue.unwrap_or(QueueChoice::Auto),
     };
     switch.run(sockets.as_ref())
 }
