@@ -12,6 +12,7 @@ use std::io;
 use replicator::admin::{ErrorId, ErrorReport, exit};
 use serde_json::json;
 use twinblk_host::config::Config;
+use twinblk_host::wait::{Timeout, Wait};
 
 use self::generations::{Generations, Surroundings};
 use crate::cli;
@@ -141,8 +142,11 @@ pub(crate) fn repair_md(context: &Context, arguments: &cli::RepairMd) -> Result<
     let volumes = &arguments.volumes;
     for_each(context, "repair-md", volumes, |config, wanted| {
         let path = &wanted.place.path;
-        let lock =
-            lock_area(&wanted.place, !context.dry_run)?.ok_or_else(|| area::missing(path))?;
+        // The daemon keeps trying a disk that it has refused, and holds the lock during each attempt.
+        let is_busy = |report: &ErrorReport| report.id == ErrorId::DeviceInUse.code();
+        let lock = Wait::new(Timeout::Thread)
+            .retry(is_busy, || lock_area(&wanted.place, !context.dry_run))?
+            .ok_or_else(|| area::missing(path))?;
         let failed = |error: io::Error| failed(path, &error);
         let seen = area::inspect(&lock).map_err(failed)?;
         let mut steps = repair::plan(wanted, &seen)?;
