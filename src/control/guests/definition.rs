@@ -22,7 +22,9 @@ mod xml;
 
 use roxmltree::Node;
 
-pub use self::connections::{Connection, ConnectionKind, connections, is_agent_connected};
+pub use self::connections::{
+    Connection, ConnectionKind, VhostUse, connections, is_agent_connected,
+};
 pub use self::edit::{
     allows_snapshots, vhost_user_obstacle, with_backing, with_shared_memory, with_snapshots,
     with_volume_path, without_address, without_encryption,
@@ -187,6 +189,17 @@ pub fn disk_of(domain: &str, target: &str) -> Option<Disk> {
         })
     };
     read(domain, describe).ok()?
+}
+
+/// Whether the disk with that target is on the virtio bus. Its name decides only if the definition names no bus.
+#[must_use]
+pub fn is_virtio(domain: &str, target: &str) -> bool {
+    let named =
+        |tree: &Tree<'_>| Some(child(tree.disk(target)?, "target")?.attribute("bus")? == "virtio");
+    read(domain, named)
+        .ok()
+        .flatten()
+        .unwrap_or(target.starts_with("vd"))
 }
 
 /// The storage behind the disk with that target.

@@ -9,7 +9,8 @@ use replicator::types::ResourceId;
 
 use super::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::commands::guest::check::reaches_peer;
-use crate::daemon::readiness::{HostCheck, assess_all};
+use crate::daemon::readiness::transport::TransportCheck;
+use crate::daemon::readiness::{Assessment, HostCheck, assess_all};
 use crate::daemon::state::board::{BoardState, Publisher, subject};
 use crate::daemon::state::guest_state::primary_of;
 use crate::daemon::state::readiness::{self, FailedMigration};
@@ -29,6 +30,7 @@ const PAUSE_FACTOR: u32 = 20;
 pub(crate) struct ReadinessMonitor {
     publisher: Publisher<subject::Readiness>,
     check: HostCheck,
+    transport: TransportCheck,
     interval: Duration,
     /// The version of the configured resources at the last pass.
     followed: Option<u64>,
@@ -41,6 +43,7 @@ impl ReadinessMonitor {
         Self {
             publisher,
             check: HostCheck::new(settings),
+            transport: TransportCheck::default(),
             interval: IDLE,
             followed: None,
             unreached: BTreeSet::new(),
@@ -109,7 +112,10 @@ impl Monitor for ReadinessMonitor {
         );
         for (resource, assessment) in all.into_iter().zip(assessments) {
             // A libvirt that does not answer is a problem of its own, and ends none.
-            let Some(mut report) = assessment.map(|it| it.report) else {
+            let Some(Assessment {
+                mut report, guest, ..
+            }) = assessment
+            else {
                 continue;
             };
             let id = resource.id();
@@ -120,7 +126,11 @@ impl Monitor for ReadinessMonitor {
                     .read(|board| board.known(id).guest.readiness.clone());
                 report.migration_blockers = known.migration_blockers;
             }
-            if readiness::problems_in(&report).next().is_some() {
+            let conflicts =
+                self.transport
+                    .problems(&node.settings, &node.board, &node.peers, resource, &guest);
+            report.warnings.extend(conflicts);
+            if readiness::problems_in(&report).any(Problem::is_alarm) {
                 let pause = clock::now().since(began) * PAUSE_FACTOR;
                 self.interval = pause.clamp(INTERVAL_WITH_PROBLEM, INTERVAL);
             }

@@ -74,8 +74,7 @@ pub(crate) fn harms(
                     _ => of_internal(old, new, node)
                         .or_else(|| of_volumes(old, new, key, runs.blocks)),
                 };
-                let transport = || of_transport(old, key, runs, name);
-                disks.or_else(transport).or_else(|| {
+                disks.or_else(|| {
                     let guest = old.guest.as_ref().filter(|_| runs.guest)?;
                     match guest.service {
                         Some(_) => service_of(new).is_none().then(|| of_service(resource)),
@@ -169,16 +168,6 @@ fn of_volumes(
     })
 }
 
-/// The harm if `vhost-user` is switched off under a client that may use it.
-fn of_transport(old: &ResourceConfig, key: &str, runs: Runs, node: &str) -> Option<Harm> {
-    let name = &old.name;
-    let is_dropped = old.vhost_user && key == format!("{name}.vhost-user");
-    (is_dropped && (runs.clients || runs.guest)).then(|| Harm {
-        why: format!("a guest that reaches {name} over vhost-user would lose its disk"),
-        next: format!("restore the old {key}, or: twinadm node drain {node}"),
-    })
-}
-
 fn of_service(resource: &str) -> Harm {
     Harm {
         why: format!("the service of {resource} runs here, and would be stopped without its table"),
@@ -266,20 +255,6 @@ domain = "web"
         assert!(next.contains("node drain kvm-a"), "{next}");
         let next = only("resource.web", "resource.mail");
         assert!(next.contains("twinadm down web"), "{next}");
-    }
-
-    #[test]
-    fn vhost_user_may_be_switched_on_under_a_guest_but_not_off() {
-        let on = config(&BASE.replace("read-only-export = false", "vhost-user = true"));
-        let off = config(BASE);
-        let count = |from, to, runs| harms(from, to, NodeId::A, |_| runs, |_, _, _| false).len();
-        let unused = Runs {
-            up: true,
-            ..Runs::default()
-        };
-        assert_eq!(count(&on, &off, ALL), 1);
-        assert_eq!(count(&on, &off, unused), 0);
-        assert_eq!(count(&off, &on, ALL), 0);
     }
 
     #[test]

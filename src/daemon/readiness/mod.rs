@@ -3,6 +3,7 @@
 mod comparison;
 pub(crate) mod copy;
 pub(crate) mod prepare;
+pub(crate) mod transport;
 
 use replicator::admin::{ErrorId, ErrorReport, Problem, ReadinessReport};
 
@@ -33,6 +34,8 @@ pub(crate) struct Assessment {
     pub(crate) report: ReadinessReport,
     /// Why the guest must not leave this host.
     pub(crate) ties: Vec<Problem>,
+    /// The libvirt guest that was assessed.
+    pub(crate) guest: Guest,
 }
 
 impl Assessment {
@@ -153,6 +156,7 @@ pub(crate) fn assess_all(
                     problems.collect()
                 }),
         };
+        assessment.guest = guest.clone();
         Some(assessment)
     };
     resources.iter().map(assess_one).collect()

@@ -13,7 +13,6 @@ use super::disk::VolumeChange;
 use super::event_loop::Shard;
 use super::handover::{Moved, MovedTo};
 use super::resources::Resource;
-use super::vhost::VhostServer;
 use crate::daemon::net::forward::ClientKind;
 
 impl Shard {
@@ -236,17 +235,10 @@ impl Shard {
             tracing::error!(resource = setup.name, "resource added twice");
             return;
         }
-        let vhost = VhostServer::open_socket(&self.io, &setup).map_err(|it| it.to_string());
-        let sockets =
-            vhost.and_then(
-                |vhost| match self.nbd.open_socket(&mut self.io, &setup.nbd_socket) {
-                    Ok(nbd) => Ok((nbd, vhost)),
-                    Err(error) => Err(format!("{}: {error}", setup.nbd_socket.display())),
-                },
-            );
-        let (socket, vhost) = match sockets {
-            Ok(sockets) => sockets,
+        let socket = match self.nbd.open_socket(&mut self.io, &setup.nbd_socket) {
+            Ok(socket) => socket,
             Err(error) => {
+                let error = format!("{}: {error}", setup.nbd_socket.display());
                 self.release_assignment(&setup);
                 self.io.tell(ShardEvent::AddFailed { resource, error });
                 return;
@@ -254,9 +246,7 @@ impl Shard {
         };
         let (key, setup) = self.resources.add(setup, self.io.now());
         self.admission.add_resource(key, setup);
-        if let Some(socket) = vhost {
-            self.vhost.add_resource(&mut self.io, key, setup, socket);
-        }
+        self.vhost.add_resource(&mut self.io, key, setup);
         self.clients.add_resource(key);
         self.disks.add(key);
         self.links.add(self.io.now(), key);

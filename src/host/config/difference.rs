@@ -138,6 +138,7 @@ impl ResourceConfig {
         mixed.hold_down = new.hold_down;
         mixed.priority = new.priority;
         mixed.failover = new.failover;
+        mixed.vhost_user = new.vhost_user;
         mixed.resync_snapshot = new.resync_snapshot;
         mixed.nbd_allow.clone_from(&new.nbd_allow);
         mixed.guest.clone_from(&new.guest);

@@ -85,7 +85,7 @@ pub use types::{
 };
 pub use units::{NAME_LEN_MAX, did_you_mean, duration_text, name_fault, size_text};
 pub use usable::{Earlier, RefusedFile, Usable};
-pub use vhost::{vhost_path, vhost_socket_of};
+pub use vhost::{served_vhost_socket, vhost_path, vhost_socket_of};
 pub use workloads::{Rank, Workloads};
 pub use zone::{host_zone, local_time_text, parse_zone};
 

@@ -299,7 +299,7 @@ pub struct ResourceConfig {
     pub read_only_export: bool,
     /// Several guests of one host may write to it: a cluster filesystem.
     pub shareable: bool,
-    /// Guests can also reach it over vhost-user.
+    /// Daemons before 0.5.0 serve it over vhost-user, too.
     pub vhost_user: bool,
     /// Its segments, unless its volumes simply lie end to end. See [`Self::row`].
     pub layout: Option<VolumeRow>,

@@ -1,5 +1,6 @@
 //! Where the vhost-user sockets of a resource are.
 
+use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use replicator::types::{VolumeId, VolumeRow};
@@ -26,7 +27,19 @@ impl ResourceConfig {
     }
 }
 
-/// Where the vhost-user socket of the first volume is, or would be with `vhost-user`.
+/// Path of the vhost-user socket that the daemon opens for a volume, with or without `vhost-user`. `None` if the path
+/// is too long for a socket, or could be that of another resource's volume.
+pub fn served_vhost_socket(
+    resource: &ResourceConfig,
+    run_dir: &Path,
+    volume: VolumeId,
+) -> Option<PathBuf> {
+    let path = vhost_socket_of(&vhost_path(resource, run_dir), &resource.row(), volume);
+    (split_number(&resource.name).is_none() && SocketAddr::from_pathname(&path).is_ok())
+        .then_some(path)
+}
+
+/// Where the vhost-user socket of the first volume is.
 pub fn vhost_path(resource: &ResourceConfig, run_dir: &Path) -> PathBuf {
     run_dir
         .join("vhost")

@@ -4,7 +4,7 @@
 use roxmltree::Node;
 
 use super::xml::{child, is, read};
-use super::{Source, XmlError};
+use super::{Source, XmlError, shares_memory};
 
 /// The connection of one image to an NBD export, or to a vhost-user socket of twinblk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +45,40 @@ pub fn connections(domain: &str) -> Result<Vec<Connection>, XmlError> {
     read(domain, |tree| {
         tree.elements("source").filter_map(connection).collect()
     })
+}
+
+/// How a definition uses twinblk's vhost-user sockets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VhostUse {
+    /// The paths of those that its disks name; empty for a guest on NBD.
+    pub sockets: Vec<String>,
+    /// One of these disks is not connected again after a restart of the daemon.
+    pub lacks_reconnect: bool,
+    /// It has such a disk, but [`shares_memory`] does not hold.
+    pub lacks_memory: bool,
+}
+
+impl VhostUse {
+    /// Reads a definition, or a single disk.
+    #[must_use]
+    pub fn of(domain: &str) -> Self {
+        let mut found = Self::default();
+        for connection in connections(domain).unwrap_or_default() {
+            if let ConnectionKind::VhostUser { reconnects } = connection.kind {
+                found.sockets.extend(connection.socket);
+                found.lacks_reconnect |= !reconnects;
+            }
+        }
+        found.lacks_memory = found.is_used() && !shares_memory(domain);
+        found
+    }
+
+    /// Whether any disk uses such a socket.
+    #[must_use]
+    pub fn is_used(&self) -> bool {
+        !self.sockets.is_empty()
+    }
 }
 
 fn connection<'a>(source: Node<'a, 'a>) -> Option<Connection> {

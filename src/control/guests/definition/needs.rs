@@ -17,7 +17,7 @@ use roxmltree::Node;
 
 use self::rules::{Kind, rules_of};
 use super::xml::{XmlError, child, is, read, target_of};
-use super::{Inventory, Source, build_of, place_in};
+use super::{Inventory, Source, VhostUse, build_of, place_in};
 
 mod arguments;
 pub mod cpu;
@@ -209,6 +209,8 @@ pub struct Footprint {
     pub is_active: bool,
     /// The domain's UUID.
     pub uuid: String,
+    /// Its volumes that use vhost-user.
+    pub vhost: VhostUse,
 }
 
 impl Footprint {
@@ -219,6 +221,7 @@ impl Footprint {
         } = Inventory::of(domain)?;
         let mut footprint = Self {
             uuid,
+            vhost: VhostUse::of(domain),
             ..Self::default()
         };
         for need in requirements.into_iter().map(Need::from) {

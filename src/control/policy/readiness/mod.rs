@@ -10,3 +10,4 @@ pub mod guest;
 pub mod migration;
 pub mod processor;
 pub mod service;
+pub mod transport;

@@ -166,7 +166,8 @@ pub(super) fn has_volume(
         let own = std::path::absolute(&own).unwrap_or(own);
         sockets.iter().any(|it| Path::new(usual_socket(it)) == own)
     };
-    let of_vhost = resource.vhost_sockets(run_dir);
+    let of_vhost = (resource.volumes.iter())
+        .filter_map(|volume| config::served_vhost_socket(resource, run_dir, volume.id));
     of_nbd.into_iter().chain(of_vhost).any(is_listed)
 }
 

@@ -183,7 +183,7 @@ fn begin_departure<'a>(
     if !await_connections(local.board, resource.id()) {
         return Err(MigrationError::DiskDisconnected);
     }
-    let vhost_disks = VhostDisks::of(local, pid)?;
+    let vhost_disks = VhostDisks::of(local, &guest.domain, pid)?;
     let target = Target::have_await(local.settings, &mover.peers, &resource.name, is_paused)?;
     tell_of_migration(&mover.shards, resource, Some(MigrationSide::Source { pid }));
     Ok(Departure {

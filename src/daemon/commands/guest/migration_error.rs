@@ -1,7 +1,5 @@
 //! Why the source of a live migration refuses it, gives it up, or loses sight of its guest.
 
-use std::io;
-
 use replicator::admin::ErrorReport;
 
 use crate::daemon::migration::source::TunnelError;
@@ -60,8 +58,6 @@ pub(super) enum MigrationError {
     VhostDisconnected,
     #[error("a vhost-user connection was interrupted meanwhile")]
     VhostInterrupted,
-    #[error("its process: {0}")]
-    Process(io::Error),
     #[error("the daemon of {0} is older, and cannot receive it")]
     PeerOlder(String),
     #[error("{0} awaits it no longer: it was drained or stopped, or a link has failed")]

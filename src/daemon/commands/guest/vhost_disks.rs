@@ -4,12 +4,15 @@
 //! the guest without a connection, it guesses; on the other host the guest would then wait for some requests for ever,
 //! and have others carried out twice.
 
-use std::fs;
+use std::path::Path;
 
 use crate::daemon::commands::guest::migration_error::MigrationError;
 use crate::daemon::commands::local::Local;
 use crate::daemon::state::board::BoardState;
-use twinblk_host::config::ResourceConfig;
+use twinblk_control::guests::definition::VhostUse;
+use twinblk_control::guests::definition::queue::usual_socket;
+use twinblk_host::config::{ResourceConfig, served_vhost_socket};
+use twinblk_host::libvirt::Xml;
 
 /// The vhost-user connections of a guest, as they were when its migration began.
 pub(super) struct VhostDisks {
@@ -19,23 +22,19 @@ pub(super) struct VhostDisks {
 }
 
 impl VhostDisks {
-    /// Fails unless each vhost-user disk of the process `pid` is connected.
-    pub(super) fn of(local: Local<'_>, pid: i32) -> Result<Self, MigrationError> {
-        let sockets = local.resource.vhost_sockets(local.settings.run_dir());
-        let mut places = Vec::new();
-        if !sockets.is_empty() {
-            let line = fs::read(format!("/proc/{pid}/cmdline")).map_err(MigrationError::Process)?;
-            let line = String::from_utf8_lossy(&line);
-            let sockets = sockets
-                .into_iter()
-                .map(|it| std::path::absolute(&it).unwrap_or(it));
-            places.extend(
-                sockets
-                    .enumerate()
-                    .filter(|(_, it)| line.contains(&*it.to_string_lossy()))
-                    .map(|it| it.0),
-            );
-        }
+    /// Fails unless each vhost-user disk of the process `pid` is connected. Its command line would not show which disks
+    /// were plugged in or out.
+    pub(super) fn of(local: Local<'_>, domain: &str, pid: i32) -> Result<Self, MigrationError> {
+        let live = local.settings.libvirt().domain(domain).xml(Xml::Live);
+        let used = VhostUse::of(&live.map_err(|error| MigrationError::Libvirt(error.into()))?);
+        let row = local.resource.row();
+        let places = Vec::from_iter(row.disk_ids().filter_map(|volume| {
+            // The run directory may have several names.
+            let own = served_vhost_socket(local.resource, "".as_ref(), volume)?;
+            let is_own = |socket: &String| Path::new(usual_socket(socket)).ends_with(&own);
+            row.place(volume)
+                .filter(|_| used.sockets.iter().any(is_own))
+        }));
         if places.is_empty() {
             return Ok(Self {
                 interruptions: None,

@@ -48,7 +48,8 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::daemon::state::shutdown::Shutdown;
 use twinblk_control::guests::Stop;
-use twinblk_control::guests::definition::queue::SHORT_SOCKET_SUFFIX;
+use twinblk_control::guests::definition::VhostUse;
+use twinblk_control::policy::readiness::transport::is_unserved_by_older;
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::libvirt::{Libvirt, Xml, if_defined};
 use twinblk_host::program::{Program, ProgramError};
@@ -184,7 +185,7 @@ fn check_reexec<'a>(
     let scope = rehearsed.map_err(|error| refusal(settings, error.to_string()))?;
     // The programs that resume no guests are those before 0.5.0.
     if scope == Scope::Nobody {
-        check_no_short_socket(settings, board)?;
+        check_older_sockets(settings, board)?;
     }
     check_changes(settings, board)?;
     check_no_stop(settings, board)?;
@@ -192,31 +193,38 @@ fn check_reexec<'a>(
 }
 
 /// Refuses a downgrade while a guest needs a socket that the older program would not open: now, or after a failover.
-fn check_no_short_socket(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
+fn check_older_sockets(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
     let uses_one = |guest: &VolumeUse| {
         let line = std::fs::read(format!("/proc/{}/cmdline", guest.pid)).unwrap_or_default();
-        String::from_utf8_lossy(&line).contains(SHORT_SOCKET_SUFFIX)
+        let own = format!("/vhost/{}.", guest.resource.name);
+        let is_lost = |word: &str| {
+            word.contains(&own) && is_unserved_by_older(word, guest.resource.vhost_user)
+        };
+        String::from_utf8_lossy(&line).split('\0').any(is_lost)
     };
     let running = VolumeUse::all(settings, board).into_iter().find(uses_one);
     let mut needed = running.map(|guest| guest.resource.name.clone());
     let libvirt = Libvirt::of(settings.config().node(settings.node()))
         .with_timeout(Timeout::Brief + Timeout::Brief);
     for resource in settings.resources().all() {
-        if let Some(guest) = resource.guest.as_ref().filter(|_| resource.vhost_user)
+        let is_lost = |socket: &String| is_unserved_by_older(socket, resource.vhost_user);
+        if let Some(guest) = &resource.guest
             && guest.qemu.is_none()
             && guest.service.is_none()
             && if_defined(libvirt.domain(&guest.domain).xml(Xml::Next))?
-                .is_some_and(|xml| xml.contains(SHORT_SOCKET_SUFFIX))
+                .is_some_and(|xml| VhostUse::of(&xml).sockets.iter().any(is_lost))
         {
             needed = Some(resource.name.clone());
         }
     }
     let Some(name) = needed else { return Ok(()) };
     let why = format!(
-        "the guest of {name} would lose its disk: the older program serves no short queue over vhost-user"
+        "the guest of {name} would lose its disk: the older program serves vhost-user only with `vhost-user = true`, and with no short queue"
     );
     Err(refusal(settings, why)
-        .next("with this version's packages: twinadm guest transport DOMAIN --queue long")
+        .next(
+            "with this version's packages: twinadm guest transport DOMAIN vhost-user --queue long",
+        )
         .next("then shut the guest down, start it, and downgrade again"))
 }
 

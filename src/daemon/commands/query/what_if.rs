@@ -80,7 +80,7 @@ fn fate_report(local: Local<'_>, reporter: &Reporter, dead: &str, fate: &Fate) -
         local.board.read(|board| {
             // A failover boots the guest.
             let all = readiness::problems(board).into_iter();
-            let all = all.filter(|it| !it.is(Code::MigrationBlocked));
+            let all = all.filter(|it| !it.is(Code::MigrationBlocked) && !it.is(Code::NoLiveBackup));
             for problem in all.filter(|it| it.resource.as_deref() == Some(local.name())) {
                 told.why.push(problem.what.clone());
                 told.help.extend(problem.next.first().cloned());

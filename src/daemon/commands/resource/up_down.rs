@@ -39,6 +39,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::{AttachFailure, NbdClient, ShardSnapshot};
 use twinblk_control::controller::{Order, OrderRefusal};
 use twinblk_control::guests::Stop;
+use twinblk_host::config::served_vhost_socket;
 use twinblk_host::config::{
     OnNoQuorum, ResourceConfig, ResyncConfig, ResyncSnapshot, VolumeConfig,
 };
@@ -382,7 +383,7 @@ fn setup_of(
         name: resource.name.clone(),
         row: resource.row(),
         nbd_socket: local.nbd_socket(),
-        vhost_socket: resource.vhost_socket(settings.run_dir()),
+        vhost_socket: served_vhost_socket(resource, settings.run_dir(), resource.row().first()),
         nbd_allow: resource.nbd_allow.clone(),
         lease: settings.resources().lease(local.id()).unwrap_or_default(),
         peer_timeout: settings.config().net.timeout,

@@ -1,5 +1,8 @@
 //! The vhost-user sockets: two for each volume, since the protocol can neither name one nor ask for small requests.
 //!
+//! Every resource has them, since a definition may name one at any time: after `virsh edit`, or a restore. One that cannot
+//! be created keeps no NBD client out; the readiness of a guest that needs it reports that.
+//!
 //! They are not kept across a restart as those of NBD are: QEMU connects again until it succeeds.
 
 use std::fs::{self, DirBuilder};
@@ -22,7 +25,7 @@ use twinblk_control::guests::definition::queue::SHORT_SOCKET_SUFFIX;
 use twinblk_host::config::vhost_socket_of;
 
 /// A listening socket. Its path is removed with it.
-pub(crate) struct VolumeSocket {
+struct VolumeSocket {
     volume: VolumeId,
     /// It is for guests with a short queue.
     is_short: bool,
@@ -32,13 +35,17 @@ pub(crate) struct VolumeSocket {
 
 impl VolumeSocket {
     /// Listens for the volume, in place of what a killed daemon has left. `None` if the resource has no vhost-user.
-    pub(super) fn open(
+    fn open(
         io: &Reactor,
         setup: &ResourceSetup,
         volume: VolumeId,
         is_short: bool,
     ) -> io::Result<Option<Self>> {
-        let Some(first) = &setup.vhost_socket else {
+        let Some(first) = setup
+            .vhost_socket
+            .as_ref()
+            .filter(|first| **first != setup.nbd_socket)
+        else {
             return Ok(None);
         };
         let mut path = vhost_socket_of(first, &setup.row, volume);
@@ -69,8 +76,7 @@ impl Drop for VolumeSocket {
 }
 
 fn listen(io: &Reactor, path: &Path, nbd_socket: &Path) -> io::Result<Socket> {
-    // The directory of the NBD socket chooses the group.
-    for directory in [path, nbd_socket].into_iter().filter_map(Path::parent) {
+    if let Some(directory) = path.parent() {
         DirBuilder::new()
             .recursive(true)
             .mode(0o755)
@@ -104,22 +110,14 @@ pub(super) struct Accepted {
 #[derive(Default)]
 pub(super) struct Listeners {
     all: Slab<Listener>,
-    /// For each resource with vhost-user: the volumes for which a socket was made, or tried.
+    /// For each resource: the volumes for which a socket was made, or tried.
     volumes: KeyMap<Vec<VolumeId>>,
 }
 
 impl Listeners {
-    /// Begins to accept on the socket of a resource's first volume. The others follow with [`Self::update`].
-    pub(super) fn add_resource(
-        &mut self,
-        io: &mut Reactor,
-        resource: Key,
-        setup: &ResourceSetup,
-        first: VolumeSocket,
-    ) {
-        self.volumes.insert(resource, vec![first.volume]);
-        self.open(io, resource, setup, first.volume, true);
-        self.add(io, resource, first);
+    pub(super) fn add_resource(&mut self, io: &mut Reactor, resource: Key, setup: &ResourceSetup) {
+        self.volumes.insert(resource, Vec::new());
+        self.update(io, resource, setup);
     }
 
     pub(super) fn remove_resource(&mut self, io: &mut Reactor, resource: Key) {
@@ -159,7 +157,7 @@ impl Listeners {
         match VolumeSocket::open(io, setup, volume, is_short) {
             Ok(socket) => socket.into_iter().for_each(|it| self.add(io, resource, it)),
             Err(error) => {
-                tracing::error!(resource = setup.name, %error, "a vhost-user socket cannot be created")
+                tracing::warn!(resource = setup.name, %error, "a vhost-user socket cannot be created")
             }
         }
     }

@@ -8,8 +8,6 @@
 mod listeners;
 mod session;
 
-use std::io;
-
 use replicator::engine::{GuestError, GuestReply};
 use replicator::io::{Completion, Polled};
 use replicator::types::slab::Key;
@@ -20,7 +18,7 @@ use super::api::ResourceSetup;
 use super::buffers::Account;
 use super::frontend::{ClientProcess, Context, Frontend, Requester, local_identity};
 use super::reactor::{KeyMap, Reactor, VhostOp, VhostTimer};
-use listeners::{Accepted, Listeners, VolumeSocket};
+use listeners::{Accepted, Listeners};
 use session::Session;
 
 /// Most clients of a resource that wait for a volume. The oldest makes room for a new one.
@@ -44,25 +42,10 @@ pub(super) struct VhostServer {
 }
 
 impl VhostServer {
-    /// Opens the first socket of a resource that is about to be added; `None` if it has no vhost-user.
-    pub(super) fn open_socket(
-        io: &Reactor,
-        setup: &ResourceSetup,
-    ) -> io::Result<Option<VolumeSocket>> {
-        VolumeSocket::open(io, setup, setup.row.first(), false)
-    }
-
     /// Begins to accept the clients of a new resource.
-    pub(super) fn add_resource(
-        &mut self,
-        io: &mut Reactor,
-        key: Key,
-        setup: &ResourceSetup,
-        socket: VolumeSocket,
-    ) {
+    pub(super) fn add_resource(&mut self, io: &mut Reactor, key: Key, setup: &ResourceSetup) {
         self.interruptions.insert(key, 0);
-        self.listeners.add_resource(io, key, setup, socket);
-        self.listeners.update(io, key, setup);
+        self.listeners.add_resource(io, key, setup);
     }
 
     /// Ends the service for a resource whose removal has begun.

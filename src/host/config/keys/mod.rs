@@ -265,8 +265,8 @@ tables! {
         READ_ONLY_EXPORT "read-only-export": bool = Flag, default(|| false) => resource.read_only_export;
         /// Several guests of one host may write to it: a cluster filesystem.
         SHAREABLE "shareable": bool = Flag, default(|| false) => resource.shareable;
-        /// Also serve guests over vhost-user-blk, at vhost/RES.sock in the run directory.
-        VHOST_USER "vhost-user": bool = Flag, default(|| false) => resource.vhost_user;
+        /// Daemons before 0.5.0 serve vhost-user only with this; newer ones always do.
+        VHOST_USER "vhost-user": bool = Flag, default(|| false), live() => resource.vhost_user;
         /// lvm: snapshot the logical volumes before each resync.
         RESYNC_SNAPSHOT "resync-snapshot": ResyncSnapshot =
             Words(&[("none", ResyncSnapshot::None), ("lvm", ResyncSnapshot::Lvm)]),

@@ -1,0 +1,104 @@
+//! Finds what cannot work because a guest uses vhost-user, whichever command has brought that about.
+//!
+//! For example, a guest on ext4 is switched with `virsh edit`, and backups are scheduled a month later. Neither command
+//! knows of the other, and the first backup would fail.
+
+use crate::guests::definition::VhostUse;
+use crate::guests::definition::queue::SHORT_SOCKET_SUFFIX;
+
+/// The first release that serves vhost-user without the key `vhost-user`, and has sockets for short queues.
+pub const ALL_SOCKETS_SINCE: (u32, u32) = (0, 5);
+
+/// What is known to hold around a guest.
+#[derive(Clone, Debug, Default)]
+pub struct Surroundings {
+    /// A socket of the definition that this host does not have, although the resource is up.
+    pub missing_socket: Option<String>,
+    /// The peer runs a release before [`ALL_SOCKETS_SINCE`].
+    pub is_peer_older: bool,
+    /// The resource has `vhost-user = true`.
+    pub has_key: bool,
+    /// A disk of this host's replica cannot have snapshots.
+    pub lacks_snapshots: bool,
+}
+
+/// One thing that cannot work.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Conflict {
+    /// The guest's I/O would hang after a restart of the daemon.
+    NoReconnect,
+    /// The daemon may refuse the guest's memory.
+    Memory,
+    /// The guest cannot start on this host without this socket.
+    NoSocket(String),
+    /// The guest cannot start on the peer.
+    OlderPeer,
+    /// Neither a snapshot nor QEMU can hold the disks still for a backup.
+    NoLiveBackup,
+}
+
+/// Whether a daemon before [`ALL_SOCKETS_SINCE`] would lack a socket that `text` names: a path or a command line.
+#[must_use]
+pub fn is_unserved_by_older(text: &str, has_key: bool) -> bool {
+    text.contains("/vhost/") && (!has_key || text.contains(SHORT_SOCKET_SUFFIX))
+}
+
+/// The conflicts of a guest at its next start, and as it runs on this host.
+#[must_use]
+pub fn conflicts(
+    defined: &VhostUse,
+    live: Option<&VhostUse>,
+    around: &Surroundings,
+) -> Vec<Conflict> {
+    let either = |holds: fn(&VhostUse) -> bool| holds(defined) || live.is_some_and(holds);
+    let mut sockets = defined.sockets.iter();
+    let needs_newer = sockets.any(|socket| is_unserved_by_older(socket, around.has_key));
+    let all = [
+        either(|used| used.lacks_reconnect).then_some(Conflict::NoReconnect),
+        either(|used| used.lacks_memory).then_some(Conflict::Memory),
+        around.missing_socket.clone().map(Conflict::NoSocket),
+        (needs_newer && around.is_peer_older).then_some(Conflict::OlderPeer),
+        (either(VhostUse::is_used) && around.lacks_snapshots).then_some(Conflict::NoLiveBackup),
+    ];
+    all.into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Conflict::*;
+    use super::*;
+
+    const FIT: &str = "<memoryBacking><source type='memfd'/><access mode='shared'/></memoryBacking>\
+        <disk><source type='unix' path='/run/vhost/db.sock'><reconnect enabled='yes'/></source></disk>";
+
+    #[test]
+    fn a_conflict_stands_while_the_definition_or_the_running_guest_has_it() {
+        let with = |from, to| VhostUse::of(&FIT.replace(from, to));
+        let (fit, foreign) = (VhostUse::of(FIT), with("vhost", "spdk"));
+        let around = |is_peer_older, has_key, lacks_snapshots| Surroundings {
+            missing_socket: None,
+            is_peer_older,
+            has_key,
+            lacks_snapshots,
+        };
+        let (plain, keyed) = (around(false, false, false), around(true, true, false));
+        let worst = around(true, false, true);
+        for (defined, live, around, expected) in [
+            (&fit, None, &plain, &[][..]),
+            (&fit, None, &keyed, &[]),
+            (&foreign, None, &worst, &[]),
+            (&fit, None, &worst, &[OlderPeer, NoLiveBackup]),
+            (&foreign, Some(&fit), &worst, &[NoLiveBackup]),
+            (
+                &with(".sock", ".sock+short.sock"),
+                None,
+                &keyed,
+                &[OlderPeer],
+            ),
+            (&with("memfd", "file"), None, &plain, &[Memory]),
+            (&fit, Some(&with("yes", "no")), &plain, &[NoReconnect]),
+        ] {
+            assert_eq!(conflicts(defined, live, around), expected, "{defined:?}");
+        }
+    }
+}
