@@ -71,7 +71,7 @@ fn the_same_process_runs_through_every_change_of_its_table() {
 
 #[test]
 fn a_running_guest_gets_vhost_user_at_its_next_start_and_goes_back() {
-    // It has to outlive the restarts of both daemons, also on a busy machine.
+    // The same process has to run throughout, also on a busy machine.
     let setup = Setup::default().timing("relaxed");
     let Some(hosts) = setup.running("on-demote = \"destroy\"\n") else {
         return;
@@ -91,7 +91,12 @@ fn a_running_guest_gets_vhost_user_at_its_next_start_and_goes_back() {
         .adm(A, &["set", "vm-web.guest.replicate-state", "true"])
         .ok();
 
-    switch(A, "vhost-user").ok();
+    let done = cluster.adm(
+        A,
+        &["guest", "transport", DOMAIN, "vhost-user", "-o", "json"],
+    );
+    assert_contains!(done.ok(), "\"restarted\":[]");
+    assert_eq!(cluster.adm(A, &["adjust", "-n"]).ok(), "");
     hosts.wait_boots(A, 1);
     assert_eq!(hosts.process(A), guest);
     let close = || {

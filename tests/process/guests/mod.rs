@@ -48,6 +48,7 @@ mod service;
 mod slow_restart;
 mod snapshots;
 pub(crate) mod stopped;
+mod transports;
 mod unmanaged;
 
 /// A boot sector that counts its starts in the first word of the disk's second sector, and timer ticks in the next

@@ -9,7 +9,7 @@ use super::{BOOT, DOMAIN, write_boot_sector};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{have, run, twinadm};
 
-fn adm(hosts: &Cluster, node: usize, line: &str) -> String {
+pub(super) fn adm(hosts: &Cluster, node: usize, line: &str) -> String {
     let ran = hosts.adm(node, &Vec::from_iter(line.split(' ')));
     ran.stdout.clone() + &ran.exits(0)
 }
@@ -134,7 +134,8 @@ fn protect_shortens_the_queues_that_the_administrator_has_not_set_and_release_un
         "cmd_per_lun"
     );
 
-    adm(&hosts, A, &format!("guest release db --to {dir}/out"));
+    let released = adm(&hosts, A, &format!("guest release db --to {dir}/out"));
+    assert_contains!(released, "vda loses the short queue", "cmd_per_lun=");
     virsh(A, "destroy db");
     assert!(is_long(virsh(A, "dumpxml db")));
     assert_contains!(virsh(A, "dumpxml db"), "queue_size='64'");

@@ -50,7 +50,7 @@ pub(crate) enum Command {
     /// Checks both data nodes first, and creates nothing if anything is in the way. Never overwrites what
     /// exists already. If it fails halfway, fix the cause and run the command again: it continues where it
     /// stopped.
-    Create(Create),
+    Create(CreateArgs),
     /// Turn a disk that holds data into a resource, in place, and copy it to the other node
     ///
     /// For a guest's disk that is not replicated yet. Shut the guest down first, and run the command on the

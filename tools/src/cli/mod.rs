@@ -45,6 +45,8 @@ pub(crate) use self::{
     qualify::*, repair::*, role::*, tasks::*, volumes::*,
 };
 
+pub(crate) use self::provision::CreateArgs;
+
 // The released names.
 pub use self::bench::{Bench, BenchCompare, BenchDisk, BenchExport, BenchNet, BenchVolume};
 pub use self::compat::{

@@ -69,6 +69,16 @@ pub struct Create {
     pub pools: Vec<Pool>,
 }
 
+/// `create`, with the flags that [`Create`] lacks.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct CreateArgs {
+    #[command(flatten)]
+    pub(crate) new: Create,
+    /// The transport in the commands that it prints for a new guest; nbd unless given
+    #[arg(long, value_enum)]
+    pub(crate) transport: Option<super::Transport>,
+}
+
 /// Where new disks are made, on one node or on both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pool {

@@ -50,6 +50,7 @@ const PACKAGES: &[(&str, &str)] = &[
     ("ovmf", "/usr/share/OVMF/OVMF_CODE_4M.fd"),
     ("swtpm", "swtpm"),
     ("swtpm-tools", "swtpm_setup"),
+    ("virtinst", "virt-install"),
     (
         "python3-prometheus-client",
         "/usr/lib/python3/dist-packages/prometheus_client/parser.py",

@@ -10,14 +10,12 @@ use twinblk_host::libvirt::defined::defined_with;
 use crate::cli::selector::VolumeName;
 use crate::cli::{IntoResource, ToPath, Transport};
 use crate::client::local;
-use crate::client::orders::{missing, put_plan};
+use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
 use crate::operations::guest::defined::defined_with_export;
 use crate::operations::guest::disk::{DomainWords, Found};
 use crate::operations::guest::format::{NewSource, format_of};
-use crate::operations::guest::{
-    backing_of_export, backing_of_path, driver, reconnects, socket_of, vhost_user,
-};
+use crate::operations::guest::{Endpoint, backing_of_path, driver, vhost_user};
 use crate::operations::migrate::check_no_partial_copy;
 use crate::operations::migrate::fitness::{
     check_export_unused, check_heir, check_no_other_guest, check_path_unused, must_be_free,
@@ -52,19 +50,12 @@ pub(crate) fn bind(
         resource: Some(name),
     };
     let format = format_of(context, &found, new)?;
+    let endpoint = Endpoint::of(context, &config, resource, volume.id, transport)?;
+    let backing = endpoint.backing(&format, " error_policy='stop'");
     if transport == Transport::VhostUser {
-        let sockets = vhost_user::sockets(context, resource)?;
-        vhost_user::check_disk(&found, &format)?;
-        let backing = vhost_user::backing(
-            sockets
-                .get(index)
-                .ok_or_else(|| missing("the vhost-user socket of the volume"))?,
-        );
+        vhost_user::check_bind(&found, &format)?;
         return redefine(context, &found, &backing, export);
     }
-    let driver = driver(&format, " error_policy='stop'");
-    let socket = socket_of(context, &config, name)?;
-    let backing = backing_of_export(&socket, export, driver, reconnects());
     let code = redefine(context, &found, &backing, export)?;
     if let Some(other) = found
         .defined

@@ -6,8 +6,9 @@ use crate::cli::selector::VolumeName;
 use crate::cli::{GuestXml, QueueChoice, Transport};
 use crate::client::local;
 use crate::context::{Context, Failure};
+use crate::operations::guest::disk::unfit;
 use crate::operations::guest::queue::QueuePolicy;
-use crate::operations::guest::{disk, reconnects, socket_of, target_after, vhost_user};
+use crate::operations::guest::{Endpoint, target_after, vhost_user};
 
 /// Name of the disk in the guest, if the configuration has none.
 const TARGET: &str = "vda";
@@ -31,24 +32,17 @@ pub(super) fn xml(context: &Context, GuestXml { over, queue }: &GuestXml) -> Res
     // A volume keeps its target when an earlier one is removed.
     let row = resource.row();
     let places = row.disk_places().skip(index).take(count);
-    let places = Vec::from_iter(places);
-    let targets = Vec::from_iter(places.iter().map(|nr| target_after(first, *nr)));
+    let targets = Vec::from_iter(places.map(|nr| target_after(first, nr)));
     let mut disks = String::new();
-    if over.transport == Transport::VhostUser {
-        vhost_user::check_target(first)?;
-        let sockets = vhost_user::sockets(context, resource)?;
-        for (target, socket) in targets.iter().zip(sockets.iter().skip(index)) {
-            disks += &vhost_user::disk(socket, target);
-        }
-    } else {
-        let socket = socket_of(context, &config, &resource.name)?;
-        let reconnects = reconnects();
-        for ((nr, target), volume) in places.iter().zip(&targets).zip(&resource.volumes[index..]) {
-            let export = match nr {
-                0 => resource.name.clone(),
-                _ => format!("{}/{}", resource.name, volume.id.0),
-            };
-            disks += &disk(&export, &socket, target, reconnects);
+    for (target, volume) in targets.iter().zip(&resource.volumes[index..]) {
+        disks += &Endpoint::of(context, &config, resource, volume.id, over.transport)?.disk(target);
+        if over.transport == Transport::VhostUser
+            && let Err(why) = vhost_user::check_disk(&disks, target, None)
+        {
+            let what = format!("{target} cannot use vhost-user");
+            return Err(unfit(&what, &why.to_string())
+                .next("use --transport nbd")
+                .into());
         }
     }
     let policy = QueuePolicy::new(context, &config, queue.unwrap_or(QueueChoice::Auto));

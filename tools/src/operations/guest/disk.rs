@@ -8,12 +8,13 @@ use replicator::admin::{ErrorId, ErrorReport, exit};
 use replicator::types::NodeId;
 use twinblk_control::guests::condition::{Action, Condition};
 use twinblk_control::guests::definition::{
-    Backing, Behind, Disk, Source, behind, check_xml, disk_of, disk_with, without_encryption,
+    Backing, Behind, Disk, Source, VhostUse, behind, check_xml, disk_of, disk_with,
+    without_encryption,
 };
 use twinblk_host::config::{Config, is_no_domain_name};
 use twinblk_host::libvirt::{Domain, Libvirt, Xml};
 
-use super::queue::QueuePolicy;
+use super::queue::{QueuePolicy, removal_note};
 use super::{settle, with_storage};
 use crate::cli::{GuestDisk, QueueChoice};
 use crate::client::local;
@@ -31,7 +32,7 @@ pub(crate) struct Found<'a> {
     pub(crate) defined: Disk,
     path: Option<PathBuf>,
     /// XML of the domain as it will be started next.
-    definition: String,
+    pub(super) definition: String,
     /// XML of the domain while it has a QEMU, even a paused, sleeping or crashed one.
     pub(crate) running: Option<String>,
 }
@@ -241,6 +242,16 @@ impl<'a> Found<'a> {
         );
         self.libvirt.define(&fitted.xml)?;
         policy.tell(context, &fitted);
+        if !is_volume && let Some(note) = removal_note(&self.definition, target) {
+            context.tell_result(&note);
+        }
+        let is_nbd = is_volume && disk_of(new, target).is_some_and(|disk| !disk.is_vhost_user);
+        if is_nbd && VhostUse::of(new).is_used() {
+            context.tell_result(&format!(
+                "{} uses NBD, unlike other disks of the guest; to switch it: twinadm guest transport {} vhost-user",
+                self.name(), quoted(&self.disk.domain)
+            ));
+        }
         Ok(())
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod block_jobs;
 pub(crate) mod defined;
 pub(crate) mod disk;
+mod endpoint;
 pub(crate) mod format;
 pub(crate) mod queue;
 mod settle;
@@ -23,14 +24,12 @@ use twinblk_host::libvirt::Libvirt;
 use twinblk_host::wait::Timeout;
 
 pub(crate) use self::defined::{check_no_snapshot, check_not_saved};
+pub(crate) use self::endpoint::Endpoint;
 pub(crate) use self::format::image_format;
 pub(crate) use self::settle::{halted_domains, settle};
 use crate::client::local;
 use crate::client::nbd::Nbd;
 use crate::context::Context;
-
-/// Seconds for which QEMU waits for a daemon that is restarting.
-const RECONNECT_DELAY: u32 = 30;
 
 /// Attributes of the driver of a disk that twinblk writes anew.
 pub(crate) const TUNING: &str = " cache='none' discard='unmap'";
@@ -97,27 +96,6 @@ pub(crate) fn target_after(first: &str, places: usize) -> String {
     }
 }
 
-/// The disk element for one export.
-pub(crate) fn disk(export: &str, socket: &Path, target: &str, reconnects: bool) -> String {
-    let bus = match target.starts_with("sd") {
-        true => "scsi",
-        false => "virtio",
-    };
-    let driver = driver("raw", EXPORT_TUNING);
-    let backing = backing_of_export(socket, export, driver, reconnects);
-    element(&backing, target, bus)
-}
-
-fn element(backing: &Backing, target: &str, bus: &str) -> String {
-    let Backing { driver, source, .. } = backing;
-    let (kind, target) = (backing.kind, escaped(target));
-    format!(
-        "<disk type='{kind}' device='disk' snapshot='no'>\n  {driver}\n  {source}\n  \
-           <target dev='{target}' bus='{bus}'/>\n\
-         </disk>\n"
-    )
-}
-
 /// The domain with `backing` behind the disk `target`. libvirt may take no snapshot of a volume: the guest would then write
 /// to a local file. A short queue is removed if it does not suit the new storage.
 pub(crate) fn with_storage(domain: &str, target: &str, backing: &Backing) -> Option<String> {
@@ -130,58 +108,12 @@ pub(crate) fn with_storage(domain: &str, target: &str, backing: &Backing) -> Opt
     with_snapshots(&with_backing(domain, target, backing)?, target, !is_volume)
 }
 
-/// The value of `virt-install --disk` for an export.
-pub(crate) fn virt_install_disk(export: &str, socket: &Path) -> String {
-    let socket = std::path::absolute(socket).unwrap_or_else(|_| socket.to_owned());
-    virt_install_options(export, &socket, reconnects())
-}
-
-fn virt_install_options(export: &str, socket: &Path, reconnects: bool) -> String {
-    // virt-install splits at commas, and takes quotes and backslashes like a shell.
-    let mut path = String::new();
-    for character in socket.to_string_lossy().chars() {
-        path.extend(",\\'\"".contains(character).then_some('\\'));
-        path.push(character);
-    }
-    let reconnect = match reconnects {
-        true => format!(",xpath1.set=./source/reconnect/@delay={RECONNECT_DELAY}"),
-        false => String::new(),
-    };
-    format!(
-        "source.protocol=nbd,source.name={export},source.host.transport=unix,source.host.socket={path},\
-         driver.name=qemu,driver.type=raw,cache=none,discard=unmap,error_policy=stop,snapshot=no,bus=virtio{reconnect}"
-    )
-}
-
 /// A `driver` element with further `attributes`.
 pub(crate) fn driver(format: &str, attributes: &str) -> String {
     format!(
         "<driver name='qemu' type='{}'{attributes}/>",
         escaped(format)
     )
-}
-
-/// The part of a disk element that names an export of the daemon on this host.
-pub(crate) fn backing_of_export(
-    socket: &Path,
-    export: &str,
-    driver: String,
-    reconnects: bool,
-) -> Backing {
-    let (export, socket) = (escaped(export), escaped(&socket.display().to_string()));
-    let reconnect = match reconnects {
-        true => format!("  <reconnect delay='{RECONNECT_DELAY}'/>\n  "),
-        false => String::new(),
-    };
-    Backing {
-        kind: "network",
-        driver,
-        source: format!(
-            "<source protocol='nbd' name='{export}'>\n    \
-               <host transport='unix' socket='{socket}'/>\n  \
-             {reconnect}</source>"
-        ),
-    }
 }
 
 /// The part of a disk element that names a device or a file.
@@ -212,20 +144,24 @@ mod tests {
         assert_eq!(names("hd1", 1), "hd1b");
     }
 
+    pub(super) fn nbd(socket: &str) -> Endpoint {
+        Endpoint::Nbd {
+            socket: socket.into(),
+            export: "vm-web".to_owned(),
+            reconnects: true,
+        }
+    }
+
     #[test]
     fn a_new_guest_gets_no_snapshots_of_its_volume() {
-        let options = virt_install_options("vm-web", Path::new("/a,b"), false);
+        let options = nbd("/a,b").virt_install();
+        assert!(options.contains(",xpath1.set=./source/reconnect/@delay=30"));
         assert!(options.contains(",snapshot=no,"), "{options}");
     }
 
     #[test]
     fn the_element_names_socket_export_and_what_an_error_does() {
-        let xml = disk(
-            "vm-web",
-            Path::new("/run/it's/nbd/vm-web.sock"),
-            "vda",
-            true,
-        );
+        let xml = nbd("/run/it's/nbd/vm-web.sock").disk("vda");
         for part in [
             "<source protocol='nbd' name='vm-web'>",
             "<host transport='unix' socket='/run/it&apos;s/nbd/vm-web.sock'/>",

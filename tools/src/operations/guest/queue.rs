@@ -10,19 +10,14 @@ use twinblk_control::guests::definition::queue::{
 use twinblk_control::guests::definition::{Inventory, disk_of};
 use twinblk_host::config::Config;
 use twinblk_host::interfaces::{interface_with, megabits_per_second};
-use twinblk_host::libvirt::release;
-use twinblk_host::rpc;
 
 use super::disk::unfit;
+use super::vhost_user::is_older;
 use crate::cli::QueueChoice;
-use crate::client;
 use crate::context::Context;
 
 /// Up to this rate, in Mbit/s, the link is slower than any SSD.
 const SLOW_LINK_MAX: u32 = 2500;
-
-/// The first release with vhost-user sockets for short queues. A host without them could not start the guest.
-const SHORT_SOCKETS_SINCE: (u32, u32) = (0, 5);
 
 /// What decides about queues on this host.
 pub(crate) struct QueuePolicy<'a> {
@@ -48,10 +43,7 @@ impl<'a> QueuePolicy<'a> {
         let interface = |id| interface_with(config.node(id)?.addresses.first()?.ip());
         let interface = nodes.into_iter().find_map(interface);
         let rate = interface.and_then(|name| megabits_per_second(&name));
-        let is_new = move |id| {
-            let daemon = client::send(context, Some(config.node_name(id)), rpc::version());
-            daemon.is_ok_and(|daemon| release(&daemon.version) >= Some(SHORT_SOCKETS_SINCE))
-        };
+        let is_new = move |id| matches!(is_older(context, config.node_name(id)), Ok(false));
         Self {
             choice,
             slow_link: rate.filter(|rate| *rate <= SLOW_LINK_MAX),
@@ -151,11 +143,33 @@ impl<'a> QueuePolicy<'a> {
     }
 }
 
+/// Names the values that a disk of `definition` loses when it leaves its volume. They may be the administrator's.
+pub(crate) fn removal_note(definition: &str, target: &str) -> Option<String> {
+    queue_of(definition, target).filter(|queue| queue.is_shortened())?;
+    let after = with_queue(definition, target, Queue::Unset)?;
+    let mut lost = Vec::from_iter(
+        definition
+            .split([' ', '/', '>'])
+            .filter(|word| word.contains('=')),
+    );
+    for kept in after.split([' ', '/', '>']) {
+        if let Some(at) = lost.iter().position(|word| *word == kept) {
+            lost.remove(at);
+        }
+    }
+    let name = Inventory::of(definition).unwrap_or_default().name;
+    Some(format!(
+        "{name}: {target} loses the short queue for a slow link ({}); if you had set that yourself, put it back: virsh edit {}",
+        lost.join(" "),
+        quoted(&name)
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use std::path::Path;
 
-    use super::super::{backing_of_export, backing_of_path, driver, vhost_user, with_storage};
+    use super::super::{Endpoint, backing_of_path, driver, tests::nbd as export, with_storage};
     use super::*;
     use QueueChoice::{Auto, Long, Short};
 
@@ -284,13 +298,27 @@ mod tests {
             .xml
         };
         let nbd = disk("virtio", SHORT);
-        let vhost = switch(&nbd, vhost_user::backing(socket), true);
+        let vhost = switch(
+            &nbd,
+            Endpoint::VhostUser(socket.into()).backing("raw", ""),
+            true,
+        );
         assert!(vhost.contains("queue_size='32'") && vhost.contains("db.sock+short.sock"));
-        assert!(switch(&vhost, backing_of_export(socket, "db", raw(), true), true).contains(SHORT));
+        assert!(switch(&vhost, export("/db").backing("raw", ""), true).contains(SHORT));
         assert!(!fit(Long, true, true, "", &vhost).xml.contains("short"));
         // The usual socket allows requests that would not fit a short queue.
-        let beside_older = switch(&nbd, vhost_user::backing(socket), false);
+        let beside_older = switch(
+            &nbd,
+            Endpoint::VhostUser(socket.into()).backing("raw", ""),
+            false,
+        );
         let file = with_storage(&nbd, "a", &backing_of_path(socket, raw())).unwrap();
+        let note = removal_note(&nbd, "a").unwrap();
+        assert!(note.contains(&format!("({})", SHORT.trim())), "{note}");
+        assert_eq!(
+            removal_note(&disk("virtio", " queue_size='256'"), "a"),
+            None
+        );
         for xml in [beside_older, file] {
             assert!(!xml.contains("queue") && !xml.contains("short"), "{xml}");
         }

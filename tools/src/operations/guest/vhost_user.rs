@@ -1,16 +1,17 @@
 //! What a libvirt domain needs for a disk with `--transport vhost-user`.
 
-use std::path::{Path, PathBuf};
-
 use replicator::admin::ErrorReport;
 use replicator::admin::text::quoted;
-use twinblk_control::guests::definition::{Backing, Inventory, VHOST_USER, escaped, shares_memory};
+use twinblk_control::guests::definition::{
+    VhostUse, disk_of, is_virtio, shares_memory, vhost_user_obstacle,
+};
+use twinblk_control::policy::readiness::transport::ALL_SOCKETS_SINCE;
 use twinblk_host::config::{Config, ResourceConfig};
-use twinblk_host::libvirt::{Libvirt, Xml, if_defined};
+use twinblk_host::libvirt::{Libvirt, Xml, if_defined, release};
+use twinblk_host::rpc;
 
-use super::defined::is_export_of;
 use super::disk::{Found, unfit};
-use super::driver;
+use crate::client;
 use crate::client::orders::snapshot;
 use crate::context::Context;
 use crate::operations::resource::{find, status_of};
@@ -19,71 +20,78 @@ use crate::operations::resource::{find, status_of};
 pub(crate) const SHARED_MEMORY: &str =
     "<memoryBacking><source type='memfd'/><access mode='shared'/></memoryBacking>";
 
-/// Absolute paths of the sockets of all volumes.
-///
-/// # Errors
-/// If the resource has none.
-pub(crate) fn sockets(
-    context: &Context,
+/// Why a disk cannot use vhost-user.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unfit {
+    #[error("{0} is no virtio disk, and only those can use vhost-user")]
+    Bus(String),
+    #[error("{0} is {1}, and over vhost-user the guest sees the raw volume")]
+    Format(String, String),
+    #[error("{0} has <{1}>, which libvirt refuses for vhost-user")]
+    Element(String, &'static str),
+    #[error(
+        "it has no disk on its resource's first volume, by whose socket the daemons would recognise it"
+    )]
+    NoFirstVolume,
+    #[error("its definition cannot be edited")]
+    Unreadable,
+}
+
+impl Unfit {
+    pub(crate) fn report(&self, domain: &str) -> ErrorReport {
+        let next = match self {
+            Self::Format(..) | Self::Element(_, "encryption" | "slices") => {
+                "keep NBD for this guest".to_owned()
+            }
+            _ => format!(
+                "change that, then run the command again: virsh edit {}",
+                quoted(domain)
+            ),
+        };
+        unfit(&format!("{domain} stays as it is"), &self.to_string()).next(next)
+    }
+}
+
+/// Refuses a disk of `definition` that could not use vhost-user. `format` is that of its data, if it gets other ones.
+pub(crate) fn check_disk(
+    definition: &str,
+    target: &str,
+    format: Option<&str>,
+) -> Result<(), Unfit> {
+    let disk = disk_of(definition, target).ok_or(Unfit::Unreadable)?;
+    let in_source = disk.source_needs.filter(|_| format.is_none());
+    let (name, format) = (target.to_owned(), format.unwrap_or(&disk.top.format));
+    match in_source.or_else(|| vhost_user_obstacle(definition, target)) {
+        _ if format != "raw" => Err(Unfit::Format(name, format.to_owned())),
+        Some(element) => Err(Unfit::Element(name, element)),
+        None if is_virtio(definition, target) => Ok(()),
+        None => Err(Unfit::Bus(name)),
+    }
+}
+
+/// Whether the daemon of `node` opens the sockets only at its start, only with the key, and none for short queues.
+pub(crate) fn is_older(context: &Context, node: &str) -> Result<bool, ErrorReport> {
+    let daemon = client::send(context, Some(node), rpc::version())?;
+    Ok(release(&daemon.version) < Some(ALL_SOCKETS_SINCE))
+}
+
+/// Whether the guest of `resource` uses vhost-user from its next start on.
+pub(crate) fn is_defined(
+    libvirt: &Libvirt,
     resource: &ResourceConfig,
-) -> Result<Vec<PathBuf>, ErrorReport> {
-    let name = &resource.name;
-    if !resource.vhost_user {
-        let what = format!("{name} is not served over vhost-user");
-        return Err(unfit(&what, "its table lacks `vhost-user = true`")
-            .next(format!("twinadm set {name}.vhost-user true --restart")));
-    }
-    Ok(paths(context, resource))
+) -> Result<bool, ErrorReport> {
+    let Some(guest) = super::libvirt_table(resource) else {
+        return Ok(false);
+    };
+    let defined = if_defined(libvirt.domain(&guest.domain).xml(Xml::Next))?;
+    Ok(defined.is_some_and(|xml| VhostUse::of(&xml).is_used()))
 }
 
-/// Like [`sockets`], even if they are not served yet.
-pub(crate) fn paths(context: &Context, resource: &ResourceConfig) -> Vec<PathBuf> {
-    let mut resource = resource.clone();
-    resource.vhost_user = true;
-    let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
-    let sockets = resource.vhost_sockets(&context.run_dir);
-    sockets.into_iter().map(absolute).collect()
-}
-
-/// The part of a disk element that names a socket. Without `reconnect` a restart of the daemon would cost the guest its
-/// disk.
-pub(crate) fn backing(socket: &Path) -> Backing {
-    let path = escaped(&socket.display().to_string());
-    Backing {
-        kind: VHOST_USER,
-        driver: driver("raw", ""),
-        source: format!(
-            "<source type='unix' path='{path}'>\n    <reconnect enabled='yes' timeout='1'/>\n  </source>"
-        ),
-    }
-}
-
-/// The disk element for one volume.
-pub(crate) fn disk(socket: &Path, target: &str) -> String {
-    super::element(&backing(socket), target, "virtio")
-}
-
-/// Refuses a disk that is not on the virtio bus.
-pub(crate) fn check_target(target: &str) -> Result<(), ErrorReport> {
-    if target.starts_with("vd") {
-        return Ok(());
-    }
-    let what = format!("{target} cannot use vhost-user");
-    Err(
-        unfit(&what, "only virtio disks can, whose names begin with vd")
-            .next("use --transport nbd"),
-    )
-}
-
-/// Refuses a disk that the guest could not use over vhost-user. `format`: that of its data.
-pub(crate) fn check_disk(found: &Found<'_>, format: &str) -> Result<(), ErrorReport> {
-    check_target(&found.disk.target)?;
+/// Refuses to bind a disk that the guest could not use over vhost-user. `format`: that of its data.
+pub(crate) fn check_bind(found: &Found<'_>, format: &str) -> Result<(), ErrorReport> {
+    check_disk(&found.definition, &found.disk.target, Some(format))
+        .map_err(|why| why.report(&found.disk.domain))?;
     let what = format!("{} stays as it is", found.name());
-    if format != "raw" {
-        let why =
-            format!("its format is {format}, and over vhost-user the guest sees the raw volume");
-        return Err(unfit(&what, &why).next("use --transport nbd"));
-    }
     if !shares_memory(&found.other_disks()) {
         let why = "vhost-user needs the guest's memory to be shared, in a memfd or in huge pages";
         let domain = quoted(&found.disk.domain);
@@ -107,23 +115,17 @@ pub(crate) fn check_copy(found: &Found<'_>) -> Result<(), ErrorReport> {
     )))
 }
 
-/// Refuses to give up the sockets of `resource` while a guest may need them: the next start of a daemon would close them.
+/// Refuses to unset `vhost-user` while a guest may need the sockets: an older daemon would close them at its next start.
 pub(crate) fn check_unused(
     context: &Context,
     config: &Config,
     resource: &ResourceConfig,
 ) -> Result<(), ErrorReport> {
     let (name, here) = (&resource.name, snapshot(context, None)?);
-    let what = format!("{name} keeps its vhost-user sockets");
+    let what = format!("{name} keeps `vhost-user`, by which daemons before 0.5.0 open its sockets");
     if let Some(guest) = super::libvirt_table(resource) {
         let libvirt = Libvirt::of(config.node_id(&here.node).and_then(|it| config.node(it)));
-        // A guest that libvirt does not know needs nothing.
-        let defined = if_defined(libvirt.domain(&guest.domain).xml(Xml::Next))?.unwrap_or_default();
-        let disks = Inventory::of(&defined).unwrap_or_default().disks;
-        if disks
-            .iter()
-            .any(|it| it.is_vhost_user && it.source.iter().any(|it| is_export_of(it, name)))
-        {
+        if is_defined(&libvirt, resource)? {
             return Err(
                 unfit(&what, "its guest would not start without them").next(format!(
                     "to switch it back: twinadm guest transport {} nbd",

@@ -26,8 +26,7 @@ use crate::context::{Context, Failure};
 use crate::operations::guest::defined::{defined_with_export, is_export_of};
 use crate::operations::guest::disk::{DomainWords, Found, unfit};
 use crate::operations::guest::{
-    EXPORT_TUNING, TUNING, backing_of_export, backing_of_path, driver, reconnects, socket_of,
-    vhost_user,
+    EXPORT_TUNING, Endpoint, TUNING, backing_of_path, driver, socket_of, vhost_user,
 };
 use crate::operations::replica::create_md::{failed as path_failed, is_same};
 use crate::operations::task::{self, Intent, Task};
@@ -95,9 +94,7 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
     let found = Found::look(context, &config, &status.node, &arguments.disk)?;
     vhost_user::check_copy(&found)?;
     let path = socket_of(context, &config, name)?;
-    let backing = |format: &str| {
-        backing_of_export(&path, export, driver(format, EXPORT_TUNING), reconnects())
-    };
+    let backing = |format: &str| Endpoint::nbd(&path, export).backing(format, EXPORT_TUNING);
     if found.running.is_some() && found.is_export(export, &path) {
         return finish(context, task, &found, backing, export);
     }

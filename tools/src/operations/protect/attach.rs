@@ -7,22 +7,27 @@
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, OperationKind};
+use replicator::types::VolumeId;
 use twinblk_control::guests::condition::Action;
 use twinblk_control::guests::definition::queue::{
     Queue, queue_obstacle, queue_of, safe_queue, with_queue,
 };
-use twinblk_control::guests::definition::{Source, WritableDisk, disk_with};
+use twinblk_control::guests::definition::{
+    Source, VhostUse, WritableDisk, disk_with, shares_memory,
+};
 use twinblk_host::config::GuestConfig;
 use twinblk_host::libvirt::Scope;
 
 use super::domain::Domain;
 use super::refusal::Refusal;
 use super::survey;
-use crate::cli::VolumeAddArgs;
+use crate::cli::{Transport, VolumeAddArgs};
 use crate::client::local;
 use crate::context::{Context, Failure};
 use crate::operations::guest::disk::existing;
-use crate::operations::guest::{disk, libvirt_table, reconnects, settle, target_after};
+use crate::operations::guest::{
+    EXPORT_TUNING, Endpoint, libvirt_table, settle, target_after, with_storage,
+};
 use crate::operations::hosts::Hosts;
 use crate::operations::provision::{Addition, add_volume, lines_of, put_done, without_result};
 use crate::operations::task::{self, Intent, Task};
@@ -96,6 +101,21 @@ fn run(
     addition.volume.volume = Some(number);
     let volume = format!("{name}/{number}");
     let target = target_for(&facts.domain, name, number)?;
+    let configured = local::resource(&hosts.config, name)?;
+    let endpoint = |transport| {
+        Endpoint::of(
+            context,
+            &hosts.config,
+            configured,
+            VolumeId(number),
+            transport,
+        )
+    };
+    let by_nbd = endpoint(Transport::Nbd)?;
+    let as_defined = match VhostUse::of(&facts.domain.definition).is_used() {
+        true => endpoint(Transport::VhostUser)?,
+        false => by_nbd.clone(),
+    };
     let is_new = !resource.sizes.contains_key(&number);
     let mut inventories = facts.domain.live.iter().chain([&facts.domain.defined]);
     let changes = inventories.any(|it| it.disk(&target).is_none());
@@ -115,7 +135,7 @@ fn run(
         let done = match step {
             Step::AddVolume => return add_volume(&inner, &addition).map(drop),
             Step::Define => {
-                let disk = disk(&volume, facts.socket(name).as_ref(), &target, reconnects());
+                let disk = as_defined.disk(&target);
                 let is_short = |other: &WritableDisk| {
                     queue_of(&facts.domain.definition, &other.target)
                         .is_some_and(Queue::is_shortened)
@@ -133,7 +153,7 @@ fn run(
                     .map_err(ErrorReport::from)
             }
             Step::SendState => hosts.send_state(name, domain),
-            Step::Plug => plug(&hosts, &facts.domain, &target),
+            Step::Plug => plug(&hosts, &facts.domain, &target, &by_nbd),
         };
         let next = format!("{volume} exists; to continue: twinadm volume add {volume} --attach");
         Ok(done.map_err(|it| it.next(next))?)
@@ -176,8 +196,8 @@ fn target_for(domain: &Domain, resource: &str, number: u16) -> Result<String, Er
         .next()
         .and_then(|it| disk_with(&domain.live_definition, &it.target));
     let first = match first.is_some_and(|it| it.contains(" bus='scsi'")) {
-        true => "sda",
-        false => "vda",
+        true if !VhostUse::of(&domain.definition).is_used() => "sda",
+        _ => "vda",
     };
     let definitions = [&domain.definition, &domain.live_definition];
     let mut targets = (0..TARGETS_MAX).map(|nr| target_after(first, nr));
@@ -190,7 +210,12 @@ fn no_further_disk(domain: &str, why: String) -> ErrorReport {
     ErrorReport::new(ErrorId::GuestUnfit, what, why)
 }
 
-fn plug(hosts: &Hosts<'_>, domain: &Domain, target: &str) -> Result<(), ErrorReport> {
+fn plug(
+    hosts: &Hosts<'_>,
+    domain: &Domain,
+    target: &str,
+    by_nbd: &Endpoint,
+) -> Result<(), ErrorReport> {
     let (libvirt, uuid) = (&hosts.libvirt, domain.uuid());
     // A guest that is off has the disks of its definition.
     let lacking = || {
@@ -200,8 +225,20 @@ fn plug(hosts: &Hosts<'_>, domain: &Domain, target: &str) -> Result<(), ErrorRep
     let Some(now) = lacking()? else {
         return Ok(());
     };
-    let disk = existing(disk_with(&now.definition, target))?;
-    match libvirt.domain(uuid).attach(Scope::Live, target, disk) {
+    let mut disk = existing(disk_with(&now.definition, target))?.to_owned();
+    // The guest was switched since its start.
+    if VhostUse::of(&disk).is_used() && !shares_memory(&now.live_definition) {
+        disk = existing(with_storage(
+            &disk,
+            target,
+            &by_nbd.backing("raw", EXPORT_TUNING),
+        ))?;
+        hosts.context.tell_result(&format!(
+            "{}: {target} uses NBD until the next start, like its other disks",
+            domain.name()
+        ));
+    }
+    match libvirt.domain(uuid).attach(Scope::Live, target, &disk) {
         // It has shut down by itself meanwhile.
         Err(_) if matches!(lacking(), Ok(None)) => Ok(()),
         plugged => plugged.map_err(|error| {

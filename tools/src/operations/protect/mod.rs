@@ -29,6 +29,7 @@ use replicator::admin::text::quoted;
 use replicator::admin::{ErrorReport, OperationKind, exit};
 use replicator::types::{Failover, HostRequirement};
 use twinblk_control::guests::condition::Condition;
+use twinblk_control::guests::definition::VhostUse;
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::Xml;
 
@@ -44,11 +45,12 @@ use crate::cli::{Protect, QueueChoice, Release};
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
 use crate::operations::advice::amend;
-use crate::operations::guest::queue::QueuePolicy;
+use crate::operations::guest::queue::{QueuePolicy, removal_note};
 use crate::operations::guest::reconnects;
 use crate::operations::hosts::Hosts;
 use crate::operations::provision::lines_of;
 use crate::operations::task::Task;
+use crate::operations::transport::like_other_disks;
 
 /// `guest protect`.
 ///
@@ -116,7 +118,9 @@ fn run_protect(
             .run(&preview)
             .map_err(|failure| amend(failure, |report| report.next(ways_on)))?;
         tell_protected(hosts, &facts, &plan);
-        if let Err(report) = fit_queues(hosts, &policy, &facts.domain, resource, &targets) {
+        // The files have the new volumes now.
+        let hosts = &Hosts::find(context, "guest")?;
+        if let Err(report) = fit_disks(hosts, &policy, &facts.domain, resource, &targets) {
             context.tell_warning(&report.next(format!("{name} is protected; to fit its queues to the link: twinadm guest transport {typed} --queue auto")));
         }
     }
@@ -128,19 +132,25 @@ fn run_protect(
     Ok(exit::OK)
 }
 
-/// Comes last, since the guest is safe with any queue. If it is interrupted, `doctor` notes the long one.
-fn fit_queues(
+/// Comes last, since the guest is safe with any queue and transport. If it is interrupted, `doctor` notes a long queue.
+fn fit_disks(
     hosts: &Hosts<'_>,
     policy: &QueuePolicy<'_>,
     domain: &Domain,
     resource: &str,
     targets: &[String],
 ) -> Result<(), ErrorReport> {
-    if policy.slow_link.is_none() {
+    if policy.slow_link.is_none() && !VhostUse::of(&domain.definition).is_used() {
         return Ok(());
     }
     let defined = hosts.libvirt.domain(domain.uuid()).xml(Xml::Editable)?;
-    let fitted = policy.fit("", &defined, targets);
+    let copied = domain.all_disks().filter(|disk| !is_on(disk, resource));
+    let copied = Vec::from_iter(copied.map(|disk| disk.target.clone()));
+    let fitted = policy.fit(
+        "",
+        &like_other_disks(hosts, resource, &defined, &copied)?,
+        targets,
+    );
     policy.tell(hosts.context, &fitted);
     if fitted.xml != defined {
         hosts.libvirt.define(&fitted.xml)?;
@@ -170,6 +180,10 @@ fn run_release(
     let plan = plan::release(&facts, &more).map_err(|it| it.report(name))?;
     let mut executor = Executor::new(hosts, task, &facts, &plan);
     let preview = executor.preview()?;
+    let targets = plan.checkpoint.disks.iter();
+    for note in targets.filter_map(|target| removal_note(&facts.domain.definition, target)) {
+        context.tell_result(&note);
+    }
     let repeat = |report: ErrorReport| report.next("run the command again to continue");
     executor
         .run(&preview)

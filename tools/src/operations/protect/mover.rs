@@ -26,7 +26,7 @@ use crate::operations::guest::block_jobs::Mirrors;
 use crate::operations::guest::defined::local_export;
 use crate::operations::guest::disk::{existing, with_copy};
 use crate::operations::guest::{
-    backing_of_export, backing_of_path, block_jobs, driver, reconnects, settle,
+    EXPORT_TUNING, Endpoint, backing_of_path, block_jobs, driver, settle,
 };
 use crate::operations::hosts::Hosts;
 use crate::operations::replica::create_md::{failed, is_device};
@@ -37,6 +37,7 @@ pub(super) struct Mover<'a> {
     context: &'a Context,
     libvirt: &'a Libvirt,
     uuid: &'a str,
+    nbd_socket: String,
     task: &'a Task,
     checkpoint: &'a mut Checkpoint,
     /// For a guest that fails over meanwhile.
@@ -59,6 +60,7 @@ impl<'a> Mover<'a> {
             context: hosts.context,
             libvirt: &hosts.libvirt,
             uuid: facts.domain.uuid(),
+            nbd_socket: facts.socket(&checkpoint.resource),
             task,
             checkpoint,
             handoff: resource.map(|it| Handoff {
@@ -132,6 +134,13 @@ impl<'a> Mover<'a> {
                 let is_device = is_device(Path::new(path));
                 let new = with_volume_path(&domain.definition, target, path, is_device);
                 Ok(self.libvirt.define(&existing(new)?)?)
+            }
+            Action::UseNbd { target, export } => {
+                let backing =
+                    Endpoint::nbd(self.nbd_socket.as_ref(), export).backing("raw", EXPORT_TUNING);
+                Ok(self
+                    .libvirt
+                    .define(&with_copy(&domain.definition, target, &backing)?)?)
             }
             Action::Persist(target) => {
                 let disk = existing(disk_with(&domain.live_definition, target))?;
@@ -360,8 +369,7 @@ fn backing(place: &Source) -> Result<Backing, ErrorReport> {
         return Ok(backing_of_path(Path::new(path), driver("raw", "")));
     }
     let (name, socket) = local_export(place).ok_or_else(no_socket)?;
-    let (socket, driver) = (Path::new(socket), driver("raw", " error_policy='stop'"));
-    Ok(backing_of_export(socket, name, driver, reconnects()))
+    Ok(Endpoint::nbd(socket.as_ref(), name).backing("raw", " error_policy='stop'"))
 }
 
 fn no_socket() -> ErrorReport {

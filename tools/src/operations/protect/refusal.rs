@@ -28,6 +28,8 @@ pub(super) enum Refusal {
     Encrypted(String),
     #[error("QEMU cannot copy {0}, which uses vhost-user")]
     VhostUser(String),
+    #[error("QEMU cannot copy {0} while the guest runs with vhost-user")]
+    RunsWithVhostUser(String),
     #[error("{0} is a pool volume that is neither a file nor a device")]
     VolumeWithoutPath(String),
     #[error("{0} has a block job of another program")]
@@ -96,7 +98,14 @@ impl Refusal {
             ),
             _ => (ErrorId::GuestUnfit, format!("{domain} stays as it is")),
         };
-        ErrorReport::new(id, what, self.to_string()).next(self.remedy(&quoted(domain)))
+        let domain = quoted(domain);
+        let report = ErrorReport::new(id, what, self.to_string()).next(self.remedy(&domain));
+        match self {
+            Self::RunsWithVhostUser(_) => report
+                .next(format!("then shut it down and start it; if twinblk manages it: twinadm restart {domain}"))
+                .next("then run the command again; it also works while the guest is off"),
+            _ => report,
+        }
     }
 
     /// `domain` is quoted.
@@ -122,6 +131,7 @@ impl Refusal {
             | Self::VhostUser(_) => {
                 format!("change that, then shut the guest down: virsh edit {domain}")
             }
+            Self::RunsWithVhostUser(_) => format!("twinadm guest transport {domain} nbd"),
             Self::Encrypted(_) => {
                 "if that is acceptable: run the same command with --yes".to_owned()
             }

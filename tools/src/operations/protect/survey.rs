@@ -88,7 +88,7 @@ fn measure(
     let disks = facts.domain.all_disks().filter(|_| !is_away);
     let disks = disks.filter(|disk| own.is_some_and(|it| is_on(disk, it)) == are_volumes);
     let disks: Vec<_> = disks.cloned().collect();
-    for disk in disks.iter().filter(|it| !it.is_vhost_user) {
+    for disk in disks.iter().filter(|it| are_volumes || !it.is_vhost_user) {
         let bytes = match &disk.source {
             // libvirt cannot measure the export of a guest that is off.
             Some(Source::Export { name, .. }) if are_volumes => size_of_export(hosts, name)?,

@@ -14,6 +14,7 @@ use super::checkpoint::Hold;
 use super::domain::Domain;
 use super::image::Image;
 use super::refusal::Refusal;
+use crate::operations::guest::defined::local_export;
 
 /// One disk, and where it goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +39,11 @@ pub(super) enum Action {
     ResolveVolume {
         target: String,
         path: String,
+    },
+    /// Define a vhost-user disk with the NBD export of the same volume, which QEMU can copy.
+    UseNbd {
+        target: String,
+        export: String,
     },
     /// Add this disk of the running guest to its definition. That comes last: until the pivot, the peer cannot start it.
     Persist(String),
@@ -83,6 +89,10 @@ pub(super) fn next_action(
     })
 }
 
+fn export_of(disk: &WritableDisk) -> Option<&str> {
+    Some(local_export(disk.source.as_ref()?)?.0)
+}
+
 fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, Refusal> {
     let (mut disks, mut preparation) = (Vec::new(), None);
     for transfer in pending {
@@ -101,6 +111,17 @@ fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, Refusa
             }
             (None, None) => return Err(Refusal::DiskGone(target.clone())),
         };
+        let leaving = export_of(disk).filter(|_| matches!(transfer.to, Source::Path(_)));
+        if leaving.is_some() && disk.is_vhost_user && domain.live.is_some() {
+            return Err(Refusal::RunsWithVhostUser(target.clone()));
+        }
+        let needs_nbd =
+            defined.is_some_and(|next| next.is_vhost_user && export_of(next) == leaving);
+        if let Some(export) = leaving.filter(|_| needs_nbd && disk.mirror.is_none()) {
+            let (target, export) = (target.clone(), export.to_owned());
+            preparation.get_or_insert(Action::UseNbd { target, export });
+            continue;
+        }
         match &disk.mirror {
             _ if defined.is_some_and(|it| it.source != disk.source) => {
                 return Err(Refusal::Edited(target.clone()));

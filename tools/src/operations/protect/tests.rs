@@ -605,3 +605,24 @@ fn protect_is_finished_or_taken_back_after_any_two_crashes() {
         );
     }
 }
+
+#[test]
+fn a_volume_on_vhost_user_is_released_through_nbd_unless_the_guest_runs_with_it() {
+    let (mut facts, target) = (begun(), || "vda".to_owned());
+    let out = [Transfer {
+        target: target(),
+        to: Source::Path("/out".to_owned()),
+    }];
+    let next = |facts: &Facts| next_action(&facts.domain, &out, None, false);
+    let use_nbd = Ok(Some(Action::UseNbd {
+        target: target(),
+        export: "vm-it-s".to_owned(),
+    }));
+    pivot(&mut facts, 0);
+    facts.domain.defined.disks[0].is_vhost_user = true;
+    assert_eq!(next(&facts), use_nbd);
+    live(&mut facts, 0).is_vhost_user = true;
+    assert_eq!(next(&facts), Err(Refusal::RunsWithVhostUser(target())));
+    shut_down(&mut facts);
+    assert_eq!(next(&facts), use_nbd);
+}

@@ -7,7 +7,7 @@ use replicator::admin::{
     DiskOrigin, ErrorId, ErrorReport, OperationKind, PartOrder, PartStep, ResourceStatus, exit,
 };
 use replicator::types::{BLOCK_LEN, NodeId};
-use twinblk_host::config::{Config, size_text};
+use twinblk_host::config::{Config, is_no_domain_name, size_text};
 use twinblk_host::lvm;
 
 use super::part::{has_history, meta_len};
@@ -16,17 +16,19 @@ use super::plan::{self, Step};
 use super::pool::{self, Place};
 use super::{answering, disk_order, first_disk, is_soon, known, request_disks};
 use crate::cli;
-use crate::cli::Pool;
+use crate::cli::{Pool, Transport};
 use crate::client::local;
 use crate::client::wait::Goal;
 use crate::context::{Context, Failure};
+use crate::operations::guest::Endpoint;
 use crate::operations::task::{self, Intent, described};
 
 /// Makes the part of each node, and serves the resource.
 ///
 /// # Errors
 /// What was refused or failed. What has been made stays, and the command can be repeated.
-pub(crate) fn create(context: &Context, arguments: &cli::Create) -> Result<u8, Failure> {
+pub(crate) fn create(context: &Context, order: &cli::CreateArgs) -> Result<u8, Failure> {
+    let arguments = &order.new;
     let name = &arguments.resource;
     let intent = Intent::new(OperationKind::Create, name);
     let creation = task::run(context, intent, |task| {
@@ -47,8 +49,7 @@ pub(crate) fn create(context: &Context, arguments: &cli::Create) -> Result<u8, F
              wait-sync {name}"
         ));
     }
-    let socket = socket_on(&creation.config, &creation.here, &context.run_dir, name);
-    tell_how_to_use(context, name, &socket);
+    tell_how_to_use(context, &creation, order.transport);
     Ok(exit::OK)
 }
 
@@ -177,25 +178,51 @@ fn check_no_other(
     Err(is_another(known, away.map(|(_, node)| node)))
 }
 
-fn tell_how_to_use(context: &Context, name: &str, socket: &Path) {
+/// Only the host that serves the resource can run these commands.
+fn tell_how_to_use(context: &Context, creation: &Creation, transport: Option<Transport>) {
+    let (name, host) = (creation.parts.name(), &creation.parts.serving);
+    let socket = socket_on(&creation.config, host, &context.run_dir, name);
+    let by_vhost_user = transport
+        .filter(|chosen| *chosen == Transport::VhostUser)
+        .and_then(|chosen| {
+            let config = context.load_config().ok()?.config;
+            let endpoint = local::resource(&config, name).and_then(|resource| {
+                Endpoint::of(context, &config, resource, resource.row().first(), chosen)
+            });
+            endpoint
+                .inspect_err(|report| context.tell_warning(report))
+                .ok()
+        });
+    let flag = by_vhost_user
+        .as_ref()
+        .map_or("", |_| " --transport vhost-user");
+    let disk = by_vhost_user
+        .unwrap_or_else(|| Endpoint::nbd(&socket, name))
+        .virt_install();
+    let domain = match name.strip_prefix("vm-").unwrap_or(name) {
+        short if short.starts_with(char::is_alphanumeric) && !is_no_domain_name(short) => {
+            short.to_owned()
+        }
+        short => format!("vm-{short}"),
+    };
     context.tell_result(&format!(
-        "{name}: to print the disk for its guest: twinadm guest xml {name}"
+        "{name}: to install a new guest on it, on {host}: virt-install --name {domain} --memory 4096 --vcpus 2 \
+         --osinfo detect=on,require=off --cdrom INSTALLER.iso {disk}"
     ));
     context.tell_result(&format!(
-        "{name}: to install a new guest on it: virt-install ... --disk {}",
-        quoted(&crate::operations::guest::virt_install_disk(name, socket))
+        "{name}: or, to print the disk for virt-manager or virsh, on {host}: twinadm guest xml {name}{flag}"
     ));
     context.tell_result(&format!(
-        "{name}: a guest on it fails over only after: twinadm guest protect DOMAIN"
+        "{name}: the installed guest fails over only after this, on {host}: twinadm guest protect {domain}"
     ));
     context.tell_result(&format!(
-        "{name}: to copy an image into it, write to its NBD socket, never to its disk: qemu-img convert -n -O raw \
+        "{name}: to copy an image into it, write to its NBD socket on {host}, never to its disk: qemu-img convert -n -O raw \
          IMAGE {}",
         quoted(&format!("nbd+unix:///{name}?socket={}", socket.display()))
     ));
 }
 
-/// The NBD socket of a resource on the node `here`, which has answered.
+/// The NBD socket of a resource on the node `here`.
 fn socket_on(config: &Config, here: &str, run_dir: &Path, name: &str) -> PathBuf {
     let node = config.node_id(here).unwrap_or(NodeId::A);
     config.nbd_socket(node, run_dir, name)

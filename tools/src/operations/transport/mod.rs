@@ -1,34 +1,37 @@
 //! `guest transport`: switches a guest's volumes between NBD and vhost-user, and sets their queue, for its next start.
 //!
-//! Invariant: at each step both hosts can run the old definition and the new one. So the vhost-user sockets are opened
-//! on both first, and stay on the way back.
+//! Invariant: at each step both hosts can run the old definition and the new one. A daemon before 0.5.0 opens the
+//! vhost-user sockets only at its start, and only with a key. So that is set first, also for a downgrade, and stays.
 
 mod definition;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, OperationKind, ResourceStatus, exit};
 use serde_json::json;
+use twinblk_control::guests::definition::VhostUse;
 use twinblk_host::config::canonical::Value;
 use twinblk_host::config::{Configuration, ResourceConfig, is_no_domain_name};
 use twinblk_host::libvirt::Xml;
 
-use self::definition::{Sockets, switched, volumes_in};
+use self::definition::{switched, volumes_in};
 use crate::cli::{GuestTransport, QueueChoice, Transport};
+use crate::client::local;
 use crate::context::{Context, Failure, Output};
 use crate::operations::backup::can_snapshot;
 use crate::operations::config::apply::{apply_resource, check_resource};
 use crate::operations::config::edit::{ConfigFile, Table};
 use crate::operations::config::rolling;
+use crate::operations::guest::Endpoint;
 use crate::operations::guest::disk::unfit;
 use crate::operations::guest::queue::QueuePolicy;
-use crate::operations::guest::{reconnects, socket_of, vhost_user};
+use crate::operations::guest::vhost_user::{Unfit, is_defined, is_older};
 use crate::operations::hosts::Hosts;
 use crate::operations::resource::is_primary;
 use crate::operations::task::{self, Executed, Intent};
 
 enum Action {
     SetKey,
-    /// The daemons of these nodes open the sockets at their start.
+    /// The older daemons of these nodes open the sockets at their start.
     Restart(Vec<String>),
     Define,
 }
@@ -70,16 +73,6 @@ pub(crate) fn transport(context: &Context, arguments: &GuestTransport) -> Result
                 .into());
         }
     };
-    let sockets = match arguments.transport {
-        Some(Transport::Nbd) => Some(Sockets::Nbd {
-            socket: socket_of(context, config, &resource.name)?,
-            reconnects: reconnects(),
-        }),
-        Some(Transport::VhostUser) => {
-            Some(Sockets::VhostUser(vhost_user::paths(context, resource)))
-        }
-        None => None,
-    };
     let switch = Switch {
         hosts,
         domain,
@@ -87,18 +80,76 @@ pub(crate) fn transport(context: &Context, arguments: &GuestTransport) -> Result
         transport: arguments.transport,
         queue: arguments.queue.unwrap_or(QueueChoice::Auto),
     };
-    switch.run(sockets.as_ref())
+    switch.run()
+}
+
+/// `definition` with vhost-user for the new volumes `targets`, if the guest's other disks use that. QEMU can copy a disk
+/// only to NBD.
+pub(super) fn like_other_disks(
+    hosts: &Hosts<'_>,
+    name: &str,
+    definition: &str,
+    targets: &[String],
+) -> Result<String, ErrorReport> {
+    let (context, mut new) = (hosts.context, definition.to_owned());
+    if !VhostUse::of(definition).is_used() {
+        return Ok(new);
+    }
+    let resource = local::resource(&hosts.config, name)?;
+    for disk in volumes_in(definition, resource)
+        .iter()
+        .filter(|disk| targets.contains(&disk.target))
+    {
+        let volume = resource.volumes[disk.index].id;
+        let to = Endpoint::of(
+            context,
+            &hosts.config,
+            resource,
+            volume,
+            Transport::VhostUser,
+        )?;
+        match switched(&new, &disk.target, &to) {
+            Ok(xml) => {
+                new = xml;
+                context.tell_result(&format!(
+                    "{name}: {} uses NBD until the guest's next start, and then vhost-user",
+                    disk.target
+                ));
+            }
+            Err(why) => context.tell_result(&format!("{name}: a disk stays on NBD: {why}")),
+        }
+    }
+    Ok(new)
 }
 
 impl Switch<'_> {
-    fn run(&self, sockets: Option<&Sockets>) -> Result<u8, Failure> {
+    fn switched(&self, definition: &str) -> Result<String, ErrorReport> {
+        let (mut new, disks) = (definition.to_owned(), volumes_in(definition, self.resource));
+        let Some(transport) = self.transport else {
+            return Ok(new);
+        };
+        let lacks_first = self.resource.guest.is_some() && disks.iter().all(|disk| disk.index > 0);
+        if transport == Transport::VhostUser && lacks_first {
+            return Err(Unfit::NoFirstVolume.report(self.domain));
+        }
+        let Hosts {
+            context, config, ..
+        } = self.hosts;
+        for disk in disks {
+            let volume = self.resource.volumes[disk.index].id;
+            let to = Endpoint::of(context, config, self.resource, volume, transport)?;
+            new = switched(&new, &disk.target, &to).map_err(|why| why.report(self.domain))?;
+        }
+        Ok(new)
+    }
+
+    fn run(&self) -> Result<u8, Failure> {
         let (context, name) = (self.hosts.context, self.resource.name.as_str());
         let policy = QueuePolicy::new(context, &self.hosts.config, self.queue);
         let new_definition = || -> Result<_, ErrorReport> {
             self.check_host()?;
             let defined = self.hosts.libvirt.domain(self.domain).xml(Xml::Editable)?;
-            let new =
-                switched(&defined, self.resource, sockets).map_err(|it| it.report(self.domain))?;
+            let new = self.switched(&defined)?;
             let volumes = volumes_in(&new, self.resource).into_iter();
             let targets = Vec::from_iter(volumes.map(|disk| disk.target));
             let fitted = policy.fit(&defined, &new, &targets);
@@ -193,7 +244,10 @@ impl Switch<'_> {
             let nodes = [&self.hosts.here, &self.hosts.peer];
             let status = |node: &str| self.hosts.status_on(node, name);
             let statuses = [status(nodes[0])?, status(nodes[1])?];
-            if switches && !can_snapshot(&statuses[0]) {
+            if switches
+                && !is_defined(&self.hosts.libvirt, self.resource)?
+                && !can_snapshot(&statuses[0])
+            {
                 self.check_backups()?;
             }
             let is_closed =
@@ -202,14 +256,15 @@ impl Switch<'_> {
                 check_resource(self.hosts.context, name)?;
                 steps.push((
                     Action::SetKey,
-                    format!("{name}: set vhost-user = true on both hosts"),
+                    format!("{name}: set vhost-user = true on both hosts, which daemons before 0.5.0 need"),
                 ));
             }
-            let closed = nodes
-                .iter()
-                .zip(&statuses)
-                .filter(|(_, it)| it.up && is_closed(it));
-            let closed: Vec<_> = closed.map(|(node, _)| (*node).to_owned()).collect();
+            let mut closed = Vec::new();
+            for (node, status) in nodes.into_iter().zip(&statuses) {
+                if status.up && is_closed(status) && is_older(self.hosts.context, node)? {
+                    closed.push(node.clone());
+                }
+            }
             if !closed.is_empty() {
                 let planning = Context {
                     dry_run: true,

@@ -9,7 +9,7 @@ use replicator::admin::text::quoted;
 use replicator::admin::{Code, ErrorId, ErrorReport};
 use replicator::types::NodeId;
 use twinblk_control::guests::definition::security_label;
-use twinblk_host::config::Config;
+use twinblk_host::config::{Config, vhost_path};
 use twinblk_host::disk_users::{
     Holders, is_partition_of, is_same, lvm_filter_step, may_be_scanned_by_lvm,
 };
@@ -19,6 +19,7 @@ use twinblk_host::lvm;
 use super::judge::{Check, Facts, note};
 use crate::client::local::{data_node, node_name};
 use crate::context::Context;
+use crate::operations::guest::vhost_user;
 
 /// The checks of hooks, LVM and libvirt on all nodes, and of the security module on this host.
 pub(super) fn checks(context: &Context, facts: &Facts) -> Vec<Check> {
@@ -101,8 +102,10 @@ fn confined_sockets(context: &Context, config: &Config, node: NodeId) -> Option<
         .resources
         .iter()
         .map(|it| config.nbd_socket(node, &context.run_dir, &it.name));
-    let of_vhost = config.resources.iter();
-    let sockets = sockets.chain(of_vhost.filter_map(|it| it.vhost_socket(&context.run_dir)));
+    let of_vhost = config.resources.iter().filter(|resource| {
+        resource.vhost_user || vhost_user::is_defined(&libvirt, resource).unwrap_or(false)
+    });
+    let sockets = sockets.chain(of_vhost.map(|resource| vhost_path(resource, &context.run_dir)));
     // Policies see the path with its links resolved.
     let mut sockets = sockets.filter_map(|it| it.canonicalize().ok());
     let (module, denial) = match security_label(&capabilities, "selinux") {

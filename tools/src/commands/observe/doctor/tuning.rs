@@ -24,8 +24,7 @@ pub(super) fn check(context: &Context, status: &Status) -> Option<Check> {
     let policy = QueuePolicy::new(context, &config, QueueChoice::Auto);
     let (mut findings, mut in_memfd) = (Vec::new(), Vec::new());
     for resource in &config.resources {
-        let is_relevant = policy.slow_link.is_some() || resource.vhost_user;
-        let Some(guest) = libvirt_table(resource).filter(|_| is_relevant) else {
+        let Some(guest) = libvirt_table(resource) else {
             continue;
         };
         let xml = match libvirt.domain(&guest.domain).xml(Xml::Next) {

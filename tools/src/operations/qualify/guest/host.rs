@@ -17,7 +17,7 @@ use super::records::{Ledger, Record, in_journal};
 use super::replica::Replica;
 use crate::client::local;
 use crate::context::{Context, Failure};
-use crate::operations::guest::{disk, reconnects, socket_of};
+use crate::operations::guest::{Endpoint, socket_of};
 use crate::operations::qualify::probe::to_value;
 use crate::operations::qualify::scratch::NAME;
 
@@ -123,7 +123,7 @@ fn inspect(libvirt: &Libvirt) -> Result<Hypervisor, Failure> {
 fn define(context: &Context, platform: &Platform) -> Result<(), Failure> {
     let socket = socket_of(context, &context.load_config()?.config, NAME)?;
     let journal = Journal::here();
-    let disk = disk(NAME, &socket, "vda", reconnects());
+    let disk = Endpoint::nbd(&socket, NAME).disk("vda");
     let xml = definition(platform, &disk, &journal.0);
     journal.empty()?;
     libvirt(context)?.define(&xml)?;

@@ -18,6 +18,7 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, exit};
 use replicator::types::Role;
 use serde::{Deserialize, Serialize};
+use twinblk_host::libvirt::Libvirt;
 
 use self::bottleneck::Parts;
 pub(super) use self::disk::measure_here;
@@ -29,6 +30,7 @@ use super::outcome::Check;
 use super::run::{Run, describe};
 use crate::client::bench::is_compression_on;
 use crate::context::Failure;
+use crate::operations::guest::vhost_user;
 
 /// What one step takes on a slow host.
 const STEP_TIME: Duration = Duration::from_secs(10);
@@ -88,12 +90,15 @@ pub(super) fn run(run: &Run) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The guests of this host without a vhost-user socket. A guest is switched on its own host.
+/// The guests of this host that are defined with NBD. A guest is switched on its own host.
 fn nbd_guests(run: &Run) -> Result<Vec<String>, Failure> {
     let resources = run.status(&run.node)?.status.resources.into_iter();
+    let config = run.context.load_config()?.config;
+    let libvirt = Libvirt::of(config.node_id(&run.node).and_then(|node| config.node(node)));
+    let uses_nbd = |resource| matches!(vhost_user::is_defined(&libvirt, resource), Ok(false));
     let on_nbd = resources
         .filter(|it| it.role == Some(Role::Primary))
-        .filter(|it| it.volumes.iter().all(|it| it.export_vhost_user.is_none()));
+        .filter(|it| config.resource(&it.name).is_some_and(uses_nbd));
     let guests = on_nbd.filter_map(|it| it.guest).filter(|it| !it.service);
     Ok(guests.map(|it| it.domain).take(GUESTS_MAX).collect())
 }

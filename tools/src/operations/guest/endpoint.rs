@@ -1,0 +1,160 @@
+//! Writes the disk through which a guest reaches a volume, on either transport: as XML, or for `virt-install`.
+
+use std::path::{Path, PathBuf};
+
+use replicator::admin::ErrorReport;
+use replicator::admin::text::quoted;
+use replicator::types::VolumeId;
+use twinblk_control::guests::definition::{Backing, VHOST_USER, escaped};
+use twinblk_host::config::{Config, ResourceConfig, served_vhost_socket};
+
+use super::disk::unfit;
+use super::{EXPORT_TUNING, driver, reconnects, socket_of};
+use crate::cli::Transport;
+use crate::context::Context;
+
+/// Seconds for which QEMU's NBD client waits for a daemon that is restarting.
+const RECONNECT_DELAY: u32 = 30;
+
+/// Where a guest finds a volume. Paths are absolute: libvirt and QEMU have other working directories.
+#[derive(Clone, Debug)]
+pub(crate) enum Endpoint {
+    Nbd {
+        socket: PathBuf,
+        export: String,
+        reconnects: bool,
+    },
+    VhostUser(PathBuf),
+}
+
+impl Endpoint {
+    /// The volume need not exist yet.
+    pub(crate) fn of(
+        context: &Context,
+        config: &Config,
+        resource: &ResourceConfig,
+        volume: VolumeId,
+        transport: Transport,
+    ) -> Result<Self, ErrorReport> {
+        let name = &resource.name;
+        if transport == Transport::Nbd {
+            let export = match volume == resource.row().first() {
+                true => name.clone(),
+                false => format!("{name}/{}", volume.0),
+            };
+            return Ok(Self::nbd(&socket_of(context, config, name)?, &export));
+        }
+        let socket = served_vhost_socket(resource, &absolute(&context.run_dir), volume);
+        socket.map(Self::VhostUser).ok_or_else(|| {
+            let why = "its name ends with a dot and a number, or makes the socket's path too long";
+            unfit(&format!("{name} is not served over vhost-user"), why)
+                .next("keep NBD for its guest")
+        })
+    }
+
+    pub(crate) fn nbd(socket: &Path, export: &str) -> Self {
+        Self::Nbd {
+            socket: absolute(socket),
+            export: export.to_owned(),
+            reconnects: reconnects(),
+        }
+    }
+
+    /// The storage of a disk. `tuning` has attributes for QEMU's block layer, which vhost-user bypasses.
+    pub(crate) fn backing(&self, format: &str, tuning: &str) -> Backing {
+        let (Self::Nbd { socket, .. } | Self::VhostUser(socket)) = self;
+        let socket = escaped(&socket.to_string_lossy());
+        let (kind, tuning, mut source) = match self {
+            Self::Nbd { export, .. } => (
+                "network",
+                tuning,
+                format!(
+                    "<source protocol='nbd' name='{}'>\n    <host transport='unix' socket='{socket}'/>",
+                    escaped(export)
+                ),
+            ),
+            Self::VhostUser(_) => (
+                VHOST_USER,
+                "",
+                format!("<source type='unix' path='{socket}'>"),
+            ),
+        };
+        if let Some(attributes) = self.reconnect() {
+            source += &format!("\n    <reconnect {attributes}/>");
+        }
+        Backing {
+            kind,
+            driver: driver(format, tuning),
+            source: source + "\n  </source>",
+        }
+    }
+
+    /// The attributes of `<reconnect>`. Without it a restart of the daemon would cost a vhost-user guest its disk.
+    fn reconnect(&self) -> Option<String> {
+        match self {
+            Self::Nbd { reconnects, .. } => {
+                reconnects.then(|| format!("delay='{RECONNECT_DELAY}'"))
+            }
+            Self::VhostUser(_) => Some("enabled='yes' timeout='1'".to_owned()),
+        }
+    }
+
+    /// The element of a new disk.
+    pub(crate) fn disk(&self, target: &str) -> String {
+        let bus = match target.starts_with("sd") {
+            true => "scsi",
+            false => "virtio",
+        };
+        let Backing {
+            kind,
+            driver,
+            source,
+        } = self.backing("raw", EXPORT_TUNING);
+        let target = escaped(target);
+        format!(
+            "<disk type='{kind}' device='disk' snapshot='no'>\n  {driver}\n  {source}\n  \
+               <target dev='{target}' bus='{bus}'/>\n\
+             </disk>\n"
+        )
+    }
+
+    /// The options with which `virt-install` makes such a disk, quoted for a shell.
+    pub(crate) fn virt_install(&self) -> String {
+        let (Self::Nbd { socket, .. } | Self::VhostUser(socket)) = self;
+        // virt-install splits at commas, and takes quotes and backslashes like a shell.
+        let mut path = String::new();
+        for character in socket.to_string_lossy().chars() {
+            path.extend(",\\'\"".contains(character).then_some('\\'));
+            path.push(character);
+        }
+        let (memory, mut disk, next_xpath) = match self {
+            Self::Nbd { export, .. } => (
+                "",
+                format!(
+                    "source.protocol=nbd,source.name={export},source.host.transport=unix,source.host.socket={path},\
+                 cache=none,discard=unmap,detect_zeroes=unmap,error_policy=stop"
+                ),
+                1,
+            ),
+            // It knows no such disk, and refuses one without a source. So it gets one that is then replaced.
+            Self::VhostUser(_) => (
+                "--memorybacking source.type=memfd,access.mode=shared ",
+                format!(
+                    "source.protocol=nbd,source.name=none,xpath1.delete=./source,xpath2.set=./@type={VHOST_USER},\
+                 xpath3.set=./source/@type=unix,xpath4.set=./source/@path,xpath4.value={path}"
+                ),
+                5,
+            ),
+        };
+        disk += ",driver.name=qemu,driver.type=raw,snapshot=no,bus=virtio";
+        let reconnect = self.reconnect().unwrap_or_default().replace('\'', "");
+        for (nr, attribute) in (next_xpath..).zip(reconnect.split_whitespace()) {
+            disk += &format!(",xpath{nr}.set=./source/reconnect/@{attribute}");
+        }
+        format!("{memory}--disk {}", quoted(&disk))
+    }
+}
+
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
