@@ -53,5 +53,5 @@ pub use units::{
 pub use view::{
     Activation, Ballot, CommittedView, InSync, QuorumEvidence, View, ViewCause, VoterSet,
 };
-pub use volumes::{RowPiece, Segment, VolumeRow};
+pub use volumes::{DiskIndex, RowPiece, Segment, VolumePlace, VolumeRow};
 pub use zone::{Zone, ZoneRules};

@@ -16,6 +16,16 @@ use super::ids::{ResourceId, VolumeId};
 use super::places::Places;
 use super::units::{BlockCount, BlockIndex, BlockRange, ByteOffset};
 
+/// A volume's position among all that its row ever had. Engine, shard and metadata count like this.
+///
+/// Of the volumes 0, 1 and 5, after 1 was removed, the last has the [`VolumeId`] 5, the place 2 and the [`DiskIndex`] 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct VolumePlace(pub usize);
+
+/// A volume's position among those that have disks. Configuration and status count like this.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DiskIndex(pub usize);
+
 /// An entry of a row's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Segment {
@@ -291,6 +301,24 @@ impl VolumeRow {
     #[must_use]
     pub fn disk_index(&self, place: usize) -> Option<usize> {
         self.disk_places().position(|it| it == place)
+    }
+
+    /// The disk of a volume; `None` if it has none.
+    #[must_use]
+    pub fn index_of(&self, volume: VolumeId) -> Option<DiskIndex> {
+        self.disk_ids().position(|id| id == volume).map(DiskIndex)
+    }
+
+    /// The disk of the volume at `place`; `None` if it has none.
+    #[must_use]
+    pub fn index_at(&self, place: VolumePlace) -> Option<DiskIndex> {
+        self.disk_index(place.0).map(DiskIndex)
+    }
+
+    /// The place of a disk's volume.
+    #[must_use]
+    pub fn place_at(&self, index: DiskIndex) -> Option<VolumePlace> {
+        self.disk_places().nth(index.0).map(VolumePlace)
     }
 
     /// Turns a list with an item for each disk into one with an item for each place.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use replicator::engine::HeldReason;
 use replicator::io::clock;
-use replicator::types::{GuestPhase, Instant, ResourceId, Role, VolumeId};
+use replicator::types::{DiskIndex, GuestPhase, Instant, ResourceId, Role, VolumeId};
 
 use super::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::os::threads::in_parallel;
@@ -83,39 +83,35 @@ fn unconnected(board: &BoardState, resource: ResourceId) -> Option<Unconnected> 
     Unconnected::of(board, resource).filter(|_| may_reconnect(board, resource))
 }
 
-/// The place and the name of each block node that lacks its connection, and has no reconnect delay.
+/// The disk and the name of each block node that lacks its connection, and has no reconnect delay.
 fn nodes_to_reconnect(
     monitor: &Control,
     resource: &ResourceConfig,
     lacking: &Unconnected,
-) -> Result<Vec<(usize, String)>, Fault> {
+) -> Result<Vec<(DiskIndex, String)>, Fault> {
     let row = resource.row();
-    let place_of =
-        |export: &Export| row.place(VolumeId(export.volume_in(&resource.name, row.first().0)?));
-    let mut places = lacking.places.clone();
+    let disk_of =
+        |export: &Export| row.index_of(VolumeId(export.volume_in(&resource.name, row.first().0)?));
+    let mut disks = lacking.disks.clone();
     if let Control::Libvirt { uri, uuid } = monitor {
         // The definition comes first, since any use of the monitor taints the domain.
         let exports = exports_without_delay(&Libvirt::new(uri).domain(uuid).xml(Xml::Live)?);
-        places.retain(|place| {
-            exports
-                .iter()
-                .any(|export| place_of(export) == Some(*place))
-        });
+        disks.retain(|disk| exports.iter().any(|export| disk_of(export) == Some(*disk)));
     } else {
         let line = fs::read(format!("/proc/{}/cmdline", lacking.pid)).unwrap_or_default();
         if !names_without_delay(
             &String::from_utf8_lossy(&line),
             &format!("/{}.sock", resource.name),
         ) {
-            places.clear();
+            disks.clear();
         }
     }
-    if places.is_empty() {
+    if disks.is_empty() {
         return Ok(Vec::new());
     }
     let nodes = nbd_nodes(monitor)?.into_iter();
-    let nodes = nodes.filter_map(|node| Some((place_of(&node.export)?, node.name)));
-    Ok(nodes.filter(|(place, _)| places.contains(place)).collect())
+    let nodes = nodes.filter_map(|node| Some((disk_of(&node.export)?, node.name)));
+    Ok(nodes.filter(|(disk, _)| disks.contains(disk)).collect())
 }
 
 impl ReconnectMonitor {
@@ -177,36 +173,36 @@ impl ReconnectMonitor {
         lacking: &Unconnected,
     ) -> Result<bool, Fault> {
         let id = resource.id();
-        let note_harmless = |places: Vec<usize>| {
-            let harmless = (!places.is_empty()).then_some(Unconnected { places, ..*lacking });
+        let note_harmless = |disks: Vec<DiskIndex>| {
+            let harmless = (!disks.is_empty()).then_some(Unconnected { disks, ..*lacking });
             self.publisher.publish(|step| *step.harmless(id) = harmless);
         };
         // The block device of a service connects by itself.
         let Some(guest) = resource.guest.as_ref().filter(|it| it.service.is_none()) else {
-            note_harmless(lacking.places.clone());
+            note_harmless(lacking.disks.clone());
             return Ok(true);
         };
         let monitor = Control::of(guest, &node.settings.libvirt());
         let nodes = nodes_to_reconnect(&monitor, resource, lacking)?;
-        let others = lacking.places.iter().copied();
+        let others = lacking.disks.iter().copied();
         note_harmless(
             others
-                .filter(|place| nodes.iter().all(|(own, _)| own != place))
+                .filter(|disk| nodes.iter().all(|(own, _)| own != disk))
                 .collect(),
         );
 
-        let is_lacking = |board: &BoardState, place: &usize| {
+        let is_lacking = |board: &BoardState, disk: &DiskIndex| {
             unconnected(board, id)
-                .is_some_and(|it| it.pid == lacking.pid && it.places.contains(place))
+                .is_some_and(|it| it.pid == lacking.pid && it.disks.contains(disk))
         };
         for _ in 0..READS_TO_CONNECT {
-            for (place, name) in &nodes {
-                if node.board.read(|board| is_lacking(board, place)) {
+            for (disk, name) in &nodes {
+                if node.board.read(|board| is_lacking(board, disk)) {
                     read_node(&monitor, name)?;
                 }
             }
         }
-        let is_done = |board: &BoardState| nodes.iter().all(|(place, _)| !is_lacking(board, place));
+        let is_done = |board: &BoardState| nodes.iter().all(|(disk, _)| !is_lacking(board, disk));
         let done = node
             .board
             .wait(Timeout::Brief, |board| is_done(board).then_some(()));

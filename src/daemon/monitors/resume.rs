@@ -176,11 +176,11 @@ impl ResumeMonitor {
             resources.iter().find_map(|resource| {
                 let row = resource.row();
                 let volume = disk.export.volume_in(&resource.name, row.first().0)?;
-                Some((disk, resource.id(), row.place(VolumeId(volume))?))
+                Some((disk, resource.id(), row.index_of(VolumeId(volume))?))
             })
         }));
         let is_connected = |board: &BoardState| {
-            disks.iter().all(|(_, resource, place)| {
+            disks.iter().all(|(_, resource, index)| {
                 let mut clients = board
                     .shard_state(*resource)
                     .into_iter()
@@ -191,7 +191,7 @@ impl ResumeMonitor {
                     true => {
                         clients.count() >= disks.iter().filter(|(_, of, _)| of == resource).count()
                     }
-                    false => clients.any(|client| client.place == *place),
+                    false => clients.any(|client| client.disk_index() == *index),
                 }
             })
         };

@@ -3,7 +3,7 @@
 //! After a restart of the daemon, an idle guest has none, and a command that uses its disks would fail. A volume without
 //! a connection counts as disconnected until `ReconnectMonitor` has found that to be harmless, so no command is too early.
 
-use replicator::types::{GuestPhase, Instant, ResourceId, Role};
+use replicator::types::{DiskIndex, GuestPhase, Instant, ResourceId, Role};
 
 use super::board::{Board, BoardState};
 use twinblk_control::guests::ProcessId;
@@ -15,8 +15,8 @@ use twinblk_host::wait::scaled;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Unconnected {
     pub(crate) pid: i32,
-    /// Their places; never empty.
-    pub(crate) places: Vec<usize>,
+    /// Never empty.
+    pub(crate) disks: Vec<DiskIndex>,
 }
 
 impl Unconnected {
@@ -33,18 +33,22 @@ impl Unconnected {
 
     fn of_process(board: &BoardState, resource: ResourceId, pid: i32) -> Option<Self> {
         let shard = board.shard_state(resource)?;
-        let is_connected =
-            |place| (shard.nbd_clients.iter()).any(|it| it.pid == Some(pid) && it.place == place);
-        let places =
-            Vec::from_iter((0..shard.volumes.len().max(1)).filter(|place| !is_connected(*place)));
-        (shard.engine.role == Role::Primary && !places.is_empty()).then_some(Self { pid, places })
+        let is_connected = |disk| {
+            (shard.nbd_clients.iter()).any(|it| it.pid == Some(pid) && it.disk_index() == disk)
+        };
+        let disks = Vec::from_iter(
+            (0..shard.volumes.len().max(1))
+                .map(DiskIndex)
+                .filter(|disk| !is_connected(*disk)),
+        );
+        (shard.engine.role == Role::Primary && !disks.is_empty()).then_some(Self { pid, disks })
     }
 
     /// Whether the guest's next request to one of these volumes may fail.
     pub(crate) fn is_harmful(&self, board: &BoardState, resource: ResourceId) -> bool {
         let harmless = board.known(resource).guest.harmless_unconnected.as_ref();
         let harmless = harmless.filter(|it| it.pid == self.pid);
-        harmless.is_none_or(|it| self.places.iter().any(|place| !it.places.contains(place)))
+        harmless.is_none_or(|it| self.disks.iter().any(|disk| !it.disks.contains(disk)))
     }
 }
 
@@ -138,7 +142,7 @@ mod tests {
         board.resource(VM).note_shard(Some(shard));
         board.resource(VM).guest.harmless_unconnected = harmless.map(|(pid, place)| Unconnected {
             pid,
-            places: vec![place],
+            disks: vec![DiskIndex(place)],
         });
         with_connections(
             &board,

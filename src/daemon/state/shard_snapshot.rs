@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use replicator::engine::{AttachError, GuestKind, KnownReplicas, Snapshot};
 use replicator::io::{DiskNumber, OpenError};
-use replicator::types::{BlockIndex, DiskError, Instant, NodeId, ViewNumber, VolumeId};
+use replicator::types::{BlockIndex, DiskError, DiskIndex, Instant, NodeId, ViewNumber, VolumeId};
 
 use twinblk_control::controller::VoterRecord;
 
@@ -54,7 +54,8 @@ pub struct NbdClient {
     pub forwarded: bool,
     /// Address of a client that came over TCP.
     pub address: Option<SocketAddr>,
-    /// Position of the volume that it has opened; 0 while that is not known.
+    /// Position of the volume that it has opened; 0 while that is not known. Within the shard this is its place, and
+    /// in a [`ShardSnapshot`] the index of its disk.
     pub place: usize,
     /// It came over TCP and cannot write: as a rule a backup, which can be repeated.
     pub only_reads: bool,
@@ -84,6 +85,11 @@ impl NbdClient {
         only_reads: false,
         is_device: false,
     };
+
+    /// The volume of a client in a [`ShardSnapshot`].
+    pub(crate) fn disk_index(&self) -> DiskIndex {
+        DiskIndex(self.place)
+    }
 
     /// Who it is, for messages.
     pub(crate) fn describe(&self) -> String {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use replicator::engine::{AdminRequest, Equality, Input, Suspension};
 use replicator::types::{
-    ConnectionState, DiskState, Instant, ReplicationState, ResourceId, Role, VolumeId,
+    ConnectionState, DiskIndex, DiskState, Instant, ReplicationState, ResourceId, Role, VolumeId,
 };
 
 use super::controller::Controllers;
@@ -69,8 +69,8 @@ impl Shard {
                 };
                 known.note_shard(new);
                 // The stand-in for a guest's process opens no volume.
-                let (pid, places) = (i32::MAX, vec![0]);
-                known.guest.harmless_unconnected = Some(Unconnected { pid, places });
+                let (pid, disks) = (i32::MAX, vec![DiskIndex(0)]);
+                known.guest.harmless_unconnected = Some(Unconnected { pid, disks });
             });
         }
     }

@@ -30,13 +30,14 @@ fn each_disk_is_reconnected_while_the_guest_is_idle_asleep_or_paused() {
     hosts.wait_guest(A, "running");
     let cluster = &hosts;
     let [a, b] = [A, B].map(|node| format!("{}:{}", NAMES[node], cluster.run_dir(node).display()));
-    for _ in 0..2 {
+    for _ in 0..3 {
         let add = [
             "volume", "add", RES, "--size", "1MiB", "--pool", &a, "--pool", &b,
         ];
         cluster.adm(A, &add).ok();
     }
-    // The guest has the first volume and the third.
+    cluster.adm(A, &["volume", "del", "vm-web/1", "--yes"]).ok();
+    // The guest has the first volume and the last, whose place is no longer the index of its disk.
     let all = without_delay(&cluster.adm(A, &["guest", "xml", RES]).ok());
     let disks = Vec::from_iter(all.split_inclusive("</disk>"));
     hosts

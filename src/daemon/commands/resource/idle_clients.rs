@@ -19,7 +19,11 @@ pub(crate) fn idle_clients(local: Local<'_>) -> Vec<NbdClient> {
     // In this order, a client that says goodbye meanwhile is in neither list.
     let connected = local.clients();
     let is_idle = |pid| !connected.iter().any(|it| it.pid == Some(pid));
-    let mut idle = shard::owners_on_record(&local.nbd_socket(), is_idle);
+    let owners = shard::owners_on_record(&local.nbd_socket(), is_idle);
+    let mut idle = Vec::from_iter(owners.into_iter().map(|(pid, _)| NbdClient {
+        pid: Some(pid),
+        ..NbdClient::default()
+    }));
     // A guest may have several volumes.
     idle.sort_by_key(|it| it.pid);
     idle.dedup_by_key(|it| it.pid);

@@ -7,7 +7,7 @@ use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, NewDisk, RoomReport};
 use replicator::engine::AdminRequest;
 use replicator::meta::{ReplicaState, Superblock};
-use replicator::types::ByteLen;
+use replicator::types::{ByteLen, DiskIndex};
 
 use crate::daemon::commands::checks::check_running;
 use crate::daemon::commands::local::Local;
@@ -223,7 +223,7 @@ fn look_at(meta: &MetaPlace, disks: &[PathBuf]) -> Vec<NewDisk> {
     };
     // After a failure of its disk everything is copied, be it from this replica or to it.
     let zero_proven = own.zero_proven && own.state == ReplicaState::Blank;
-    let disk = |(place, disk): (usize, &PathBuf)| {
+    let disk = |(index, disk): (usize, &PathBuf)| {
         let (found, end) = (content_of(disk), meta.before(disk));
         let content = match found {
             Ok(Content::Known(what)) => Some(what),
@@ -241,20 +241,20 @@ fn look_at(meta: &MetaPlace, disks: &[PathBuf]) -> Vec<NewDisk> {
             likeness: likeness_of(disk, end).ok().filter(|_| is_comparable),
             // Counts as written to only if a block is certainly not zero: the attach has examined the disk, too.
             still_zeroes: zero_proven.then(|| is_still_zero(disk, end).unwrap_or(true)),
-            volume_bytes: volume_len(&own, place).0,
+            volume_bytes: volume_len(&own, DiskIndex(index)).0,
         }
     };
     disks.iter().enumerate().map(disk).collect()
 }
 
-/// Length of the volume at `place` among those of the replica.
-fn volume_len(own: &Superblock, place: usize) -> ByteLen {
-    let start = |place: usize| match &own.row {
-        Some(row) if place < row.count() => row.offset(place).0,
-        _ if place == 0 => 0,
-        _ => own.size.bytes().0,
+/// Length of the volume on one of the replica's disks.
+fn volume_len(own: &Superblock, index: DiskIndex) -> ByteLen {
+    let mut sizes = match &own.row {
+        Some(row) => Vec::from_iter((0..row.count()).map(|place| row.size_of(place, own.size))),
+        None => vec![own.size],
     };
-    ByteLen(start(place + 1).saturating_sub(start(place)))
+    sizes.retain(|size| size.0 > 0);
+    sizes.get(index.0).map_or(ByteLen(0), |size| size.bytes())
 }
 
 #[cfg(test)]
@@ -376,5 +376,34 @@ mod tests {
         let there = PeerDisks::Listed(there);
         let found = first_promotion::decide(Some(&here), &there, false);
         assert!(matches!(found, Err(Refusal::There(_))));
+    }
+
+    #[test]
+    fn a_disk_behind_a_removed_volume_has_the_length_of_its_own_volume() {
+        use replicator::types::{BlockIndex, Segment, VolumePlace, VolumeRow};
+        let table = [(0, 0, false), (1, 8, false), (5, 24, false), (1, 56, true)];
+        let row = VolumeRow::from_segments(table.map(|(id, start, is_tombstone)| Segment {
+            volume: VolumeId(id),
+            start: BlockIndex(start),
+            is_tombstone,
+        }));
+        let row = row.unwrap().without_disk(1).unwrap();
+        let index = row.index_of(VolumeId(5)).unwrap();
+        assert_eq!(row.place_at(index), Some(VolumePlace(2)));
+        assert_eq!(
+            [1, 2].map(|place| row.index_at(VolumePlace(place))),
+            [None, Some(DiskIndex(1))]
+        );
+        let mut own = Superblock::blank(NewReplica {
+            resource: ResourceId(7),
+            volume: VolumeId(0),
+            node: NodeId::B,
+            replica: ReplicaId(9),
+            size: row.end_with(BlockCount(0)),
+            options: MetaOptions::with_slots(67),
+            zero_proven: true,
+        });
+        own.row = Some(row);
+        assert_eq!(volume_len(&own, index), BlockCount(32).bytes());
     }
 }

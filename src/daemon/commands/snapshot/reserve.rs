@@ -1,6 +1,5 @@
 //! Gives a resource to one `twinadm` process, and keeps its guest and all other clients away meanwhile.
 
-use std::collections::BTreeSet;
 use std::sync::mpsc::sync_channel;
 
 use replicator::admin::{ErrorId, ErrorReport, Response};
@@ -105,8 +104,7 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
 
 fn disconnect(it: Subject<'_>, pid: i32) {
     let resource = it.resource.id();
-    let clients = it.local().clients();
-    for place in BTreeSet::from_iter(clients.iter().map(|client| client.place)) {
+    for place in it.resource.row().disk_places() {
         it.shards.send(ShardCommand::Reconnect {
             resource,
             place,

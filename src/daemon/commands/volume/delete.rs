@@ -13,7 +13,8 @@ use std::time::Duration;
 use replicator::admin::{Code, ErrorId, ErrorReport, VolumeUse};
 use replicator::engine::{AdminRequest, Snapshot};
 use replicator::types::{
-    BlockCount, BlockIndex, ConnectionState, DiskState, NodeId, Role, View, VolumeId, VolumeRow,
+    BlockCount, BlockIndex, ConnectionState, DiskIndex, DiskState, NodeId, Role, View, VolumeId,
+    VolumeRow,
 };
 
 use super::resize::{Replicas, check_may_resize, snapshot_of};
@@ -365,19 +366,19 @@ pub(crate) fn volume_use(
     if may_leave {
         check_in_files(settings, name, volume)?;
     }
-    let place = resource.volumes.iter().position(|it| it.id.0 == volume);
+    let index = resource.row().index_of(VolumeId(volume));
     // The engine hears of a view later than the voter store. Until then the peer must not forget the volume either:
     // the two nodes would refuse each other.
     let in_force = engine.size_blocks.unwrap_or(0);
     let recorded_blocks = board.marks(resource.id()).known.blocks;
     let recorded_blocks = recorded_blocks.map(|blocks| blocks.max(in_force));
-    let asked = place.filter(|_| may_leave);
+    let asked = index.filter(|_| may_leave);
     Ok(VolumeUse {
         recorded_blocks,
         volumes: resource.row().check(resource.id()),
-        is_named: place.is_some(),
+        is_named: index.is_some(),
         is_resizing: engine.grow.is_some_and(|it| it.end.is_none()),
-        users: asked.map_or_else(Vec::new, |place| users_of(local, place)),
+        users: asked.map_or_else(Vec::new, |index| users_of(local, index)),
     })
 }
 
@@ -400,16 +401,16 @@ fn check_in_files(settings: &Settings, name: &str, volume: u16) -> Result<(), Er
         )))
 }
 
-/// Guests of this host that have the volume with the index `place`, or get it when they are started. Connections alone
+/// Guests of this host that have the volume with this disk, or get it when they are started. Connections alone
 /// would not show them: a guest reconnects only with its next request.
-fn users_of(local: Local<'_>, place: usize) -> Vec<String> {
+fn users_of(local: Local<'_>, index: DiskIndex) -> Vec<String> {
     let resource = local.resource;
     let name = local.name();
     let socket = local.nbd_socket();
-    let in_row = resource.row().disk_places().nth(place).unwrap_or(place);
-    let processes = shard::guests_on_record(&socket, in_row).into_iter();
+    let place = resource.row().place_at(index).into_iter();
+    let processes = place.flat_map(|place| shard::guests_on_record(&socket, place));
     let processes = processes.map(|it| format!("{it} has it"));
-    let export = format!("{name}/{}", resource.volumes[place].id.0);
+    let export = format!("{name}/{}", resource.volumes[index.0].id.0);
     // A guest's definition may have changed since it was started or saved.
     let (libvirt, kinds) = (local.settings.libvirt(), [Xml::Next, Xml::Live, Xml::Saved]);
     let defined = match libvirt_domain(resource) {
@@ -419,7 +420,9 @@ fn users_of(local: Local<'_>, place: usize) -> Vec<String> {
     };
     let guests = guests_with(defined, &export);
     let clients = local.clients().into_iter();
-    let clients = clients.filter(|client| client.place == place).count();
+    let clients = clients
+        .filter(|client| client.disk_index() == index)
+        .count();
     let clients = (clients > 0).then(|| format!("it has connections of clients ({clients})"));
     processes.chain(guests).chain(clients).collect()
 }

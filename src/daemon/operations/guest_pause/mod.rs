@@ -62,20 +62,21 @@ impl VolumeUse {
     }
 
     fn of(resource: &Arc<ResourceConfig>, socket: &Path, connected: &[NbdClient]) -> Vec<Self> {
-        let mut places = BTreeMap::<i32, BTreeSet<usize>>::new();
-        for client in shard::owners_on_record(socket, |_| true)
+        let row = resource.row();
+        let recorded = shard::owners_on_record(socket, |_| true).into_iter();
+        let recorded = recorded.map(|(pid, place)| (pid, row.index_at(place)));
+        let connected = connected
             .iter()
-            .chain(connected)
-        {
-            if let Some(pid) = client.pid {
-                places.entry(pid).or_default().insert(client.place);
-            }
+            .filter_map(|client| Some((client.pid?, Some(client.disk_index()))));
+        let mut disks = BTreeMap::<i32, BTreeSet<_>>::new();
+        for (pid, disk) in recorded.chain(connected) {
+            disks.entry(pid).or_default().insert(disk);
         }
-        let guests = places.into_iter().filter(|(pid, _)| shard::is_guest(*pid));
-        Vec::from_iter(guests.map(|(pid, places)| Self {
+        let guests = disks.into_iter().filter(|(pid, _)| shard::is_guest(*pid));
+        Vec::from_iter(guests.map(|(pid, disks)| Self {
             pid,
             resource: Arc::clone(resource),
-            volume_count: places.len(),
+            volume_count: disks.len(),
         }))
     }
 }

@@ -315,7 +315,12 @@ fn volume_status(
     let failed = shard.and_then(|it| it.failed_place.filter(|_| it.volumes.len() > 1));
     let waits = waits_to_join(own);
     let export = export_name(resource, nr, volume);
-    let clients = |it: &ShardSnapshot| it.nbd_clients.iter().filter(|it| it.place == nr).count();
+    let clients = |it: &ShardSnapshot| {
+        it.nbd_clients
+            .iter()
+            .filter(|it| it.disk_index().0 == nr)
+            .count()
+    };
     let socket = context
         .config
         .nbd_socket(context.node, context.run_dir, &resource.name);

@@ -10,7 +10,8 @@ use std::str::FromStr;
 
 use replicator::types::{DataGeneration, ViewNumber};
 
-use super::Identity;
+use replicator::types::VolumePlace;
+
 use super::process::{ClientProcess, is_running};
 use crate::daemon::os::state_file;
 use twinblk_control::policy::ownership::{
@@ -262,18 +263,13 @@ fn header<T: FromStr>(text: &str, keyword: &str) -> Option<T> {
 pub(in crate::daemon) fn owners_on_record(
     socket: &Path,
     counts: impl Fn(i32) -> bool,
-) -> Vec<Identity> {
+) -> Vec<(i32, VolumePlace)> {
     let text = fs::read_to_string(owners_file(socket)).unwrap_or_default();
     let may_return = |it: &Recorded| {
         it.state.staleness().is_none() && counts(it.pid) && is_running(it.pid, it.began)
     };
     let theirs = recorded(&text).filter(may_return);
-    let clients = theirs.map(|it| Identity {
-        pid: Some(it.pid),
-        place: it.place,
-        ..Identity::default()
-    });
-    clients.collect()
+    theirs.map(|it| (it.pid, VolumePlace(it.place))).collect()
 }
 
 /// Ids of the processes that this node passes on to the Primary, running or not. `socket`: the resource's socket.
@@ -285,7 +281,10 @@ pub(in crate::daemon) fn pids_passed_on(socket: &Path) -> Vec<i32> {
 
 /// The running processes of this host that have the volume at `place`, connected or not. Those that
 /// were passed on are included, since they may have any volume. `socket`: the resource's socket.
-pub(in crate::daemon) fn guests_on_record(socket: &Path, place: usize) -> Vec<String> {
+pub(in crate::daemon) fn guests_on_record(
+    socket: &Path,
+    VolumePlace(place): VolumePlace,
+) -> Vec<String> {
     let owners = VolumeOwners::of(socket);
     let claims = owners.ownership.claims().iter();
     let theirs = claims.filter(|it| [place, Claim::SOME_VOLUME].contains(&it.place));
@@ -435,12 +434,7 @@ mod tests {
         let mut owners = VolumeOwners::of(&socket);
         owners.update(|it| it.note_activation(&view(3, NodeId::A, false)));
         owners.claim(1, process(began), ClaimState::Served);
-        let client = Identity {
-            pid: Some(own),
-            place: 1,
-            ..Identity::default()
-        };
-        assert_eq!(on_record(), [client]);
+        assert_eq!(on_record(), [(own, VolumePlace(1))]);
         assert!(owners_on_record(&socket, |pid| pid != own).is_empty());
         owners.update(|it| it.note_view(&view(4, NodeId::B, false), NodeId::A));
         assert!(on_record().is_empty(), "it must not return");
@@ -483,7 +477,7 @@ mod tests {
         let socket = dir.join("vm-web.sock");
         let process = StandIn::start(&dir, "qemu-nbd", &[]);
         let machine = || ClientProcess::of(process.pid()).unwrap();
-        let users = || [0, 1, 2].map(|place| guests_on_record(&socket, place).len());
+        let users = || [0, 1, 2].map(|place| guests_on_record(&socket, VolumePlace(place)).len());
         VolumeOwners::of(&socket).claim(2, machine(), ClaimState::Served);
         assert_eq!(users(), [0, 0, 1]);
         VolumeOwners::of(&socket).claim(Claim::SOME_VOLUME, machine(), ClaimState::Forwarded);
