@@ -15,6 +15,7 @@ mod edit;
 mod freezing;
 mod inventory;
 pub mod isolated;
+mod meaning;
 pub mod needs;
 pub mod queue;
 mod state_files;
@@ -31,6 +32,7 @@ pub use self::edit::{
 };
 pub use self::freezing::freeze_obstacle;
 pub use self::inventory::{Inventory, LocalDevice, Mirror, WritableDisk};
+pub use self::meaning::is_same_definition;
 pub use self::state_files::{StateFiles, UnsupportedState, nvram_template, state_files};
 pub use self::xml::{LEN_MAX, XmlError, escaped};
 use self::xml::{Tree, child, is, read, target_of};

@@ -29,7 +29,9 @@ pub(crate) use self::record::{Record, state_layout, unit_of};
 use self::store::{Receipt, Store};
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::settings::Settings;
-use twinblk_control::guests::definition::{StateFiles, UnsupportedState, escaped, state_files};
+use twinblk_control::guests::definition::{
+    StateFiles, UnsupportedState, escaped, is_same_definition, state_files,
+};
 use twinblk_control::guests::{DomainState, Fault};
 use twinblk_control::policy::evidence::Fact;
 use twinblk_control::policy::guest_generation::{CopyKind, Misfit};
@@ -293,13 +295,20 @@ impl GuestState {
             && recorder
                 .completed(old.clone())
                 .is_ok_and(|record| record.state == old);
-        let plan = Plan::of(Versions {
+        let mut plan = Plan::of(Versions {
             local: &installed,
             incoming: &received,
             received: &before.received,
             installed: &before.installed,
             is_unused,
         });
+        // Another order is no edit. It is installed all the same, so that the digests match from then on.
+        let both = local.definition.as_ref().zip(incoming.definition.as_ref());
+        if plan.definition == Step::BackUpAndInstall
+            && both.is_some_and(|(own, new)| is_same_definition(own, new))
+        {
+            plan.definition = Step::Install;
+        }
         let mut backup = None;
         if plan == Plan::default() {
             self.record_installed(old)?;

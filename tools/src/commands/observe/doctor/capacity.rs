@@ -71,6 +71,11 @@ pub(super) fn builds(hosts: &[&Answer]) -> Option<Check> {
         return None;
     };
     let (here, there) = (&one.daemon.node, &other.daemon.node);
+    let sorted = |guest: &GuestReport| {
+        let mut guest = guest.clone();
+        guest.cards.sort();
+        guest
+    };
     let mut findings = Vec::new();
     for guest in &one.guests {
         let same = |it: &&GuestReport| it.domain == guest.domain;
@@ -78,7 +83,10 @@ pub(super) fn builds(hosts: &[&Answer]) -> Option<Check> {
             continue;
         };
         // Another check reports definitions that could not be read.
-        if guest.memory_bytes.is_none() || twin.memory_bytes.is_none() || guest == twin {
+        if guest.memory_bytes.is_none()
+            || twin.memory_bytes.is_none()
+            || sorted(guest) == sorted(twin)
+        {
             continue;
         }
         let what = format!(
