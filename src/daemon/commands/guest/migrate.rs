@@ -445,6 +445,7 @@ impl Departure<'_> {
         let memory_bytes = memory_of(self.local);
         let guest = SourceGuest {
             domain: self.local.settings.libvirt().domain(domain),
+            pid: self.pid,
             record: JobRecord::of(self.local.settings, domain, self.pid),
             memory_bytes,
         };

@@ -4,6 +4,7 @@
 
 mod record;
 pub(crate) mod sockets;
+mod spice;
 mod watch;
 
 use std::sync::mpsc::{Receiver, Sender, channel, sync_channel};
@@ -38,6 +39,7 @@ const RECORD_INTERVAL: Duration = Duration::from_millis(10);
 /// The guest that is to be migrated.
 pub(crate) struct SourceGuest {
     pub(crate) domain: Domain,
+    pub(crate) pid: i32,
     pub(crate) record: JobRecord,
     pub(crate) memory_bytes: Option<u64>,
 }
@@ -76,6 +78,7 @@ impl LiveMigration {
         let domain = guest.domain;
         // A domain has one job at a time, and a backup can be repeated. If it stays, the migration reports that.
         domain.end_backup(BACKUP_PREFIX).ok();
+        let target = &spice::without_consoles(guest.pid, target);
         // As late as possible: a small guest is gone before the first report.
         let is_paused = domain.status()?.state == DomainState::Paused(PauseReason::Other);
         let (_asking, reports) = keep_asking(domain.clone())?;

@@ -1,0 +1,110 @@
+//! Keeps SPICE consoles from lengthening the pause of a live migration.
+//!
+//! QEMU stops a guest only once its console has taken all screen updates, which a sleeping laptop delays by up to 30 s.
+//! libvirt then keeps the source's QEMU for up to 10 s, until the console has gone over to the target. The guest may
+//! continue only after that QEMU has ended. So consoles are disconnected first, and none is handed over.
+
+use std::fs;
+use std::net::{Shutdown, TcpStream};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+
+use replicator::io::pidfd::PidFd;
+use rustix::process::{PidfdGetfdFlags, pidfd_getfd};
+
+/// libvirt hands over only consoles whose URI says SPICE. Nothing connects to this one.
+const NO_HANDOVER: [&str; 2] = ["--graphicsuri", "vnc://localhost"];
+
+/// Disconnects the consoles of the QEMU `pid`, and returns `arguments` for a `virsh migrate` that waits for none. Changes
+/// nothing if they ask for a handover.
+pub(super) fn without_consoles(pid: i32, arguments: &[String]) -> Vec<String> {
+    let mut arguments = arguments.to_vec();
+    let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let line = String::from_utf8_lossy(&line);
+    if let Some(server) = line.split('\0').skip_while(|word| *word != "-spice").nth(1)
+        && !arguments
+            .iter()
+            .any(|word| word.starts_with(NO_HANDOVER[0]))
+    {
+        if let Err(error) = disconnect(pid, server) {
+            tracing::warn!(%error, pid, "the guest's SPICE consoles cannot be disconnected");
+        }
+        arguments.extend(NO_HANDOVER.map(str::to_owned));
+    }
+    arguments
+}
+
+/// Ends the connections of the SPICE server with these options. QEMU's monitor can do that only if it has a password.
+fn disconnect(pid: i32, server: &str) -> std::io::Result<()> {
+    let process = PidFd::open(pid)?;
+    for entry in fs::read_dir(format!("/proc/{pid}/fd"))?.flatten() {
+        let is_socket = fs::read_link(entry.path())
+            .is_ok_and(|link| link.to_string_lossy().starts_with("socket:"));
+        if is_socket && let Ok(number) = entry.file_name().to_string_lossy().parse() {
+            match pidfd_getfd(process.as_fd(), number, PidfdGetfdFlags::empty()) {
+                // It was closed meanwhile.
+                Err(rustix::io::Errno::BADF) => {}
+                socket => disconnect_client(socket?, server),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Leaves a socket alone that listens, or is not of this server.
+fn disconnect_client(socket: OwnedFd, server: &str) {
+    let has = |option: String| server.split(',').any(|own| own == option);
+    let tcp = TcpStream::from(socket);
+    if let (Ok(local), Ok(_), Ok(_)) = (tcp.local_addr(), tcp.peer_addr(), tcp.nodelay())
+        && ["port", "tls-port"]
+            .iter()
+            .any(|key| has(format!("{key}={}", local.port())))
+    {
+        tcp.shutdown(Shutdown::Both).ok();
+    }
+    let unix = UnixStream::from(OwnedFd::from(tcp));
+    if let (Ok(local), Ok(_)) = (unix.local_addr(), unix.peer_addr())
+        && local
+            .as_pathname()
+            .is_some_and(|path| has(format!("addr={}", path.display())))
+    {
+        unix.shutdown(Shutdown::Both).ok();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::net::TcpListener;
+    use std::os::unix::net::UnixListener;
+
+    use test_common::TestDir;
+
+    use super::*;
+
+    #[test]
+    fn only_the_connections_of_the_server_end_and_it_accepts_new_ones() {
+        let dir = TestDir::new("spice");
+        let path = dir.join("s");
+        let unix = UnixListener::bind(&path).unwrap();
+        let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = tcp.local_addr().unwrap();
+        for (server, ended) in [
+            (format!("port={},addr=::", address.port()), [true, false]),
+            (format!("unix=on,addr={}", path.display()), [false, true]),
+            (format!("tls-port={}", address.port()), [true, false]),
+            (format!("port={}0", address.port()), [false, false]),
+        ] {
+            let _clients = (
+                TcpStream::connect(address).unwrap(),
+                UnixStream::connect(&path).unwrap(),
+            );
+            let (mut remote, mut local) = (tcp.accept().unwrap().0, unix.accept().unwrap().0);
+            for socket in [tcp.as_fd(), unix.as_fd(), remote.as_fd(), local.as_fd()] {
+                disconnect_client(socket.try_clone_to_owned().unwrap(), &server);
+            }
+            let written = [remote.write_all(b"x"), local.write_all(b"x")];
+            assert_eq!(written.map(|result| result.is_err()), ended, "{server}");
+        }
+    }
+}
