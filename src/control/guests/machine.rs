@@ -769,7 +769,14 @@ impl Guest {
         // Only a service is created during the start delay. For a virtual machine, libvirt's hooks and devices are
         // active as soon as it is created.
         let may_create = may_run || self.conditions.is_service && self.authority.is_serving(now);
-        match self.process {
+        let is_stopped = self.conditions.hold == Hold::Stopped && !self.conditions.is_service;
+        match &self.process {
+            // A start that hung has outlasted `stop --force`. Only the hypervisor can confirm that the guest has never run.
+            Some(process) if is_stopped && process.is_unbooted() && process.is_guarded() => {
+                if self.probe.has_seen_domain() {
+                    self.kill(KillReason::Forced, out);
+                }
+            }
             Some(_) => self.drive_resume(out),
             None if may_create => self.drive_start(activation, out),
             None => {}

@@ -31,6 +31,8 @@ pub(crate) struct PowerBoard {
     pub(crate) unsaved: BTreeMap<String, String>,
     /// Resources with a `start`, `stop` or `restart` under way, and whether that keeps the workload off now.
     pub(crate) commands: BTreeMap<ResourceId, bool>,
+    /// Those whose command a `stop --force` has overruled, and how many further commands still share its turn.
+    pub(crate) overruled: BTreeMap<ResourceId, usize>,
     /// Resources whose shown state is older than the last request to start.
     pub(crate) starts: BTreeSet<ResourceId>,
     pub(crate) stop: ClusterStop,

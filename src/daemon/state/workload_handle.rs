@@ -168,9 +168,21 @@ impl WorkloadHandle {
         taken.is_some()
     }
 
+    /// Begins a turn at once. A command that has it is overruled, and the turn lasts until both have ended it.
+    pub(crate) fn force_turn(&self, id: ResourceId) {
+        self.publisher.publish(|step| {
+            if step.commands().insert(id, true).is_some() {
+                *step.overruled().entry(id).or_default() += 1;
+            }
+        });
+    }
+
     pub(crate) fn end_turn(&self, id: ResourceId, power: &PowerState) {
         self.publisher.publish(|step| {
-            step.commands().remove(&id);
+            match step.overruled().remove(&id) {
+                Some(others @ 1..) => _ = step.overruled().insert(id, others - 1),
+                _ => _ = step.commands().remove(&id),
+            }
             power.add_news(step);
         });
     }

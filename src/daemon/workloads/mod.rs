@@ -41,5 +41,5 @@ pub(super) mod watchdog;
 /// Directory of the sockets of guardians and warden, below the run directory.
 pub(super) const GUARDIANS: &str = "guardian";
 
-pub(super) use process::qemus_on_device;
+pub(super) use process::{kill_guest, qemus_on_device};
 pub(super) use supervisor::{GuestsThread, start};

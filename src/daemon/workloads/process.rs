@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use replicator::admin::PIVOTED_EXTENSION;
 use replicator::io::clock;
 use replicator::io::pidfd::PidFd;
@@ -17,8 +18,10 @@ use super::service::RecordFile;
 use crate::daemon::os::guarded::Guarded;
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::state_file;
+use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::definition::check_disk;
 use twinblk_control::guests::{Fault, ProcessId};
+use twinblk_host::config::{ResourceConfig, vhost_path};
 
 /// Extended attribute in which Linux keeps a file's access control list.
 const ACCESS_LIST: &str = "system.posix_acl_access";
@@ -58,6 +61,14 @@ impl Mark {
             last: None,
             service: None,
         }
+    }
+
+    /// For the guest of a resource, on either transport.
+    pub(super) fn of(settings: &Settings, resource: &ResourceConfig, domain: &str) -> Self {
+        // Guests name the path from the root, as `guest xml` prints it.
+        let absolute = |socket| std::path::absolute(&socket).unwrap_or(socket);
+        Self::new(domain, &absolute(settings.nbd_socket(&resource.name)))
+            .or_vhost_socket(Some(absolute(vhost_path(resource, settings.run_dir()))))
     }
 
     /// Also recognises a guest that has the same disk behind this vhost-user socket.
@@ -166,6 +177,17 @@ impl Mark {
         self.others = others;
         None
     }
+}
+
+/// Kills the QEMU of a resource's guest without its hypervisor or driver. Returns whether there was one.
+pub(crate) fn kill_guest(
+    settings: &Settings,
+    resource: &ResourceConfig,
+    domain: &str,
+) -> io::Result<bool> {
+    let found = Mark::of(settings, resource, domain).find()?;
+    let killed = found.map(|(_, process)| process.signal(Signal::SIGKILL));
+    Ok(killed.transpose()?.is_some())
 }
 
 /// Opens the very process that was found earlier; `None` if it has ended.

@@ -345,3 +345,17 @@ fn a_crowd_of_operators_leaves_one_guest() {
         });
     }
 }
+
+#[test]
+fn a_forced_stop_ends_a_migration_and_the_guest_on_both_hosts() {
+    let Some(hosts) = Setup::default().timing("relaxed").live(SWALLOWED) else {
+        return;
+    };
+    let halted = Halted::begin(&hosts);
+    hosts.adm(B, &["stop", RES, "--force"]).ok();
+    assert_eq!(hosts.process(A), None);
+    assert_contains!(halted.order.join().unwrap().stderr, "E1017");
+    wait_until("the target has ended", LIMIT, || hosts.process(B).is_none());
+    hosts.adm(A, &["start", RES]).ok();
+    wait_only_on(&hosts, A, 2);
+}

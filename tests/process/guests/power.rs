@@ -169,3 +169,33 @@ fn a_stopped_cluster_returns_by_itself_also_with_only_the_host_that_went_first()
         false
     );
 }
+
+/// Story: QEMU waits for a file of the guest, as on a file server that does not answer.
+#[test]
+fn a_forced_stop_ends_a_start_that_hangs() {
+    let Some(hosts) = Setup::default().timing("relaxed").running(ON_DEMOTE) else {
+        return;
+    };
+    hosts.adm(A, &["stop", RES, "--force"]).ok();
+    let pipe = hosts.dir.join("pipe");
+    nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
+    let disk = hosts.adm(A, &["guest", "xml", RES]).ok();
+    let card = format!(
+        "<interface type='user'><rom file='{}'/></interface>",
+        pipe.display()
+    );
+    hosts.libvirt(A).define(DOMAIN, &(disk.clone() + &card));
+    thread::scope(|scope| {
+        let start = scope.spawn(|| hosts.adm(A, &["start", RES]));
+        wait_until("QEMU exists", LIMIT, || hosts.process(A).is_some());
+        assert_contains!(
+            hosts.adm(B, &["stop", RES, "--force"]).exits(0),
+            "was killed"
+        );
+        assert_contains!(start.join().unwrap().stderr, "stopped it by force");
+    });
+    assert_stays_off(&hosts, A);
+    hosts.libvirt(A).define(DOMAIN, &disk);
+    hosts.adm(A, &["start", RES]).ok();
+    hosts.wait_boots(A, 2);
+}

@@ -10,6 +10,7 @@ use crate::client;
 use crate::client::orders::{after, put_plan, snapshot, status_report};
 use crate::context::{Context, Failure};
 use twinblk_host::rpc::{self, Done};
+use twinblk_host::wait::{Timeout, Wait};
 
 pub(crate) fn power(context: &Context, verb: &PowerCommand) -> Result<u8, Failure> {
     let dry_run = context.dry_run;
@@ -40,7 +41,17 @@ pub(crate) fn power(context: &Context, verb: &PowerCommand) -> Result<u8, Failur
             force,
             dry_run,
         };
-        code = after(context, code, send(context, Some(&name), request))?;
+        // In the moment in which a guest changes hosts, neither can kill it.
+        let must_repeat = |failure: &Failure| {
+            action == PowerAction::Stop
+                && force
+                && matches!(failure, Failure::Report(report) if report.id == ErrorId::OrderUnderWay.code())
+        };
+        let attempt = || send(context, Some(&name), request.clone());
+        let result = Wait::new(Timeout::Cluster)
+            .slow()
+            .retry(must_repeat, attempt);
+        code = after(context, code, result)?;
     }
     Ok(code)
 }

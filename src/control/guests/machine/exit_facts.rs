@@ -142,6 +142,7 @@ pub(super) fn kill_cause(guest: &Guest, process: &Process, why: KillReason) -> K
             match (guest.stopping.stop(), guest.settings.on_demote.first()) {
                 (Stop::Forced, _) if guest.conditions.is_cluster_stop_overdue => Kill::ClusterStop,
                 (Stop::Forced, _) => Kill::Forced,
+                (Stop::No, _) if process.is_unbooted() => Kill::Forced,
                 (_, Some(StopStep::Destroy)) => Kill::OnDemote,
                 _ => Kill::Timeout,
             }

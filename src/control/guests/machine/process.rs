@@ -144,6 +144,11 @@ impl Process {
         self.fresh
     }
 
+    /// Whether it was created here, and has never run: it has no memory worth keeping.
+    pub(super) fn is_unbooted(&self) -> bool {
+        self.fresh && self.origin == Origin::Local
+    }
+
     pub(super) fn is_incoming(&self) -> bool {
         self.origin == Origin::Incoming
     }

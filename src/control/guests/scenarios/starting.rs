@@ -277,3 +277,14 @@ fn a_guest_that_is_started_by_hand_is_guarded_without_delay() {
     host.answers(Order::Guard(vm));
     assert_eq!(host.glances, glances, "a glance may miss a new process");
 }
+
+#[test]
+fn a_start_that_outlasts_a_stop_never_boots_the_guest() {
+    let mut host = Host::primary(PrimaryChange::Planned);
+    host.guest.set_hold(Hold::Stopped);
+    host.answers(Order::Create);
+    let vm = host.vm.unwrap();
+    host.answers(Order::Guard(vm));
+    assert_eq!(host.took_signals(), [Order::Kill(vm)]);
+    assert_eq!(host.asked, None);
+}

@@ -577,6 +577,11 @@ impl Departure<'_> {
             // The guest would take them for durable (R17).
             return Err(Unreleased::Lost(MigrationError::WritesLost));
         }
+        if self.local.read(|known| known.guest.stop == Stop::Forced)
+            && board.read(|board| board.power.stays_off(&resource.name))
+        {
+            return Err(Unreleased::Lost(MigrationError::GuestStopped));
+        }
         let disks = board.read(|board| self.vhost_disks.check(board, resource));
         disks.map_err(Unreleased::Lost)?;
         let (domain, peer) = (&self.guest.domain, self.local.peer_name());

@@ -12,11 +12,25 @@ use super::exchange::exchange;
 use crate::daemon::operations::reconcile::{PeerError, may_peer_take_over};
 use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::BoardState;
-use crate::daemon::state::power::{FILE, clear_intent, restore_intent};
+use crate::daemon::state::power::{FILE, restore_intent, set_intent};
 use crate::daemon::state::workload_handle::WorkloadRequest;
 use twinblk_control::policy::run_intents::Receipt;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
+
+/// Clears the intent to stop, unless a `stop --force` has overruled this command.
+pub(super) fn withdraw_stop(power: Power<'_>, resource: &ResourceConfig) {
+    set_intent(
+        power.settings,
+        power.board,
+        &resource.name,
+        false,
+        |board| {
+            board.power.stays_off(&resource.name)
+                && !board.power.overruled.contains_key(&resource.id())
+        },
+    );
+}
 
 /// Ends the stop of a workload, if it has one. On error the stop is still in effect.
 pub(super) fn end_stop(
@@ -32,7 +46,7 @@ pub(super) fn end_stop(
     }
     settings.workloads().send(id, WorkloadRequest::HoldOff);
     let was_unknown = board.read(|board| board.power.intents.is_unknown(name));
-    clear_intent(settings, board, name);
+    withdraw_stop(power, resource);
     let mut wait = Wait::new(timeout.unwrap_or(Timeout::Commit.get())).slow();
     let is_safe = |board: &BoardState| {
         (!board.power.has_unheard_start(name) || !may_peer_take_over(settings, board, id))
@@ -72,6 +86,9 @@ pub(super) fn caveat(power: Power<'_>, resource: &str, shared: Result<(), PeerEr
         let (own, theirs) = (&board.power, &board.power.peer);
         let of_peer = match (own.intents.receipt(resource, theirs), shared) {
             (Receipt::InMemory, _) => in_memory(peer, theirs.unsaved_files.get(FILE)),
+            (_, Err(PeerError::Older)) if own.stays_off(resource) => {
+                format!("\nwarning: {peer} runs an older version, which starts it after a failover")
+            }
             (Receipt::Missing, Err(error)) => {
                 format!("; {peer} learns that when it answers ({error})")
             }

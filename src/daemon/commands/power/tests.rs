@@ -449,3 +449,41 @@ fn only_a_forced_stop_passes_a_task_that_changes_the_resource() {
     a.run("start web").assert_refused(Code::OperationRunning);
     assert_eq!(a.take_events(), ["kvm-a: kill guest"]);
 }
+
+#[test]
+fn a_forced_stop_ends_a_restart_that_waits_and_the_guest_stays_off() {
+    let (a, b) = pair();
+    a.set_guest(Guest::IgnoresShutdown);
+    let waiting = a.spawn("restart web");
+    a.wait_for("kvm-a: shut down guest");
+
+    b.run("stop web --force").assert_changed();
+
+    waiting.finish().assert_refused(Code::GuestNotStarted);
+    assert_eq!(
+        a.take_events(),
+        ["kvm-a: shut down guest", "kvm-a: kill guest"]
+    );
+    assert!(a.keeps_guest_off() && b.keeps_guest_off());
+    a.run("start web").assert_changed();
+}
+
+#[test]
+fn a_forced_stop_passes_a_migration_a_full_disk_and_an_older_peer() {
+    let stop = |host: &Host| {
+        let message = host.run("stop web --force").assert_changed();
+        assert_eq!(host.take_events(), ["kvm-a: kill guest"]);
+        message
+    };
+    let (a, _b) = pair();
+    a.during_migration(|| stop(&a));
+    assert!(!a.runs_guest());
+
+    let (a, _b) = pair();
+    a.set_writable(INTENTS, false);
+    assert!(stop(&a).contains("kvm-a cannot store that"));
+
+    let (a, b) = pair();
+    b.set(Peer::Older);
+    assert!(stop(&a).contains("starts it after a failover"));
+}

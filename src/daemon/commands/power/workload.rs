@@ -2,6 +2,8 @@
 //!
 //! Both hosts store a stop before the workload is asked to shut down, so a failover meanwhile does not start it. And
 //! the peer knows the end of a stop before the workload starts, so a failover does not leave it off.
+//!
+//! Commands take turns, except `stop --force`, which waits for no other command and overrules it.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -30,10 +32,11 @@ use crate::daemon::operations::{check_unpinned, incomplete};
 use crate::daemon::report::errors::directory_refusal;
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
 use crate::daemon::state::board::{BoardState, GuestShown};
-use crate::daemon::state::power::{clear_intent, store_stop};
+use crate::daemon::state::power::{set_intent, store_stop};
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::workload_handle::WorkloadRequest;
+use crate::daemon::workloads::kill_guest;
 use twinblk_control::controller::Order;
 use twinblk_control::guests::Stop;
 use twinblk_control::guests::condition::{Action, Condition, Treatment, treatment};
@@ -110,7 +113,7 @@ impl<'a> Workload<'a> {
     ) -> Outcome {
         let (settings, board) = (self.local.settings, self.local.board);
         let (domain, node) = (&self.guest.domain, settings.name());
-        if !(self.action == PowerAction::Stop && self.force) {
+        if !self.is_forced_stop() {
             check_not_halted(self.local, || self.not_done())?;
         }
         let _turn = (!dry_run).then(|| self.take_turn()).transpose()?;
@@ -154,6 +157,10 @@ impl<'a> Workload<'a> {
         // So that `status` on the peer has the result when the command returns.
         let shared = exchange(self.power);
         result?;
+        if self.is_forced_stop() && self.kill.get().is_none() {
+            // A move may have taken the guest away first.
+            self.check_not_on_peer()?;
+        }
         let mut message = match (self.action, changes) {
             (PowerAction::Stop, true) => format!(
                 "{domain} is stopped until: twinadm start {}",
@@ -183,6 +190,10 @@ impl<'a> Workload<'a> {
         done(changes, message)
     }
 
+    fn is_forced_stop(&self) -> bool {
+        self.action == PowerAction::Stop && self.force
+    }
+
     /// Brings the board up to date. The last probe is up to five seconds old, and the guest may have been paused since.
     fn probe(&self) {
         let id = self.local.id();
@@ -198,6 +209,10 @@ impl<'a> Workload<'a> {
     fn take_turn(&self) -> Result<Turn<'a>, ErrorReport> {
         let (settings, board) = (self.local.settings, self.local.board);
         let id = self.local.id();
+        if self.is_forced_stop() {
+            settings.workloads().force_turn(id);
+            return Ok(Turn(settings, id));
+        }
         if self.force && board.read(|board| board.power.commands.get(&id) == Some(&true)) {
             let request = ask_guest(self.local, Stop::Forced);
             request.is_off_within(Timeout::Commit.get());
@@ -209,22 +224,35 @@ impl<'a> Workload<'a> {
                 ErrorId::OrderUnderWay,
                 "another command is starting or stopping it",
             )
+            .next("wait for it to end, then try again")
+            .next(format!(
+                "or end it, and kill {}: twinadm stop {} --force",
+                self.guest.domain,
+                self.local.name()
+            ))
         };
         has_turn.then(|| Turn(settings, id)).ok_or_else(busy)
+    }
+
+    fn check_not_on_peer(&self) -> Result<(), ErrorReport> {
+        let (settings, board) = (self.local.settings, self.local.board);
+        let (name, peer) = (self.local.name(), settings.peer_name());
+        if board.read(|board| is_on_peer(settings, board, self.local.resource)) {
+            let report = self.refusal(ErrorId::OrderUnderWay, format!("{peer} has {name} now"));
+            return Err(report.next("run the command again"));
+        }
+        Ok(())
     }
 
     fn check(&self) -> Result<(), ErrorReport> {
         let (settings, board) = (self.local.settings, self.local.board);
         let (name, id, peer) = (self.local.name(), self.local.id(), settings.peer_name());
-        if board.read(|board| is_on_peer(settings, board, self.local.resource)) {
-            let report = self.refusal(ErrorId::OrderUnderWay, format!("{peer} has {name} now"));
-            return Err(report.next("run the command again"));
-        }
+        self.check_not_on_peer()?;
         let (stop, is_incoming) = board.read(|board| {
             let guest = board.resources.get(&id).map(|it| &it.guest);
             guest.map_or((Stop::No, false), |it| (it.stop, it.incoming.is_some()))
         });
-        if stop == Stop::Migrates || is_incoming {
+        if stop == Stop::Migrates && !self.is_forced_stop() || is_incoming {
             return Err(self.refusal(ErrorId::OrderUnderWay, "it is being migrated"));
         }
         let is_stop = self.action == PowerAction::Stop;
@@ -240,7 +268,7 @@ impl<'a> Workload<'a> {
             );
             return Err(report.next(format!("first: twinadm move {name} {peer}")));
         }
-        if is_stop && is_peer_older {
+        if is_stop && is_peer_older && !self.force {
             let why =
                 format!("{peer} runs an older version, which would start it after a failover");
             return Err(self
@@ -328,13 +356,16 @@ impl<'a> Workload<'a> {
     fn stop(&self, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
         let (settings, board) = (self.local.settings, self.local.board);
         let name = self.local.name();
-        store_stop(settings, board, name)
-            .map_err(|error| directory_refusal(settings.state_dir(), &error))?;
+        match self.force {
+            true => set_intent(settings, board, name, true, |_| true),
+            false => store_stop(settings, board, name)
+                .map_err(|error| directory_refusal(settings.state_dir(), &error))?,
+        }
         exchange(self.power).ok();
         let result = self.shut_down(voice);
         if result.is_err() && !self.force {
             // It runs on, so it has to fail over.
-            clear_intent(settings, board, name);
+            agreement::withdraw_stop(self.power, self.local.resource);
         }
         result
     }
@@ -361,7 +392,27 @@ impl<'a> Workload<'a> {
         };
         settings.workloads().send(id, WorkloadRequest::HoldOff);
         let request = ask_guest(self.local, stop);
-        while !request.is_off_within(deadline().since(clock::now()).min(SPEAKS_EVERY)) {
+        // While the hypervisor hangs, the supervisor learns of no new process, and gets no confirmation of an end.
+        let asks_kernel = self.force && self.guest.service.is_none() && self.local.is_primary();
+        let is_gone = || {
+            if !asks_kernel || self.shown().here {
+                return false;
+            }
+            let found = kill_guest(settings, self.local.resource, domain);
+            if matches!(found, Ok(true)) {
+                self.kill.set(Some(Kill::Forced));
+            }
+            matches!(found, Ok(false))
+        };
+        if self.shown().is_made {
+            is_gone();
+        }
+        let pause = if asks_kernel {
+            Timeout::Thread.get().min(SPEAKS_EVERY)
+        } else {
+            SPEAKS_EVERY
+        };
+        while !request.is_off_within(deadline().since(clock::now()).min(pause)) && !is_gone() {
             if request.is_over()
                 && let Some(report) = not_asked_report(self.local, domain, &self.not_done())
             {
@@ -409,7 +460,10 @@ impl<'a> Workload<'a> {
         {
             self.kill.set(Some(Kill::Crashed));
         }
-        settings.workloads().send(id, WorkloadRequest::Start);
+        let is_overruled = |board: &BoardState| board.power.overruled.contains_key(&id);
+        if !board.read(is_overruled) {
+            settings.workloads().send(id, WorkloadRequest::Start);
+        }
         let began = clock::now();
         loop {
             // Freeing or preallocating a large memory takes minutes.
@@ -427,9 +481,17 @@ impl<'a> Workload<'a> {
                 let shown = board.known(id).guest.shown.as_ref()?;
                 let is_over =
                     shown.runs || matches!(shown.phase(), Blocked | Off | Paused | WaitingToRetry);
-                (is_over && !board.power.starts.contains(&id)).then(|| shown.clone())
+                (is_over && !board.power.starts.contains(&id) || is_overruled(board))
+                    .then(|| shown.clone())
             });
             match settled {
+                _ if board.read(is_overruled) => {
+                    let report = self.refusal(
+                        ErrorId::GuestNotStarted,
+                        "another command has stopped it by force",
+                    );
+                    return Err(report.next(format!("twinadm start {}", self.local.name())));
+                }
                 Some(shown) if shown.runs => return Ok(()),
                 Some(shown) => return Err(self.not_running(ErrorId::GuestNotStarted, &shown)),
                 None if left.is_zero() || voice.is_unheard() => {

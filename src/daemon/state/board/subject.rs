@@ -138,6 +138,7 @@ subjects! {
     /// What commands want of guests and services.
     workload_requests: WorkloadRequests {
         node commands: BTreeMap<ResourceId, bool> = power.commands;
+        node overruled: BTreeMap<ResourceId, usize> = power.overruled;
         node starts: BTreeSet<ResourceId> = power.starts;
         each incoming: Option<Incoming> = guest.incoming;
         each received: Option<Received> = guest.received;

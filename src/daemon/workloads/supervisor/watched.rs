@@ -45,7 +45,6 @@ use twinblk_control::guests::{
 };
 use twinblk_control::guests::{ExitMemo, GuestExits, GuestInputs};
 use twinblk_host::config::ServiceDefinition;
-use twinblk_host::config::vhost_path;
 use twinblk_host::config::{DemoteStep, GuestConfig, ResourceConfig};
 
 /// A guest with its state machine and its driver.
@@ -104,14 +103,9 @@ impl Watched {
         let guardians = all.settings.run_dir().join(GUARDIANS);
         links.find(&guardians, &resource.name);
         let stopped = Stopped::file(&guardians, &resource.name);
-        let socket = all.settings.nbd_socket(&resource.name);
-        // Guests name the path from the root, as `guest xml` prints it.
-        let absolute = |socket| std::path::absolute(&socket).unwrap_or(socket);
-        // Also without the setting: a guest from before its removal must still be found, and fenced.
-        let vhost_socket = Some(absolute(vhost_path(resource, all.settings.run_dir())));
         let record = RecordFile::new(&guardians, &resource.name);
         let service = guest.service.as_ref().map(|_| record.clone());
-        let mark = Mark::new(&guest.domain, &absolute(socket)).or_vhost_socket(vhost_socket);
+        let mark = Mark::of(&all.settings, resource, &guest.domain);
         let mark = mark.of_service(service.clone());
         let log = guardians.join(format!("{}.log", resource.name));
         let definition = guest.service.as_ref().map(ServiceDefinition::of);
