@@ -82,6 +82,32 @@ pub fn nbd_nodes(monitor: &impl QemuMonitor) -> Result<Vec<NbdNode>, Fault> {
         .collect())
 }
 
+/// Names of the block nodes that show one of these NBD exports as it is, but with less than `size` bytes.
+pub fn smaller_nodes(
+    monitor: &impl QemuMonitor,
+    exports: &[String],
+    size: u64,
+) -> Result<Vec<String>, Fault> {
+    let smaller = |disk: &Value| {
+        let it = disk.get("inserted")?;
+        let (export, _) = it["file"]
+            .as_str()?
+            .strip_prefix("nbd+unix:///")?
+            .split_once('?')?;
+        // An image format has a size of its own.
+        let is_raw = matches!(it["drv"].as_str()?, "raw" | "nbd");
+        let is_smaller = it["image"]["virtual-size"].as_u64()? < size;
+        let is_meant = is_raw && is_smaller && exports.iter().any(|own| own == export);
+        it["node-name"]
+            .as_str()
+            .filter(|_| is_meant)
+            .map(str::to_owned)
+    };
+    let disks = monitor.command("query-block")?;
+    let disks = disks.as_array().into_iter().flatten();
+    Ok(disks.filter_map(smaller).collect())
+}
+
 fn nbd_node(node: &Value) -> Option<NbdNode> {
     let uri = node["file"].as_str().filter(|_| node["drv"] == "nbd")?;
     let (path, socket) = uri.strip_prefix("nbd+unix://")?.split_once("?socket=")?;

@@ -46,6 +46,8 @@ pub enum Job {
     Storage(StorageOrder),
     /// Finish or undo what an interrupted operation has left.
     Recover(Box<Operation>),
+    /// Answer with `done` if the goal of an interrupted operation holds, and otherwise not at all.
+    CheckGoal(Box<Operation>),
     /// Give the peer the definition of a guest whose disks were just pivoted.
     Handoff { resource: String, domain: String },
     /// Answer a probe of `twinadm qualify`, which only that understands.

@@ -304,6 +304,12 @@ impl OperationKind {
         }
     }
 
+    /// Whether it is resumed on the present Primary, wherever it began.
+    #[must_use]
+    pub fn follows_primary(&self) -> bool {
+        self.replaces_content() || matches!(self, Self::VolumeAdd | Self::Transport)
+    }
+
     /// Whether it overwrites volumes.
     #[must_use]
     pub fn replaces_content(&self) -> bool {

@@ -171,6 +171,16 @@ fn publish(settings: &Settings, board: &Board, new: Vec<Operation>) -> bool {
     true
 }
 
+/// Closes an interrupted operation whose goal holds.
+pub(crate) fn finish(settings: &Settings, board: &Board, id: &str) {
+    note(settings, board, |all| {
+        let found = all
+            .iter_mut()
+            .filter(|it| it.id == id && lifecycle::awaits_goal(it));
+        found.for_each(lifecycle::finish);
+    });
+}
+
 /// Notes which operations of this node have lost their process.
 pub(crate) fn reap(settings: &Settings, board: &Board) {
     if records(board)

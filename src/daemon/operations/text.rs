@@ -193,7 +193,7 @@ pub(super) fn stalled(it: &Operation) -> Option<Problem> {
 
 fn half_done(it: &Operation) -> Problem {
     // The interruption may have been a failover.
-    let host = match it.kind.replaces_content() {
+    let host = match it.kind.follows_primary() {
         true => format!("the Primary ({}, if there is none)", it.node),
         false => it.node.clone(),
     };

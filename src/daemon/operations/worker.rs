@@ -4,12 +4,13 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use replicator::admin::{ErrorId, ErrorReport, Job, REQUEST_LEN_MAX, Response};
+use replicator::admin::{ErrorId, ErrorReport, Job, Operation, REQUEST_LEN_MAX, Response};
 
 use crate::daemon::net::request::Answers;
 use crate::daemon::os::subprocess;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::program::{NO_TIMEOUT, Program, Running};
+use twinblk_host::wait::Timeout;
 
 /// Longest answer line that is passed on: steps and paths.
 const LINE_LEN_MAX: u64 = 4 * REQUEST_LEN_MAX as u64;
@@ -77,6 +78,16 @@ pub(crate) fn answer_of(worker: Running) -> io::Result<Response> {
     let output = worker.finish(NO_TIMEOUT).map_err(io::Error::other)?;
     serde_json::from_slice(&output.stdout)
         .map_err(|_| io::Error::other(format!("it ended with {}", output.status)))
+}
+
+/// Whether a worker confirms that the goal of an interrupted operation holds.
+pub(crate) fn has_reached_goal(settings: &Settings, record: Operation) -> bool {
+    let worker = program(settings, &Job::CheckGoal(Box::new(record))).ok();
+    let output = worker.and_then(|worker| worker.run(Timeout::Storage.get()).ok());
+    output.is_some_and(|output| {
+        let mut lines = output.stdout.split(|byte| *byte == b'\n');
+        lines.any(|line| matches!(serde_json::from_slice(line), Ok(Response::Done { .. })))
+    })
 }
 
 fn failed(why: &str) -> Response {

@@ -65,7 +65,9 @@ fn begin_on(cluster: &Cluster, node: usize, id: &str, new: &Operation) -> Option
     let lock = Flock::lock(file, FlockArg::LockExclusive).unwrap();
     let mut operation = json!(new);
     operation["id"] = json!(id);
-    operation["command"] = json!(["role", RES]);
+    if new.command.is_empty() {
+        operation["command"] = json!(["role", RES]);
+    }
     operation["from_the_future"] = json!([{ "ratio": 0.5 }, null, -1]);
     let answer = ask(
         cluster,
@@ -171,6 +173,49 @@ fn a_task_that_was_overtaken_can_only_be_abandoned() {
         let again = ["resize", &label, "--size", "1MiB", "--extend"];
         cluster.follow(A, &cluster.adm(A, &again).exits(code), "twinadm tasks");
         cluster.wait_no_problem(A, "W0324");
+    }
+}
+
+#[test]
+fn a_task_is_done_once_its_goal_holds_and_no_sooner() {
+    use OperationKind::{Create, Reexec, Resize, Set, VolumeAdd, VolumeDel};
+    let cluster = Setup::default()
+        .timing("relaxed")
+        .disk_len(2 << 20)
+        .serving();
+    let pools =
+        [A, B].map(|node| format!("--pool={}:{}", NAMES[node], cluster.run_dir(node).display()));
+    let with_pools = |line: &str| format!("{line} {}", pools.join(" "));
+    let rows = [
+        (
+            VolumeAdd,
+            RES,
+            with_pools("volume add vm-web/1 --size=1MiB"),
+        ),
+        (
+            Resize,
+            RES,
+            "resize vm-web/0 --size=4MiB --extend".to_owned(),
+        ),
+        (VolumeDel, RES, "volume del vm-web/1 --yes".to_owned()),
+        (Set, RES, "set vm-web.priority=7".to_owned()),
+        (Create, "db", with_pools("create db --size=1MiB")),
+        (Reexec, "", "reexec --all".to_owned()),
+    ];
+    for (number, (kind, resource, line)) in rows.into_iter().enumerate() {
+        let (id, mut killed) = (number.to_string(), Operation::new(kind, resource));
+        // With a subject of its own, no command takes it over.
+        killed.subject = "other".to_owned();
+        killed.command = line.split(' ').map(str::to_owned).collect();
+        drop(begin_on(&cluster, A, &id, &killed).unwrap());
+        let is_done = |node| task(&cluster, node, &id)["state"] == "done";
+        hold_for(&line, Duration::from_secs(3), || !is_done(A));
+        cluster.adm(A, &Vec::from_iter(line.split(' '))).ok();
+        wait_until(&line, 2 * PATIENCE, || is_done(A) && is_done(B));
+        assert_contains!(
+            cluster.adm(B, &["tasks", "--resume", &id]).exits(0),
+            "finished already"
+        );
     }
 }
 

@@ -243,11 +243,15 @@ fn resume(context: &Context, here: &str, task: &Operation) -> Result<u8, Failure
     if task.is_running() {
         return Err(refused(Code::OperationRunning, "it is running".to_owned()).into());
     }
+    if task.state == OperationState::Done {
+        let message = format!("task {} is finished already", task.id);
+        return context.tell_as(&json!({ "changed": false, "message": message }), &message);
+    }
     if !task.is_interrupted() || task.command.is_empty() {
         let why = format!("it is {}, and has no command to repeat", task.state.word());
         return Err(refused(Code::NoSuchTask, why).into());
     }
-    if task.node != here && !task.kind.replaces_content() {
+    if task.node != here && !task.kind.follows_primary() {
         let report = refused(
             ErrorId::NotFromElsewhere.into(),
             format!("it ran on {}", task.node),

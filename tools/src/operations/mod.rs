@@ -3,6 +3,7 @@
 mod advice;
 pub(crate) mod backup;
 pub(crate) mod config;
+mod goal;
 pub(crate) mod guest;
 mod hosts;
 pub(crate) mod migrate;

@@ -90,6 +90,7 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
             };
             recover(&quiet, &operation)
         }
+        Job::CheckGoal(operation) => super::goal::check(context, &operation),
         Job::Handoff { resource, domain } => protect::run_handoff(context, &resource, &domain),
         Job::Probe { payload, state_dir } => qualify::serve(context, &payload, state_dir),
         _ => Err(unknown("job")),

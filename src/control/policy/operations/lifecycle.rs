@@ -15,6 +15,9 @@ use super::exclusion::{conflicts, is_half_done};
 /// How many records a node keeps of its own operations that have left no state behind.
 pub(super) const HISTORY_MAX: usize = 64;
 
+/// For how long after a task was interrupted the same command counts as its repetition.
+const REPETITION_MILLIS: u64 = 3_600_000;
+
 /// Records an operation that was admitted. It notes the conflicting operations of the other node that it preempts:
 /// these count as interrupted, but may still run on an unreachable host.
 pub fn begin(records: &mut Vec<Operation>, mut new: Operation) {
@@ -99,7 +102,45 @@ fn take_over(new: &mut Operation, earlier: &mut Operation) {
     }
     if earlier.is_interrupted() {
         earlier.state = OperationState::Resumed;
+    } else if earlier.state == OperationState::Done {
+        earlier.data.clear();
     }
+}
+
+/// Whether the operation is interrupted, and a look at the cluster could show that its goal holds. No look shows that of
+/// a copy of data.
+pub fn awaits_goal(record: &Operation) -> bool {
+    use OperationKind::{Backup, Cleanup, Clone, Other, Qualify, Restore, Rollback};
+    record.is_interrupted()
+        && !record.needs_recovery()
+        && !matches!(
+            record.kind,
+            Backup | Restore | Rollback | Clone | Qualify | Cleanup | Other(_)
+        )
+}
+
+/// Closes an interrupted operation whose goal holds.
+pub fn finish(record: &mut Operation) {
+    use OperationKind::{Remove, ReplaceDisk, VolumeAdd};
+    // Whoever has not seen the end of `volume add --size` repeats it, and must get no second volume. The error of
+    // `--attach` advises a command that names the volume.
+    let was_told =
+        record.error.take().is_some() && record.command.iter().any(|word| word == "--attach");
+    if was_told || !matches!(record.kind, VolumeAdd | ReplaceDisk | Remove) {
+        record.data.clear();
+    }
+    record.state = OperationState::Done;
+}
+
+/// Whether `new` repeats a command that was [found finished](finish), and so needs its data.
+pub fn repeats(new: &Operation, earlier: &Operation) -> bool {
+    let ended = earlier
+        .ended_unix_millis
+        .unwrap_or(earlier.started_unix_millis);
+    earlier.state == OperationState::Done
+        && !earlier.data.is_empty()
+        && (&new.node, &new.command) == (&earlier.node, &earlier.command)
+        && new.started_unix_millis.saturating_sub(ended) < REPETITION_MILLIS
 }
 
 /// Marks as interrupted each running operation for which `is_dead` says that its process is gone.

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use replicator::admin::{Operation, OperationKind, OperationState};
 
 use super::exclusion::is_midway;
-use super::lifecycle::HISTORY_MAX;
+use super::lifecycle::{HISTORY_MAX, finish};
 
 /// Whose lists of incomplete volumes describe this node's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +82,10 @@ pub fn merge(
             None => orphan(record),
         };
         if let Some(copy) = copy.filter(|copy| merged.is_interrupted() && is_closed(copy)) {
-            merged.state = copy.state.clone();
+            match &copy.state {
+                OperationState::Done if !merged.needs_recovery() => finish(&mut merged),
+                state => merged.state = state.clone(),
+            }
         }
         merged.incomplete = incomplete.into_iter().collect();
         Some(merged)

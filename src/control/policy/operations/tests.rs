@@ -20,7 +20,9 @@ use replicator::admin::{
 };
 
 use super::exclusion::{conflicts, lock_of, obstacle, scratch_resource};
-use super::lifecycle::{HISTORY_MAX, apply, begin, forget, interrupt, prune};
+use super::lifecycle::{
+    HISTORY_MAX, apply, awaits_goal, begin, finish, forget, interrupt, prune, repeats,
+};
 use super::merge::{Authority, covers, merge};
 
 const NODES: [&str; 2] = ["a", "b"];
@@ -291,4 +293,27 @@ proptest! {
             prop_assert_eq!(obstacle(&operation(999, 0, kind, "r"), &pair.records[0], &[]), None);
         }
     }
+}
+
+#[test]
+fn a_task_that_either_host_finds_finished_is_repeated_once_by_the_same_command() {
+    let mut again = Operation::new(Kind::VolumeAdd, "r");
+    again.node = "a".to_owned();
+    let mut killed = again.clone();
+    (killed.id, killed.state) = ("1".to_owned(), State::Interrupted);
+    killed.data.insert("volume".to_owned(), "2".to_owned());
+    let mut copy = killed.clone();
+    copy.undo.push(Undo::new(UndoAction::Resume, "7"));
+    assert!(awaits_goal(&killed) && !awaits_goal(&copy));
+    copy.undo.clear();
+    finish(&mut copy);
+
+    let mut records = merge("a", &[killed], &[copy], |_| Authority::Own);
+    assert!(!records[0].is_unfinished() && repeats(&again, &records[0]));
+    let mut next_day = again.clone();
+    next_day.started_unix_millis = 86_400_000;
+    assert!(!repeats(&next_day, &records[0]));
+    begin(&mut records, again.clone());
+    apply(&mut records, "", &Change::TakeOver, 0);
+    assert!(!repeats(&again, &records[0]));
 }

@@ -33,7 +33,7 @@ use crate::daemon::shard;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::Order;
-use twinblk_control::guests::definition::names_export;
+use twinblk_control::guests::definition::{Source, names_export, sources};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::defined::{Defined, definitions, reported};
 use twinblk_host::libvirt::{LibvirtError, Xml};
@@ -435,7 +435,11 @@ fn guests_with(defined: Result<Vec<Defined>, LibvirtError>, export: &str) -> Vec
             Xml::Live => "runs",
             Xml::Saved => "was saved",
         };
-        names_export(&xml, export).then(|| format!("the guest {domain} {how} with it"))
+        // The first volume is also exported under the name of its resource.
+        let is_first = |source: &Source| matches!(source, Source::Export { name, .. } if Some(&**name) == export.strip_suffix("/0"));
+        let has_it =
+            names_export(&xml, export) || sources(&xml).is_ok_and(|all| all.iter().any(is_first));
+        has_it.then(|| format!("the guest {domain} {how} with it"))
     };
     match defined.map_err(|error| errors::guest_fault(&error.into())) {
         Ok(all) => all.into_iter().filter_map(describe).collect(),

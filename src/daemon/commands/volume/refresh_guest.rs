@@ -17,11 +17,11 @@ use crate::daemon::report::errors::guest_fault;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::guest_disks::is_disconnected;
-use crate::daemon::workloads::hypervisor::block_resize::{resize_node, smaller_nodes};
+use crate::daemon::workloads::hypervisor::block_resize::resize_node;
 use crate::daemon::workloads::hypervisor::running_guest::Control;
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::{Action, Condition};
-use twinblk_host::qemu_disks::QemuMonitor;
+use twinblk_host::qemu_disks::{QemuMonitor, smaller_nodes};
 use twinblk_host::wait::{Timeout, Wait};
 
 /// Does nothing unless the resource's guest runs here and sees less of the volume. A vhost-user disk follows by itself.

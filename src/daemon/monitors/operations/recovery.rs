@@ -1,4 +1,5 @@
-//! Finishes or undoes what an interrupted operation has left: a paused or frozen guest, or a locked resource.
+//! Finishes or undoes what an interrupted operation has left: a paused or frozen guest, or a locked resource. Closes
+//! one that has left neither once its goal holds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,13 +14,15 @@ use crate::daemon::monitors::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::operations::{store, undo, worker};
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::guest_disks::halt_of;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::operations::exclusion::{lock_of, obstacle};
+use twinblk_control::policy::operations::lifecycle::awaits_goal;
 use twinblk_host::program::NO_TIMEOUT;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Pause after an attempt that did not succeed. It doubles up to [`Remedy::pause_max`].
+/// Pause after an attempt that did not succeed. It grows by [`Remedy::pause_after`].
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -27,6 +30,7 @@ pub(crate) struct OperationRecovery {
     /// The count of changes to the records at the last pass.
     seen: Option<u64>,
     has_work: bool,
+    has_goals: bool,
     /// By resource and start time, which a worker's record shares with the one that it resumes.
     attempts: BTreeMap<(String, u64, Remedy), Attempts>,
 }
@@ -39,6 +43,8 @@ enum Remedy {
     RecoverGuest,
     /// A worker completes the volumes, if it can. In a new view it is tried again at once.
     RecoverVolumes(ViewNumber),
+    /// A worker checks whether the goal holds. A new view, or a new process of the guest, begins the attempts anew.
+    CheckGoal(Option<ViewNumber>, Option<i32>),
 }
 
 #[derive(Default)]
@@ -49,17 +55,26 @@ struct Attempts {
 }
 
 impl Remedy {
-    fn pause_max(self) -> Duration {
-        match self {
+    fn pause_after(self, last: Duration) -> Duration {
+        let max = match self {
             Self::Undo => PAUSE_MIN,
             Self::RecoverGuest => Duration::from_secs(15),
             Self::RecoverVolumes(_) => Duration::from_secs(300),
-        }
+            // Slowly, since somebody may be at work on it.
+            Self::CheckGoal(..) => (last * 9 / 8).clamp(PAUSE_MIN, Duration::from_secs(60)),
+        };
+        (last * 2).clamp(PAUSE_MIN, max)
     }
 
     fn apply(self, settings: &Settings, board: &Board, record: Operation) {
         if self == Self::Undo {
             return undo::settle(settings, board, &record.id);
+        }
+        if let Self::CheckGoal(..) = self {
+            if worker::has_reached_goal(settings, record.clone()) {
+                store::finish(settings, board, &record.id);
+            }
+            return;
         }
         let resource = record.resource.clone();
         let started = worker::start(settings, &Job::Recover(Box::new(record)));
@@ -71,6 +86,22 @@ impl Remedy {
 
 impl OperationRecovery {
     fn remedy(&self, node: &Node, record: &Operation, all: &[Operation]) -> Option<Remedy> {
+        if awaits_goal(record) {
+            let id = ResourceId::of_name(&record.resource);
+            return node.board.read(|board| {
+                let view = board.shard_state(id).map(|shard| shard.engine.view);
+                let pid = board
+                    .known(id)
+                    .guest
+                    .shown
+                    .as_ref()
+                    .and_then(|shown| shown.pid);
+                // A halted QEMU answers nothing.
+                halt_of(board, id)
+                    .is_none()
+                    .then_some(Remedy::CheckGoal(view, pid))
+            });
+        }
         let owes = |action| {
             record.node == node.settings.name() && record.undo.iter().any(|it| it.action == action)
         };
@@ -94,6 +125,7 @@ impl Monitor for OperationRecovery {
     fn interval(&self) -> Duration {
         match self.has_work {
             true => CHECK_INTERVAL,
+            false if self.has_goals => PAUSE_MIN,
             false => IDLE,
         }
     }
@@ -110,13 +142,21 @@ impl Monitor for OperationRecovery {
         self.seen = Some(node.board.read(|board| board.operations.changes));
         let all = store::records(&node.board);
         self.has_work = all.iter().any(|it| it.is_running() || it.needs_recovery());
+        self.has_goals = all.iter().any(awaits_goal);
         let mut earlier = std::mem::take(&mut self.attempts);
-        for record in all.iter().filter(|it| it.needs_recovery()) {
+        for record in all
+            .iter()
+            .filter(|it| it.needs_recovery() || awaits_goal(it))
+        {
             let Some(remedy) = self.remedy(node, record, &all) else {
                 continue;
             };
             let key = (record.resource.clone(), record.started_unix_millis, remedy);
-            let attempts = earlier.remove(&key).unwrap_or_default();
+            let attempts = earlier.remove(&key).unwrap_or_else(|| Attempts {
+                // A script that repeats its command at once goes first.
+                retry_at: clock::now().plus(PAUSE_MIN * u32::from(awaits_goal(record))),
+                ..Attempts::default()
+            });
             let attempts = self.attempts.entry(key).or_insert(attempts);
             let mut recovery = record.clone();
             recovery.is_recovery = true;
@@ -139,7 +179,7 @@ impl Monitor for OperationRecovery {
 impl Attempts {
     fn is_due(&mut self, remedy: Remedy) -> bool {
         if self.running.take_if(|it| it.is_finished()).is_some() {
-            self.pause = (self.pause * 2).clamp(PAUSE_MIN, remedy.pause_max());
+            self.pause = remedy.pause_after(self.pause);
             self.retry_at = clock::now().plus(self.pause);
         }
         self.running.is_none() && clock::now() >= self.retry_at

@@ -5,7 +5,7 @@
 //! elsewhere keeps its replica from being attached.
 
 use replicator::admin::{
-    DiskOrder, ErrorId, ErrorReport, PartStep, ResourceStatus, Verb, VolumeUse,
+    DiskOrder, ErrorId, ErrorReport, PartStep, ResourceStatus, SizedDisk, Verb, VolumeUse,
 };
 use replicator::types::{
     BLOCK_LEN, BlockCount, BlockIndex, ConnectionState, DiskState, NodeId, Segment, VolumeId,
@@ -273,6 +273,27 @@ impl Mirrored {
             all.extend(steps);
         }
         Ok(all.join("\n"))
+    }
+
+    /// Takes the mark of new ones from the disks that are in use, so that no later command overwrites them.
+    pub(crate) fn commit_disks(&self) -> Result<(), ErrorReport> {
+        let orders = [NodeId::A, NodeId::B].map(|node| {
+            let mut order = disk_order(self.name(), self.total.bytes().0);
+            for volume in &self.resource.volumes {
+                let (replica, size) = (volume.replica(node), self.size_of(volume.id));
+                let paths = replica
+                    .meta
+                    .iter()
+                    .chain([&replica.disk])
+                    .filter(|_| size > 0);
+                order.create.extend(paths.map(|path| SizedDisk {
+                    path: path.display().to_string(),
+                    size,
+                }));
+            }
+            order
+        });
+        self.order_disks(orders, PartStep::Finish).map(drop)
     }
 
     /// The resource's file, with the size that each volume has in the view.

@@ -175,8 +175,13 @@ impl Task {
             .flat_map(|it| &it.incomplete)
             .copied()
             .collect();
+        // The daemon lists a finished operation only if this one repeats it.
+        let repeated = others.iter().find(|it| !it.is_unfinished());
         let state = State {
-            data: previous.map(|it| it.data.clone()).unwrap_or_default(),
+            data: previous
+                .or(repeated)
+                .map(|it| it.data.clone())
+                .unwrap_or_default(),
             incomplete: incomplete.into_iter().collect(),
             has_taken_over: false,
             next_progress: Deadline::after(Duration::ZERO),
