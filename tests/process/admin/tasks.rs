@@ -209,7 +209,7 @@ fn a_task_is_done_once_its_goal_holds_and_no_sooner() {
         killed.command = line.split(' ').map(str::to_owned).collect();
         drop(begin_on(&cluster, A, &id, &killed).unwrap());
         let is_done = |node| task(&cluster, node, &id)["state"] == "done";
-        hold_for(&line, Duration::from_secs(3), || !is_done(A));
+        hold_for(Duration::from_secs(3), || assert!(!is_done(A), "{line}"));
         cluster.adm(A, &Vec::from_iter(line.split(' '))).ok();
         wait_until(&line, 2 * PATIENCE, || is_done(A) && is_done(B));
         assert_contains!(

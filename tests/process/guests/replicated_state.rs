@@ -337,3 +337,31 @@ fn a_generation_ends_only_on_request_and_can_be_restored() {
     cluster.adm(A, &["start", RES]).ok();
     assert_eq!(tpms_made(&hosts, A), 3);
 }
+
+/// Story: a q35 guest has no free port for a further disk. It gets the disk when it boots on the other host.
+#[test]
+fn a_disk_that_could_not_be_plugged_leaves_no_warning_after_the_next_boot() {
+    let Some(hosts) = hosts() else {
+        return;
+    };
+    hosts.libvirt(B).virsh(&["undefine", DOMAIN]).ok();
+    run_firmware(&hosts, A, &[fs::read(TEMPLATE).unwrap(), Vec::new()]);
+    let [a, b] =
+        [A, B].map(|node| format!("--pool={}:{}", NAMES[node], hosts.run_dir(node).display()));
+    let add = ["volume", "add", RES, "--size=1MiB", "--attach", &a, &b];
+    let failed = (0..9)
+        .map(|_| hosts.adm(A, &add))
+        .find(|ran| ran.code != Some(0));
+    assert_contains!(failed.unwrap().stderr, "when it is shut down and started");
+    hosts.wait_problem(B, "W0324", "on the Primary");
+
+    hosts.adm(A, &["move", RES, NAMES[B]]).ok();
+
+    run_firmware(&hosts, B, &state(&hosts, A));
+    wait_replicated(&hosts, B);
+    for node in [A, B] {
+        hosts.wait_no_problem(node, "W0324");
+        let status = hosts.adm(node, &["status"]).stdout;
+        assert!(!status.contains("W0286"), "{status}");
+    }
+}

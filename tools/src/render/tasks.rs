@@ -129,7 +129,7 @@ fn details(it: &Operation, verbose: bool) -> Vec<String> {
     }
     lines.extend(it.error.iter().map(|error| format!("error: {error}")));
     if it.is_interrupted() && !it.command.is_empty() {
-        let host = if it.kind.replaces_content() {
+        let host = if it.kind.follows_primary() {
             "the Primary"
         } else {
             &it.node

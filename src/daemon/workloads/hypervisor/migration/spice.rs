@@ -74,9 +74,10 @@ fn disconnect_client(socket: OwnedFd, server: &str) {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
+    use std::io::{Read, Write};
     use std::net::TcpListener;
     use std::os::unix::net::UnixListener;
+    use std::process::Command;
 
     use test_common::TestDir;
 
@@ -106,5 +107,35 @@ mod tests {
             let written = [remote.write_all(b"x"), local.write_all(b"x")];
             assert_eq!(written.map(|result| result.is_err()), ended, "{server}");
         }
+    }
+
+    #[test]
+    fn a_process_loses_its_console_unless_a_handover_is_asked_for() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut console = TcpStream::connect(address).unwrap();
+        let mut served = listener.accept().unwrap().0;
+        let end = || OwnedFd::from(served.try_clone().unwrap());
+        let words = [
+            "-c",
+            "echo; read line",
+            "-spice",
+            &format!("port={}", address.port()),
+        ];
+        let mut qemu = Command::new("sh")
+            .args(words)
+            .stdin(end())
+            .stdout(end())
+            .spawn()
+            .unwrap();
+        console.read_exact(&mut [0]).unwrap();
+        let pid = i32::try_from(qemu.id()).unwrap();
+
+        let own = ["--graphicsuri=spice://b".to_owned()];
+        assert_eq!(without_consoles(pid, &own), own);
+        served.write_all(b"x").unwrap();
+        assert_eq!(without_consoles(pid, &[]), NO_HANDOVER);
+        served.write_all(b"x").unwrap_err();
+        qemu.wait().unwrap();
     }
 }
