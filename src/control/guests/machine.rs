@@ -773,7 +773,8 @@ impl Guest {
         match &self.process {
             // A start that hung has outlasted `stop --force`. Only the hypervisor can confirm that the guest has never run.
             Some(process) if is_stopped && process.is_unbooted() && process.is_guarded() => {
-                if self.probe.has_seen_domain() {
+                let has_never_run = self.probe.has_seen_domain();
+                if has_never_run {
                     self.kill(KillReason::Forced, out);
                 }
             }

@@ -64,7 +64,9 @@ impl Goal<'_> {
     fn holds(&self, command: &Command) -> Holds {
         let context = self.hosts.context;
         match command {
-            Command::Create(new) => self.has_disks(|now| Ok(now.size_of(VolumeId(0)) >= new.size)),
+            Command::Create(cli::CreateArgs { new, .. }) => {
+                self.has_disks(|now| Ok(now.size_of(VolumeId(0)) >= new.size))
+            }
             Command::Adopt(old) => self.has_disks(|now| {
                 let mut replicas = now.resource.volumes.iter().flat_map(|own| &own.replicas);
                 Ok(replicas.any(|replica| replica.disk == Path::new(&old.source.path)))
