@@ -152,13 +152,15 @@ const RIGS: &[Verb] = &[
     Verb {
         name: "verbs",
         synopsis: "[--rounds N] [--seed S] [--jobs N] [--from ROUND] [--per-cluster N] [--keep-going] [--programs DIR] \
-            [--with VERBS] [--scenarios NAMES] [--no-guest] [--verbose] [--plant exclusion|reconciliation]",
+            [--with VERBS] [--scenarios NAMES] [--transport nbd|vhost-user] [--no-guest] [--verbose] \
+            [--plant exclusion|reconciliation]",
         summary: "random verbs and faults against real daemons, compared with a model",
         run: verbs::verbs,
     },
     Verb {
         name: "conditions",
-        synopsis: "[ACTION|CONDITION...] [--suite bookworm|trixie] [--sample N] [--seed S] [--jobs N]",
+        synopsis: "[ACTION|CONDITION...] [--suite bookworm|trixie] [--transport nbd|vhost-user] [--sample N] \
+            [--seed S] [--jobs N]",
         summary: "every action on a guest in every condition, under real libvirt and QEMU",
         run: conditions::conditions,
     },

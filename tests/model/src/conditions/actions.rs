@@ -10,8 +10,12 @@ use testkit::scratch::{entries, system};
 
 use crate::conditions::subject::Subject;
 use crate::conditions::table::{Action, Fate, State, Transfer};
+use crate::transport::Transport;
 
 const GROWN_LEN: u64 = 4 << 20;
+
+/// The guest maps its first disk, in PCI slot 2, to the ports from 0xe100. The capacity follows 20 bytes of header.
+const CAPACITY_PORT: u16 = 0xe114;
 
 fn backups(cluster: &Cluster, subject: &Subject) -> PathBuf {
     cluster
@@ -90,6 +94,10 @@ pub(crate) fn check_product(
         Ok(())
     };
     let resource = &subject.resource;
+    let second_volume = match subject.transport {
+        Transport::Nbd => format!("{resource}/1"),
+        Transport::VhostUser => format!("{}/vhost/{resource}.1.sock", cluster.run_dir(A).display()),
+    };
     match action {
         Action::Backup(_) => {
             let image = find(&backups(cluster, subject), ".qcow2")?;
@@ -106,6 +114,13 @@ pub(crate) fn check_product(
         Action::Resize if fate.state == State::Off => {
             let len = fs::metadata(cluster.replica(B, resource))?.len();
             ensure(len == GROWN_LEN, format!("its replica has {len} bytes"))
+        }
+        Action::Resize if subject.transport == Transport::VhostUser => {
+            let capacity = virtio_capacity(cluster, subject)?;
+            ensure(
+                capacity == Some(GROWN_LEN),
+                format!("its disk has {capacity:?} bytes"),
+            )
         }
         Action::Resize => {
             let info = cluster
@@ -130,9 +145,9 @@ pub(crate) fn check_product(
                 format!("after a resize and two more moves: {found:?}"),
             )
         }
-        Action::Attach => check_source(1, &format!("{resource}/1")),
+        Action::Attach => check_source(1, &second_volume),
         Action::Protect if subject.condition == Condition::Disconnected => {
-            check_source(1, &format!("{resource}/1"))
+            check_source(1, &second_volume)
         }
         Action::Protect => check_source(0, resource),
         Action::Release => {
@@ -147,14 +162,34 @@ pub(crate) fn check_product(
     }
 }
 
-/// The files or exports of the guest's disks on `kvm-a`.
+/// The size that the guest would read from the registers of its first disk. libvirt knows none for vhost-user.
+fn virtio_capacity(cluster: &Cluster, subject: &Subject) -> Result<Option<u64>> {
+    let line = format!(
+        "qemu-monitor-command {} --hmp i/w {CAPACITY_PORT}",
+        subject.guest.name
+    );
+    let answer = cluster.try_libvirt(A)?.run(&[&line])?;
+    let sectors = answer
+        .rsplit_once("0x")
+        .and_then(|(_, hex)| u64::from_str_radix(hex, 16).ok());
+    Ok(sectors.map(|sectors| sectors * 512))
+}
+
+/// The files, exports or sockets of the guest's disks on `kvm-a`.
 fn sources(cluster: &Cluster, subject: &Subject, options: &[&str]) -> Result<Vec<String>> {
-    let list = cluster
+    let definition = cluster
         .try_libvirt(A)?
-        .run(&[&["domblklist", &subject.guest.name], options].concat())?;
-    Ok(list
-        .lines()
-        .filter_map(|it| Some(it.split_whitespace().nth(1)?.to_owned()))
+        .run(&[&["dumpxml", &subject.guest.name], options].concat())?;
+    let source = |disk: &str| {
+        let element = disk.split_once("<source")?.1.lines().next()?;
+        let keys = [" file='", " name='", " path='"];
+        let (_, value) = keys.iter().find_map(|key| element.split_once(key))?;
+        Some(value.split_once('\'')?.0.to_owned())
+    };
+    Ok(definition
+        .split("<disk ")
+        .skip(1)
+        .filter_map(source)
         .collect())
 }
 

@@ -21,10 +21,11 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use testkit::clock::now;
+use testkit::clock::{fresh_seed, now};
 use testkit::guest::Condition;
 use testkit::{parallel, process};
 
+use crate::transport::Transport;
 use plan::{Filter, Row};
 use trial::Verdicts;
 
@@ -43,9 +44,12 @@ pub struct Options {
     /// Only N actions, each in N conditions
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     sample: Option<u8>,
-    /// Determines the sample
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
+    /// Determines the sample, and each cell's transport [default: a new one]
+    #[arg(long)]
+    seed: Option<u64>,
+    /// The transport of all guests
+    #[arg(long)]
+    transport: Option<Transport>,
     /// Clusters that run at once
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     jobs: u8,
@@ -61,11 +65,16 @@ pub fn obstacle() -> Option<String> {
 
 /// Runs the cells, prints their progress, failures and table, and returns whether all have passed.
 pub fn run(options: &Options) -> bool {
-    let mut rows = plan::select(&options.filters);
+    let seed = options.seed.unwrap_or_else(fresh_seed);
+    let mut rows = plan::select(&options.filters, options.transport, seed);
     if let Some(size) = options.sample {
-        rows = plan::sample(rows, size.into(), options.seed);
+        rows = plan::sample(rows, size.into(), seed);
     }
-    println!("{}; {}", version("libvirtd"), version("qemu-system-x86_64"));
+    println!(
+        "seed {seed}; {}; {}",
+        version("libvirtd"),
+        version("qemu-system-x86_64")
+    );
     let (begun, mut done) = (now(), Vec::new());
     let reports = options.reports.as_deref();
     let play = |row| (row, trial::run(row, &options.programs, reports));
@@ -86,7 +95,7 @@ pub fn run(options: &Options) -> bool {
         .iter()
         .map(|(_, verdicts)| count_passed(verdicts))
         .sum();
-    let cells: usize = rows.iter().map(|it| it.conditions.len()).sum();
+    let cells: usize = rows.iter().map(|it| it.cells.len()).sum();
     println!(
         "{passed} of {cells} cells passed in {} s",
         begun.elapsed().as_secs()
@@ -107,10 +116,11 @@ fn version(program: &str) -> String {
 fn print_failures(action: &str, verdicts: &Verdicts) {
     let failed = Vec::from_iter(verdicts.iter().filter(|(_, verdict)| !verdict.has_passed()));
     for group in failed.chunk_by(|(_, one), (_, other)| one.output == other.output) {
-        for (condition, verdict) in group {
+        for ((condition, transport), verdict) in group {
             println!(
-                "FAILED: cargo xtask conditions {action} {}",
-                condition.name()
+                "FAILED: cargo xtask conditions {action} {} --transport {}",
+                condition.name(),
+                transport.name()
             );
             verdict.faults.iter().for_each(|it| println!("  - {it}"));
         }
@@ -128,14 +138,14 @@ fn print_table(done: &[(&Row, Verdicts)]) {
     };
     print("", &Condition::name);
     for (row, verdicts) in done {
-        print(
-            row.action.name(),
-            &|condition| match verdicts.get(&condition) {
-                Some(verdict) if verdict.has_passed() => "ok",
-                Some(_) => "FAIL",
-                None => "-",
-            },
-        );
+        print(row.action.name(), &|condition| match verdicts
+            .iter()
+            .find(|(cell, _)| cell.0 == condition)
+        {
+            Some((_, verdict)) if verdict.has_passed() => "ok",
+            Some(_) => "FAIL",
+            None => "-",
+        });
     }
 }
 

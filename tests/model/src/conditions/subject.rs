@@ -12,6 +12,7 @@ use testkit::wait::wait_until;
 
 use crate::conditions::TIMEOUT;
 use crate::conditions::table::{Action, Ending, Fate, State, Transfer};
+use crate::transport::Transport;
 
 const DISK_LEN: u64 = 2 << 20;
 
@@ -26,6 +27,7 @@ const SLOW_EXIT_TIME: Duration = Duration::from_secs(12);
 
 pub(crate) struct Subject {
     pub(crate) condition: Condition,
+    pub(crate) transport: Transport,
     pub(crate) guest: Guest,
     pub(crate) resource: String,
     /// Whether twinblk manages the guest at present.
@@ -47,6 +49,7 @@ impl Subject {
         cluster: &Cluster,
         action: Action,
         condition: Condition,
+        transport: Transport,
         priority: usize,
     ) -> Result<Self> {
         // A drain goes by name, and other actions by priority.
@@ -84,7 +87,8 @@ impl Subject {
             for host in HOSTS {
                 // On both, since a new resource with blank replicas is not synced.
                 Manner::Idle.install(&disks[host])?;
-                let mut disks = cluster.run_line(host, &format!("guest xml {resource}"))?;
+                let line = format!("guest xml {resource} --transport {}", transport.name());
+                let mut disks = cluster.run_line(host, &line)?;
                 if action == Action::Protect {
                     disks += &file_disk("vdb");
                 }
@@ -96,6 +100,12 @@ impl Subject {
         }
         Ok(Self {
             condition,
+            // `protect` gives a plain guest the default.
+            transport: if is_managed {
+                transport
+            } else {
+                Transport::Nbd
+            },
             guest,
             resource,
             is_managed,
@@ -269,6 +279,15 @@ impl Subject {
         })
     }
 
+    /// All its volumes must use its transport, in its process and in its definition.
+    pub(crate) fn check_transport(&self, cluster: &Cluster, host: usize) -> Result<()> {
+        let name = &self.guest.name;
+        let both = format!("dumpxml {name}; dumpxml --inactive {name}");
+        let used = Transport::used_in(&cluster.try_libvirt(host)?.run(&[&both])?);
+        let wanted = Vec::from_iter(self.is_managed.then_some(self.transport));
+        ensure(used == wanted, format!("its disks use {used:?}"))
+    }
+
     /// Moves the guest live to `host` from the other one.
     pub(crate) fn migrate_to(&self, cluster: &Cluster, host: usize) -> Result<()> {
         let definition = fs::read_to_string(target_definition(cluster, &self.guest.name))?;
@@ -279,8 +298,7 @@ impl Subject {
 
     /// Writes the definition for a migration to `host`, given that of the other one.
     fn aim_migration(&self, cluster: &Cluster, definition: &str, host: usize) -> Result<()> {
-        let [from, to] =
-            [A + B - host, host].map(|host| cluster.export_socket(host, &self.resource));
+        let [from, to] = [A + B - host, host].map(|host| cluster.run_dir(host));
         let definition = definition.replace(&*from.to_string_lossy(), &to.to_string_lossy());
         Ok(fs::write(
             target_definition(cluster, &self.guest.name),

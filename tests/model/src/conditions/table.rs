@@ -6,6 +6,8 @@
 use testkit::cluster::{A, B};
 use testkit::guest::Condition;
 
+use crate::transport::Transport;
+
 /// How a guest gets to the other host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Transfer {
@@ -158,8 +160,15 @@ impl Fate {
 }
 
 /// The exit code of the action's command.
-pub(crate) fn exit_code(action: Action, condition: Condition) -> i32 {
+pub(crate) fn exit_code(action: Action, condition: Condition, transport: Transport) -> i32 {
     match (action, condition) {
+        (_, Condition::Exiting | Condition::Off) => 0,
+        // QEMU makes these copies of a guest that is on, and does not see the data of a vhost-user disk.
+        (Action::Backup(Source::Qemu) | Action::Release, _)
+            if transport == Transport::VhostUser =>
+        {
+            4
+        }
         // Only `--force` kills it.
         (Action::Stop | Action::Restart, Condition::Deaf) => 4,
         _ => 0,

@@ -21,6 +21,7 @@ use crate::conditions::actions;
 use crate::conditions::plan::Row;
 use crate::conditions::subject::{SHUTDOWN_TIME, Subject, status};
 use crate::conditions::table::{self, Action, Ending, Source, Transfer};
+use crate::transport::Transport;
 
 const ATTEND_INTERVAL: Duration = Duration::from_millis(200);
 /// A command gets this for each of its guests, in addition to [`TIMEOUT`].
@@ -60,14 +61,14 @@ impl Verdict {
     }
 }
 
-pub(crate) type Verdicts = BTreeMap<Condition, Verdict>;
+pub(crate) type Verdicts = BTreeMap<(Condition, Transport), Verdict>;
 
 /// Returns a verdict for each condition of the row. After a failure, the logs are in a directory in `reports`.
 pub(crate) fn run(row: &Row, programs: &Path, reports: Option<&Path>) -> Verdicts {
     let all_fail = |error: &dyn fmt::Display| {
         let mut verdict = Verdict::default();
         verdict.faults.push(format!("not run: {error}"));
-        Verdicts::from_iter(row.conditions.iter().copied().zip(repeat(verdict)))
+        Verdicts::from_iter(row.cells.iter().copied().zip(repeat(verdict)))
     };
     let has_snapshots = row.action != Action::Backup(Source::Qemu);
     // No lease may end because the machine is busy.
@@ -109,7 +110,7 @@ fn play_row(cluster: &mut Cluster, row: &Row) -> Result<Verdicts> {
     let mut verdicts = Verdicts::new();
     for (subject, mut verdict) in cells {
         judge(cluster, row.action, &subject, &mut verdict);
-        verdicts.insert(subject.condition, verdict);
+        verdicts.insert((subject.condition, subject.transport), verdict);
     }
     cluster.check().map(|()| verdicts)
 }
@@ -119,14 +120,16 @@ fn set_up(cluster: &mut Cluster, row: &Row) -> Result<Vec<Subject>> {
     cluster.make_keys()?;
     cluster.install_libvirts()?;
     let mut cells = Vec::new();
-    for (index, &condition) in row.conditions.iter().enumerate() {
+    for (index, &(condition, transport)) in row.cells.iter().enumerate() {
         // An exit lasts only seconds, so a host-wide action comes to that guest first.
         let priority = if condition == Condition::Exiting {
             0
         } else {
             index + 1
         };
-        cells.push(Subject::define(cluster, row.action, condition, priority)?);
+        cells.push(Subject::define(
+            cluster, row.action, condition, transport, priority,
+        )?);
     }
     cluster.start_nodes()?;
     if cells.iter().any(|cell| cell.is_managed) {
@@ -136,7 +139,11 @@ fn set_up(cluster: &mut Cluster, row: &Row) -> Result<Vec<Subject>> {
     }
     let await_ready = || cells.iter().try_for_each(|cell| cell.await_ready(cluster));
     await_ready()?;
-    if row.conditions.contains(&Condition::Disconnected) {
+    if row
+        .cells
+        .iter()
+        .any(|cell| cell.0 == Condition::Disconnected)
+    {
         cluster.run_line(A, "reexec")?;
         await_ready()?;
     }
@@ -210,7 +217,7 @@ fn run_command(cluster: &Cluster, action: Action, line: &str, round: &mut [Cell]
     cluster.note(format!("{output}exit code: {code:?}"));
     let is_alone = round.len() == 1;
     for (subject, verdict) in round {
-        let wanted = table::exit_code(action, subject.condition);
+        let wanted = table::exit_code(action, subject.condition, subject.transport);
         verdict.output.clone_from(&output);
         let otherwise = format!("`{line}` has the exit code {code:?} after {took:?}, not {wanted}");
         verdict.require(code == Some(wanted), otherwise);
@@ -287,7 +294,10 @@ fn judge(cluster: &Cluster, action: Action, subject: &Subject, verdict: &mut Ver
         }
     }
     if verdict.has_passed() {
-        verdict.note(actions::check_product(cluster, action, subject, fate));
+        if table::exit_code(action, subject.condition, subject.transport) == 0 {
+            verdict.note(actions::check_product(cluster, action, subject, fate));
+        }
+        verdict.note(subject.check_transport(cluster, fate.host));
         verdict.note(subject.check_alive(cluster, fate));
     }
 }

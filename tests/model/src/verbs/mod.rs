@@ -30,6 +30,7 @@ use clap::builder::RangedU64ValueParser;
 use testkit::clock::{fresh_seed, now};
 use testkit::cluster::HOSTS;
 
+use crate::transport::Transport;
 use model::{KINDS, Kind};
 use schedule::{Deck, Scenario};
 use session::Session;
@@ -44,7 +45,7 @@ pub struct Options {
     /// From 2,000 on, every pair of verbs must have overlapped
     #[arg(long, default_value_t = 2000, value_parser = positive())]
     rounds: usize,
-    /// Determines verbs and faults, but not their timing [default: a new one]
+    /// Determines verbs, faults and transports, but not their timing [default: a new one]
     #[arg(long)]
     seed: Option<u64>,
     /// Clusters that run at once; six keep two cores busy
@@ -67,7 +68,10 @@ pub struct Options {
         conflicts_with = "with"
     )]
     scenarios: Vec<Scenario>,
-    /// Leave out the guest, `start` and `stop`; needs no libvirt
+    /// The transport of all guests
+    #[arg(long, conflicts_with = "no_guest")]
+    transport: Option<Transport>,
+    /// Leave out the guest, `start`, `stop` and `virsh`; needs no libvirt
     #[arg(long)]
     no_guest: bool,
     /// Continue with the other clusters after a failure
@@ -91,7 +95,7 @@ impl Options {
         Deck::new(&self.with, !self.no_guest).only(&self.scenarios)
     }
 
-    /// The options that make the deck.
+    /// The options that determine the rounds.
     fn deck_words(&self) -> String {
         let with = self.with.iter().map(|it| format!(" --with {it:?}"));
         let scenarios = self
@@ -99,7 +103,11 @@ impl Options {
             .iter()
             .filter_map(Scenario::to_possible_value);
         let scenarios = scenarios.map(|it| format!(" --scenarios {}", it.get_name()));
-        String::from_iter(with.chain(scenarios)) + if self.no_guest { " --no-guest" } else { "" }
+        let transport = self
+            .transport
+            .map(|it| format!(" --transport {}", it.name()));
+        String::from_iter(with.chain(scenarios).chain(transport))
+            + if self.no_guest { " --no-guest" } else { "" }
     }
 }
 
@@ -114,8 +122,8 @@ fn positive() -> RangedU64ValueParser<usize> {
 
 /// Runs the test, prints its progress and failures, and returns whether it has passed.
 pub fn run(options: &Options) -> bool {
-    if options.deck().len() == 0 {
-        println!("these verbs need the guest");
+    if options.deck().lacks_guest() {
+        println!("these verbs or scenarios need the guest");
         return false;
     }
     let (seed, begun) = (options.seed.unwrap_or_else(fresh_seed), now());
@@ -172,7 +180,7 @@ fn run_cluster(
         Ok(cluster) => cluster,
         Err(error) => return Some(format!("cannot start a cluster: {error}")),
     };
-    let mut session = Session::new(&mut cluster, tally);
+    let mut session = Session::new(&mut cluster, tally, options.transport);
     let mut last = first;
     let mut wanted = rounds.take_while(|_| !stop.load(Ordering::Relaxed));
     let result = wanted.try_for_each(|round| {

@@ -5,7 +5,7 @@ use std::ops::Range;
 use clap::ValueEnum;
 use testkit::Random;
 
-use crate::verbs::model::{Action, KINDS, Kind, Verb, World};
+use crate::verbs::model::{Action, KINDS, Kind, Power, Verb, World};
 
 /// One round in this many is a scenario that random pairs would seldom produce.
 const SCENARIO_EVERY: usize = 5;
@@ -28,6 +28,30 @@ pub(crate) enum Round {
     ReusedName,
     /// The verb runs while the state directory of one host is full.
     FullState(Kind),
+    /// `stop --force` begins while this verb runs.
+    ForcedStop(Kind),
+    /// Something happens to the guest, which must then still move and fail over.
+    Lifecycle(Change),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Change {
+    Power(Power, Role),
+    Edit(Role),
+    Undefine(Role),
+    Rename(Role),
+    Transport,
+    /// From a backup, into its resource.
+    Restore,
+    /// It then returns from a backup.
+    Delete,
+}
+
+/// The host on which `virsh` is typed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Primary,
+    Secondary,
 }
 
 /// The kinds of round other than a pair of verbs.
@@ -41,6 +65,26 @@ pub(crate) enum Scenario {
     Unstartable,
     ReusedName,
     FullState,
+    ForcedStop,
+    Virsh,
+    Rename,
+    Transport,
+    RestoreGuest,
+    DeleteGuest,
+}
+
+impl Scenario {
+    fn needs_guest(self) -> bool {
+        matches!(
+            self,
+            Self::ForcedStop
+                | Self::Virsh
+                | Self::Rename
+                | Self::Transport
+                | Self::RestoreGuest
+                | Self::DeleteGuest
+        )
+    }
 }
 
 impl Round {
@@ -55,6 +99,14 @@ impl Round {
             Self::Unstartable => Scenario::Unstartable,
             Self::ReusedName => Scenario::ReusedName,
             Self::FullState(_) => Scenario::FullState,
+            Self::ForcedStop(_) => Scenario::ForcedStop,
+            Self::Lifecycle(Change::Power(..) | Change::Edit(_) | Change::Undefine(_)) => {
+                Scenario::Virsh
+            }
+            Self::Lifecycle(Change::Rename(_)) => Scenario::Rename,
+            Self::Lifecycle(Change::Transport) => Scenario::Transport,
+            Self::Lifecycle(Change::Restore) => Scenario::RestoreGuest,
+            Self::Lifecycle(Change::Delete) => Scenario::DeleteGuest,
         })
     }
 }
@@ -118,13 +170,14 @@ pub(crate) struct Deck {
 }
 
 impl Deck {
-    /// If verbs are `wanted`, each round has one of them.
+    /// If verbs are `wanted`, each round has one of them, and `virsh` takes part only if it is among them.
     pub(crate) fn new(wanted: &[Kind], has_guest: bool) -> Self {
         let kinds = || {
             KINDS
                 .iter()
                 .copied()
                 .filter(|it| has_guest || !it.needs_guest())
+                .filter(|it| *it != Kind::Virsh || wanted.is_empty() || wanted.contains(it))
         };
         let all = kinds().flat_map(|first| kinds().map(move |second| [first, second]));
         let is_wanted =
@@ -143,8 +196,13 @@ impl Deck {
         Self { only, ..self }
     }
 
-    pub(crate) fn len(&self) -> usize {
+    fn len(&self) -> usize {
         self.pairs.len()
+    }
+
+    /// Whether its verbs or scenarios need the guest that it leaves out.
+    pub(crate) fn lacks_guest(&self) -> bool {
+        self.pairs.is_empty() || !self.has_guest && self.only.iter().any(|it| it.needs_guest())
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -184,12 +242,12 @@ impl Dice {
     }
 
     /// A new number for a stamp or a name. Its thousands are the round.
-    fn unique(&mut self) -> u64 {
+    pub(crate) fn unique(&mut self) -> u64 {
         self.serial += 1;
         self.serial
     }
 
-    fn moment(&mut self) -> Moment {
+    pub(crate) fn moment(&mut self) -> Moment {
         Moment::Percent(self.random.below(110).saturating_sub(15))
     }
 
@@ -241,7 +299,7 @@ impl Dice {
             Round::Race(kinds, _) if kinds.contains(&Kind::Move) => !self.one_in(4),
             Round::Race(kinds, _) => kinds.len() > 1 && self.one_in(2),
             Round::FullState(kind) => kind.needs_guest() || kind.holds() || *kind == Kind::Move,
-            _ => false,
+            _ => round.scenario().is_some_and(Scenario::needs_guest),
         }
     }
 
@@ -284,7 +342,15 @@ impl Dice {
             Round::Unstartable,
             Round::ReusedName,
             Round::FullState(fourth),
+            Round::Alone(Kind::SnapshotCreate),
+            Round::Alone(Kind::Rollback),
         ];
+        if deck.has_guest {
+            // Spread out, so that a cluster's later rounds meet what they leave.
+            for (index, round) in guest_scenarios().enumerate() {
+                all.insert(2 * index + 1, round);
+            }
+        }
         let is_wanted = |it: Scenario| deck.only.is_empty() || deck.only.contains(&it);
         all.retain(|it| it.scenario().is_some_and(is_wanted));
         all[number % all.len()].clone()
@@ -375,6 +441,7 @@ impl Dice {
             Kind::Stop => Verb::Stop {
                 force: self.one_in(6),
             },
+            Kind::Virsh => Verb::Virsh(self.pick([Power::Start, Power::Destroy])?),
             Kind::Drain => Verb::Drain {
                 node: self.below(2),
             },
@@ -387,6 +454,31 @@ impl Dice {
     }
 }
 
+fn guest_scenarios() -> impl Iterator<Item = Round> {
+    let changes = [Role::Primary, Role::Secondary].map(|role| {
+        [
+            Change::Rename(role),
+            Change::Power(Power::Start, role),
+            Change::Delete,
+            Change::Edit(role),
+            Change::Transport,
+            Change::Undefine(role),
+        ]
+    });
+    let further = [
+        Change::Power(Power::Destroy, Role::Primary),
+        Change::Rename(Role::Primary),
+        Change::Restore,
+    ];
+    let stops = [Kind::Start, Kind::Stop, Kind::Move, Kind::Backup].map(Round::ForcedStop);
+    changes
+        .into_iter()
+        .flatten()
+        .chain(further)
+        .map(Round::Lifecycle)
+        .chain(stops)
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -397,10 +489,13 @@ mod tests {
     #[test]
     fn a_short_run_has_every_scenario_and_a_deck_of_one_has_no_other() {
         let scenarios = |deck: Deck| {
-            let rounds = (0..100).map(|it| Dice::new(7, it).round(&deck, 7, it));
+            let rounds = (0..200).map(|it| Dice::new(7, it).round(&deck, 7, it));
             Vec::from_iter(BTreeSet::from_iter(rounds.filter_map(|it| it.scenario())))
         };
-        assert_eq!(scenarios(Deck::new(&[], false)), Scenario::value_variants());
+        let mut all = Scenario::value_variants().to_vec();
+        assert_eq!(scenarios(Deck::new(&[], true)), all);
+        all.retain(|it| !it.needs_guest());
+        assert_eq!(scenarios(Deck::new(&[], false)), all);
         for &one in Scenario::value_variants() {
             assert_eq!(scenarios(Deck::new(&[], true).only(&[one])), [one]);
         }

@@ -6,6 +6,7 @@ use std::fmt;
 use clap::ValueEnum;
 use testkit::guest::Condition;
 
+use crate::transport::Transport;
 use crate::verbs::model::{KINDS, Kind};
 use crate::verbs::schedule::{Fault, Scenario};
 
@@ -24,6 +25,8 @@ pub(crate) enum Event {
     Overlap(Kind, Kind),
     Fault(Fault),
     Scenario(Scenario),
+    /// A round has begun with its guest on this transport.
+    Transport(Transport),
     AdviceFollowed,
     /// A host that was away became Primary of a half-written resource, and refused clients.
     LockLearned,
@@ -109,7 +112,10 @@ impl fmt::Display for Tally {
             }
             writeln!(f)?;
         }
-        for event in incidents().chain([Event::LeaseLost]) {
+        for event in incidents()
+            .chain([Event::LeaseLost])
+            .chain(Transport::ALL.map(Event::Transport))
+        {
             writeln!(f, "{event:?}: {}", self.count(event))?;
         }
         let met = meetings().filter(|&it| self.count(it) > 0).count();

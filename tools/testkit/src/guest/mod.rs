@@ -80,6 +80,14 @@ impl Condition {
     }
 }
 
+/// The UUID of the [`Guest`] that was defined with this name. It outlasts a rename.
+pub fn uuid_of(name: &str) -> String {
+    let hex = blake3::hash(name.as_bytes()).to_hex();
+    [0..8, 8..12, 12..16, 16..20, 20..32]
+        .map(|part| &hex[part])
+        .join("-")
+}
+
 /// A domain whose first disk has a boot sector from [`Manner::install`].
 #[derive(Clone, Debug)]
 pub struct Guest {
@@ -101,14 +109,18 @@ impl Guest {
         })
     }
 
-    /// Its definition, whose UUID follows from its name. `devices` begins with a virtio disk `vda`, such as that of
+    /// Its definition, with shared memory if vhost-user needs that. `devices` begins with a virtio disk `vda`, such as that of
     /// `twinadm guest xml`; the faulty disk is `vdz`.
     pub fn definition(&self, devices: &str) -> String {
         let (name, faulty) = (&self.name, self.faulty_disk.display());
-        let uuid = &blake3::hash(name.as_bytes()).to_hex()[..32];
+        let uuid = uuid_of(name);
+        let memory = match devices.contains("vhostuser") {
+            true => "<memoryBacking><source type='memfd'/><access mode='shared'/></memoryBacking>",
+            false => "",
+        };
         format!(
             "<domain type='qemu'><name>{name}</name><uuid>{uuid}</uuid><memory unit='MiB'>16</memory>\
-             <vcpu>1</vcpu><iothreads>1</iothreads><os><type arch='x86_64' machine='pc'>hvm</type></os>\
+             {memory}<vcpu>1</vcpu><iothreads>1</iothreads><os><type arch='x86_64' machine='pc'>hvm</type></os>\
              <features><acpi/></features><on_crash>preserve</on_crash><pm><suspend-to-mem enabled='yes'/></pm>\
              <devices>{devices}\
              <disk type='file' device='disk'><driver name='qemu' type='qcow2' rerror_policy='stop'/>\

@@ -39,7 +39,8 @@ pub fn runs_twice(
 pub struct Watcher(Arc<AtomicBool>);
 
 impl Watcher {
-    pub fn start(cluster: &Cluster, domain: &'static str) -> Self {
+    /// `names` are all that the guest may have. After a rename, the two hosts can know it by different ones.
+    pub fn start(cluster: &Cluster, uuid: String, names: &'static [&'static str]) -> Self {
         let (watcher, dirs) = (
             Self(Arc::default()),
             HOSTS.map(|host| cluster.libvirt_dir(host)),
@@ -47,8 +48,10 @@ impl Watcher {
         let shared = Arc::downgrade(&watcher.0);
         thread::spawn(move || {
             while let Some(has_run_twice) = shared.upgrade() {
-                let processes = dirs.each_ref().map(|dir| process_in(dir, domain));
-                let is_twice = runs_twice(&dirs, domain, processes, |_| true);
+                let processes = dirs
+                    .each_ref()
+                    .map(|dir| names.iter().find_map(|name| process_in(dir, name)));
+                let is_twice = runs_twice(&dirs, &uuid, processes, |_| true);
                 has_run_twice.fetch_or(is_twice, Ordering::Relaxed);
                 pause(WATCH_INTERVAL);
             }

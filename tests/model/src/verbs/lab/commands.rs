@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use testkit::clock::{now, pause};
-use testkit::cluster::{Cluster, NAMES};
+use testkit::cluster::{Cluster, DOMAIN, NAMES};
 use testkit::error::{Result, ensure, unexpected};
+use testkit::guest::uuid_of;
 use testkit::nbd::{Nbd, NbdError};
 use testkit::process::{Background, kill_tree, signal};
 use testkit::wait::wait_until;
 
 use super::{Status, TIMEOUT, backups, files};
-use crate::verbs::model::{Action, BLOCK_LEN, Stamp, Verb, block_bytes};
+use crate::verbs::model::{Action, BLOCK_LEN, Power, Stamp, Verb, block_bytes};
 
 /// The pauses before the attempts of a command that must succeed. On a busy machine, a lease can expire at any time.
 pub(crate) const RETRY_PAUSES_MS: [u64; 6] = [0, 200, 1000, 3000, 6000, 12_000];
@@ -117,10 +118,14 @@ pub(crate) fn end(cluster: &Cluster, mut running: Running) -> Result<(bool, Stri
     Ok((succeeded, output))
 }
 
+/// Starts twinadm with these words.
+pub(crate) fn begin_line(cluster: &Cluster, host: usize, line: &str) -> Result<Running> {
+    spawn(cluster, host, line, twinadm(cluster, host, line), true)
+}
+
 /// Runs twinadm with these words.
 pub(crate) fn attempt(cluster: &Cluster, host: usize, line: &str) -> Result<bool> {
-    let running = spawn(cluster, host, line, twinadm(cluster, host, line), true)?;
-    Ok(end(cluster, running)?.0)
+    Ok(end(cluster, begin_line(cluster, host, line)?)?.0)
 }
 
 /// Repeats `attempt` until it succeeds.
@@ -175,6 +180,20 @@ pub(crate) fn begin(cluster: &Cluster, action: &Action) -> Result<Running> {
         Verb::Write { volume, blocks } => {
             return Ok(begin_write(cluster, action, *volume, blocks.clone()));
         }
+        Verb::Virsh(power) => {
+            let verb = match power {
+                Power::Start => "start",
+                Power::Destroy => "destroy",
+            };
+            let mut virsh = Command::new("virsh");
+            virsh.args([
+                "--connect",
+                &cluster.try_libvirt(*host)?.uri(),
+                verb,
+                &uuid_of(DOMAIN),
+            ]);
+            return spawn(cluster, *host, &format!("virsh {verb}"), virsh, true);
+        }
         Verb::Resize { volume, blocks } => {
             format!("resize {resource}/{volume} {} --extend", size(blocks))
         }
@@ -227,7 +246,7 @@ pub(crate) fn begin(cluster: &Cluster, action: &Action) -> Result<Running> {
         // It would wait much longer for a host that is down.
         Verb::NodeReplace { node } => format!("node replace {} --timeout 40s", NAMES[*node]),
     };
-    spawn(cluster, *host, &line, twinadm(cluster, *host, &line), true)
+    begin_line(cluster, *host, &line)
 }
 
 fn begin_write(

@@ -187,6 +187,14 @@ pub(crate) fn delete_unused_disks(cluster: &Cluster, world: &World) -> Result<()
     Ok(())
 }
 
+/// The disks, metadata and snapshots of a resource in a host's pool.
+pub(crate) fn in_pool(cluster: &Cluster, host: usize, name: &str) -> Result<Vec<String>> {
+    let all = entries(&cluster.pool(host))?.into_keys();
+    Ok(all
+        .filter(|file| file.starts_with(&format!("{name}.")))
+        .collect())
+}
+
 /// Deletes the images of a resource that no host knows.
 pub(crate) fn delete_disks_of(cluster: &Cluster, name: &str) -> Result<()> {
     for host in HOSTS {

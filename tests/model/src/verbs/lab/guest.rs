@@ -1,18 +1,18 @@
 //! The real guest: defines it, puts it into a condition, and observes it.
 
-use std::fs;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use testkit::clock::pause;
-use testkit::cluster::{A, Cluster, DOMAIN, HOSTS, NAMES};
+use testkit::cluster::{A, Cluster, DOMAIN, HOSTS};
 use testkit::error::{Result, ensure, unexpected};
-use testkit::guest::{Condition, Guest, Key, Manner};
+use testkit::guest::{Condition, Guest, Key, Manner, uuid_of};
 use testkit::libvirt::{Libvirt, Watcher};
 use testkit::wait::wait_until;
 
-use super::{Status, commands, files};
-use crate::verbs::model::{Activity, SeenGuest};
+use super::{Status, commands, domains, files};
+use crate::transport::Transport;
+use crate::verbs::model::{Activity, Definition, SeenGuest};
 
 /// A deaf guest takes all of this time. Any other one must manage with it, also on a busy machine.
 const ON_DEMOTE: &str = "shutdown:20s,destroy";
@@ -45,7 +45,7 @@ pub(crate) struct RealGuest {
 impl RealGuest {
     pub(crate) fn new(cluster: &Cluster) -> Result<Self> {
         Ok(Self {
-            watcher: Watcher::start(cluster, DOMAIN),
+            watcher: Watcher::start(cluster, uuid_of(DOMAIN), domains::GUEST_NAMES),
             guest: Guest::new(DOMAIN, &cluster.disk(A), &cluster.dir)?,
             answered: None,
             remedy: None,
@@ -70,7 +70,7 @@ impl RealGuest {
         if condition == Condition::ShuttingDown {
             // This one finishes by itself, on whichever host it is by then.
             guest.tell(libvirt, Key::Manner(Manner::Slow))?;
-            libvirt.run(&["shutdown", DOMAIN])?;
+            libvirt.run(&["shutdown", &guest.name])?;
             guest.wait_record("begins to shut down", |it| it.is_shutting_down)?;
             return Ok(());
         }
@@ -90,7 +90,10 @@ impl RealGuest {
 
     /// What it does under `libvirt`. To count as running, it has to write to its disk when it is told to.
     fn activity(&mut self, libvirt: &Libvirt) -> Result<Activity> {
-        let (process, state) = (libvirt.process(DOMAIN), self.guest.state(libvirt)?);
+        let (process, state) = (
+            libvirt.process(&self.guest.name),
+            self.guest.state(libvirt)?,
+        );
         let unsettled = |what: &str| Err(unexpected(format!("the guest {what}")));
         match state.split_once(' ').unwrap_or_default() {
             ("running", _) => {}
@@ -129,7 +132,7 @@ impl RealGuest {
             format!("the guest is {state}: {}", shown["why"]),
         )?;
         self.guest.disk = files::disk(cluster, primary, name, 0);
-        let (host, activity) = match cluster.guest_hosts(DOMAIN)[..] {
+        let (host, activity) = match domains::process_hosts(cluster)[..] {
             [] => (None, Activity::Off),
             [host] => (Some(host), self.activity(cluster.try_libvirt(host)?)?),
             _ => return Err(unexpected("the guest has two processes")),
@@ -146,26 +149,53 @@ impl RealGuest {
         })
     }
 
-    /// Makes it the managed guest of a resource that has its boot sector, and starts it.
-    pub(crate) fn protect(&self, cluster: &Cluster, name: &str) -> Result<()> {
-        for host in HOSTS {
-            let libvirt = cluster.try_libvirt(host)?;
-            self.guest
-                .define(libvirt, &cluster.run(host, &["guest", "xml", name])?)?;
-            let definition = libvirt.run(&["dumpxml", "--migratable", DOMAIN])?;
-            fs::write(cluster.dir.join(format!("{}.xml", NAMES[host])), definition)?;
-        }
-        // The model writes to blocks that the guest does not use, also while that runs.
-        commands::insist(cluster, A, &format!("set {name}.shareable=true --restart"))?;
-        let keys = [
-            ("domain", DOMAIN),
-            ("on-demote", ON_DEMOTE),
-            ("replicate-state", "true"),
-        ];
-        let keys = keys.map(|(key, value)| format!("{name}.guest.{key}={value}"));
-        commands::insist(cluster, A, &format!("set {}", keys.join(" ")))?;
-        commands::insist(cluster, A, &format!("start {name}"))
+    /// Its name from now on.
+    pub(crate) fn set_name(&mut self, name: &str) {
+        name.clone_into(&mut self.guest.name);
     }
+
+    /// Defines it on both hosts, under its first name, with the volumes of a resource.
+    pub(crate) fn define(
+        &mut self,
+        cluster: &Cluster,
+        name: &str,
+        transport: Transport,
+    ) -> Result<Definition> {
+        self.set_name(DOMAIN);
+        for host in HOSTS {
+            // `remove` leaves the definitions.
+            for old in domains::stored(cluster, host)
+                .iter()
+                .filter(|it| it.name != DOMAIN)
+            {
+                domains::virsh(cluster, host, &format!("undefine {}", old.name))?;
+            }
+            let line = format!("guest xml {name} --transport {}", transport.name());
+            self.guest
+                .define(cluster.try_libvirt(host)?, &cluster.run_line(host, &line)?)?;
+        }
+        domains::save_for_migration(cluster)?;
+        Ok(Definition {
+            name: DOMAIN.to_owned(),
+            uuid: uuid_of(DOMAIN),
+            title: String::new(),
+            transports: vec![transport],
+        })
+    }
+}
+
+/// Makes `domain` the managed guest of a resource that has its boot sector, and starts it.
+pub(crate) fn manage(cluster: &Cluster, name: &str, domain: &str) -> Result<()> {
+    // The model writes to blocks that the guest does not use, also while that runs.
+    commands::insist(cluster, A, &format!("set {name}.shareable=true --restart"))?;
+    let keys = [
+        ("domain", domain),
+        ("on-demote", ON_DEMOTE),
+        ("replicate-state", "true"),
+    ];
+    let keys = keys.map(|(key, value)| format!("{name}.guest.{key}={value}"));
+    commands::insist(cluster, A, &format!("set {}", keys.join(" ")))?;
+    commands::insist(cluster, A, &format!("start {name}"))
 }
 
 pub(crate) fn set_migration(cluster: &Cluster, name: &str, migrates: bool) -> Result<()> {

@@ -4,12 +4,12 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::time::Duration;
 
-use testkit::cluster::{Cluster, DOMAIN, NAMES};
+use testkit::cluster::{Cluster, NAMES};
 use testkit::error::Result;
 use testkit::scratch::entries;
 use testkit::wait::holds_within;
 
-use super::{Status, commands, files, peer, system};
+use super::{Status, commands, domains, files, peer, system};
 
 /// A host that does not serve alone by then is taken to lack a current replica.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(8);
@@ -68,8 +68,9 @@ pub(crate) fn swap_machine(cluster: &mut Cluster, host: usize, keeps_disks: bool
     for name in files::configured(cluster, host)? {
         fs::remove_file(cluster.definition(host, &name))?;
     }
-    let definition = format!("libvirt-{host}/etc/libvirt/qemu/{DOMAIN}.xml");
-    drop(fs::remove_file(cluster.dir.join(definition)));
+    for name in domains::GUEST_NAMES {
+        drop(fs::remove_file(domains::file(cluster, host, name)));
+    }
     cluster.boot(host)
 }
 

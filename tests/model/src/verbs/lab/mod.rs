@@ -2,6 +2,7 @@
 
 pub(crate) mod backups;
 pub(crate) mod commands;
+pub(crate) mod domains;
 pub(crate) mod files;
 pub(crate) mod guest;
 pub(crate) mod hosts;
@@ -46,6 +47,7 @@ pub(crate) fn start(programs: &Path, has_guest: bool) -> Result<Cluster> {
     }
     if has_guest {
         cluster.install_libvirts()?;
+        domains::provide_virsh(&cluster)?;
     }
     cluster.start_nodes()?;
     eventually(TIMEOUT, || Status::of(&cluster).check_health())?;

@@ -154,6 +154,26 @@ impl Status {
         all
     }
 
+    /// The commands that are said to repair a guest's definition, with their hosts.
+    pub(crate) fn definition_advice(&self) -> Vec<(usize, String)> {
+        let mut all = Vec::new();
+        for host in HOSTS {
+            let lists = ["node_problems", "self_check"].map(|key| &self.0[host]["cluster"][key]);
+            for problem in lists
+                .into_iter()
+                .flat_map(items)
+                .filter(|it| it["id"] == "W0322")
+            {
+                let text = problem["next"][0].as_str().unwrap_or_default();
+                let commands = ["virsh ", "twinadm "]
+                    .into_iter()
+                    .flat_map(|start| steps(text, host, start));
+                all.extend(commands.map(|step| (step.node, step.command.to_owned())));
+            }
+        }
+        all
+    }
+
     pub(crate) fn is_connected(&self) -> bool {
         self.0.iter().all(|it| it["cluster"]["voters_seen"] == 3)
     }

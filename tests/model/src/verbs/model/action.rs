@@ -39,6 +39,14 @@ pub(crate) enum Verb {
     ClusterStop,
     /// The machine has been swapped, and runs an empty daemon.
     NodeReplace { node: usize },
+    /// Starts or kills the guest without twinblk.
+    Virsh(Power),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Power {
+    Start,
+    Destroy,
 }
 
 /// Defines [`Kind`] with a variant for each one of [`Verb`]. A verb that is missing here does not compile.
@@ -58,7 +66,7 @@ macro_rules! kinds {
 }
 
 kinds!(Write Resize VolumeAdd VolumeDel SnapshotCreate SnapshotRemove Rollback Clone Backup Prune Restore Apply Move
-    Create Remove ReplaceDisk Set Start Stop Drain ClusterStop NodeReplace);
+    Create Remove ReplaceDisk Set Start Stop Drain ClusterStop NodeReplace Virsh);
 
 impl Kind {
     pub(crate) fn needs_primary(self) -> bool {
@@ -73,7 +81,7 @@ impl Kind {
     }
 
     pub(crate) fn needs_guest(self) -> bool {
-        matches!(self, Self::Start | Self::Stop)
+        matches!(self, Self::Start | Self::Stop | Self::Virsh)
     }
 
     /// Whether it leaves [`super::Holds`].
@@ -95,6 +103,15 @@ impl Action {
             host,
             resource: resource.to_owned(),
             verb,
+        }
+    }
+
+    /// The host whose replica needs a full resync because of this.
+    pub(crate) fn emptied_host(&self) -> Option<usize> {
+        match self.verb {
+            Verb::ReplaceDisk => Some(self.host),
+            Verb::NodeReplace { node } => Some(node),
+            _ => None,
         }
     }
 

@@ -7,6 +7,16 @@ use testkit::error::Result;
 use testkit::guest::Record;
 
 use super::compare::{difference, same};
+use crate::transport::Transport;
+
+/// The parts of the guest's definition that rounds change. Both hosts must come to have the Primary's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Definition {
+    pub(crate) name: String,
+    pub(crate) uuid: String,
+    pub(crate) title: String,
+    pub(crate) transports: Vec<Transport>,
+}
 
 /// What the guest does, as far as a user can tell. So a guest whose disk is disconnected just runs, and one that is
 /// slow to exit is off.

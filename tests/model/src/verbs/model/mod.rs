@@ -10,11 +10,11 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-pub(crate) use action::{Action, KINDS, Kind, Outcome, Verb};
+pub(crate) use action::{Action, KINDS, Kind, Outcome, Power, Verb};
 pub(crate) use compare::{
     Images, Observation, SeenBackups, SeenFile, SeenResource, check_served, difference, same,
 };
-pub(crate) use guest::{Activity, Guest, SeenGuest};
+pub(crate) use guest::{Activity, Definition, Guest, SeenGuest};
 pub(crate) use image::{BLOCK_LEN, GUEST, Image, Stamp, block_bytes};
 pub(crate) use placement::{Holds, Placement, SeenPlacement, Upset, placements_after};
 
@@ -191,7 +191,7 @@ impl World {
             Verb::Move { .. } | Verb::ReplaceDisk | Verb::Start | Verb::Stop { .. } => {
                 resource.map(drop)?
             }
-            Verb::Drain { .. } | Verb::ClusterStop | Verb::NodeReplace { .. } => {}
+            Verb::Virsh(_) | Verb::Drain { .. } | Verb::ClusterStop | Verb::NodeReplace { .. } => {}
             // `create` can be repeated: it succeeds, and changes nothing, if the resource is as it would make it.
             Verb::Create { blocks } => match resource {
                 Some(it) => {
@@ -239,12 +239,29 @@ impl World {
             Verb::Move { .. }
             | Verb::ReplaceDisk
             | Verb::Start
+            | Verb::Virsh(_)
             | Verb::Stop { .. }
             | Verb::Drain { .. }
             | Verb::ClusterStop
             | Verb::NodeReplace { .. } => true,
             _ => after != *self,
         }
+    }
+
+    /// The same world, if `host` was away during `action` and has missed its snapshot.
+    pub(crate) fn missed_by(&self, host: usize, action: &Action) -> Option<Self> {
+        let Verb::SnapshotCreate { name } = &action.verb else {
+            return None;
+        };
+        let mut world = self.clone();
+        let snapshot = world
+            .resources
+            .get_mut(&action.resource)?
+            .snapshots
+            .get_mut(name)?;
+        let is_whole = snapshot.required == [true; 2];
+        snapshot.required[host] = false;
+        is_whole.then_some(world)
     }
 
     /// A new machine need not know the snapshots of the old one.

@@ -138,3 +138,15 @@ fn a_prune_must_keep_the_last_good_backup() {
     let accepted = [&[1, 2][..], &[2], &[1], &[]].map(|it| world.confirmed(&seen(it)).is_ok());
     assert_eq!(accepted, [true, true, false, false]);
 }
+
+#[test]
+fn one_host_may_miss_a_snapshot_but_not_both() {
+    let action = outcome(Verb::SnapshotCreate { name: "s".into() }, true).action;
+    let world = written()
+        .after(&action, true)
+        .unwrap()
+        .missed_by(1, &action)
+        .unwrap();
+    assert_eq!(world.resources["r"].snapshots["s"].required, [true, false]);
+    assert_eq!(world.missed_by(0, &action), None);
+}

@@ -71,6 +71,22 @@ impl Session<'_> {
         let worlds = successors(&self.worlds, outcomes);
         ensure(!worlds.is_empty(), IMPOSSIBLE)?;
         self.worlds = worlds;
+        let upset = self
+            .tracker
+            .upsets
+            .all(self.cluster)
+            .into_iter()
+            .map(|it| it.0);
+        let emptied = outcomes.iter().filter_map(|it| it.action.emptied_host());
+        for host in upset.chain(emptied) {
+            for outcome in outcomes {
+                let missed = self
+                    .worlds
+                    .iter()
+                    .filter_map(|world| world.missed_by(host, &outcome.action));
+                self.worlds.extend(Vec::from_iter(missed));
+            }
+        }
         self.recent.extend_from_slice(outcomes);
         self.tracker.note(outcomes);
         Ok(())

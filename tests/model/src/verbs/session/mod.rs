@@ -3,6 +3,7 @@
 mod full_state;
 mod guest;
 mod judge;
+mod lifecycle;
 mod race;
 mod tracker;
 mod unstartable;
@@ -12,13 +13,14 @@ use std::fs;
 use std::time::Duration;
 
 use testkit::cluster::{A, Cluster, HOSTS, NAMES};
-use testkit::error::{Result, unexpected};
+use testkit::error::{Result, ensure, unexpected};
 use testkit::wait::holds_within;
 
+use crate::transport::Transport;
 use crate::verbs::lab::commands::retry;
 use crate::verbs::lab::{backups, commands, files, hosts, peer};
 use crate::verbs::model::{Action, Kind, Outcome, Resource, Verb, World, difference, same};
-use crate::verbs::schedule::{Deck, Dice, Disturbance, Round};
+use crate::verbs::schedule::{Deck, Dice, Disturbance, Moment, Round};
 use crate::verbs::tally::{Event, Tally};
 use tracker::Tracker;
 
@@ -43,10 +45,17 @@ pub(crate) struct Session<'a> {
     dice: Dice,
     /// The resource of the current round.
     subject: String,
+    fixed_transport: Option<Transport>,
+    /// For a guest that the current round installs.
+    transport: Transport,
 }
 
 impl<'a> Session<'a> {
-    pub(crate) fn new(cluster: &'a mut Cluster, tally: &'a mut Tally) -> Self {
+    pub(crate) fn new(
+        cluster: &'a mut Cluster,
+        tally: &'a mut Tally,
+        fixed_transport: Option<Transport>,
+    ) -> Self {
         Self {
             cluster,
             tally,
@@ -56,11 +65,16 @@ impl<'a> Session<'a> {
             durations: BTreeMap::new(),
             dice: Dice::new(0, 0),
             subject: String::new(),
+            fixed_transport,
+            transport: Transport::Nbd,
         }
     }
 
     pub(crate) fn play(&mut self, deck: &Deck, seed: u64, number: usize) -> Result<()> {
         self.dice = Dice::new(seed, number);
+        self.transport = self
+            .fixed_transport
+            .unwrap_or(Transport::draw(seed, number));
         let round = self.dice.round(deck, seed, number);
         self.cluster.note(format!("round {number}: {round:?}"));
         let is_about_guest = deck.has_guest && self.dice.is_about_guest(&round);
@@ -68,9 +82,16 @@ impl<'a> Session<'a> {
             self.choose_subject(true)?;
         }
         self.choose_subject(is_about_guest)?;
+        for &transport in self.tracker.definition.iter().flat_map(|it| &it.transports) {
+            self.cluster
+                .note(format!("the guest uses {}", transport.name()));
+            self.tally.note(Event::Transport(transport));
+        }
         let scenario = round.scenario();
-        if !matches!(round, Round::Race(..) | Round::FullState(_))
-            && let Some(condition) = guest::draw_condition(self)?
+        if !matches!(
+            round,
+            Round::Race(..) | Round::FullState(_) | Round::ForcedStop(_) | Round::Lifecycle(_)
+        ) && let Some(condition) = guest::draw_condition(self)?
         {
             guest::enter(self, condition)?;
         }
@@ -79,6 +100,8 @@ impl<'a> Session<'a> {
             Round::DamagedBackup(kind) => self.with_damaged_backup(kind),
             Round::DamagedBlock(kind) => self.with_damaged_block(kind),
             Round::Alone(kind) => self.without_peer(kind),
+            Round::ForcedStop(kind) => self.force_stop_beside(kind),
+            Round::Lifecycle(change) => lifecycle::play(self, change),
             Round::WrongFile => self.apply_wrong_file(),
             Round::Unstartable => unstartable::play(self),
             Round::ReusedName => self.reuse_name(),
@@ -161,7 +184,7 @@ impl<'a> Session<'a> {
         let world = &self.worlds[0];
         let action = self.dice.action(kind, world, &self.subject, next_volume);
         let mut action = action.ok_or_else(|| unexpected(format!("{kind:?} has no object")))?;
-        if kind.needs_primary() {
+        if kind.needs_primary() || kind == Kind::Virsh && self.dice.one_in(2) {
             action.host = self.primary();
         } else if let Verb::Move { to } = &mut action.verb {
             *to = peer(self.primary());
@@ -177,6 +200,13 @@ impl<'a> Session<'a> {
         let mut action = self.draw(kind)?;
         if let Verb::Backup { keep, .. } = &mut action.verb {
             *keep = None;
+        }
+        if let Verb::SnapshotCreate { name } = &action.verb {
+            // After a lost lease only one host gets it, and such a snapshot is removed again.
+            return retry("SnapshotCreate", || {
+                self.insist(&action)?;
+                Ok(self.resource().snapshots.contains_key(name))
+            });
         }
         self.insist(&action)
     }
@@ -267,6 +297,36 @@ impl<'a> Session<'a> {
             }
         }
         Ok(())
+    }
+
+    /// The other verb may fail, but `stop --force` may not.
+    fn force_stop_beside(&mut self, kind: Kind) -> Result<()> {
+        guest::draw_transfer(self)?;
+        let first = self.prepare(kind)?;
+        if kind == Kind::Start {
+            guest::set_running(self, false)?;
+        } else if let Some(condition) = guest::draw_condition(self)? {
+            guest::enter(self, condition)?;
+        }
+        let stop = Action::new(
+            self.dice.below(2),
+            &self.subject,
+            Verb::Stop { force: true },
+        );
+        let how = Disturbance {
+            moment: self.dice.moment(),
+            suspends: false,
+            fault: None,
+            fault_moment: Moment::Percent(0),
+            is_local: true,
+        };
+        let outcomes = race::run(self, &[first, stop], how)?;
+        let has_lost_lease = !self.tracker.upsets.all(self.cluster).is_empty();
+        ensure(
+            outcomes[1].succeeded || has_lost_lease,
+            "`stop --force` has failed",
+        )?;
+        self.settle()
     }
 
     /// If one of the actions is `node replace`, swaps that host for an empty one. Other verbs are typed on its peer.
@@ -400,6 +460,13 @@ impl<'a> Session<'a> {
         self.crash(peer(action.host));
         if hosts::await_takeover(self.cluster, action.host) {
             retry(&format!("{kind:?}"), || self.attempt(&action))?;
+            if let Verb::SnapshotCreate { name } = action.verb.clone() {
+                let content = self.resource().volumes.clone();
+                self.scribble()?;
+                let rollback =
+                    Action::new(action.host, &self.subject, Verb::Rollback { name, content });
+                retry("Rollback", || self.attempt(&rollback))?;
+            }
             self.probe(&self.status())?;
         }
         self.cluster.boot(peer(action.host))?;

@@ -5,15 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use testkit::cluster::{A, Cluster, DOMAIN, HOSTS, NAMES};
+use testkit::cluster::{A, Cluster, HOSTS, NAMES};
 use testkit::error::{Result, TestError, unexpected};
 use testkit::wait::eventually;
 
 use super::judge::{DIFFERENCE_TIMEOUT, IMPOSSIBLE};
 use crate::verbs::lab::guest::RealGuest;
-use crate::verbs::lab::{Status, Upsets, commands};
+use crate::verbs::lab::{Status, Upsets, commands, domains};
 use crate::verbs::model::{
-    Action, Guest, Outcome, Placement, SeenGuest, difference, placements_after,
+    Action, Definition, Guest, Outcome, Placement, SeenGuest, difference, placements_after,
 };
 use crate::verbs::tally::{Event, Tally};
 
@@ -28,6 +28,8 @@ enum Step {
 pub(super) struct Tracker {
     /// `None` until a guest is installed.
     pub(super) real_guest: Option<RealGuest>,
+    /// What both hosts must have of it.
+    pub(super) definition: Option<Definition>,
     pub(super) upsets: Upsets,
     confirmed: Placement,
     /// `None` for a new guest.
@@ -68,7 +70,7 @@ impl Tracker {
     /// Checks what `node drain` and `cluster stop` have left, before [`Self::release`] ends it.
     pub(super) fn check_holds(&mut self, cluster: &Cluster) -> Result<()> {
         let possible = self.possible(cluster);
-        let hosts = cluster.guest_hosts(DOMAIN);
+        let hosts = domains::process_hosts(cluster);
         // No waiting helps here, since the power goes off when the command returns.
         if !hosts.is_empty() && possible.iter().all(|it| it.holds.is_cluster_stopped) {
             return Err(difference(
@@ -104,7 +106,7 @@ impl Tracker {
         let real = self.real_guest.as_mut().zip(name);
         let seen_guest = real.map(|(real, name)| real.observe(cluster, status, name));
         let seen_guest = seen_guest.transpose()?;
-        let hosts = cluster.guest_hosts(DOMAIN);
+        let hosts = domains::process_hosts(cluster);
         if seen_guest.is_none() && !hosts.is_empty() {
             return Err(difference("the hosts of a removed guest", hosts, "none"));
         }

@@ -11,7 +11,7 @@ use testkit::error::Result;
 
 use super::compare::same;
 use super::guest::{Activity, Guest, SeenGuest};
-use super::{Action, Outcome, Verb};
+use super::{Action, Outcome, Power, Verb};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Placement {
@@ -104,6 +104,15 @@ impl Placement {
             Verb::Start if self.holds.is_cluster_stopped => vec![],
             Verb::Start => only(guest.map(Guest::started)),
             Verb::Stop { force } => only(guest.and_then(|it| it.stopped(force))),
+            Verb::Virsh(power) => match (power, self.guest_on(action.host)) {
+                (Power::Start, None) => vec![],
+                (Power::Start, Some(guest)) if guest.activity == Activity::Off => {
+                    only(Some(guest.started()))
+                }
+                (Power::Destroy, Some(guest)) => only(Some(guest.killed())),
+                // It has forestalled a start by twinblk, or killed the target of a migration.
+                _ => vec![next],
+            },
             Verb::Rollback { .. } | Verb::Restore { .. } if guest.is_some() => {
                 only(guest.and_then(Guest::restored))
             }
@@ -210,7 +219,12 @@ impl Placement {
 
     /// Whether `action` has no reason to be refused.
     pub(crate) fn admits(&self, action: &Action) -> bool {
-        !self.after(action).is_empty()
+        match action.verb {
+            Verb::Virsh(power) => self
+                .guest_on(action.host)
+                .is_some_and(|guest| (guest.activity == Activity::Off) == (power == Power::Start)),
+            _ => !self.after(action).is_empty(),
+        }
     }
 
     /// Checks everything but the guest. Resources that nobody serves are left out.

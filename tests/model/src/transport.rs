@@ -1,0 +1,35 @@
+//! How a guest reaches its volumes. The models expect the same of both ways, so they draw one for each guest.
+
+use testkit::Random;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub(crate) enum Transport {
+    Nbd,
+    VhostUser,
+}
+
+impl Transport {
+    pub(crate) const ALL: [Self; 2] = [Self::Nbd, Self::VhostUser];
+
+    /// The transport of the round or cell with this number.
+    pub(crate) fn draw(seed: u64, number: usize) -> Self {
+        let mut random = Random::new(Random::first(Random::first(!seed) ^ number as u64));
+        Self::ALL[random.index(Self::ALL.len())]
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Nbd => "nbd",
+            Self::VhostUser => "vhost-user",
+        }
+    }
+
+    /// The transports that the disks of a libvirt definition use.
+    pub(crate) fn used_in(definition: &str) -> Vec<Self> {
+        let is_used = |transport: &Self| match transport {
+            Self::Nbd => definition.contains("protocol='nbd'"),
+            Self::VhostUser => definition.contains("<disk type='vhostuser'"),
+        };
+        Self::ALL.into_iter().filter(is_used).collect()
+    }
+}
