@@ -291,6 +291,19 @@ fn on_an_overlay_that_is_kept(spare: &Spare<'_>) {
         "replicated volumes"
     );
     change("detach-device");
+    // A replica outlives its guest's definition.
+    let disks = spare.libvirt.virsh(&["domblklist", COPY]).ok();
+    let disk = disks
+        .split_whitespace()
+        .find(|word| word.contains(".boot/"));
+    let replica = PathBuf::from(disk.unwrap()).with_file_name("vm-new.img");
+    fs::write(&replica, "data").unwrap();
+    let said = spare.boot(&["--discard", "--yes"]).exits(4);
+    assert!(
+        said.contains("vm-new.img") && !said.contains(" rm "),
+        "{said}"
+    );
+    fs::remove_file(replica).unwrap();
     spare.boot(&["--discard", "--yes"]).ok();
 }
 

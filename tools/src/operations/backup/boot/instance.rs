@@ -152,6 +152,24 @@ impl<'a> Instance<'a> {
             .map(|it| it.path())
     }
 
+    /// A file that is not this instance's, or that has metadata beside it. `guest protect` puts the replicas here.
+    pub(super) fn foreign_file(&self, record: &Record) -> Option<PathBuf> {
+        let is_own = |path: &PathBuf| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let stem = name
+                .trim_start_matches('.')
+                .split('.')
+                .next()
+                .unwrap_or_default();
+            let is_disk = record
+                .disks
+                .iter()
+                .any(|(_, volume)| stem == format!("vol{volume}"));
+            (is_disk || ["domain", "nvram"].contains(&stem)) && !name.ends_with(".md")
+        };
+        self.other_files().filter(|path| !is_own(path)).min()
+    }
+
     pub(super) fn definition(&self) -> PathBuf {
         self.path.join("domain.xml")
     }

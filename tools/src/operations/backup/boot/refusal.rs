@@ -37,6 +37,8 @@ pub(super) enum Refusal {
     NotBooted,
     #[error("it has become a guest on replicated volumes")]
     Protected,
+    #[error("{0} in its directory is a replica, or was not created by this command")]
+    ForeignFile(String),
     #[error("its definition cannot be parsed, so it may have become a guest on replicated volumes")]
     DisksUnknown,
     #[error("its definition would let the guest read files of this host: {0}")]
@@ -80,11 +82,9 @@ impl Refusal {
                 "shut the original down, or name an isolated network with --network=NETWORK"
             }
             Self::NotBooted => "give the --name and --work-dir with which it was booted",
-            Self::Protected | Self::DisksUnknown => &format!(
-                "to free space, remove only the images in {} that this does not list: virsh domblklist {}",
-                instance.path.display(),
-                quoted(&instance.name)
-            ),
+            Self::Protected | Self::DisksUnknown | Self::ForeignFile(_) => {
+                "keep its directory, which may hold replicas and UEFI variables that are in use"
+            }
             Self::HostFiles(_) => "if those are its kernel or firmware, add --yes",
             Self::Unconfirmed => &format!("{discard} --yes"),
             Self::PullFailed(_) => &format!("correct that, then: {command} --copy"),

@@ -8,6 +8,8 @@ use replicator::admin::GuestStateReport;
 use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::definition::isolated::{Isolation, Network};
 use twinblk_control::guests::definition::{Source, sources, state_files};
+use twinblk_host::disk_users::is_same;
+use twinblk_host::libvirt::defined::{definitions, uses};
 use twinblk_host::libvirt::{Libvirt, Xml, if_defined, qemu_uid_in};
 use twinblk_host::wait::Timeout;
 
@@ -17,6 +19,7 @@ use super::refusal::Refusal;
 use crate::cli::BackupBoot;
 use crate::client::orders::missing;
 use crate::context::Context;
+use crate::operations::advice::shell_path;
 use crate::operations::backup::directory::{Directory, Manifest, Part};
 use crate::operations::backup::error::{Result, damaged, printable};
 use crate::operations::backup::guest;
@@ -125,10 +128,35 @@ impl<'a> Survey<'a> {
     }
 
     fn confirm_discard(&self, context: &Context) -> Result<()> {
+        let (instance, replicas) = (&self.instance, replica_paths(context));
+        let is_inside = |path: &&PathBuf| {
+            path.canonicalize().is_ok_and(|path| {
+                path.parent()
+                    .is_some_and(|above| is_same(above, &instance.path))
+            })
+        };
+        let foreign = replicas
+            .iter()
+            .flatten()
+            .find(is_inside)
+            .cloned()
+            .or_else(|| instance.foreign_file(&self.record));
+        let mut refusal = foreign.map(|path| Refusal::ForeignFile(path.display().to_string()));
         if self.domain != Domain::Undefined {
             let definition = self.libvirt.domain(&self.record.uuid).xml(Xml::Next)?;
-            check_unprotected(&definition, &self.instance.path)
-                .map_err(|refusal| refusal.about(&self.instance))?;
+            refusal = check_unprotected(&definition, &instance.path)
+                .err()
+                .or(refusal);
+        }
+        if let Some(refusal) = refusal {
+            let unused = replicas.and_then(|replicas| self.unused_disks(&replicas).ok());
+            let steps = unused.into_iter().flatten().map(|disk| {
+                format!(
+                    "to free the space of a disk that no guest uses any more: rm {}",
+                    shell_path(&disk)
+                )
+            });
+            return Err(refusal.about(instance).steps(steps));
         }
         let is_valuable = match self.facts().disks {
             Disks::Missing => false,
@@ -140,6 +168,24 @@ impl<'a> Survey<'a> {
             is_valuable && !context.dry_run && !context.agrees(&question),
             Refusal::Unconfirmed,
         )
+    }
+
+    /// The disks that this command has created, and that are neither a guest's nor among the `replicas`.
+    fn unused_disks(&self, replicas: &[PathBuf]) -> Result<Vec<PathBuf>> {
+        let domains = definitions(&self.libvirt, &[Xml::Next, Xml::Live])?;
+        let own = self
+            .record
+            .disks
+            .iter()
+            .map(|(_, volume)| self.instance.disk(self.record.has_overlays, *volume));
+        let is_unused = |disk: &PathBuf| {
+            disk.exists()
+                && replicas.iter().all(|replica| !is_same(replica, disk))
+                && domains
+                    .iter()
+                    .all(|domain| matches!(uses(&self.libvirt, &domain.xml, disk), Ok(false)))
+        };
+        Ok(own.filter(is_unused).collect())
     }
 
     fn check_existing(&mut self) -> Result<()> {
@@ -262,6 +308,27 @@ impl<'a> Survey<'a> {
         isolation.capabilities = self.capabilities.clone();
         Ok(isolation)
     }
+}
+
+/// The disks and metadata of all resources; `None` unless the whole configuration can be read.
+fn replica_paths(context: &Context) -> Option<Vec<PathBuf>> {
+    let usable = context
+        .load_usable()
+        .ok()
+        .filter(|usable| usable.refused.is_empty())?;
+    let volumes = usable
+        .checked
+        .config
+        .resources
+        .iter()
+        .flat_map(|resource| &resource.volumes);
+    let replicas = volumes.flat_map(|volume| &volume.replicas);
+    Some(
+        replicas
+            .flat_map(|replica| replica.all())
+            .map(PathBuf::from)
+            .collect(),
+    )
 }
 
 fn name_of(arguments: &BackupBoot) -> Result<String> {
