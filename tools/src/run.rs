@@ -12,9 +12,11 @@ use replicator::admin::{self, ErrorId, ErrorReport, exit};
 use twinblk_host::config::Extensions;
 use twinblk_host::wait::set_scale;
 
+use crate::cli::guest_names;
 use crate::cli::{self, BackupSubcommand, Command, CommandLine, NodeSubcommand, VolumeSubcommand};
 use crate::client::orders;
 use crate::client::orders::give;
+use crate::client::unknown_resource::resources_with_guests;
 use crate::client::wait;
 use crate::client::wait::Goal;
 use crate::commands::cluster::{config_verbs, identity, nodes, notify, verify, voter};
@@ -37,6 +39,10 @@ use crate::render::words;
 /// Runs `twinadm` with these arguments, of which the first is the program's name; returns the exit code.
 #[must_use]
 pub fn main(arguments: Vec<OsString>) -> u8 {
+    let arguments = guest_names::resolved(arguments, |globals| {
+        resources_with_guests(&Context::new(globals))
+    });
+    guest_names::RESOLVED_LINE.get_or_init(|| arguments.clone());
     let cli: CommandLine = match cli::help::parse_as(&arguments) {
         Ok(cli) => cli,
         Err(error) => return refuse(&cli::from_drbd::with_tip(error), &arguments),

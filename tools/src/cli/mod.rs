@@ -19,6 +19,7 @@ mod drill;
 pub mod from_drbd;
 mod globals;
 mod guest;
+pub(crate) mod guest_names;
 pub mod help;
 mod identity;
 mod manual;

@@ -6,11 +6,36 @@ use std::path::Path;
 use replicator::admin::ErrorReport;
 use twinblk_host::config::IGNORED_BECAUSE;
 
+use super::orders::snapshot;
+use crate::cli::guest_names::Named;
 use crate::compat;
 use crate::context::Context;
 
 /// Most names that are listed. Among more, `twinadm status` is easier to read.
 const NAMES_MAX: usize = 8;
+
+/// The resources in the files, even in invalid ones. The arbitrator has no such files, and asks the host of `--node`.
+pub(crate) fn resources_with_guests(context: &Context) -> Vec<Named> {
+    let Ok(usable) = context.load_usable() else {
+        return Vec::new();
+    };
+    let invalid = usable
+        .refused
+        .iter()
+        .filter_map(|file| Path::new(&file.path).file_stem()?.to_str());
+    let mut all = Vec::from_iter(invalid.map(|name| (name.to_owned(), None)));
+    let valid = usable.checked.config.resources.into_iter();
+    all.extend(valid.map(|resource| (resource.name, resource.guest.map(|guest| guest.domain))));
+    if all.is_empty() && context.node.is_some() {
+        let served = snapshot(context, None)
+            .into_iter()
+            .flat_map(|status| status.resources);
+        all.extend(
+            served.map(|resource| (resource.name, resource.guest.map(|guest| guest.domain))),
+        );
+    }
+    all
+}
 
 /// Completes the daemon's report that there is no resource `name`. Other reports stay as they are.
 pub(crate) fn explained(context: &Context, name: &str, report: ErrorReport) -> ErrorReport {

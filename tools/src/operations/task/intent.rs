@@ -2,6 +2,8 @@
 
 use replicator::admin::{Operation, OperationKind};
 
+use crate::cli::guest_names::RESOLVED_LINE;
+
 /// An operation that has not begun.
 #[derive(Clone, Debug)]
 pub(crate) struct Intent {
@@ -14,7 +16,7 @@ impl Intent {
     /// An operation that the command line of this process resumes.
     pub(crate) fn new(kind: OperationKind, resource: &str) -> Self {
         let mut operation = Operation::new(kind, resource);
-        let arguments = std::env::args_os().skip(1);
+        let arguments = RESOLVED_LINE.get().into_iter().flatten().skip(1);
         operation.command = portable(arguments.map(|it| it.to_string_lossy().into_owned()));
         operation.directory = std::env::current_dir()
             .ok()

@@ -1,0 +1,264 @@
+//! Lets a guest's name stand for its resource in every verb: `resize web/1` becomes `resize vm-web/1`.
+//!
+//! The line is rewritten before it is parsed, so no verb knows of this. An argument takes part by its placeholder.
+
+use std::convert::Infallible;
+use std::ffi::OsString;
+use std::sync::OnceLock;
+
+use clap::{Arg, ArgMatches, Command, CommandFactory, FromArgMatches, Parser};
+use twinblk_host::config::keys;
+
+use super::help::parse_as;
+use super::{CommandLine, Globals};
+
+/// The rewritten line of this process. A task records it, since the guest's name may change before it is resumed.
+pub(crate) static RESOLVED_LINE: OnceLock<Vec<OsString>> = OnceLock::new();
+
+/// The verbs whose `RES` is the name of a new resource.
+const CREATING: [&str; 3] = ["create", "adopt", "protect"];
+
+/// No real argument contains it.
+const MARKER: &str = "\0";
+
+/// A resource's name, and that of its guest.
+pub(crate) type Named = (String, Option<String>);
+
+/// `line` with resources in place of their guests. `known` is called only if the line has a place for one.
+pub(crate) fn resolved(
+    mut line: Vec<OsString>,
+    known: impl FnOnce(&Globals) -> Vec<Named>,
+) -> Vec<OsString> {
+    let Ok(Mentions {
+        globals: Some(globals),
+        values,
+    }) = parse_as(&line)
+    else {
+        return line;
+    };
+    let known = known(&globals);
+    for (value, separators) in values {
+        let Some(new) = with_resource(&value, separators, &known) else {
+            continue;
+        };
+        // A verb, a node or a snapshot may be called like the guest, so clap decides which word is meant.
+        let replaced = |index: usize, text: &str| {
+            let option = line[index].to_str()?.strip_suffix(&value)?;
+            let mut line = line.clone();
+            line[index] = format!("{option}{text}").into();
+            Some(line)
+        };
+        let marked = format!("{MARKER}{value}");
+        let is_meant = |index: &usize| {
+            let found = replaced(*index, &marked).and_then(|line| parse_as::<Mentions>(&line).ok());
+            found.is_some_and(|found| found.values.iter().any(|(value, _)| *value == marked))
+        };
+        if let Some(next) = (1..line.len())
+            .find(is_meant)
+            .and_then(|index| replaced(index, &new))
+        {
+            line = next;
+        }
+    }
+    line
+}
+
+/// `None` unless `value` begins with a guest's name, and has no other meaning.
+fn with_resource(value: &str, separators: &str, known: &[Named]) -> Option<String> {
+    let after = |name: &str| {
+        value.strip_prefix(name).filter(|rest| {
+            rest.chars()
+                .next()
+                .is_none_or(|next| separators.contains(next))
+        })
+    };
+    let guests = known
+        .iter()
+        .filter_map(|(resource, guest)| Some((resource, after(guest.as_ref()?)?)));
+    let (resource, rest) = guests.min_by_key(|(_, rest)| rest.len())?;
+    let is_table = |name: &str| keys::schema()["properties"].get(name).is_some();
+    let is_taken = after("all").is_some()
+        || known.iter().any(|(resource, _)| after(resource).is_some())
+        || separators == IN_KEY && value.split('.').next().is_some_and(is_table);
+    (!is_taken).then(|| format!("{resource}{rest}"))
+}
+
+/// What may follow a resource's name.
+const IN_SELECTOR: &str = "/:";
+const IN_KEY: &str = ".";
+
+/// The values of a line that begin with a resource's name, each with the separators that may follow that.
+struct Mentions {
+    values: Vec<(String, &'static str)>,
+    /// `None` if there are no values.
+    globals: Option<Globals>,
+}
+
+/// A value as it was typed: a guest's name need not be valid for a resource.
+#[derive(Clone)]
+struct Typed(String);
+
+fn lenient(verb: Command) -> Command {
+    let creates = CREATING.contains(&verb.get_name());
+    let accept = |argument: Arg| {
+        let placeholder = argument.get_value_names().and_then(<[_]>::first);
+        let is_resource =
+            placeholder.is_some_and(|name| name.starts_with("RES") && !name.contains(['@', '=']));
+        // A confirmation is typed as it was printed.
+        match is_resource && !creates && argument.get_id() != "yes_lose" {
+            true => argument.value_parser(|text: &str| Ok::<_, Infallible>(Typed(text.to_owned()))),
+            false => argument,
+        }
+    };
+    verb.mut_args(accept).mut_subcommands(lenient)
+}
+
+impl Parser for Mentions {}
+
+impl CommandFactory for Mentions {
+    fn command() -> Command {
+        lenient(CommandLine::command())
+    }
+
+    fn command_for_update() -> Command {
+        Self::command()
+    }
+}
+
+impl FromArgMatches for Mentions {
+    fn from_arg_matches(top: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut own = top;
+        while let Some((_, inner)) = own.subcommand() {
+            own = inner;
+        }
+        let typed = own
+            .ids()
+            .filter_map(|id| own.try_get_many::<Typed>(id.as_str()).ok()?);
+        let mut values =
+            Vec::from_iter(typed.flatten().map(|typed| (typed.0.clone(), IN_SELECTOR)));
+        if top.subcommand_name() == Some("set") {
+            let [mut pairs, unset] =
+                ["pairs", "unset"].map(|id| own.get_many::<String>(id).unwrap_or_default());
+            values.extend(unset.map(|key| (key.clone(), IN_KEY)));
+            while let Some(key) = pairs.next() {
+                values.push((key.clone(), IN_KEY));
+                if !key.contains('=') {
+                    pairs.next();
+                }
+            }
+        }
+        let globals = values
+            .first()
+            .map(|_| Globals::from_arg_matches(top))
+            .transpose()?;
+        Ok(Self { values, globals })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|new| *self = new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn resolve(line: &str) -> String {
+        let known = [
+            ("vm-web", "web"),
+            ("vm-1", "web.example"),
+            ("vm-2", "backup"),
+            ("vm-3", "vm-web"),
+            ("vm-4", "Jo's:1"),
+            ("vm-5", "all"),
+        ];
+        let known = known.map(|(resource, guest)| (resource.to_owned(), Some(guest.to_owned())));
+        let words = ["twinadm"]
+            .into_iter()
+            .chain(line.split(' '))
+            .map(OsString::from);
+        let words = resolved(words.collect(), |_| known.to_vec());
+        Vec::from_iter(words[1..].iter().map(|word| word.to_string_lossy())).join(" ")
+    }
+
+    #[test]
+    fn only_the_word_in_the_place_of_a_resource_is_replaced() {
+        for (typed, meant) in [
+            (
+                "--node web status web:web/1",
+                "--node web status vm-web:web/1",
+            ),
+            (
+                "up web vm-web backup web all",
+                "up vm-web vm-web vm-2 vm-web all",
+            ),
+            ("backup backup --to backup", "backup vm-2 --to backup"),
+            (
+                "snapshot clone web web web",
+                "snapshot clone vm-web web web",
+            ),
+            ("snapshot list Jo's:1", "snapshot list vm-4"),
+            (
+                "restore web --yes-lose=web --into=web",
+                "restore web --yes-lose=web --into=vm-web",
+            ),
+            ("-- --force primary web", "-- --force primary vm-web"),
+            (
+                "set web.a web.a web.example.b=1 backup.keep 1 --unset web.c",
+                "set vm-web.a web.a vm-1.b=1 backup.keep 1 --unset vm-web.c",
+            ),
+            ("status webs", "status webs"),
+        ] {
+            assert_eq!(resolve(typed), meant);
+        }
+    }
+
+    /// Finds the arguments by their fields, so that one with another placeholder fails.
+    fn walk(verb: &Command, path: &str, count: &mut usize) {
+        for inner in verb.get_subcommands().filter(|inner| !inner.is_hide_set()) {
+            walk(inner, &format!("{path}{} ", inner.get_name()), count);
+        }
+        let is_resource = |argument: &Arg| match argument.get_id().as_str() {
+            "resource" | "resources" | "selector" | "into" => true,
+            "volume" | "volumes" | "peers" | "names" => argument.is_positional(),
+            _ => false,
+        };
+        if !verb.get_arguments().any(is_resource) {
+            return;
+        }
+        let line = |name: &str| {
+            let needed = verb
+                .get_arguments()
+                .filter(|argument| argument.is_required_set() || is_resource(argument));
+            let words = needed.map(|argument| {
+                let value = match argument.get_id().as_str() {
+                    _ if is_resource(argument) => name,
+                    "size" => "1GiB",
+                    "source" => "/dev/x",
+                    _ => "x",
+                };
+                argument
+                    .get_long()
+                    .map_or(value.to_owned(), |long| format!("--{long}={value}"))
+            });
+            let one_of = match verb.get_name() {
+                "replace-disk" => " --pool=x",
+                _ => "",
+            };
+            format!("{path}{}{one_of}", Vec::from_iter(words).join(" "))
+        };
+        let creates = ["create ", "adopt ", "guest protect "].contains(&path);
+        assert_eq!(
+            resolve(&line("web")),
+            line(if creates { "web" } else { "vm-web" })
+        );
+        *count += 1;
+    }
+
+    #[test]
+    fn every_verb_that_takes_a_resource_takes_its_guest() {
+        let mut count = 0;
+        walk(&CommandLine::command(), "", &mut count);
+        assert!(count > 50, "{count}");
+    }
+}
