@@ -80,6 +80,7 @@ impl Access {
             | Command::NotifyTest => Self::Operate,
             Command::BackupEvent { .. }
             | Command::Content { .. }
+            | Command::GuestPart { .. }
             | Command::Readiness(_)
             | Command::Replace(_) => Self::Configure,
             Command::GuestGeneration { step, .. } => match step {

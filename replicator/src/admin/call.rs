@@ -74,6 +74,12 @@ pub enum Command {
         resource: String,
         step: GenerationStep,
     },
+    /// A host's part in renaming or deleting a resource's guest.
+    #[allow(missing_docs, reason = "explained above")]
+    GuestPart {
+        resource: String,
+        part: super::GuestPart,
+    },
     /// From libvirt's qemu hook: whether libvirt may continue. E0545 refuses.
     LibvirtHook(LibvirtAction),
     /// Measure a node's paths or its voter store.

@@ -847,6 +847,8 @@ catalogue! {
     NotNotified = "E0553", exit::FAILED, ["fix that on the node that is named, then: twinadm notify test"];
     /// libvirt could start, save or restore a managed guest in a way that damages its disks.
     LibvirtUnguarded = "W0322", exit::DEGRADED, ["twinadm doctor names the cause and the remedy"];
+    /// A snapshot of libvirt lacks the guest's replicated disks, so the guest cannot return to it.
+    SnapshotWithoutDisks = "W0475", exit::DEGRADED, ["take one with twinadm snapshot create RES NAME, and delete that of libvirt"];
     /// A guest's UEFI variables or TPM state are missing or damaged, or do not belong to its definition.
     GuestStateLost = "W0720", exit::DEGRADED, ["while the guest is off: twinadm guest state DOMAIN --restore"];
     /// The files name a new disk that has no data yet, and the only reachable copy is on the previous disk.

@@ -122,6 +122,18 @@ impl StateLayout {
     }
 }
 
+/// What [`Command::GuestPart`](super::Command::GuestPart) asks for. A [`PartReport`](super::PartReport) answers each.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the steps explain their fields")]
+pub enum GuestPart {
+    /// Refuse unless the resource's guest has this UUID here, and can get this name.
+    CheckName { uuid: String, name: String },
+    /// Delete the disks of a resource that has ended, and its guest, which is called `domain` or as its table says.
+    Delete { domain: String, dry_run: bool },
+}
+
 /// What [`Command::GuestGeneration`](super::Command::GuestGeneration) asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -24,6 +24,11 @@ pub enum Job {
     Replica(ReplicaOrder),
     /// Remove this node's part of a resource.
     Remove { resource: String, step: RemoveStep },
+    /// This host's part in renaming or deleting a resource's guest.
+    Guest {
+        resource: String,
+        part: super::GuestPart,
+    },
     /// Work on the snapshots that preserve these disks during a resync.
     ResyncSnapshot {
         step: ResyncSnapshotStep,

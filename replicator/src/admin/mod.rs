@@ -74,8 +74,8 @@ pub use event::{Event, EventKind};
 pub use finding::{Advice, Cause, Finding, Place, Step, Trouble};
 pub use guest_check::{GuestCheckReport, PIVOTED_EXTENSION, UnmetRequirement};
 pub use guest_state::{
-    GenerationStep, GuestStateReport, GuestStateStatus, GuestStateStep, KeptState, StateLayout,
-    StatePart,
+    GenerationStep, GuestPart, GuestStateReport, GuestStateStatus, GuestStateStep, KeptState,
+    StateLayout, StatePart,
 };
 pub use history::{HISTORY_SCHEMA, HistoryEntry, HistoryReport};
 pub use host::{AddressReport, GuestReport, HOST_SCHEMA, HostReport, StoreReport, VotesReport};

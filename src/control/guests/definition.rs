@@ -18,6 +18,7 @@ pub mod isolated;
 mod meaning;
 pub mod needs;
 pub mod queue;
+mod snapshot;
 mod state_files;
 mod xml;
 
@@ -33,7 +34,8 @@ pub use self::edit::{
 pub use self::freezing::freeze_obstacle;
 pub use self::inventory::{Inventory, LocalDevice, Mirror, WritableDisk};
 pub use self::meaning::is_same_definition;
-pub use self::state_files::{StateFiles, UnsupportedState, nvram_template, state_files};
+pub use self::snapshot::omitted_volumes;
+pub use self::state_files::{StateFiles, UnsupportedState, nvram_template, state_files, with_name};
 pub use self::xml::{LEN_MAX, XmlError, escaped};
 use self::xml::{Tree, child, is, read, target_of};
 use super::facts::Fault;

@@ -42,7 +42,7 @@ use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::query::version::version;
 use crate::daemon::commands::query::what_if::what_if;
 use crate::daemon::commands::resource::provision::{make_node_part, provide_disks};
-use crate::daemon::commands::resource::remove::{RemovePart, end_resource};
+use crate::daemon::commands::resource::remove::{RemovePart, end_resource, guest_part};
 use crate::daemon::commands::resource::reserve::reserve;
 use crate::daemon::commands::resync::control::ResyncPriorities;
 use crate::daemon::commands::role::accept_loss::{AcceptedLosses, accept_loss};
@@ -397,6 +397,9 @@ impl Dispatcher {
             Command::TunnelCheck { resource } => self.tunnel(&resource).check(),
             Command::AcceptLoss { resource } => {
                 accept_loss(settings, board, losses, peers, history, &resource, asker)
+            }
+            Command::GuestPart { resource, part } => {
+                guest_part(settings, &self.quorum, resource, part, asker)
             }
             Command::Replace(step) => answer_replace(settings, board, step, asker),
             // The rest of the hook's time is for the answer.

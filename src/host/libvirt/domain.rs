@@ -222,6 +222,25 @@ impl Domain {
         self.change("undefine --nvram --managed-save", &[], Timeout::Change)
     }
 
+    /// Like [`Self::undefine`], and forgets its snapshots. libvirt before 8.9 cannot remove a persistent TPM state.
+    pub fn delete(&self, keeps_nvram: bool, has_persistent_tpm: bool) -> Result<()> {
+        let nvram = if keeps_nvram {
+            "--keep-nvram"
+        } else {
+            "--nvram"
+        };
+        let tpm = if has_persistent_tpm { " --tpm" } else { "" };
+        let verb = format!(
+            "undefine {nvram}{tpm} --managed-save --snapshots-metadata --checkpoints-metadata"
+        );
+        self.change(&verb, &[], Timeout::Change)
+    }
+
+    /// Gives it another name. It must be off, and none of its files moves.
+    pub fn rename(&self, name: &str) -> Result<()> {
+        self.change("domrename", &[name], Timeout::Change)
+    }
+
     /// Like [`Self::undefine`] for a throwaway guest: its snapshots are forgotten, and the caller owns its NVRAM file.
     pub fn undefine_scratch(&self) -> Result<()> {
         let verb =

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use replicator::admin::{
     ApplyReport, Command, CommandOutput, ConfigChange, ContentQuery, ContentReport, Event,
-    FileState, GenerationStep, GuestCheckReport, GuestDescription, GuestStateReport,
+    FileState, GenerationStep, GuestCheckReport, GuestDescription, GuestPart, GuestStateReport,
     GuestStateStep, HistoryReport, HostReport, KeptState, Measurement, MigrationSource, NetReport,
     NodeIntent, NotifyDigest, OperationList, OperationRequest, PartReport, PathProbe, PowerReport,
     PowerRequest, QuorumReport, ReadinessReport, ReadinessStep, ReplaceStep, ReplicaOrder, Reply,
@@ -81,6 +81,8 @@ requests! {
         Reply::Response(Response::VolumeUse(report)) => report;
     /// For [`Verb::Part`], [`Verb::Disks`] and [`Verb::RemovePart`].
     part(verb: Verb) -> PartReport = Command::Verb(verb),
+        Reply::Response(Response::Part(report)) => report;
+    guest_part(resource: &str, part: GuestPart) -> PartReport = Command::GuestPart { resource: resource.into(), part },
         Reply::Response(Response::Part(report)) => report;
     create_replica(order: ReplicaOrder) -> PartReport = Command::Replace(ReplaceStep::Replica(order)),
         Reply::Response(Response::Part(report)) => report;

@@ -32,7 +32,7 @@ pub(super) fn work_time(command: &Command) -> Duration {
         }
         Command::CheckFiles { .. } => of_verb(&Verb::FetchFiles),
         Command::NotifyRelay { .. } | Command::NotifyTest => HOOK + Thread,
-        Command::Replace(_) => REQUEST_MAX,
+        Command::GuestPart { .. } | Command::Replace(_) => REQUEST_MAX,
         Command::Content { query, .. } => match query {
             ContentQuery::UnixMillis
             | ContentQuery::SnapshotNumber

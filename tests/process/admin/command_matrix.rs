@@ -75,6 +75,7 @@ const LOOKS: &[&str] = &[
     "guest list",
     "guest protect no-guest",
     "guest release no-guest",
+    "guest delete no-guest",
     "guest state no-guest",
     "guest migrate-in no-guest vda --into vm-web",
     "guest migrate-out no-guest vda --to DIR/spare.img",

@@ -1,5 +1,7 @@
 //! `replicate-state`: the definition, OVMF's variables and swtpm's state follow the guest.
 
+mod names;
+
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

@@ -17,13 +17,19 @@ pub(crate) enum GuestSubcommand {
     /// read, and are kept. Live migration is turned on if the hosts' libvirts reach each other. After Ctrl-C or
     /// a failure, run the command again to continue, or `guest release` to take it back.
     ///
-    /// Run it again on a protected guest to replicate the disks that it has got since.
+    /// Run it again on a protected guest to replicate the disks that it has got since, or to follow
+    /// `virsh domrename` on both hosts.
     Protect(Protect),
     /// The way back: copy a protected guest's disks to files of this host, and stop managing it
     ///
     /// The guest keeps running, and is undefined on the other host. Its resource is kept until `twinadm remove`.
     /// After Ctrl-C or a failure, run the command again to continue.
     Release(Release),
+    /// Delete a guest that is off, with its resource, disks and snapshots, on both hosts
+    ///
+    /// Lists what is deleted and what is kept, and asks you to type a confirmation; --yes is not enough. Backups are
+    /// kept. After Ctrl-C or a failure, run the command again to continue.
+    Delete(GuestDelete),
     /// Print the XML that gives the resource to a libvirt domain as its disk; needs no daemon
     #[command(mut_arg("resource", |arg| arg.value_name("RES[/VOL]").help("A resource, or one of its volumes")))]
     Xml(GuestXml),
@@ -65,6 +71,17 @@ pub struct Protect {
     /// guest's first disk, on both hosts]
     #[arg(long = "pool", value_name = "[NODE:]VG[/THINPOOL]|/DIR", value_parser = pool)]
     pub pools: Vec<Pool>,
+}
+
+/// `guest delete`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct GuestDelete {
+    /// The libvirt domain
+    #[arg(value_name = "DOMAIN")]
+    pub(crate) domain: String,
+    /// Confirms that all its data may be lost: its resource and the view, as printed
+    #[arg(long, value_name = "RES@VIEW", require_equals = true)]
+    pub(crate) yes_lose: Option<String>,
 }
 
 /// `guest state`.

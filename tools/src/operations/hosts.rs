@@ -1,6 +1,6 @@
 //! This host and its peer, for an operation on local guests or disks, such as `guest protect`.
 
-use replicator::admin::{ErrorReport, GuestStateStep, ResourceStatus};
+use replicator::admin::{ErrorReport, GuestPart, GuestStateStep, ResourceStatus};
 use replicator::types::NodeId;
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::Libvirt;
@@ -37,6 +37,25 @@ impl<'a> Hosts<'a> {
 
     pub(super) fn status_on(&self, node: &str, name: &str) -> Result<ResourceStatus, ErrorReport> {
         status_of(&self.context.at(node), name)
+    }
+
+    /// Has `node` carry out its part in renaming or deleting a guest, and returns its steps.
+    pub(super) fn guest_part(
+        &self,
+        node: &str,
+        resource: &str,
+        part: GuestPart,
+    ) -> Result<Vec<String>, ErrorReport> {
+        let explain = |report| ErrorReport {
+            what: format!("the daemon of {node} is too old for this command"),
+            why: "it does not know the request".to_owned(),
+            next: vec![format!(
+                "upgrade twinblk on {node}, then there: twinadm reexec"
+            )],
+            ..report
+        };
+        let report = client::send(self.context, Some(node), rpc::guest_part(resource, part));
+        Ok(report.map_err(|error| error.explain_older(explain))?.steps)
     }
 
     /// Returns once the peer has the guest's present definition, UEFI variables and TPM state.

@@ -3,8 +3,8 @@
 use std::io;
 
 use replicator::admin::{
-    ErrorId, ErrorReport, Job, Operation, OperationKind, PartReport, RemoveStep, Response,
-    ResyncSnapshotStep, exit,
+    ErrorId, ErrorReport, GuestPart, Job, Operation, OperationKind, PartReport, RemoveStep,
+    Response, ResyncSnapshotStep, exit,
 };
 use serde::de::DeserializeOwned;
 
@@ -49,6 +49,18 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
         } => backup::run_due(context, &plan, due_unix_seconds, steps_in),
         Job::Disks(order) => answer(context, |quiet| provision::run_disks_part(quiet, &order)),
         Job::Replica(order) => answer(context, |quiet| run_replica_part(quiet, &order)),
+        Job::Guest {
+            resource,
+            part: GuestPart::CheckName { uuid, name },
+        } => answer(context, |quiet| {
+            protect::check_new_name(quiet, &resource, &uuid, &name)
+        }),
+        Job::Guest {
+            resource,
+            part: GuestPart::Delete { domain, dry_run },
+        } => answer(context, |quiet| {
+            remove::delete_part(quiet, &resource, &domain, dry_run)
+        }),
         Job::Remove { resource, step } => {
             let step = match step {
                 RemoveStep::Erase => RemoveHalfStep::Erase,

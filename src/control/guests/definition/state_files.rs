@@ -8,7 +8,8 @@
 use roxmltree::Node;
 use thiserror::Error;
 
-use super::xml::{Tree, XmlError, child, read};
+use super::edit::edited;
+use super::xml::{Tree, XmlError, child, escaped, read};
 
 /// libvirt's directory of UEFI variables.
 const NVRAM_DIR: &str = "/var/lib/libvirt/qemu/nvram/";
@@ -96,6 +97,17 @@ pub fn state_files(domain: &str) -> Result<StateFiles, UnsupportedState> {
         })
     };
     read(domain, files)?
+}
+
+/// The definition as it is after `virsh domrename`; `None` if it has no name.
+pub fn with_name(domain: &str, name: &str) -> Option<String> {
+    edited(domain, |tree| {
+        let old = child(child(tree.top, "domain")?, "name")?;
+        Some(vec![(
+            tree.locate(old.range()),
+            format!("<name>{}</name>", escaped(name)),
+        )])
+    })
 }
 
 /// Path of the blank UEFI variables of the firmware that a definition names.

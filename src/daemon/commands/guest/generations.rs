@@ -17,6 +17,7 @@ use crate::daemon::state::history::History;
 use crate::daemon::state::workload_handle::WorkloadRequest;
 use crate::daemon::workloads::hypervisor::guest_state::{StateError, unit_of};
 use twinblk_control::guests::Fault;
+use twinblk_control::guests::definition::with_name;
 use twinblk_control::policy::guest_state::Parts;
 use twinblk_host::rpc::{self, Rpc};
 
@@ -172,10 +173,12 @@ pub(super) fn restore(guest: &Transfer<'_>, history: &History, copy: Option<&str
             )
         })?,
     };
-    let state = state.ok_or_else(|| {
+    let mut state = state.ok_or_else(|| {
         unchanged(guest, "neither host has such a state")
             .next(format!("twinadm guest state {}", quoted(domain)))
     })?;
+    // A copy may be older than the guest's name.
+    state.definition = state.definition.and_then(|xml| with_name(&xml, domain));
     let install = || {
         let lock = local.lock()?;
         let own = local.definition()?;

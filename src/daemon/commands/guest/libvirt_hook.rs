@@ -11,6 +11,7 @@ use replicator::admin::{
 };
 use replicator::types::{NodeId, ResourceId, Role};
 
+use super::renamed::Renamed;
 use super::start_guard::prepare_start;
 use super::state::Transfer;
 use crate::daemon::commands::power::cluster::check_not_stopped;
@@ -54,6 +55,13 @@ pub(crate) fn answer_hook(
                 id: Code::LibvirtActionRefused.code().to_owned(),
                 ..report
             })?;
+        }
+        if action.operation == LibvirtOperation::Prepare
+            && facts.has_volume
+            && let Some(renamed) = Renamed::find(settings, &resource)
+            && renamed.new == action.domain
+        {
+            return Err(renamed.start_refusal(settings.name(), facts.served == Served::Here));
         }
         match decide(action.operation, facts) {
             Verdict::Allow => {

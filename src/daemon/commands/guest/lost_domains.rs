@@ -5,12 +5,15 @@ use std::collections::BTreeMap;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{Code, ErrorId, Problem, Severity};
+use replicator::io::clock;
 
 use super::libvirt_hook::{disk_sockets, has_volume, libvirt_domain, served};
-use super::state::GuestState;
+use super::renamed::Renamed;
+use super::state::{GuestState, Stamp};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::libvirt_hook::Served;
+use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::{Listed, Xml};
 
 /// What has become of a guest's definition.
@@ -26,6 +29,8 @@ enum Loss<'a> {
 pub(crate) struct LostDomains {
     /// The disk sockets of each defined domain. Kept while a guest is lost, so that libvirt is asked only once.
     sockets: BTreeMap<String, Vec<String>>,
+    /// For each guest without a [`mix_up`], the stamp of this host's definitions when that was checked.
+    unmixed: BTreeMap<String, Stamp>,
 }
 
 impl LostDomains {
@@ -36,8 +41,24 @@ impl LostDomains {
             .iter()
             .filter_map(|it| Some((it, libvirt_domain(it)?)));
         let mut lost: Vec<_> = guests.collect();
+        let (mut found, unmixed) = (
+            unreplicated(settings, board),
+            std::mem::take(&mut self.unmixed),
+        );
         lost.retain(|(resource, domain)| {
             let state = GuestState::new(settings, &resource.name, domain);
+            let stamp = state
+                .naming()
+                .stamp()
+                .filter(|stamp| stamp.is_settled(clock::unix_millis()));
+            if (stamp.is_none() || stamp.as_ref() != unmixed.get(*domain))
+                && let Some(problem) = mix_up(settings, board, resource, domain)
+            {
+                found.push(problem.about(&resource.name));
+                return false;
+            }
+            self.unmixed
+                .extend(stamp.map(|stamp| ((*domain).to_owned(), stamp)));
             state.definition_stamp().is_none()
         });
         let libvirt = settings.libvirt().best_effort();
@@ -48,7 +69,7 @@ impl LostDomains {
         lost.retain(|(_, domain)| defined.iter().all(|it| it != domain));
         if lost.is_empty() {
             self.sockets.clear();
-            return Some(unreplicated(settings, board));
+            return Some(found);
         }
         self.sockets.retain(|name, _| defined.contains(name));
         defined.retain(|name| !self.sockets.contains_key(name));
@@ -73,8 +94,40 @@ impl LostDomains {
             let is_news = served == Served::Here || matches!(loss, Loss::Renamed(_));
             is_news.then(|| problem(settings, domain, &loss).about(&resource.name))
         });
-        Some(problems.chain(unreplicated(settings, board)).collect())
+        Some(problems.chain(found).collect())
     }
+}
+
+/// Whether the guest has another name here, or shares its UEFI variables, as with a new guest that has its old name.
+fn mix_up(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    domain: &str,
+) -> Option<Problem> {
+    let node = settings.name();
+    if let Some(renamed) = Renamed::find(settings, resource) {
+        let is_primary =
+            board.read(|board| served(board, resource.id(), settings.node())) == Served::Here;
+        let next = vec![renamed.remedy(node, is_primary)];
+        return Some(Problem {
+            next,
+            ..problem(settings, domain, &Loss::Renamed(&renamed.new))
+        });
+    }
+    let state = GuestState::new(settings, &resource.name, domain);
+    let nvram = state.stored_files()?.nvram?;
+    let other = state.naming().other_user(&nvram)?;
+    let what = format!("{other} uses the UEFI variables of {domain} on {node}");
+    let next = format!(
+        "give {other} another <nvram> path, on {node}: virsh edit {}",
+        quoted(&other)
+    );
+    Some(
+        Problem::new(Code::LibvirtUnguarded, what)
+            .why(format!("both write to {nvram}"))
+            .steps([next]),
+    )
 }
 
 /// Guests that have state files, but no `replicate-state`. It is only a note if somebody has copied the files by hand.

@@ -9,6 +9,7 @@ use replicator::admin::text::quoted;
 use replicator::admin::{Code, ErrorReport, Problem, StateLayout, StatePart};
 
 use super::generations::{fetch, restore};
+use super::renamed::take_recorded_name;
 use super::state::Transfer;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::Board;
@@ -56,6 +57,12 @@ pub(crate) fn start_guard(
                     Fault::Said(format!("{}; {}", report.why, report.next.join("; ")))
                 })
             }
+            (Some(guest), None)
+                if take_recorded_name(&guest, &history)
+                    .map_err(|error| Fault::Said(error.to_string()))? =>
+            {
+                Ok(())
+            }
             (Some(guest), None) => restore(&guest, &history, None).map(drop).map_err(|report| {
                 tracing::warn!("{}: {}", report.what, report.why);
                 Fault::NoDomain
@@ -81,6 +88,7 @@ fn complete(guest: &Transfer<'_>, history: &History, layout: &StateLayout) -> Re
     if local.is_half_installed() {
         return Err(Refusal::HalfInstalled);
     }
+    local.naming().update_record(None, &layout.uuid)?;
     let recorder = local.recorder();
     // Such files, links for example, exist but are not replicated. Status reports that.
     let Ok(present) = recorder.present(layout) else {

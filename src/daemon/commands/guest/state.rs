@@ -14,6 +14,7 @@ use replicator::admin::{
 };
 use replicator::types::ViewNumber;
 
+use super::renamed::{Renamed, take_name};
 use super::stop::has_guest;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
@@ -28,7 +29,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::state::workload_handle::WorkloadRequest;
 pub(crate) use crate::daemon::workloads::hypervisor::guest_state::{GuestState, Stamp};
 use crate::daemon::workloads::hypervisor::guest_state::{Installed, Record, StateError, unit_of};
-use twinblk_control::guests::definition::{check_disk, escaped};
+use twinblk_control::guests::definition::{check_disk, escaped, state_files};
 use twinblk_control::guests::{Fault, Stop};
 use twinblk_control::policy::guest_state::{Parts, Plan, Receiver, Step, may_install};
 use twinblk_host::config::vhost_path;
@@ -157,9 +158,15 @@ impl<'a> Transfer<'a> {
     pub(super) fn record(&self) -> Result<Record, StateError> {
         let local = self.local();
         local.settle()?;
+        if let Some(renamed) = Renamed::find(self.settings, self.resource) {
+            return Err(StateError::Renamed(renamed.new));
+        }
         let definition = local
             .definition()?
             .ok_or(StateError::Libvirt(Fault::NoDomain))?;
+        local
+            .naming()
+            .update_record(None, &state_files(&definition)?.uuid)?;
         // An unrelated domain of the same name must not become the reference.
         if self.check_disk(&definition) == Err(Fault::OtherDisk)
             && local.recorder().read() == Record::default()
@@ -261,7 +268,16 @@ impl<'a> Transfer<'a> {
         if !may_install(self.settings.peer(), view, before, self.receiver()) {
             return Err(self.refusal("the resource is changing hosts"));
         }
-        let own = local.definition().map_err(failure)?;
+        let (mut own, uuid) = (local.definition().map_err(failure)?, &unit.layout.uuid);
+        if own.is_none() && take_name(self, history, &lock, uuid).map_err(failure)? {
+            own = local.definition().map_err(failure)?;
+        }
+        if own.as_ref().is_none_or(|own| self.check_disk(own).is_ok()) {
+            local
+                .naming()
+                .update_record(Some(&lock), uuid)
+                .map_err(failure)?;
+        }
         // Only this definition knows of a file with data that the volume lacks.
         if let Some(Err(fault @ Fault::PastMirror { .. })) =
             own.as_ref().map(|it| self.check_disk(it))

@@ -19,6 +19,7 @@ use super::exchange::{exchange, pull};
 use super::{Power, agreement, is_located, is_on_peer};
 use crate::daemon::commands::guest::halted::check_not_halted;
 use crate::daemon::commands::guest::kills::name_kill;
+use crate::daemon::commands::guest::renamed::Renamed;
 use crate::daemon::commands::guest::stop::{
     ask_guest, has_guest, not_asked_report, stop_grace, time_to_exit, time_to_shut_down,
     time_to_stop,
@@ -311,6 +312,9 @@ impl<'a> Workload<'a> {
             return Err(report
                 .next(format!("twinadm why {name}"))
                 .next(format!("twinadm primary {name}")));
+        }
+        if let Some(renamed) = Renamed::find(settings, self.local.resource) {
+            return Err(renamed.start_refusal(settings.name(), true));
         }
         if incomplete(board, name).is_some() {
             return Err(self.refusal(Code::VolumesIncomplete, format!("{name} is half written")));

@@ -7,7 +7,7 @@
 use std::io;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Job, RemoveStep, Response};
+use replicator::admin::{ErrorId, ErrorReport, GuestPart, Job, RemoveStep, Response};
 use replicator::types::{NodeId, ResourceId};
 
 use super::up_down::Claim;
@@ -88,6 +88,30 @@ impl RemovePart<'_> {
         operations::forget(self.settings, self.board, name);
         answered
     }
+}
+
+/// Has a worker carry out this host's part in renaming or deleting a guest.
+pub(crate) fn guest_part(
+    settings: &Settings,
+    quorum: &QuorumHandle,
+    resource: String,
+    part: GuestPart,
+    asker: Asker,
+) -> Outcome {
+    if matches!(part, GuestPart::Delete { dry_run: false, .. }) {
+        check_ended(settings, quorum, &resource)?;
+        tracing::info!(
+            resource,
+            "deleting its guest and its disks, requested by {}",
+            asker_words(settings, asker)
+        );
+    }
+    let answer =
+        worker::start(settings, &Job::Guest { resource, part }).and_then(worker::answer_of);
+    answer.map_err(|error| {
+        let what = format!("twinadm could not do the part of {}", settings.name());
+        ErrorReport::new(ErrorId::PartFailed, what, error.to_string())
+    })
 }
 
 /// Ends the resource for all voters, even if only the voters still know it.

@@ -1,7 +1,8 @@
-//! Publishes which managed guests were renamed or undefined in libvirt.
+//! Publishes which managed guests were renamed or undefined in libvirt, or have a useless snapshot there.
 
 use std::time::Duration;
 
+use crate::daemon::commands::guest::libvirt_snapshots::without_volumes;
 use crate::daemon::commands::guest::lost_domains::LostDomains;
 use crate::daemon::monitors::scheduler::{Monitor, Node};
 use crate::daemon::state::board::{Publisher, subject};
@@ -28,7 +29,10 @@ impl Monitor for DomainMonitor {
     }
 
     fn run(&mut self, node: &Node) {
-        if let Some(found) = self.lost.check(&node.settings, &node.board) {
+        if let Some(mut found) = self.lost.check(&node.settings, &node.board) {
+            for resource in node.settings.resources().all() {
+                found.extend(without_volumes(&node.settings, &resource));
+            }
             self.publisher.set(|step| step.lost_domains(), found);
         }
     }

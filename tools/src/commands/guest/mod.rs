@@ -8,7 +8,7 @@ mod xml;
 use self::xml::xml;
 use crate::cli::GuestSubcommand;
 use crate::context::{Context, Failure};
-use crate::operations::{migrate, protect, transport};
+use crate::operations::{migrate, protect, remove, transport};
 
 /// `guest`.
 ///
@@ -18,6 +18,7 @@ pub(crate) fn guest(context: &Context, verb: &GuestSubcommand) -> Result<u8, Fai
     match verb {
         GuestSubcommand::Protect(arguments) => protect::protect(context, arguments),
         GuestSubcommand::Release(arguments) => protect::release(context, arguments),
+        GuestSubcommand::Delete(arguments) => remove::delete_guest(context, arguments),
         GuestSubcommand::Xml(arguments) => xml(context, arguments),
         GuestSubcommand::MigrateIn(arguments) => migrate::migrate_in(context, arguments),
         GuestSubcommand::MigrateOut(arguments) => migrate::migrate_out(context, arguments),

@@ -21,6 +21,8 @@ pub(crate) enum Table<'a> {
     Resource(&'a str),
     /// `[resource.NAME.guest]`
     Guest(&'a str),
+    /// `[resource.NAME.service]`
+    Service(&'a str),
     /// The `[[resource.NAME.volume]]` with this `id`.
     Volume(&'a str, u16),
 }
@@ -31,6 +33,7 @@ impl Table<'_> {
         match self {
             Self::Resource(_) => Table::Resource(name),
             Self::Guest(_) => Table::Guest(name),
+            Self::Service(_) => Table::Service(name),
             Self::Volume(_, id) => Table::Volume(name, id),
         }
     }
@@ -105,13 +108,17 @@ impl ConfigFile {
 
     fn edit(&mut self, table: Table<'_>, entry: Option<(String, Value)>) -> Option<()> {
         self.edits.push((table.of(""), entry.clone()));
-        let (Table::Resource(name) | Table::Guest(name) | Table::Volume(name, _)) = table;
+        let (Table::Resource(name)
+        | Table::Guest(name)
+        | Table::Service(name)
+        | Table::Volume(name, _)) = table;
         let key = |key: &str| Segment::Key(key.to_owned());
         let mut path = vec![key("resource"), key(name)];
         document::get(&self.document, &path)?;
         match table {
             Table::Resource(_) => {}
             Table::Guest(_) => path.push(key("guest")),
+            Table::Service(_) => path.push(key("service")),
             Table::Volume(_, id) => {
                 path.push(key("volume"));
                 let volumes = document::get_mut(&mut self.document, &path)?;

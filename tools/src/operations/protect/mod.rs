@@ -19,6 +19,7 @@ mod operation;
 mod plan;
 mod preparation;
 mod refusal;
+mod rename;
 mod steps;
 mod survey;
 mod switchover;
@@ -39,6 +40,7 @@ pub(crate) use self::handoff::run_handoff;
 pub(crate) use self::operation::recover;
 use self::plan::{Facts, Plan, is_on};
 use self::preparation::Preparation;
+pub(crate) use self::rename::check_new_name;
 use self::steps::{Executor, place};
 use self::survey::NoMigration;
 use crate::cli::{Protect, QueueChoice, Release};
@@ -93,6 +95,9 @@ fn run_protect(
     let policy = QueuePolicy::new(context, &hosts.config, QueueChoice::Auto);
     let disks = facts.domain.all_disks().filter(|_| !plan.steps.is_empty());
     let targets = Vec::from_iter(disks.map(|disk| disk.target.clone()));
+    if !facts.is_managed_by(resource) {
+        tell_of_other_tools(hosts, name, resource);
+    }
     if context.dry_run {
         let queues = policy.lines(&policy.fit("", &facts.domain.definition, &targets));
         return put_plan(
@@ -226,6 +231,20 @@ fn why_no_failover(config: &Config, resource: &str) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+/// Comes before the first change, since a nightly job may go on reporting success without the disks.
+fn tell_of_other_tools(hosts: &Hosts<'_>, name: &str, resource: &str) {
+    let peer = &hosts.peer;
+    hosts.context.tell_result(&format!(
+        "{name}: these tools do not work on a protected guest, and twinadm has a verb for each:\n  \
+         virtnbdbackup, and any other backup of its image files: `backup {resource} --to DIR`\n  \
+         libvirt's snapshots, and virt-clone: `snapshot create {resource} NAME`, `snapshot clone`\n  \
+         resizing with libvirt or qemu-img: `resize {resource} --size SIZE --extend`\n  \
+         libvirt's migration, saved memory and autostart: `move {resource} {peer}`, `stop`, `start`\n  \
+         deleting it in libvirt: `guest delete {}`",
+        quoted(name)
+    ));
 }
 
 fn tell_protected(hosts: &Hosts<'_>, before: &Facts, plan: &Plan) {

@@ -10,7 +10,7 @@ use super::checkpoint::{Checkpoint, KEY, LegacyFile};
 use super::mover::Mover;
 use super::plan::{Facts, transfers_of};
 use super::refusal::Refusal;
-use super::survey;
+use super::{rename, survey};
 use crate::client;
 use crate::context::{Context, Failure};
 use crate::operations::guest::disk::check_name;
@@ -64,6 +64,7 @@ pub(super) fn run(
                 legacy.remove()?;
             }
         }
+        rename::follow(&hosts, task, &early, &resource, action)?;
         // This may have waited for an operation that has changed the files or the guest.
         let hosts = Hosts::find(context, "guest")?;
         settle(context, &hosts.libvirt, domain, action)?;

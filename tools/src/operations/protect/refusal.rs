@@ -54,6 +54,8 @@ pub(super) enum Refusal {
     /// It has this resource, and another one was named.
     #[error("its resource is {0}")]
     OtherResource(String),
+    #[error("{from} was renamed to {to}, and its guest table still has the old name")]
+    Renamed { from: String, to: String },
     #[error("{other} uses {resource}, too")]
     OtherGuest { resource: String, other: String },
     /// The resource of this name is not the one that the interrupted command made.
@@ -154,11 +156,24 @@ impl Refusal {
                 "merge it while the guest runs: virsh blockcommit {domain} {} --active --pivot",
                 quoted(target)
             ),
+            Self::Renamed { to, .. } => format!(
+                "first, on its Primary: twinadm guest protect {}",
+                quoted(to)
+            ),
             Self::NameTaken(_) => "name another one: --resource NAME".to_owned(),
             Self::OtherResource(_) => "run the command without --resource".to_owned(),
             Self::NotPrimary(resource) => {
                 format!(
                     "run the command where it is served, or move it here: twinadm status {resource}"
+                )
+            }
+            Self::PeerLacks { peer, unmet }
+                if unmet
+                    .iter()
+                    .all(|unmet| matches!(unmet.requirement, HostRequirement::Identity { .. })) =>
+            {
+                format!(
+                    "on {peer}, rename the other domain, or undefine it if it is left from a removed guest; to see it there: virsh list --all"
                 )
             }
             Self::PeerLacks { peer, .. } => {

@@ -5,8 +5,11 @@
 //! ```
 //!
 //! The first step decides. After it no node serves the resource again, not even one that was away, and every other
-//! step can be repeated: the command continues where it stopped. The disks and their data are kept.
+//! step can be repeated: the command continues where it stopped. The disks and their data are kept;
+//! `guest delete` ([`guest`]) deletes them, too.
 
+mod belongings;
+mod guest;
 mod plan;
 
 use std::collections::BTreeSet;
@@ -21,6 +24,8 @@ use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
 use twinblk_host::lvm;
 
+pub(crate) use self::belongings::delete_part;
+pub(crate) use self::guest::delete_guest;
 use self::plan::{Step, plan};
 use crate::cli;
 use crate::client::local::{self, no_such_resource};
@@ -29,6 +34,8 @@ use crate::context::{Context, Failure};
 use crate::operations::advice::shell_path;
 use crate::operations::config::adjust::apply_files;
 use crate::operations::config::edit::take_out;
+use crate::operations::config::guest_rules;
+use crate::operations::guest::defined::defined_with_export;
 use crate::operations::provision::{answer, answering, ask_part, known, part_report};
 use crate::operations::replica::create_md::is_device;
 use crate::operations::replica::metadata::erase_replica;
@@ -119,7 +126,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Remove) -> Result<u8, Fa
             let report = ask_part(context, node, Verb::RemovePart { resource, step })?;
             may_be_newest |= report.may_be_newest;
             for did in report.steps {
-                context.tell(&format!("{node}: {did}"));
+                context.tell_result(&format!("{node}: {did}"));
             }
             if step == RemoveStep::Erase {
                 task.set_data(HAS_ENDED, &true)?;
@@ -149,6 +156,14 @@ fn tell_removed(
             .filter_map(|(node, _)| Some((*node, disk(node)?)));
         for line in way_back(name, &disks.collect::<Vec<_>>(), found, may_be_newest) {
             context.tell_result(&line);
+        }
+    }
+    if let Some(guest) = config.resource(name).and_then(|own| own.guest.as_ref()) {
+        for other in guest_rules::naming(config, &[&guest.domain]) {
+            context.tell_result(&format!(
+                "{}: take {} out of its `after` and `apart-from`",
+                other.name, guest.domain
+            ));
         }
     }
     for node in absent(found) {
@@ -392,7 +407,7 @@ fn end_on(context: &Context, node: &str, name: &str) -> Result<(), Failure> {
     give_one(&context.at(node), name, Verb::End { resource }).map(drop)
 }
 
-/// The commands that would delete the disks, for people: this program never runs `lvremove` or `rm` itself.
+/// The commands that would delete the disks, for people: `remove` never runs `lvremove` or `rm` itself.
 fn disks_left(resource: &ResourceConfig, node: NodeId) -> String {
     let replicas = resource.volumes.iter().map(|it| it.replica(node));
     let paths: BTreeSet<&Path> = replicas
@@ -471,6 +486,17 @@ fn erase(context: &Context, name: &str) -> Result<PartReport, Failure> {
         steps.push(format!(
             "the disks are kept; if nothing on them is needed any more: {disks}"
         ));
+        let named = resource
+            .guest
+            .as_ref()
+            .filter(|guest| guest.service.is_none());
+        match defined_with_export(config.node(node), name, "") {
+            Ok(guest) => steps.extend(guest.map(|guest| format!(
+                "{guest} stays defined; to delete it with its UEFI variables and TPM state, on {here}: virsh undefine --nvram {}",
+                quoted(&guest)
+            ))),
+            Err(report) => steps.extend(named.map(|guest| format!("{} may still be defined: {}", guest.domain, report.why))),
+        }
     }
     Ok(report)
 }

@@ -3,13 +3,14 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
 use replicator::admin::StatePart;
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::StateError;
+use twinblk_control::guests::definition::LEN_MAX;
 use twinblk_host::files::{self, Durability};
 
 /// Names the path in an error.
@@ -44,6 +45,18 @@ pub(super) fn read(path: &Path, len_max: usize) -> Result<Option<Vec<u8>>, State
         len if len > len_max => Err(StateError::TooLarge),
         _ => Ok(Some(content)),
     }
+}
+
+/// The readable XML files of a directory: their names without the extension, and their texts.
+pub(super) fn xml_in(directory: PathBuf) -> impl Iterator<Item = (String, String)> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| {
+        let name = entry.file_name().to_str()?.strip_suffix(".xml")?.to_owned();
+        Some((
+            name,
+            String::from_utf8(read(&entry.path(), LEN_MAX).ok()??).ok()?,
+        ))
+    })
 }
 
 /// Creates a directory, and those above it, durably.

@@ -5,6 +5,7 @@
 
 mod copies;
 mod files;
+mod naming;
 mod record;
 mod store;
 
@@ -24,13 +25,14 @@ use thiserror::Error;
 
 use self::copies::Copies;
 pub(crate) use self::files::Stamp;
+use self::naming::Naming;
 use self::record::Recorder;
 pub(crate) use self::record::{Record, state_layout, unit_of};
 use self::store::{Receipt, Store};
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::definition::{
-    StateFiles, UnsupportedState, escaped, is_same_definition, state_files,
+    StateFiles, UnsupportedState, is_same_definition, state_files,
 };
 use twinblk_control::guests::{DomainState, Fault};
 use twinblk_control::policy::evidence::Fact;
@@ -44,8 +46,11 @@ const STATE_LEN_MAX: usize = 3 << 20;
 /// How often the files are read in search of two equal results in a row.
 const READS_MAX: usize = 8;
 
-/// libvirt's directory of definitions. Only file times and the paths of state files are taken from there.
+/// libvirt's directory of definitions. They are only examined, and never replicated from there.
 const DEFINITIONS: &str = "/etc/libvirt/qemu";
+
+/// libvirt's directory of snapshots, with one directory for each domain.
+const SNAPSHOTS: &str = "/var/lib/libvirt/qemu/snapshot";
 
 /// Environment variable by which a test names the root of a libvirt's mount namespace, without the node's index.
 const ROOT_OF_TEST: &str = "TWINBLK_TEST_LIBVIRT_ROOT";
@@ -73,6 +78,8 @@ pub(crate) enum StateError {
     Active,
     #[error("another domain has its name, with the UUID {0}: undefine or rename that one")]
     OtherUuid(String),
+    #[error("it was renamed to {0}")]
+    Renamed(String),
     #[error("another domain uses its NVRAM file {0}")]
     NvramInUse(String),
     #[error("what was received is not the state of this domain")]
@@ -130,6 +137,10 @@ impl GuestState {
         Recorder(self)
     }
 
+    pub(crate) fn naming(&self) -> Naming<'_> {
+        Naming(self)
+    }
+
     pub(crate) fn copies(&self) -> Copies {
         self.store.copies()
     }
@@ -161,9 +172,19 @@ impl GuestState {
         Stamp::of(&self.definition_file())
     }
 
+    /// The definition in libvirt's own file.
+    pub(crate) fn stored_definition(&self) -> Option<String> {
+        fs::read_to_string(self.definition_file()).ok()
+    }
+
+    /// libvirt's snapshots of the domain, each with its XML.
+    pub(crate) fn stored_snapshots(&self) -> impl Iterator<Item = (String, String)> + use<> {
+        files::xml_in(self.path(&format!("{SNAPSHOTS}/{}", self.domain.name())))
+    }
+
     /// The state files by libvirt's stored definition, without asking libvirt.
     pub(crate) fn stored_files(&self) -> Option<StateFiles> {
-        state_files(&fs::read_to_string(self.definition_file()).ok()?).ok()
+        state_files(&self.stored_definition()?).ok()
     }
 
     pub(crate) fn file_stamps(&self, files: &StateFiles) -> [Option<Stamp>; 2] {
@@ -359,6 +380,12 @@ impl GuestState {
         nvram: Option<String>,
         tpm: Option<String>,
     ) -> Result<(), StateError> {
+        // Another guest may have the old name.
+        if let Some(name) = self.naming().other_name() {
+            return nvram
+                .or(tpm)
+                .map_or(Ok(()), |_| Err(StateError::Renamed(name)));
+        }
         match self.domain.discard_managed_save() {
             Err(LibvirtError::NoDomain { .. }) if nvram.is_none() && tpm.is_none() => {}
             forgotten => drop(forgotten?),
@@ -412,13 +439,7 @@ impl GuestState {
         let Some(nvram) = files.nvram.as_ref().filter(|_| files.nvram != known) else {
             return Ok(());
         };
-        let others = fs::read_dir(self.path(DEFINITIONS)).into_iter().flatten();
-        let mut others = others.flatten().map(|it| it.path());
-        let names_it = |path: PathBuf| {
-            path != self.definition_file()
-                && fs::read_to_string(path).is_ok_and(|it| it.contains(&escaped(nvram)))
-        };
-        match others.any(names_it) {
+        match self.naming().other_user(nvram).is_some() {
             true => Err(StateError::NvramInUse(nvram.clone())),
             false => Ok(()),
         }

@@ -1,0 +1,59 @@
+//! Reads libvirt's description of a snapshot.
+//!
+//! libvirt skips disks with `snapshot='no'` without a word. So `virsh snapshot-create-as --memspec` succeeds on a
+//! protected guest, and saves nothing but its memory.
+
+use super::Source;
+use super::xml::{Tree, child, read};
+
+/// The targets of the volumes that the guest had, and that the snapshot lacks.
+pub fn omitted_volumes(snapshot: &str) -> Vec<String> {
+    let omitted = |tree: &Tree<'_>| {
+        let is_volume = |target: &&str| {
+            let source = tree.disk(target).and_then(|disk| child(disk, "source"));
+            matches!(
+                source.and_then(Source::of),
+                Some(Source::Export {
+                    socket: Some(_),
+                    ..
+                })
+            )
+        };
+        let skipped = tree
+            .elements("disk")
+            .filter(|disk| disk.attribute("snapshot") == Some("no"));
+        let targets = skipped.filter_map(|disk| disk.attribute("name"));
+        targets.filter(is_volume).map(str::to_owned).collect()
+    };
+    read(snapshot, omitted).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_skipped_volumes_count_as_omitted() {
+        for (source, is_volume) in [
+            (
+                "<source protocol='nbd' name='web'><host socket='/run/nbd/web.sock'/></source>",
+                true,
+            ),
+            ("<source type='unix' path='/run/vhost/web.sock'/>", true),
+            ("<source file='/srv/installer.iso'/>", false),
+        ] {
+            for mode in ["no", "external"] {
+                let snapshot = format!(
+                    "<domainsnapshot><disks><disk name='vda' snapshot='{mode}'/></disks><domain><devices>\
+                     <disk snapshot='no'>{source}<target dev='vda'/></disk></devices></domain></domainsnapshot>"
+                );
+                let expected = (is_volume && mode == "no").then_some("vda");
+                assert_eq!(
+                    omitted_volumes(&snapshot),
+                    expected.as_slice(),
+                    "{snapshot}"
+                );
+            }
+        }
+    }
+}

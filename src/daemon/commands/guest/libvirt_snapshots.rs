@@ -1,0 +1,36 @@
+//! Reports snapshots of libvirt that lack a guest's volumes. Their owner would otherwise find out after a failed upgrade.
+
+use replicator::admin::text::quoted;
+use replicator::admin::{Code, Problem};
+
+use super::libvirt_hook::libvirt_domain;
+use super::state::GuestState;
+use crate::daemon::state::settings::Settings;
+use twinblk_control::guests::definition::omitted_volumes;
+use twinblk_host::config::ResourceConfig;
+
+/// Does not ask libvirt.
+pub(crate) fn without_volumes(settings: &Settings, resource: &ResourceConfig) -> Option<Problem> {
+    let (name, domain, node) = (&resource.name, libvirt_domain(resource)?, settings.name());
+    let all = GuestState::new(settings, name, domain).stored_snapshots();
+    let mut found = Vec::from_iter(all.map(|(snapshot, xml)| (snapshot, omitted_volumes(&xml))));
+    found.retain(|(_, omitted)| !omitted.is_empty());
+    found.sort();
+    let (first, omitted) = found.first()?;
+    let what = format!(
+        "libvirt's snapshot {first} of {domain} on {node} holds no data of the disk {}",
+        omitted.join(", ")
+    );
+    let take = format!("for a snapshot with the disks: twinadm snapshot create {name} NAME");
+    let deletions = found.iter().map(|(snapshot, _)| {
+        format!(
+            "on {node}: virsh snapshot-delete --metadata {} {}",
+            quoted(domain),
+            quoted(snapshot)
+        )
+    });
+    let problem = Problem::new(Code::SnapshotWithoutDisks, what).about(name);
+    let problem =
+        problem.why("libvirt skips replicated disks, so the guest cannot return to that snapshot");
+    Some(problem.steps([take].into_iter().chain(deletions)))
+}

@@ -1,0 +1,106 @@
+//! What happens between `virsh domrename` and the `guest protect` that follows it.
+//!
+//! Processes are fenced by the name in the guest's table, so a guest never starts under another one. An administrator
+//! who asks for a start is told what to do. A failover has nobody to ask, and gives the domain the table's name.
+
+use replicator::admin::text::quoted;
+use replicator::admin::{Code, ErrorReport};
+
+use super::libvirt_hook::{disk_sockets, has_volume, libvirt_domain};
+use super::state::{GuestState, Transfer};
+use crate::daemon::state::history::History;
+use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::hypervisor::guest_state::{InstallLock, StateError};
+use twinblk_host::config::ResourceConfig;
+
+/// A guest whose recorded UUID has another name in this host's libvirt than in its table.
+pub(crate) struct Renamed<'a> {
+    old: &'a str,
+    pub(super) new: String,
+    is_old_taken: bool,
+}
+
+impl<'a> Renamed<'a> {
+    /// Does not ask libvirt. A new domain with the old name and the same volumes is a matter for `guest state`.
+    pub(crate) fn find(settings: &Settings, resource: &'a ResourceConfig) -> Option<Self> {
+        let old = libvirt_domain(resource)?;
+        let stored =
+            |name: &str| GuestState::new(settings, &resource.name, name).stored_definition();
+        let has_it = |xml: &str| {
+            has_volume(
+                settings.config(),
+                settings.run_dir(),
+                resource,
+                &disk_sockets(xml),
+            )
+        };
+        let under_old = stored(old);
+        if under_old.as_deref().is_some_and(has_it) {
+            return None;
+        }
+        let new = GuestState::new(settings, &resource.name, old)
+            .naming()
+            .other_name()?;
+        has_it(&stored(&new)?).then_some(Self {
+            old,
+            new,
+            is_old_taken: under_old.is_some(),
+        })
+    }
+
+    /// The command that makes table and libvirt agree again.
+    pub(super) fn remedy(&self, node: &str, is_primary: bool) -> String {
+        let (old, new) = (quoted(self.old), quoted(&self.new));
+        match (is_primary, self.is_old_taken) {
+            (true, _) => {
+                format!("to rename it on both hosts, on {node}: twinadm guest protect {new}")
+            }
+            (false, false) => format!("while it is off, on {node}: virsh domrename {new} {old}"),
+            (false, true) => format!(
+                "another domain has its name; while that is off, on {node}: virsh domrename {old} {}",
+                quoted(&format!("{}-other", self.old))
+            ),
+        }
+    }
+
+    pub(crate) fn start_refusal(&self, node: &str, is_primary: bool) -> ErrorReport {
+        let what = format!("twinblk refuses to start {}", self.new);
+        let why = format!(
+            "it was renamed, and would not be fenced while its guest table says {}",
+            self.old
+        );
+        ErrorReport::new(Code::LibvirtActionRefused, what, why).next(self.remedy(node, is_primary))
+    }
+}
+
+/// Gives the table's name, which no domain has here, to the guest with this UUID. Returns whether there is one.
+pub(super) fn take_name(
+    guest: &Transfer<'_>,
+    history: &History,
+    lock: &InstallLock,
+    uuid: &str,
+) -> Result<bool, StateError> {
+    let old = guest
+        .local()
+        .naming()
+        .rename(lock, uuid, |xml| guest.check_disk(xml).is_ok())?;
+    if let Some(old) = &old {
+        let (name, node) = (guest.domain, guest.settings.name());
+        guest.note(
+            history,
+            format!("{old} is renamed to {name} on {node}, as its guest table says"),
+        );
+    }
+    Ok(old.is_some())
+}
+
+/// Like [`take_name`], before a start that nobody has asked for.
+pub(super) fn take_recorded_name(
+    guest: &Transfer<'_>,
+    history: &History,
+) -> Result<bool, StateError> {
+    let local = guest.local();
+    local.naming().recorded().map_or(Ok(false), |recorded| {
+        take_name(guest, history, &local.lock()?, &recorded.uuid)
+    })
+}

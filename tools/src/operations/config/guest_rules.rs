@@ -1,0 +1,51 @@
+//! Keeps `after` and `apart-from` valid when a guest that they name is renamed or deleted. `apply` refuses a rule that
+//! names no guest.
+
+use replicator::admin::ErrorReport;
+use toml_edit::Array;
+use twinblk_host::config::{Config, ResourceConfig};
+
+use super::edit::{ConfigFile, Table};
+use crate::context::Context;
+
+/// The resources whose rules name one of `guests`.
+pub(crate) fn naming<'a>(config: &'a Config, guests: &[&str]) -> Vec<&'a ResourceConfig> {
+    let names_one = |resource: &&ResourceConfig| {
+        let mut named = resource
+            .guest
+            .iter()
+            .flat_map(|own| own.after.iter().chain(&own.apart_from));
+        named.any(|name| guests.contains(&name.as_str()))
+    };
+    config.resources.iter().filter(names_one).collect()
+}
+
+/// Replaces or removes `old` in the rules of `resource`, in this host's file.
+pub(crate) fn replace(
+    context: &Context,
+    resource: &ResourceConfig,
+    old: &str,
+    new: Option<&str>,
+) -> Result<(), ErrorReport> {
+    let Some(own) = &resource.guest else {
+        return Ok(());
+    };
+    let table = match own.service {
+        Some(_) => Table::Service(&resource.name),
+        None => Table::Guest(&resource.name),
+    };
+    let mut file = ConfigFile::of_resource(&context.config_dir, &resource.name)?;
+    for (key, names) in [("after", &own.after), ("apart-from", &own.apart_from)] {
+        if names.iter().any(|name| name == old) {
+            let names = names.iter().filter_map(|name| {
+                if name == old {
+                    new
+                } else {
+                    Some(name.as_str())
+                }
+            });
+            file.set(table, key, Array::from_iter(names))?;
+        }
+    }
+    file.save().map(drop)
+}

@@ -1,0 +1,326 @@
+//! One host's part of `guest delete`: finds what is provably the guest's, and deletes that.
+//!
+//! A name proves nothing: the peer may have an unrelated domain with it, and a path may lead to another disk by now. So
+//! a domain must have the resource's volumes, and the resource's metadata must know the identity of a disk.
+//!
+//! Invariant: the metadata are deleted last, so a repeated command has the same proof.
+
+use std::path::{Path, PathBuf};
+
+use replicator::admin::text::quoted;
+use replicator::admin::{ErrorId, ErrorReport, PartReport};
+use replicator::types::NodeId;
+use twinblk_control::guests::definition::{Inventory, Source, sources, state_files};
+use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
+use twinblk_host::libvirt::defined::{Defined, definitions, uses};
+use twinblk_host::libvirt::{Libvirt, Xml};
+use twinblk_host::{disk_identity, files, lvm};
+
+use crate::client::local;
+use crate::context::Context;
+use crate::operations::config::edit::first_error;
+use crate::operations::guest::defined::is_export_of;
+use crate::operations::provision::part_report;
+use crate::operations::replica::create_md::{check_no_user, failed, is_device, is_same};
+
+/// Why a disk in the resource's file is not deleted.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Kept {
+    #[error("no metadata prove that it is the guest's")]
+    Unproven,
+    #[error("{0} uses it, too")]
+    Shared(String),
+    #[error("it is neither a plain file nor a logical volume")]
+    NotDeletable,
+    #[error("LVM would delete its other snapshots with it")]
+    HasSnapshots,
+}
+
+/// Why nothing is deleted. Each has the name of a domain.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Obstacle<'a> {
+    #[error("{0} runs")]
+    Runs(&'a str),
+    #[error("{0} is defined with its volumes")]
+    OtherUser(&'a str),
+}
+
+struct Host<'a> {
+    config: &'a Config,
+    resource: &'a ResourceConfig,
+    node: NodeId,
+    libvirt: Libvirt,
+    /// The domains that stay.
+    others: Vec<&'a Defined>,
+    dry_run: bool,
+}
+
+/// Returns a line for each thing that is deleted or kept.
+pub(crate) fn delete_part(
+    context: &Context,
+    name: &str,
+    domain: &str,
+    dry_run: bool,
+) -> Result<PartReport, ErrorReport> {
+    let config = &context
+        .load_usable()
+        .map_err(|found| first_error(&found))?
+        .checked
+        .config;
+    let node = local::data_node(config, &context.local_node())?;
+    let mut lines = Vec::new();
+    let Some(resource) = config.resource(name) else {
+        return Ok(part_report(0, lines));
+    };
+    let libvirt = Libvirt::of(config.node(node));
+    let all = definitions(&libvirt, &[Xml::Next, Xml::Live])?;
+    let names = [
+        domain,
+        resource
+            .guest
+            .as_ref()
+            .map_or(domain, |table| &table.domain),
+    ];
+    let own =
+        guest_among(&all, name, &names).map_err(|obstacle| obstacle.report(domain, resource))?;
+    let others = Vec::from_iter(
+        all.iter()
+            .filter(|other| own.is_none_or(|own| own.domain != other.domain)),
+    );
+    if let Some(namesake) = others
+        .iter()
+        .find(|other| names.contains(&other.domain.as_str()))
+    {
+        lines.push(format!(
+            "keep the domain {}: it has no volume of {name}",
+            namesake.domain
+        ));
+    }
+    let host = Host {
+        config,
+        resource,
+        node,
+        libvirt,
+        others,
+        dry_run,
+    };
+    if let Some(own) = own {
+        lines.extend(host.undefine(own)?);
+    }
+    for (path, is_proven) in host.disks() {
+        if path.try_exists().map_err(|error| failed(&path, &error))? {
+            lines.push(host.delete(&path, is_proven)?);
+        } else {
+            lines.push(format!("skip {}: it does not exist", path.display()));
+        }
+    }
+    Ok(part_report(0, lines))
+}
+
+/// The only domain that has volumes of `resource`. It must be off, and have one of these `names`.
+fn guest_among<'a>(
+    all: &'a [Defined],
+    resource: &str,
+    names: &[&str],
+) -> Result<Option<&'a Defined>, Obstacle<'a>> {
+    let mut own = None;
+    for defined in all {
+        let has_volume = sources(&defined.xml)
+            .map(|sources| sources.iter().any(|source| is_export_of(source, resource)));
+        let is_own = own.is_some_and(|own: &Defined| own.domain == defined.domain);
+        match has_volume {
+            _ if is_own && defined.kind == Xml::Live => {
+                return Err(Obstacle::Runs(&defined.domain));
+            }
+            Ok(false) => {}
+            Err(_) if !defined.xml.contains(resource) => {}
+            Ok(true)
+                if own.is_none()
+                    && defined.kind == Xml::Next
+                    && names.contains(&defined.domain.as_str()) =>
+            {
+                own = Some(defined)
+            }
+            Ok(true) | Err(_) => return Err(Obstacle::OtherUser(&defined.domain)),
+        }
+    }
+    Ok(own)
+}
+
+impl Obstacle<'_> {
+    fn report(&self, domain: &str, resource: &ResourceConfig) -> ErrorReport {
+        let report = ErrorReport::new(
+            ErrorId::StillServed,
+            format!("{domain} is not deleted"),
+            self.to_string(),
+        );
+        report.next(match self {
+            Self::Runs(name) if resource.guest.iter().any(|table| table.domain == *name) => format!("twinadm stop {}", resource.name),
+            Self::Runs(name) => format!("virsh shutdown {}", quoted(name)),
+            Self::OtherUser(name) => format!("if the guest was renamed, use its new name; otherwise take them out: virsh edit {}", quoted(name)),
+        })
+    }
+}
+
+impl Host<'_> {
+    fn undefine(&self, own: &Defined) -> Result<Vec<String>, ErrorReport> {
+        let Inventory { uuid, disks, .. } = Inventory::of(&own.xml).unwrap_or_default();
+        let mut lines = vec![format!(
+            "delete the domain {} ({uuid}), with any TPM state and saved memory",
+            own.domain
+        )];
+        let nvram_of = |defined: &Defined| state_files(&defined.xml).ok()?.nvram;
+        let mut keeps_nvram = true;
+        if let Some(nvram) = nvram_of(own) {
+            let shares = |other: &&&Defined| {
+                other.xml.contains(&nvram) || nvram_of(other).as_ref() == Some(&nvram)
+            };
+            let kept = self
+                .others
+                .iter()
+                .find(shares)
+                .map(|other| Kept::Shared(other.domain.clone()));
+            keeps_nvram = kept.is_some();
+            lines.push(line(Path::new(&nvram), kept));
+        }
+        for source in disks.iter().filter_map(|disk| disk.source.as_ref()) {
+            let (Source::Path(place)
+            | Source::Export { name: place, .. }
+            | Source::Volume { volume: place, .. }) = source;
+            if !is_export_of(source, &self.resource.name) {
+                lines.push(format!(
+                    "keep {place}: it is no volume of {}",
+                    self.resource.name
+                ));
+            }
+        }
+        if !self.dry_run {
+            self.libvirt
+                .domain(&uuid)
+                .delete(keeps_nvram, own.xml.contains("persistent_state='yes'"))?;
+        }
+        Ok(lines)
+    }
+
+    /// The disks, each with whether it is provably the resource's. The one with the metadata is the last.
+    fn disks(&self) -> Vec<(PathBuf, bool)> {
+        let meta = self.resource.meta(self.node);
+        let ids = replica_ids_in(self.resource, &meta);
+        let own = superblock_in(&meta)
+            .filter(|found| found.node == self.node && ids.contains(&found.resource));
+        let mut disks = Vec::from_iter(self.resource.volumes.iter().rev().map(|volume| {
+            let disk = volume.replica(self.node).disk.clone();
+            let identity = disk_identity::at(&disk);
+            (
+                disk,
+                identity.is_known() && own.iter().any(|own| own.devices.contains(&identity)),
+            )
+        }));
+        disks.extend((!meta.is_internal()).then_some((meta.path, own.is_some())));
+        disks
+    }
+
+    fn why_kept(&self, path: &Path, is_proven: bool) -> Result<Option<Kept>, ErrorReport> {
+        for other in &self.others {
+            if uses(&self.libvirt, &other.xml, path)? {
+                return Ok(Some(Kept::Shared(other.domain.clone())));
+            }
+        }
+        let has_it = |other: &&ResourceConfig| {
+            let mut paths = other
+                .volumes
+                .iter()
+                .flat_map(|volume| volume.replica(self.node).all());
+            other.name != self.resource.name && paths.any(|other| is_same(other, path))
+        };
+        let device = rustix::fs::stat(path)
+            .map_err(|error| failed(path, &error.into()))?
+            .st_rdev;
+        Ok(
+            match (
+                self.config.resources.iter().find(has_it),
+                lvm::Volume::of(path),
+            ) {
+                (Some(other), _) => Some(Kept::Shared(other.name.clone())),
+                _ if !is_proven => Some(Kept::Unproven),
+                (None, None) if is_device(path) || path.is_symlink() => Some(Kept::NotDeletable),
+                // During a dry run, twinblk's own snapshots still exist.
+                (None, Some(_))
+                    if !self.dry_run
+                        && disk_identity::has_snapshot(&disk_identity::sysfs(device)) =>
+                {
+                    Some(Kept::HasSnapshots)
+                }
+                (None, _) => None,
+            },
+        )
+    }
+
+    fn delete(&self, path: &Path, is_proven: bool) -> Result<String, ErrorReport> {
+        let kept = self.why_kept(path, is_proven)?;
+        if kept.is_none() && !self.dry_run {
+            check_no_user(path, None)?;
+            match lvm::Volume::of(path) {
+                Some(volume) => volume.remove()?,
+                None => files::remove(path).map_err(|error| failed(path, &error))?,
+            }
+        }
+        Ok(line(path, kept))
+    }
+}
+
+fn line(path: &Path, kept: Option<Kept>) -> String {
+    match kept {
+        Some(why) => format!("keep {}: {why}", path.display()),
+        None => format!("delete {}", path.display()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_domain_is_deleted_only_as_the_sole_user_with_the_right_name() {
+        use Obstacle::{OtherUser, Runs};
+        use Xml::{Live, Next};
+        let [nbd, vhost, file, broken] = [
+            "<source protocol='nbd' name='vm-web/ro'/>",
+            "<source path='/run/vhost/vm-web.1.sock'/>",
+            "<source file='/srv/vm-web.img'/>",
+            "<vm-web",
+        ];
+        for (domains, expected) in [
+            (
+                vec![("web", Next, vhost), ("db", Next, file), ("db", Live, file)],
+                Ok(Some("web")),
+            ),
+            (vec![("web", Next, file), ("web", Live, file)], Ok(None)),
+            (
+                vec![("web", Next, nbd), ("web", Live, file)],
+                Err(Runs("web")),
+            ),
+            (
+                vec![("web", Next, file), ("shop", Next, nbd)],
+                Err(OtherUser("shop")),
+            ),
+            (
+                vec![("web", Next, nbd), ("clone", Next, nbd)],
+                Err(OtherUser("clone")),
+            ),
+            (vec![("web", Next, broken)], Err(OtherUser("web"))),
+        ] {
+            let all = Vec::from_iter(domains.into_iter().map(|(domain, kind, xml)| Defined {
+                domain: domain.to_owned(),
+                kind,
+                xml: xml.to_owned(),
+            }));
+            let found = guest_among(&all, "vm-web", &["web", "clone"]);
+            assert_eq!(
+                found.map(|own| own.map(|own| own.domain.as_str())),
+                expected
+            );
+        }
+    }
+}
