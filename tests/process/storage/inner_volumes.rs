@@ -181,6 +181,71 @@ fn inner_volumes_grow_and_leave_and_all_data_stay() {
     }
 }
 
+/// Story: `volume del` is killed when only kvm-a has released its disk, and reads zeroes there.
+#[test]
+fn no_resync_or_repair_writes_to_a_removed_disk_that_one_host_still_has() {
+    let mut cluster = with_three_volumes();
+    // Further segments, whose edges are within one request of a resync.
+    let volumes = [(0, 4 * MIB + 8192), (1, 2 * MIB + 8192), (2, MIB + 8192)];
+    for (volume, len) in volumes {
+        extend(&cluster, volume, &len.to_string()).ok();
+        fill(&cluster, A, volume, len);
+    }
+    cluster.wait_field(A, "/volumes/1/nbd_clients", 0);
+    let del = ["volume", "del", "vm-web/1", "--yes"];
+    let (file, mut with_disk) = (cluster.resource_file(), String::new());
+    assert!(kill_at_request(&cluster, &del, |_| {
+        let text = fs::read_to_string(&file).unwrap();
+        let is_deleted = !text.contains("vm-web.1.img");
+        if !is_deleted {
+            with_disk = text;
+        }
+        is_deleted
+    }));
+    cluster.adm(A, &["adjust", RES]).ok();
+    let without_disk = fs::read_to_string(&file).unwrap();
+    fs::write(&file, with_disk).unwrap();
+    let check = |cluster: &Cluster, primary, after| {
+        cluster.wait_both_up_to_date(primary);
+        let disks = [A, B].map(|node| cluster.status(node).unwrap()["volumes"].to_string());
+        assert_eq!(disks.map(|all| all.contains("vm-web.1.img")), [false, true]);
+        for (volume, len) in volumes {
+            let is_kept = bytes(disk(cluster, B, volume), len) == pattern(volume, len);
+            assert!(is_kept, "volume {volume} after {after}");
+        }
+        cluster.adm(primary, &["verify", RES, "--wait"]).ok();
+    };
+    let renew = |cluster: &Cluster| {
+        for (volume, len) in [volumes[0], volumes[2]] {
+            let zeroes = vec![0; usize::try_from(len).unwrap()];
+            fs::write(disk(cluster, B, volume), zeroes).unwrap();
+        }
+        cluster.with_state(B, &["create-md", RES, "--force"]).ok();
+    };
+    cluster
+        .adm(A, &["verify", RES, "--repair", "--keep=kvm-a", "--wait"])
+        .ok();
+    check(&cluster, A, "a repair");
+
+    cluster.adm(B, &["down", RES]).ok();
+    cluster.wait_in_sync(A, 1);
+    renew(&cluster);
+    cluster.restart(B);
+    cluster.adm(B, &["up", RES]).ok();
+    check(&cluster, A, "a full resync");
+
+    cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    cluster.wait_both_up_to_date(B);
+    cluster.adm(B, &["detach", RES]).ok();
+    cluster.wait_in_sync(B, 1);
+    renew(&cluster);
+    cluster.adm(B, &["attach", RES]).ok();
+    check(&cluster, B, "a resync of the Primary's own disks");
+
+    fs::write(&file, without_disk).unwrap();
+    assert_contains!(cluster.adm(A, &del).exits(0), "both nodes have released");
+}
+
 fn a_resize_excludes_other_changes(cluster: &Cluster) {
     let others: [(usize, &[&str]); 3] = [
         (A, &["volume", "del", "vm-web/2"]),

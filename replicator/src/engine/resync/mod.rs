@@ -11,6 +11,7 @@ pub(super) mod invalidate;
 pub(super) mod missed_writes;
 pub(super) mod orders;
 pub(super) mod primary_target;
+mod removed;
 pub(super) mod source;
 pub(super) mod target;
 pub(super) mod target_snapshot;
@@ -35,6 +36,8 @@ pub(crate) struct Resync {
     /// Of the running resync, or of the last one.
     progress: Option<Progress>,
     orders: ResyncOrders,
+    /// See [`Engine::mirror_removed_volumes`].
+    covers_removed: bool,
 }
 
 impl Resync {

@@ -265,6 +265,7 @@ impl Engine {
             let Some(range) = self.next_own_copy() else {
                 break;
             };
+            let range = self.cut_at_removal(range);
             if self.sync_is_paused() || self.pace_due().is_some() {
                 return;
             }
@@ -361,6 +362,9 @@ impl Engine {
             return self.end_own_copy(key, out);
         };
         self.own_resync.note_read();
+        if self.is_all_removed(range) {
+            return self.on_own_copy_written(key, Ok(()), out);
+        }
         let is_empty = blocks(&payload).all(is_zero);
         let command = match is_empty {
             true => DiskCommand::Zeroes {

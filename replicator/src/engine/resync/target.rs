@@ -178,7 +178,7 @@ impl Engine {
             // Allowed: a marked block may be alone, and requests that follow a bad sector are as short.
             let single = careful || crate::buggify!("a resync requests a single block");
             let max = if single { 1 } else { self.paced_blocks_max() };
-            let range = request_blocks(run, max);
+            let range = self.cut_at_removal(request_blocks(run, max));
             self.note_paced(range.count());
             if let Some(target) = self.peer.target_mut() {
                 target.cursor = range.end();
@@ -278,7 +278,7 @@ impl Engine {
             }
         };
         self.resync.count_blocks(copied, same);
-        if let Some(kind) = kind {
+        if let Some(kind) = kind.filter(|_| !self.is_all_removed(range)) {
             self.write_resynced(key, range, kind, out);
         }
         self.settle_target_request(key, out);

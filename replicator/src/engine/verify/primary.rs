@@ -333,7 +333,11 @@ impl Engine {
             return;
         };
         match compare.kind {
-            Kind::Pass => self.verify.end_pass(&compare),
+            Kind::Pass => {
+                let suspects = compare.differing().filter(|block| !self.is_removed(*block));
+                let suspects = Vec::from_iter(suspects);
+                self.verify.end_pass(&compare, suspects.into_iter());
+            }
             Kind::Look { ticket, differed } => {
                 self.end_look(&compare, differed, out);
                 self.release_lock(ticket, out);
@@ -580,7 +584,7 @@ impl Verify {
         waiting.filter_map(|(_, it)| it.asked).min()
     }
 
-    fn end_pass(&mut self, compare: &Compare) {
+    fn end_pass(&mut self, compare: &Compare, suspects: impl Iterator<Item = BlockIndex>) {
         let Verify {
             run: Some(run),
             report: Some(report),
@@ -591,7 +595,6 @@ impl Verify {
         };
         report.checked_blocks += compare.range.count().0;
         let differed = compare.both_read();
-        let suspects = compare.differing();
         run.suspects
             .extend(suspects.map(|block| Suspect { block, differed }));
     }

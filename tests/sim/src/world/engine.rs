@@ -56,6 +56,7 @@ impl World {
             guest_latency_target: Duration::from_millis(10),
         });
         engine.allow_durable_writes(true);
+        engine.mirror_removed_volumes();
         engine
     }
 

@@ -1,0 +1,44 @@
+//! Keeps resyncs and verifies away from the volumes that a tombstone has removed.
+//!
+//! Each node releases such a disk in its own time, and reads zeroes there from then on. If `volume del` is interrupted
+//! between the two nodes, a resync would copy those zeroes over the disk that the other one still has open.
+
+use crate::engine::Engine;
+use crate::types::{BlockIndex, BlockRange};
+
+impl Engine {
+    /// Has resyncs and verifies cover removed volumes, too. The simulator's clients use every block of the row.
+    #[doc(hidden)]
+    pub fn mirror_removed_volumes(&mut self) {
+        self.resync.covers_removed = true;
+    }
+
+    /// Whether the view of the session's Primary has removed the volume of `block`. A target that has just started may
+    /// know that view only from the hello.
+    pub(crate) fn is_removed(&self, block: BlockIndex) -> bool {
+        let size_blocks = match self.peer.hello().and_then(|hello| hello.active) {
+            Some(_) => self.peer.claim().map(|claim| claim.size_blocks),
+            None => self.authority.active_view().map(|view| view.size_blocks),
+        };
+        let row = &self.config.row;
+        let tombstone = row.tombstone(row.place_of(block));
+        !self.resync.covers_removed && tombstone.is_some_and(|start| Some(start.0) < size_blocks)
+    }
+
+    /// Whether all of `range` is removed. A copy that was begun before the removal may reach into another volume.
+    pub(super) fn is_all_removed(&self, range: BlockRange) -> bool {
+        self.is_removed(range.start()) && self.cut_at_removal(range) == range
+    }
+
+    /// The longest beginning of `range` of which every block is removed, or none.
+    pub(super) fn cut_at_removal(&self, range: BlockRange) -> BlockRange {
+        let is_removed = self.is_removed(range.start());
+        let mut starts = self
+            .config
+            .row
+            .locate(range)
+            .map(|piece| piece.in_row.start());
+        let edge = starts.find(|start| self.is_removed(*start) != is_removed);
+        BlockRange::between(range.start(), edge.unwrap_or(range.end()))
+    }
+}
