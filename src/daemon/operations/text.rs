@@ -147,8 +147,12 @@ fn ways_to_complete(lock: &Operation) -> impl Iterator<Item = String> {
         _ => format!("finish it, on the Primary: {command}"),
     };
     let second = "or replace it by another snapshot or a backup".to_owned();
+    let (resource, node) = (&lock.resource, &lock.node);
+    let move_back = (lock.is_interrupted() && lock.kind == OperationKind::Rollback)
+        .then(|| format!("if only {node} has that snapshot: twinadm move {resource} {node}"));
     [first]
         .into_iter()
+        .chain(move_back)
         .chain(lock.is_interrupted().then_some(second))
 }
 

@@ -1,6 +1,7 @@
 //! `twinadm snapshot` on reflinks. `cargo xtask lvm snapshots` has logical volumes.
 
 mod content;
+mod peer_away;
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -356,16 +357,11 @@ fn bad_input_is_refused_and_earlier_snapshots_stay() {
     lab.snapshot(A, "create", "lost").ok();
     fs::remove_file(lab.reflinks.dir.join("kvm-b/kvm-b.img.snap.lost")).unwrap();
     assert_contains!(
-        lab.snapshot(A, "rollback", "lost").exits(4),
+        lab.snapshot(B, "rollback", "lost").exits(7),
         "no usable copy"
     );
     lab.cluster.kill(B);
     lab.cluster.wait_in_sync(A, 1);
-    assert_contains!(lab.snapshot(A, "create", "x").exits(1), "kvm-b is away");
-    assert_contains!(
-        lab.snapshot(A, "rollback", "good").exits(4),
-        "kvm-b is away"
-    );
     assert_contains!(lab.snapshot(A, "remove", "lost").exits(6), "on kvm-a only");
     lab.cluster.rejoin(B);
     wait_until("it is a problem", PATIENCE, || lab.has_problem(B, "W0310"));

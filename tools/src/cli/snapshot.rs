@@ -11,8 +11,9 @@ pub enum SnapshotVerb {
     /// Take a snapshot of all volumes, at the same instant on both hosts
     ///
     /// It is an LVM snapshot, thin or thick, or a reflink of a file. If the guest has an agent, its filesystems are
-    /// frozen meanwhile. Its UEFI variables and TPM state are saved, too. Both replicas must be in sync. The guest
-    /// continues if the agent or LVM takes longer than --timeout [default: 2m], or if this command is killed.
+    /// frozen meanwhile. Its UEFI variables and TPM state are saved, too. A host that is away or not in sync gets no
+    /// copy. The guest continues if the agent or LVM takes longer than --timeout [default: 2m], or if this command is
+    /// killed.
     Create(SnapshotCreate),
     /// List the snapshots of a resource, and their state on each host
     List(SnapshotResource),
@@ -22,7 +23,7 @@ pub enum SnapshotVerb {
     ///
     /// Stop the guest first (`twinadm stop`), and run this on the Primary. The snapshot stays. Until the rollback has ended,
     /// neither host lets a guest or a client use the resource. If it is interrupted, the Primary finishes it, also
-    /// after a failover.
+    /// after a failover to a host that has the snapshot. The other host may be away.
     Rollback(SnapshotRollback),
     /// Create a new resource with the content of a snapshot
     ///

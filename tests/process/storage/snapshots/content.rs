@@ -15,7 +15,7 @@ use crate::support::programs::{Ran, have, wait_until};
 
 impl Lab {
     /// `DIR` stands for a directory of backups.
-    fn run(&self, node: usize, line: &str) -> Ran {
+    pub(super) fn run(&self, node: usize, line: &str) -> Ran {
         let backups = self.cluster.dir.join("backups");
         let other = backups.with_extension("new");
         let words = line.split(' ').map(|word| match word {

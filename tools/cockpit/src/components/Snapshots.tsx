@@ -34,9 +34,9 @@ export function Snapshots({ resource, host }: { resource: Resource; host: string
     { everyMs: POLL_MS },
   );
   const hosts = cluster.hosts.map((it) => it.name);
-  const row = ({ name, unix_millis: time, consistency, copies, isWhole }: Snapshot) => {
+  const row = ({ name, unix_millis: time, consistency, copies, isUsable }: Snapshot) => {
     const commands: Command[] = [{ kind: "remove-snapshot", ...target, name }];
-    if (isWhole) commands.unshift({ kind: "rollback", ...target, name, time });
+    if (isUsable) commands.unshift({ kind: "rollback", ...target, name, time });
     return {
       key: name,
       cells: [

@@ -18,8 +18,8 @@ export interface SnapshotList {
 
 export interface Snapshot extends Pick<SnapshotCopy, "name" | "unix_millis" | "consistency"> {
   copies: SnapshotCopy[];
-  /** A rollback needs a usable copy on both hosts. */
-  isWhole: boolean;
+  /** A rollback needs a usable copy on one host. */
+  isUsable: boolean;
 }
 
 /** The newest first. `all` is in the order of creation, which the times may contradict. */
@@ -28,7 +28,7 @@ export function snapshotsOf(all: SnapshotCopy[]): Snapshot[] {
     .map(({ name, unix_millis, consistency }) => {
       const copies = all.filter((it) => it.name === name);
       const usable = copies.filter((it) => it.state === "ready" || it.state === "filling");
-      return { name, unix_millis, consistency, copies, isWhole: usable.length === 2 };
+      return { name, unix_millis, consistency, copies, isUsable: usable.length > 0 };
     })
     .reverse();
 }

@@ -32,9 +32,24 @@ impl Listing {
             .find(|(node, it)| *node != self.here && it.id == info.id && it.state.is_usable())
     }
 
+    /// The host with a later snapshot of the same name. A host that is away cannot keep a name from being used again.
+    pub(super) fn host_of_newer(&self, info: &SnapshotInfo) -> Option<&String> {
+        // A damaged record has neither id nor time.
+        let is_newer = |copy: &SnapshotInfo| {
+            !info.id.is_empty() && copy.id != info.id && copy.unix_millis > info.unix_millis
+        };
+        let mut usable = self
+            .named(&info.name)
+            .filter(|(_, copy)| copy.state.is_usable());
+        usable.find_map(|(node, copy)| is_newer(copy).then_some(node))
+    }
+
     /// Whether only the other copy has the guest's state.
     pub(super) fn lacks_guest_state(&self, info: &SnapshotInfo) -> bool {
-        !info.has_guest_state && self.named(&info.name).any(|(_, it)| it.has_guest_state)
+        !info.has_guest_state
+            && self
+                .named(&info.name)
+                .any(|(_, copy)| copy.id == info.id && copy.has_guest_state)
     }
 
     /// This host's copy of a snapshot, or why it cannot be used.

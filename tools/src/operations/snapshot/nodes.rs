@@ -65,6 +65,17 @@ impl Nodes {
             && !self.has_differences()
     }
 
+    /// The node whose replica is up to date, if the other one is away or behind.
+    pub(super) fn sole_replica(&self) -> Option<&String> {
+        let own = self.status.volumes.first().and_then(|volume| volume.disk);
+        let disks = [own, self.peer().map(|volume| volume.disk)];
+        match disks.map(|disk| disk == Some(DiskState::UpToDate)) {
+            [true, false] => self.names.first(),
+            [false, true] => self.names.get(1),
+            _ => None,
+        }
+    }
+
     pub(super) fn has_differences(&self) -> bool {
         self.peer()
             .and_then(|it| it.last_verify.as_ref())

@@ -8,7 +8,7 @@ use replicator::admin::{
     SnapshotState, exit, rfc3339_seconds,
 };
 
-use super::replace::{Replacement, Target, has_begun_to_write, plan, unlock};
+use super::replace::{Replacement, SNAPSHOT_ID, Target, has_begun_to_write, plan, unlock};
 use super::{Listing, guest_state, list, scrub, show};
 use crate::cli::{self, SnapshotName};
 use crate::context::{Context, Failure};
@@ -24,21 +24,27 @@ pub(super) fn rollback(
         .command(["snapshot", "rollback", resource, name]);
     task::run(context, intent, |task| {
         let target = Target::survey(context, task, resource)?;
-        roll_back(&target, name, arguments.yes_lose.as_deref())
+        roll_back(&target, name, None, arguments.yes_lose.as_deref())
     })
 }
 
-fn roll_back(target: &Target<'_>, name: &str, consent: Option<&str>) -> Result<u8, Failure> {
+/// `id`: of the snapshot with which an interrupted rollback has begun.
+fn roll_back(
+    target: &Target<'_>,
+    name: &str,
+    id: Option<&str>,
+    consent: Option<&str>,
+) -> Result<u8, Failure> {
     let (context, resource) = (target.context, target.name);
     let listing = target
         .listing
         .clone()
         .map_or_else(|| list(context, resource), Ok)?;
-    let info = listing.usable(resource, name)?;
+    let info = choose(resource, name, id, &listing)?;
     // A resource that is half written needs any way forward that there is.
     let is_locked = show(context, resource)?.replacement.is_some();
     if !is_locked {
-        check_rollback(resource, info, &listing)?;
+        check_space(resource, info, &listing)?;
     }
     let plan = plan(&target.facts(info)?).map_err(|it| {
         it.report(
@@ -63,7 +69,12 @@ fn roll_back(target: &Target<'_>, name: &str, consent: Option<&str>) -> Result<u
         target.confirm(consent, &loss)?;
         // The question may have been open for long.
         if consent.is_none() && !is_locked {
-            check_rollback(resource, info, &list(context, resource)?)?;
+            let present = list(context, resource)?;
+            check_space(
+                resource,
+                choose(resource, name, Some(&info.id), &present)?,
+                &present,
+            )?;
         }
         if target.nodes.has_checksums() {
             scrub::check_copies(context, resource, info, &listing)?;
@@ -120,7 +131,8 @@ fn finish(context: &Context, resource: &str, intent: Intent) -> Result<u8, Failu
                 }
             }
             Some(ContentOrigin::Snapshot { name }) => {
-                return roll_back(&target, name, Some(resource));
+                let id = task.data::<String>(SNAPSHOT_ID)?;
+                return roll_back(&target, name, id.as_deref(), Some(resource));
             }
             // Only an operator can provide a backup again.
             Some(ContentOrigin::External { .. }) | None => {}
@@ -145,30 +157,62 @@ fn loss_of(resource: &str, info: &SnapshotInfo, listing: &Listing) -> String {
             "; the writes may overflow the thick snapshots {names}, unless you extend them first"
         );
     }
+    if listing.twin(info).is_none() {
+        let here = &listing.here;
+        loss += &format!(
+            "; if {here} fails halfway, the other host may lack the snapshot to finish with"
+        );
+    }
     if listing.lacks_guest_state(info) {
         loss += "; UEFI variables and TPM state are not rolled back, since only the other host's copy has them";
     }
     loss
 }
 
-/// Refuses unless either host could finish the rollback.
-fn check_rollback(
+/// This host's copy of the snapshot that `name` means: the one with `id`, or else the newest.
+fn choose<'l>(
     resource: &str,
-    info: &SnapshotInfo,
-    listing: &Listing,
-) -> Result<(), ErrorReport> {
+    name: &str,
+    id: Option<&str>,
+    listing: &'l Listing,
+) -> Result<&'l SnapshotInfo, ErrorReport> {
+    let is_meant = |copy: &SnapshotInfo| {
+        copy.state.is_usable()
+            && id.map_or(listing.host_of_newer(copy).is_none(), |id| copy.id == id)
+    };
+    let mut report = match listing.usable(resource, name) {
+        Ok(own) if is_meant(own) => return Ok(own),
+        Ok(own) => {
+            let what = format!("{resource} is not rolled back to {name}");
+            let (here, taken) = (&listing.here, rfc3339_seconds(own.unix_millis));
+            let why =
+                format!("two snapshots have that name, and {here} has only the one of {taken}");
+            let clone = format!(
+                "to get the data of that one: twinadm snapshot clone {resource} {name} NEW"
+            );
+            ErrorReport::new(ErrorId::NoSuchSnapshot, what, why).next(clone)
+        }
+        Err(report) => report,
+    };
+    let step = |node| format!("twinadm move {resource} {node}, then run the command there");
+    if let Some((node, _)) = listing.named(name).find(|(_, copy)| is_meant(copy)) {
+        report.next.insert(0, step(node));
+    } else if let Some(node) = listing.away.first() {
+        report.next.push(format!(
+            "if {node} has it, once that is back: {}",
+            step(node)
+        ));
+    }
+    Err(report)
+}
+
+/// Refuses if a copy of the snapshot could overflow during the rollback.
+fn check_space(resource: &str, info: &SnapshotInfo, listing: &Listing) -> Result<(), ErrorReport> {
     let name = &info.name;
     let refused = |why: String| {
         let what = format!("{resource} is not rolled back to {name}");
         ErrorReport::new(ErrorId::NotReplaced, what, why)
     };
-    if let Some(node) = listing.away.first() {
-        return Err(
-            refused(format!("{node} is away, or its daemon is too old")).next(format!(
-                "bring {node} back, then: twinadm wait-sync {resource}"
-            )),
-        );
-    }
     // The marker and a resync take space from a thick snapshot, and all writes may take some from a pool.
     for (node, copy) in listing.named(name).filter(|(_, it)| it.state.is_usable()) {
         let full = copy.volumes.iter().find(|it| match it.kind {
@@ -185,51 +229,62 @@ fn check_rollback(
             )));
         }
     }
-    if listing.twin(info).is_some() {
-        return Ok(());
-    }
-    let why = "the other host has no usable copy of it, and could not finish the rollback";
-    let clone =
-        format!("to get its data as a new resource: twinadm snapshot clone {resource} {name} NEW");
-    Err(refused(why.to_owned()).next(clone))
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// Each copy is a node, a time, which is also its id, and whether it is usable.
+    fn listing(copies: impl IntoIterator<Item = (&'static str, u64, bool)>) -> Listing {
+        let copies = copies.into_iter().map(|(node, unix_millis, is_usable)| {
+            let copy = SnapshotInfo {
+                name: "old".to_owned(),
+                id: unix_millis.to_string(),
+                unix_millis,
+                consistency: replicator::admin::Consistency::Crash,
+                has_guest_state: false,
+                state: if is_usable {
+                    SnapshotState::Ready
+                } else {
+                    SnapshotState::Invalid
+                },
+                volumes: Vec::new(),
+            };
+            (node.to_owned(), copy)
+        });
+        Listing {
+            here: "kvm-a".to_owned(),
+            copies: copies.collect(),
+            away: Vec::new(),
+        }
+    }
+
     #[test]
     fn unknown_never_permits_a_rollback() {
-        test_common::assert_unknown_never_permits(|copies: [_; 2]| {
-            let mut listing = Listing {
-                here: "kvm-a".to_owned(),
-                copies: Vec::new(),
-                away: Vec::new(),
-            };
-            for (node, is_usable) in ["kvm-a", "kvm-b"].into_iter().zip(copies) {
-                let Some(is_usable) = is_usable else {
-                    listing.away.push(node.to_owned());
-                    continue;
-                };
-                let copy = SnapshotInfo {
-                    name: "old".to_owned(),
-                    id: "1".to_owned(),
-                    unix_millis: 0,
-                    consistency: replicator::admin::Consistency::Crash,
-                    has_guest_state: false,
-                    state: if is_usable {
-                        SnapshotState::Ready
-                    } else {
-                        SnapshotState::Invalid
-                    },
-                    volumes: Vec::new(),
-                };
-                listing.copies.push((node.to_owned(), copy));
-            }
-            listing
-                .usable("web", "old")
-                .and_then(|copy| check_rollback("web", copy, &listing))
-                .is_ok()
+        test_common::assert_unknown_never_permits(|[is_usable]| {
+            let own = is_usable.map(|is_usable| ("kvm-a", 1, is_usable));
+            let listing = listing(own.into_iter().chain([("kvm-b", 1, true)]));
+            choose("web", "old", None, &listing).is_ok()
         });
+    }
+
+    #[test]
+    fn a_name_means_the_newest_snapshot_or_the_one_that_a_rollback_has_begun_with() {
+        for (theirs, begun, is_chosen) in [
+            (None, None, true),
+            (Some(1), None, true),
+            (Some(2), None, true),
+            (Some(3), None, false),
+            (Some(3), Some("2"), true),
+            (Some(1), Some("1"), false),
+            (None, Some("3"), false),
+        ] {
+            let other = theirs.map(|time| ("kvm-b", time, true));
+            let listing = listing(other.into_iter().chain([("kvm-a", 2, true)]));
+            let chosen = choose("web", "old", begun, &listing);
+            assert_eq!(chosen.is_ok(), is_chosen, "{theirs:?} {begun:?}");
+        }
     }
 }

@@ -23,6 +23,11 @@ pub(crate) type ReadChunk<'a> = Box<dyn FnMut(u64, &mut [u8]) -> Result<(), Erro
 pub(crate) trait Source {
     fn volumes(&self) -> Vec<SavedVolume>;
 
+    /// Tells a snapshot from others of its name.
+    fn snapshot_id(&self) -> Option<&String> {
+        None
+    }
+
     /// Ascending byte ranges, outside of which the volume is zero.
     fn extents(&self, index: usize) -> Result<Vec<Range<u64>>, ErrorReport>;
 
@@ -30,6 +35,10 @@ pub(crate) trait Source {
 }
 
 impl Source for SnapshotInfo {
+    fn snapshot_id(&self) -> Option<&String> {
+        Some(&self.id)
+    }
+
     fn volumes(&self) -> Vec<SavedVolume> {
         let saved = |it: &SnapshotVolume| SavedVolume {
             volume: it.volume,

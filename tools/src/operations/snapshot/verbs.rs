@@ -8,7 +8,7 @@ use serde_json::json;
 use super::clone::{check_none_unfinished, clone};
 use super::rollback::{recover_resource, rollback};
 use super::{
-    Listing, guest_state, list, list_own, omissions, remove_on, storage, warn_of_omissions,
+    Listing, Nodes, guest_state, list, list_own, omissions, remove_on, storage, warn_of_omissions,
 };
 use crate::cli::{self, SnapshotName, SnapshotVerb};
 use crate::client::orders;
@@ -57,23 +57,41 @@ fn create(context: &Context, arguments: &cli::SnapshotCreate) -> Result<u8, Fail
                 .next(next)
                 .into());
             }
+            let nodes = Nodes::of(context, resource)?;
+            let (hosts, place) = match nodes.sole_replica() {
+                Some(node) => (SnapshotHosts::UpToDate, format!("{node} only")),
+                None => (SnapshotHosts::Both, "both hosts".to_owned()),
+            };
             // It is one step, since the Primary's daemon completes or undoes it whatever happens to this process.
-            let step = format!("{resource}: take the snapshot {name} on both hosts");
-            task.perform(&[((), step)], |()| take(context, arguments).map(drop))?;
+            let step = format!("{resource}: take the snapshot {name} on {place}");
+            task.perform(&[(hosts, step)], |hosts| {
+                take(context, arguments, hosts.clone()).map(drop)
+            })?;
             Ok(exit::OK)
         },
     )
 }
 
-fn take(context: &Context, arguments: &cli::SnapshotCreate) -> Result<u8, Failure> {
+fn take(
+    context: &Context,
+    arguments: &cli::SnapshotCreate,
+    hosts: SnapshotHosts,
+) -> Result<u8, Failure> {
     let SnapshotName { resource, name } = &arguments.snapshot;
+    let may_be_single = hosts != SnapshotHosts::Both;
     let new = NewSnapshot {
         name: name.clone(),
-        hosts: SnapshotHosts::Both,
+        hosts,
         room: arguments.size,
         freeze: !arguments.no_freeze,
     };
     let listing = super::create(context, resource, new)?;
+    if may_be_single && let [(node, _)] = &listing.copies[..] {
+        let what = format!("the snapshot {name} is on {node} only");
+        let why = "the other host is away or not in sync, and a resync copies no snapshots";
+        let next = "for a snapshot on both hosts, take another one once they are in sync";
+        context.tell_warning(&ErrorReport::new(ErrorId::SnapshotAtRisk, what, why).next(next));
+    }
     if let Ok(status) = orders::snapshot(context, Some(resource)) {
         let state = guest_state(context, resource, name).ok().flatten();
         let omissions = omissions(context, &status, state.as_ref());
@@ -128,12 +146,25 @@ fn remove(context: &Context, task: &Task, snapshot: &SnapshotName) -> Result<u8,
     let SnapshotName { resource, name } = snapshot;
     let listing = list_own(context, resource)?;
     let describe = |node| format!("{node}: remove the snapshot {name} of {resource}");
-    let steps = Vec::from_iter(listing.named(name).map(|(node, _)| (node, describe(node))));
+    // The command may be the repetition of one that a host has missed, and then does not mean the newer snapshot.
+    let newer = listing
+        .named(name)
+        .find_map(|(_, copy)| listing.host_of_newer(copy));
+    let copies = listing.named(name).filter(|(node, _)| Some(node) != newer);
+    let steps = Vec::from_iter(copies.map(|(node, _)| (node, describe(node))));
     if steps.is_empty() {
         return Err(listing.missing(resource, name).into());
     }
     check_none_unfinished(task::unfinished(context), snapshot)?;
     task.perform(&steps, |node| Ok(remove_on(context, resource, name, node)?))?;
+    if let Some(node) = newer {
+        let what = format!("only the older of two snapshots called {name} is removed");
+        let why = format!("{node} has a newer one, which was taken while the other host was away");
+        let next = format!("to remove that too: twinadm snapshot remove {resource} {name}");
+        return Err(ErrorReport::new(ErrorId::SnapshotExists, what, why)
+            .next(next)
+            .into());
+    }
     if let Some(node) = listing.away.first() {
         let what = format!("the snapshot {name} is removed on {} only", listing.here);
         let report = ErrorReport::new(ErrorId::NodeUnreachable, what, format!("{node} is away"));

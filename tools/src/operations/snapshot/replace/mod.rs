@@ -46,6 +46,9 @@ pub(crate) struct Replacement<'a> {
 /// A key in the data of the task, from the first write until the volumes are unlocked.
 const WRITING: &str = "writing";
 
+/// Likewise, from before the lock: the id of the snapshot that a rollback writes.
+pub(super) const SNAPSHOT_ID: &str = "snapshot-id";
+
 fn forget_writing(task: &task::Task) -> Result<(), ErrorReport> {
     (task.data::<bool>(WRITING)?).map_or(Ok(()), |_| task.clear_data(WRITING))
 }
@@ -176,6 +179,11 @@ impl Replacement<'_> {
         let reservation = self.target.reservation()?;
         // An interrupted predecessor may have written other content.
         forget_writing(self.target.task)?;
+        if let (ContentOrigin::Snapshot { .. }, Some(id)) =
+            (&self.origin, self.source.snapshot_id())
+        {
+            self.target.task.set_data(SNAPSHOT_ID, id)?;
+        }
         let resumes = reservation.is_half_written();
         let begin = SnapshotStep::Begin {
             origin: self.origin.clone(),
@@ -211,7 +219,7 @@ impl Replacement<'_> {
         let next = match &self.origin {
             _ if self.target.task.incomplete().is_empty() => return report,
             ContentOrigin::Snapshot { .. } => {
-                "the Primary finishes the rollback automatically".to_owned()
+                "the Primary finishes the rollback automatically, if it has the snapshot".to_owned()
             }
             ContentOrigin::External { command } => format!("to finish, on the Primary: {command}"),
         };
@@ -277,6 +285,9 @@ pub(super) fn unlock(target: &Target<'_>) -> Result<(), ErrorReport> {
     reservation.ask(SnapshotStep::Sync)?;
     target.task.set_incomplete(&[])?;
     forget_writing(target.task)?;
+    if target.task.data::<String>(SNAPSHOT_ID)?.is_some() {
+        target.task.clear_data(SNAPSHOT_ID)?;
+    }
     reservation.ask(SnapshotStep::End)
 }
 

@@ -1,0 +1,89 @@
+//! Snapshots, rollbacks and refusals while a host is away for repair, and after its return.
+
+use super::{Lab, Victim, advance, content};
+use crate::support::cluster::{A, B, RES, Setup};
+use crate::support::programs::have;
+
+const ROLLBACK: [&str; 5] = ["snapshot", "rollback", RES, "s", "--yes-lose=vm-web"];
+
+/// Both hosts have the snapshot `s` of content 1. Then content 2 is written, and kvm-b dies.
+fn without_peer() -> Option<Lab> {
+    let mut lab = Lab::new(Setup::default().timing("default")).filter(|_| have(&["strace"]))?;
+    lab.fill(A, 1);
+    lab.snapshot(A, "create", "s").ok();
+    lab.fill(A, 2);
+    lab.kill_host(Victim::Secondary, A);
+    Some(lab)
+}
+
+#[test]
+fn a_host_that_returns_after_or_during_a_rollback_takes_over_with_its_result() {
+    let Some(mut lab) = without_peer() else {
+        return;
+    };
+    lab.fill(A, 3);
+    assert_contains!(
+        lab.run(A, "snapshot create vm-web alone -n").stdout,
+        "on kvm-a only"
+    );
+    assert_contains!(lab.snapshot(A, "create", "alone").exits(0), "on kvm-a only");
+    lab.fill(A, 4);
+    lab.snapshot(A, "rollback", "alone").ok();
+    lab.heal(Some(B));
+    lab.kill_host(Victim::Primary, A);
+    assert!(lab.served(B, RES) == content(3));
+    assert_contains!(
+        lab.snapshot(B, "rollback", "alone").exits(7),
+        "if kvm-a has it"
+    );
+
+    let (mut command, mut trace) = lab.begin_traced(B, &ROLLBACK);
+    assert!(advance(&mut trace, &command, &[":sync"], 2));
+    lab.heal(Some(A));
+    assert!(lab.has_problem(A, "W0311") && lab.on_disk(A) != content(1));
+    testkit::process::signal(command.id(), nix::sys::signal::Signal::SIGCONT);
+    advance(&mut trace, &command, &[], 1);
+    assert!(command.wait().unwrap().success());
+    assert!(lab.on_disk(A) == content(1) && lab.on_disk(B) == content(1));
+
+    let refusal = lab.snapshot(B, "rollback", "alone").exits(7);
+    lab.cluster.follow(B, &refusal, "twinadm move");
+    lab.snapshot(A, "rollback", "alone").ok();
+    lab.heal(None);
+    lab.kill_host(Victim::Primary, A);
+    assert!(lab.served(B, RES) == content(3));
+}
+
+#[test]
+fn an_older_snapshot_of_the_same_name_is_never_taken_for_the_newer_one() {
+    let Some(mut lab) = without_peer() else {
+        return;
+    };
+    lab.snapshot(A, "remove", "s").exits(6);
+    lab.snapshot(A, "create", "s").ok();
+    lab.fill(A, 3);
+    let (mut command, mut trace) = lab.begin_traced(A, &ROLLBACK);
+    assert!(advance(&mut trace, &command, &[":sync"], 2));
+    lab.heal(Some(B));
+    lab.kill_host(Victim::Primary, A);
+    command.kill().unwrap();
+    command.wait().unwrap();
+    lab.cluster.wait_problem(B, "W0311", "twinadm move");
+    // What the daemon tries by itself.
+    assert_contains!(
+        lab.run(B, "snapshot finish vm-web").exits(7),
+        "two snapshots have that name"
+    );
+    lab.heal(Some(A));
+    lab.cluster.follow_problem(B, "W0311", "twinadm move");
+    assert!(lab.served(A, RES) == content(2) && lab.on_disk(B) == content(2));
+
+    assert_contains!(
+        lab.snapshot(B, "rollback", "s").exits(7),
+        "twinadm move vm-web kvm-a"
+    );
+    let refusal = lab.snapshot(A, "remove", "s").exits(4);
+    assert!(matches!(&lab.list(A)[..], [copy] if copy["node"] == "kvm-a"));
+    lab.cluster.follow(A, &refusal, "twinadm snapshot remove");
+    assert!(lab.list(A).is_empty());
+}
