@@ -24,7 +24,9 @@ use crate::commands::drbd::import;
 use crate::commands::drbd::queries::{self, VolumeQuery};
 use crate::commands::observe::{doctor, events, explain, status, support, top, what_if_switch};
 use crate::commands::role::{accept_loss, drill, force, split_brain};
-use crate::commands::{bench, demo, drbd, guest, manual, metadata, power, schema, tasks};
+use crate::commands::{
+    bench, demo, drbd, guest, manual, metadata, peer_away, power, schema, tasks,
+};
 use crate::context::interrupt::{exit_on_interrupt, exit_on_termination};
 use crate::context::{Context, Failure, Output};
 use crate::operations::config::{adjust, apply, reexec, rolling, set};
@@ -81,6 +83,7 @@ fn install_signal_handlers(command: &Command) {
 }
 
 fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
+    peer_away::explain_errors_of(command);
     if context.dry_run
         && let Some(step) = dry_run_step(command)
     {

@@ -8,6 +8,7 @@ pub(crate) mod guest;
 pub(crate) mod manual;
 pub(crate) mod metadata;
 pub(crate) mod observe;
+pub(crate) mod peer_away;
 pub(crate) mod power;
 pub(crate) mod role;
 pub(crate) mod schema;

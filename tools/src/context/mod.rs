@@ -27,6 +27,10 @@ const ANSWER_LEN_MAX: u64 = 256;
 /// The first error that this process has printed.
 pub(crate) static FIRST_ERROR: OnceLock<ErrorReport> = OnceLock::new();
 
+/// Completes each error before it is printed.
+pub(crate) static ERROR_EXPLAINER: OnceLock<Box<Explainer>> = OnceLock::new();
+type Explainer = dyn Fn(&Context, &mut ErrorReport) + Send + Sync;
+
 /// Form of the output.
 pub type Output = OutputForm;
 
@@ -213,6 +217,9 @@ impl Context {
         let mut report = twinblk_host::system_error::attribute(report.clone());
         if report.id == ErrorId::TimedOut.code() && self.timeout.is_none() {
             report.next.push(slow_host_advice());
+        }
+        if let Some(explain) = ERROR_EXPLAINER.get() {
+            explain(self, &mut report);
         }
         let report = &report;
         FIRST_ERROR.get_or_init(|| report.clone());

@@ -394,7 +394,7 @@ impl PeerClient {
         );
         // Any other request may be a step of a command that was typed on `target`.
         let is_typed_here = asker.pid.is_some() && asker.relayed_by.is_none();
-        Err(match is_typed_here {
+        Err(match is_typed_here && is_seen {
             true => report.next(format!(
                 "or run the command on {name}, or name its run directory with --run-dir"
             )),

@@ -87,3 +87,40 @@ fn an_older_snapshot_of_the_same_name_is_never_taken_for_the_newer_one() {
     lab.cluster.follow(A, &refusal, "twinadm snapshot remove");
     assert!(lab.list(A).is_empty());
 }
+
+#[test]
+fn verbs_that_need_both_hosts_say_so_and_what_works_meanwhile() {
+    let Some(mut lab) = without_peer() else {
+        return;
+    };
+    for (line, advice) in [
+        ("create new --size 8MiB --pool DIR.new", None),
+        ("resize vm-web/1", None),
+        ("volume add vm-web --size 1MiB -o json", None),
+        ("volume del vm-web/1 --yes", None),
+        ("snapshot clone vm-web s new", Some("twinadm snapshot list")),
+        ("verify vm-web", Some("twinadm backup")),
+        ("invalidate vm-web --from kvm-b", None),
+        ("invalidate-remote vm-web --peer kvm-b", None),
+        ("detach vm-web", None),
+        ("bench net kvm-b", None),
+        ("drill isolate kvm-a --yes", None),
+        ("move vm-web kvm-b", None),
+    ] {
+        let said = lab.run(A, line).stderr;
+        assert_contains!(said, "needs both hosts, and kvm-b is away", "meanwhile, ");
+        assert!(!said.contains("run the command on kvm-b"), "{said}");
+        if let Some(start) = advice {
+            let dir = lab.cluster.dir.join("backups");
+            let said = said
+                .replace("RES", RES)
+                .replace("DIR", dir.to_str().unwrap());
+            lab.cluster.follow(A, &said, start);
+        }
+    }
+    assert!(!lab.run(A, "verify other").exits(7).contains("both hosts"));
+    lab.heal(Some(B));
+    assert!(lab.on_disk(B) == content(2));
+    lab.cluster.adm(A, &["disconnect", RES]).ok();
+    assert!(!lab.run(A, "verify vm-web").exits(6).contains("is away"));
+}

@@ -1,0 +1,110 @@
+//! Explains the failure of a verb that needs both hosts while one is away. For example, `volume add` itself reports only
+//! that it cannot reach kvm-b, which does not help an operator whose kvm-b waits for a new mainboard.
+
+use std::time::Duration;
+
+use replicator::admin::{ClusterStatus, Code, ErrorReport};
+use twinblk_host::rpc;
+
+use crate::cli::{
+    self, Command, GuestSubcommand as Guest, NodeSubcommand as Node, SnapshotVerb,
+    VolumeSubcommand as Volume,
+};
+use crate::client;
+use crate::context::{Context, ERROR_EXPLAINER};
+
+/// The errors with which the verbs of [`meanwhile`] meet a missing host.
+const SYMPTOMS: [Code; 7] = [
+    Code::NodeUnreachable,
+    Code::NotUpToDate,
+    Code::PeerCannotFollow,
+    Code::NotDrained,
+    Code::LastGoodCopy,
+    Code::OnlyCopyMissing,
+    Code::NotQualified,
+];
+
+/// What can be done in place of `command` until the other host is back; `None` if the command needs only one host.
+fn meanwhile(command: &Command) -> Option<&'static str> {
+    Some(match command {
+        Command::Create(_) => {
+            "install a guest on a plain disk and protect it later, or run a backup: twinadm backup boot DIR"
+        }
+        Command::Adopt(_) | Command::Guest(Guest::Protect(_) | Guest::MigrateIn(_)) => {
+            "the guest can run on its present disks; one that was renamed needs its old name for that"
+        }
+        Command::Resize(_) | Command::Volume(Volume::Add(_)) => {
+            "give the guest a plain disk in libvirt; protecting the guest again replicates that later"
+        }
+        Command::Volume(Volume::Del(_)) => {
+            "take the disk from the guest: virsh detach-disk GUEST TARGET --persistent"
+        }
+        Command::Guest(Guest::Transport(_) | Guest::Release(_)) => "the guest can run as it is",
+        Command::Snapshot(SnapshotVerb::Clone(_)) => {
+            "roll back to the snapshot, or copy its raw images from the paths in: twinadm snapshot list RES -o json"
+        }
+        Command::Snapshot(SnapshotVerb::Remove(_)) => "give new snapshots other names",
+        Command::Move(_) | Command::Node(Node::Drain(_) | Node::Evacuate) => {
+            "the guests stay here; before you switch this host off, too: twinadm cluster stop --within 5m"
+        }
+        Command::Verify(_)
+        | Command::Invalidate(_)
+        | Command::InvalidateRemote(_)
+        | Command::ReplaceDisk(_)
+        | Command::Detach(_) => {
+            "keep this host's replica in use, and back it up: twinadm backup RES --to DIR"
+        }
+        Command::Reexec(arguments) if arguments.all => "restart only this daemon: twinadm reexec",
+        Command::Set(_) | Command::Apply(_) => {
+            "make the changes that need no restart; the other host gets them later"
+        }
+        Command::Maintenance(_) | Command::FreezeAutomation(_) | Command::Voter(_) => {
+            "it can take effect on this host only"
+        }
+        Command::Qualify(_) | Command::Drill(_) | Command::Bench(cli::Bench::Net(_)) => {
+            "check this host: twinadm doctor"
+        }
+        _ => return None,
+    })
+}
+
+/// Adds the explanation to the errors that this process prints for `command`. Their ids and exit codes stay.
+pub(crate) fn explain_errors_of(command: &Command) {
+    let Some(advice) = meanwhile(command) else {
+        return;
+    };
+    let explainer = move |context: &Context, report: &mut ErrorReport| {
+        if SYMPTOMS.iter().any(|code| code.code() == report.id)
+            && let Ok(status) =
+                client::query_within(&context.here(), Duration::ZERO, rpc::status(None))
+        {
+            explain(report, &status.cluster, advice);
+        }
+    };
+    ERROR_EXPLAINER.get_or_init(|| Box::new(explainer));
+}
+
+/// The verb's own steps stay, since the host may have failed halfway through it.
+fn explain(report: &mut ErrorReport, cluster: &ClusterStatus, advice: &str) {
+    let arbitrator = cluster
+        .arbitrator
+        .as_ref()
+        .map(|arbitrator| &arbitrator.node);
+    let hosts = cluster
+        .other_nodes
+        .iter()
+        .filter(|other| Some(&other.node) != arbitrator);
+    let peer = match Vec::from_iter(hosts)[..] {
+        [peer] if !peer.seen && !peer.udp_blocked => &peer.node,
+        _ => return,
+    };
+    let separator = if report.why.is_empty() { "" } else { "; " };
+    report.why += &format!("{separator}this command needs both hosts, and {peer} is away");
+    let first =
+        format!("first bring {peer} back; if it is lost for good: twinadm node replace {peer}");
+    report.next.insert(0, first);
+    // Otherwise this host may serve nothing, and `status` says what to do.
+    if cluster.quorum {
+        report.next.push(format!("meanwhile, {advice}"));
+    }
+}
