@@ -29,6 +29,7 @@ mod frozen_automation;
 mod held_io;
 mod larger_disk;
 mod libvirt_hook;
+mod life;
 mod live_move;
 mod live_table;
 mod low_memory;

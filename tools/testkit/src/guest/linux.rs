@@ -7,9 +7,9 @@ use std::{fs, io};
 
 use crate::process;
 
-/// The modules for virtio disks and ext4, in the order of loading. Those that are built in have no file.
+/// The modules for virtio disks, ext4 and the power button, in the order of loading. Built-in ones have no file.
 const MODULES: &str = "virtio_ring virtio virtio_pci_legacy_dev virtio_pci_modern_dev virtio_pci virtio_blk \
-                       crc16 crc32c_generic libcrc32c mbcache jbd2 ext4";
+                       crc16 crc32c_generic libcrc32c mbcache jbd2 ext4 button";
 
 pub struct Kernel {
     pub image: PathBuf,

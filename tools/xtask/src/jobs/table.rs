@@ -102,6 +102,7 @@ pub(super) const JOBS: &[Job] = &[
     job("deb",                 "soak clusters", "packages",             1, Main,   Command("deb")),
     job("image",               "soak clusters", "tests static",         1, Main,   Command("image --test")),
     job("libguestfs",          "soak clusters", "tests",                3, Main,   Command("test libguestfs_gets --ignored")),
+    job("guest-life",          "soak clusters", "tests",                5, Main,   Command("test guests::life:: --ignored")),
     job("mixed",               "gate clusters", "tests released",       3, Main,   Command("mixed")),
     job("console-guest",       "soak clusters", "tests",                3, Main,   Command("console --guest")),
     job("vhost-user-kills",    "soak clusters", "tests",                3, Main,   Command("TWINBLK_TEST_KILLS=10 test vhost_guest")),
