@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ClusterStatus, Code, ErrorReport};
+use replicator::admin::{Code, ErrorReport, Status};
+use replicator::types::DiskState;
 use twinblk_host::rpc;
 
 use crate::cli::{
@@ -34,12 +35,13 @@ fn meanwhile(command: &Command) -> Option<&'static str> {
             "the guest can run on its present disks; one that was renamed needs its old name for that"
         }
         Command::Resize(_) | Command::Volume(Volume::Add(_)) => {
-            "give the guest a plain disk in libvirt; protecting the guest again replicates that later"
+            "give the guest a plain disk in libvirt; it then cannot fail over until you protect it again"
         }
         Command::Volume(Volume::Del(_)) => {
             "take the disk from the guest: virsh detach-disk GUEST TARGET --persistent"
         }
         Command::Guest(Guest::Transport(_) | Guest::Release(_)) => "the guest can run as it is",
+        Command::Guest(Guest::Delete(_)) => "keep the guest off: twinadm stop GUEST",
         Command::Snapshot(SnapshotVerb::Clone(_)) => {
             "roll back to the snapshot, or copy its raw images from the paths in: twinadm snapshot list RES -o json"
         }
@@ -78,14 +80,15 @@ pub(crate) fn explain_errors_of(command: &Command) {
             && let Ok(status) =
                 client::query_within(&context.here(), Duration::ZERO, rpc::status(None))
         {
-            explain(report, &status.cluster, advice);
+            explain(report, &status, advice);
         }
     };
     ERROR_EXPLAINER.get_or_init(|| Box::new(explainer));
 }
 
 /// The verb's own steps stay, since the host may have failed halfway through it.
-fn explain(report: &mut ErrorReport, cluster: &ClusterStatus, advice: &str) {
+fn explain(report: &mut ErrorReport, status: &Status, advice: &str) {
+    let cluster = &status.cluster;
     let arbitrator = cluster
         .arbitrator
         .as_ref()
@@ -100,11 +103,20 @@ fn explain(report: &mut ErrorReport, cluster: &ClusterStatus, advice: &str) {
     };
     let separator = if report.why.is_empty() { "" } else { "; " };
     report.why += &format!("{separator}this command needs both hosts, and {peer} is away");
-    let first =
-        format!("first bring {peer} back; if it is lost for good: twinadm node replace {peer}");
-    report.next.insert(0, first);
-    // Otherwise this host may serve nothing, and `status` says what to do.
-    if cluster.quorum {
+    report.next.insert(0, format!("first bring {peer} back"));
+    let mut disks = status
+        .resources
+        .iter()
+        .filter_map(|resource| resource.volumes.first()?.disk);
+    if cluster.quorum && disks.all(|disk| disk == DiskState::UpToDate) {
         report.next.push(format!("meanwhile, {advice}"));
+        report.next.push(format!(
+            "if {peer} is lost for good: twinadm node replace {peer}"
+        ));
+    } else {
+        report.next.push(
+            "this host cannot serve everything alone; for what to do meanwhile: twinadm status"
+                .to_owned(),
+        );
     }
 }

@@ -60,7 +60,9 @@ fn an_older_snapshot_of_the_same_name_is_never_taken_for_the_newer_one() {
         return;
     };
     lab.snapshot(A, "remove", "s").exits(6);
-    lab.snapshot(A, "create", "s").ok();
+    let create = ["snapshot", "create", RES, "s"];
+    lab.cluster
+        .follow_refusal(A, &create, "twinadm tasks --abandon");
     lab.fill(A, 3);
     let (mut command, mut trace) = lab.begin_traced(A, &ROLLBACK);
     assert!(advance(&mut trace, &command, &[":sync"], 2));
@@ -69,6 +71,7 @@ fn an_older_snapshot_of_the_same_name_is_never_taken_for_the_newer_one() {
     command.kill().unwrap();
     command.wait().unwrap();
     lab.cluster.wait_problem(B, "W0311", "twinadm move");
+    lab.snapshot(B, "rollback", "s").exits(7);
     // What the daemon tries by itself.
     assert_contains!(
         lab.run(B, "snapshot finish vm-web").exits(7),

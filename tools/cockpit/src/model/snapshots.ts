@@ -18,7 +18,7 @@ export interface SnapshotList {
 
 export interface Snapshot extends Pick<SnapshotCopy, "name" | "unix_millis" | "consistency"> {
   copies: SnapshotCopy[];
-  /** A rollback needs a usable copy on one host. */
+  /** A rollback needs a usable copy on one host, and no other snapshot of that name. */
   isUsable: boolean;
 }
 
@@ -28,7 +28,8 @@ export function snapshotsOf(all: SnapshotCopy[]): Snapshot[] {
     .map(({ name, unix_millis, consistency }) => {
       const copies = all.filter((it) => it.name === name);
       const usable = copies.filter((it) => it.state === "ready" || it.state === "filling");
-      return { name, unix_millis, consistency, copies, isUsable: usable.length > 0 };
+      const isUsable = usable.length > 0 && usable.every((it) => it.unix_millis === unix_millis);
+      return { name, unix_millis, consistency, copies, isUsable };
     })
     .reverse();
 }

@@ -3,7 +3,7 @@
 use replicator::admin::{ErrorReport, NewSnapshot, SnapshotHosts, SnapshotStep};
 
 use super::scrub::{self, Verdict};
-use super::{Listing, Nodes, ask, list, remove, remove_on};
+use super::{Listing, Nodes, ask, is_away, list, remove, remove_on};
 use crate::context::Context;
 use crate::operations::task::moves::between_moves;
 use twinblk_host::rpc;
@@ -69,7 +69,14 @@ pub(crate) fn create(
             }
             return Ok(listing);
         }
-        is_good.and(remove(context, resource, &new.name))?;
+        // A host that has returned meanwhile may have another snapshot of that name.
+        let mut copies = listing.copies.iter().filter(|(_, copy)| copy.id == own.id);
+        is_good.and(copies.try_for_each(|(node, _)| {
+            match remove_on(context, resource, &new.name, node) {
+                Err(report) if is_away(&report) => Ok(()),
+                removed => removed,
+            }
+        }))?;
     }
     Err(scrub::not_repaired(resource))
 }

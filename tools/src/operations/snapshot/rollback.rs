@@ -24,25 +24,25 @@ pub(super) fn rollback(
         .command(["snapshot", "rollback", resource, name]);
     task::run(context, intent, |task| {
         let target = Target::survey(context, task, resource)?;
-        roll_back(&target, name, None, arguments.yes_lose.as_deref())
+        roll_back(&target, name, arguments.yes_lose.as_deref())
     })
 }
 
-/// `id`: of the snapshot with which an interrupted rollback has begun.
-fn roll_back(
-    target: &Target<'_>,
-    name: &str,
-    id: Option<&str>,
-    consent: Option<&str>,
-) -> Result<u8, Failure> {
+fn roll_back(target: &Target<'_>, name: &str, consent: Option<&str>) -> Result<u8, Failure> {
     let (context, resource) = (target.context, target.name);
     let listing = target
         .listing
         .clone()
         .map_or_else(|| list(context, resource), Ok)?;
-    let info = choose(resource, name, id, &listing)?;
+    let origin = ContentOrigin::Snapshot {
+        name: name.to_owned(),
+    };
+    let lock = show(context, resource)?.replacement;
     // A resource that is half written needs any way forward that there is.
-    let is_locked = show(context, resource)?.replacement.is_some();
+    let is_locked = lock.is_some();
+    let resumes = lock.is_some_and(|lock| lock.origin == origin);
+    let begun = target.task.data::<String>(SNAPSHOT_ID)?.filter(|_| resumes);
+    let info = choose(resource, name, begun.as_deref(), &listing)?;
     if !is_locked {
         check_space(resource, info, &listing)?;
     }
@@ -54,16 +54,16 @@ fn roll_back(
             Some(target),
         )
     })?;
-    let origin = ContentOrigin::Snapshot {
-        name: name.to_owned(),
-    };
     let replacement = Replacement {
         target,
         plan,
         source: info,
         origin,
     };
-    let loss = replacement.summary(loss_of(resource, info, &listing));
+    let mut loss = replacement.summary(loss_of(resource, info, &listing));
+    if target.nodes.has_checksums() && listing.twin(info).is_none() {
+        loss += "; without a second copy, corruption since it was taken goes unnoticed";
+    }
     let mut guest = None;
     if !context.dry_run {
         target.confirm(consent, &loss)?;
@@ -131,8 +131,7 @@ fn finish(context: &Context, resource: &str, intent: Intent) -> Result<u8, Failu
                 }
             }
             Some(ContentOrigin::Snapshot { name }) => {
-                let id = task.data::<String>(SNAPSHOT_ID)?;
-                return roll_back(&target, name, id.as_deref(), Some(resource));
+                return roll_back(&target, name, Some(resource));
             }
             // Only an operator can provide a backup again.
             Some(ContentOrigin::External { .. }) | None => {}
@@ -214,7 +213,10 @@ fn check_space(resource: &str, info: &SnapshotInfo, listing: &Listing) -> Result
         ErrorReport::new(ErrorId::NotReplaced, what, why)
     };
     // The marker and a resync take space from a thick snapshot, and all writes may take some from a pool.
-    for (node, copy) in listing.named(name).filter(|(_, it)| it.state.is_usable()) {
+    for (node, copy) in listing
+        .named(name)
+        .filter(|(_, copy)| copy.id == info.id && copy.state.is_usable())
+    {
         let full = copy.volumes.iter().find(|it| match it.kind {
             SnapshotKind::Reflink => copy.state == SnapshotState::Filling,
             _ => it.used_percent >= Some(FULL_PERCENT),

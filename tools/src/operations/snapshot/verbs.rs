@@ -45,7 +45,8 @@ fn create(context: &Context, arguments: &cli::SnapshotCreate) -> Result<u8, Fail
         context,
         Intent::new(OperationKind::Snapshot, resource).subject(name),
         |task| {
-            if let Some((node, _)) = list(context, resource)?.named(name).next() {
+            let listing = list(context, resource)?;
+            if let Some((node, _)) = listing.named(name).next() {
                 let what = format!("{resource} has a snapshot {name} already");
                 let next =
                     format!("choose another name, or: twinadm snapshot remove {resource} {name}");
@@ -57,8 +58,19 @@ fn create(context: &Context, arguments: &cli::SnapshotCreate) -> Result<u8, Fail
                 .next(next)
                 .into());
             }
+            if let Some(node) = listing.away.first() {
+                check_not_left_on(context, node, &arguments.snapshot)?;
+            }
             let nodes = Nodes::of(context, resource)?;
             let (hosts, place) = match nodes.sole_replica() {
+                Some(node) if nodes.has_checksums() && *node != listing.here => {
+                    let what = format!("no snapshot of {resource} is taken");
+                    let why = format!(
+                        "only {node} is in sync, and can check its copy against the checksums"
+                    );
+                    let report = ErrorReport::new(ErrorId::SnapshotFailed, what, why);
+                    return Err(report.next(format!("run the command on {node}")).into());
+                }
                 Some(node) => (SnapshotHosts::UpToDate, format!("{node} only")),
                 None => (SnapshotHosts::Both, "both hosts".to_owned()),
             };
@@ -70,6 +82,29 @@ fn create(context: &Context, arguments: &cli::SnapshotCreate) -> Result<u8, Fail
             Ok(exit::OK)
         },
     )
+}
+
+/// Refuses a name whose removal `node` has missed.
+fn check_not_left_on(
+    context: &Context,
+    node: &str,
+    snapshot: &SnapshotName,
+) -> Result<(), ErrorReport> {
+    let SnapshotName { resource, name } = snapshot;
+    let missed = task::unfinished(context)?.into_iter().find(|task| {
+        task.kind == OperationKind::SnapshotRemove
+            && (&task.resource, &task.subject) == (resource, name)
+    });
+    missed.map_or(Ok(()), |removal| {
+        let what = format!("{node} may still have a snapshot {name} of {resource}");
+        let report = ErrorReport::new(
+            ErrorId::SnapshotExists,
+            what,
+            "it was away when that was removed",
+        );
+        let abandon = format!("or, if it has none: twinadm tasks --abandon {}", removal.id);
+        Err(report.next("choose another name").next(abandon))
+    })
 }
 
 fn take(
