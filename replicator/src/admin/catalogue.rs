@@ -783,10 +783,12 @@ catalogue! {
     QueueTooLong = "W0445", exit::OK, ["twinadm guest transport DOMAIN --queue auto"];
     /// The shared memory of a guest with vhost-user gets no transparent huge pages.
     SmallPages = "W0446", exit::OK, ["write advise to /sys/kernel/mm/transparent_hugepage/shmem_enabled at each boot"];
-    /// A guest's definition lacks something that its vhost-user disks need.
+    /// A guest lacks something that its vhost-user disks need.
     TransportUnfit = "W0660", exit::DEGRADED, ["twinadm guest transport DOMAIN vhost-user"];
     /// A guest with vhost-user cannot be backed up while it runs, because its disks cannot have snapshots.
     NoLiveBackup = "W0661", exit::DEGRADED, ["twinadm guest transport DOMAIN nbd"];
+    /// The other host runs a daemon before 0.5.0, which lacks a vhost-user socket that a guest needs.
+    PeerLacksSocket = "W0662", exit::DEGRADED, ["twinadm guest transport DOMAIN vhost-user --queue long"];
     /// A host lacks something that a guest or service needs, now or after the host's next boot.
     HostNotReady = "W0320", exit::DEGRADED, ["provide what the message names; it is checked again within 30 s"];
     /// The last live migration of a guest failed, for a reason that may still hold.

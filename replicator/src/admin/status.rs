@@ -423,7 +423,7 @@ pub struct VolumeStatus {
     /// URI for NBD clients on other machines. `None` unless up and served over TCP.
     #[serde(default)]
     pub export_tcp: Option<String>,
-    /// Path of the vhost-user socket. Absent unless up and configured.
+    /// Path of the vhost-user socket. Absent unless up, and before 0.5.0 unless configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub export_vhost_user: Option<String>,
     /// Its block device on this host. Absent unless it is mapped.

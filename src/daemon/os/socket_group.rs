@@ -31,6 +31,26 @@ pub(crate) fn share_like(path: &Path, model: &Path) -> std::io::Result<()> {
     give(path, chosen.map(|it| it.gid()).or_else(|| local(&OF_QEMU)))
 }
 
+/// Gives a socket to the group of the NBD socket `model`, but only if that group can reach and open the model.
+pub(crate) fn share_no_wider(path: &Path, model: &Path) -> std::io::Result<()> {
+    let (own, model) = (path.canonicalize()?, model.canonicalize()?);
+    let socket = fs::metadata(&model)?;
+    let admits = |directory: &Path| {
+        fs::metadata(directory).is_ok_and(|found| match found.gid() == socket.gid() {
+            true => found.mode() & 0o010 != 0,
+            false => found.mode() & 0o001 != 0,
+        })
+    };
+    let mut directories = model
+        .ancestors()
+        .skip(1)
+        .filter(|above| !own.starts_with(above));
+    match socket.mode() & 0o020 != 0 && directories.all(admits) {
+        true => give(path, Some(socket.gid())),
+        false => fs::set_permissions(path, fs::Permissions::from_mode(0o600)),
+    }
+}
+
 /// Gives the control socket to the group that may read the status.
 pub(crate) fn share_control(path: &Path) -> std::io::Result<()> {
     give(path, local(&[OF_READERS]))
@@ -69,6 +89,24 @@ mod tests {
 
     use super::*;
     use test_common::TestDir;
+
+    #[test]
+    fn a_further_socket_admits_no_group_that_its_model_keeps_out() {
+        let dir = TestDir::new("wider");
+        let (path, nbd, model) = (dir.join("s"), dir.join("nbd"), dir.join("nbd/s"));
+        fs::create_dir(&nbd).unwrap();
+        let _sockets = [&path, &model].map(|path| UnixListener::bind(path).unwrap());
+        for (directory, socket, expected) in [
+            (0o750, 0o660, 0o660),
+            (0o700, 0o660, 0o600),
+            (0o755, 0o600, 0o600),
+        ] {
+            fs::set_permissions(&nbd, fs::Permissions::from_mode(directory)).unwrap();
+            fs::set_permissions(&model, fs::Permissions::from_mode(socket)).unwrap();
+            share_no_wider(&path, &model).unwrap();
+            assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, expected);
+        }
+    }
 
     #[test]
     fn a_group_is_found_by_its_whole_name() {

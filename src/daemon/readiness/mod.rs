@@ -156,6 +156,8 @@ pub(crate) fn assess_all(
                     problems.collect()
                 }),
         };
+        let missing = transport::missing_socket(board, resource, guest, &subject);
+        assessment.report.obstacles.extend(missing);
         assessment.guest = guest.clone();
         Some(assessment)
     };

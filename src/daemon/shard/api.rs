@@ -151,6 +151,8 @@ pub struct ResourceSetup {
     pub nbd_socket: PathBuf,
     /// Path of the vhost-user socket of its first volume, if it has such sockets.
     pub vhost_socket: Option<PathBuf>,
+    /// It has `vhost-user = true`, so QEMU's group gets those sockets even where it is denied that of NBD.
+    pub has_vhost_key: bool,
     /// The clients that may open it over TCP; `None`: any with a certificate of the authority, and clients without
     /// TLS.
     pub nbd_allow: Option<NbdAllow>,

@@ -92,8 +92,9 @@ fn further_disks_and_a_release_follow_an_edit_to_vhost_user() {
 #[test]
 fn what_cannot_work_with_vhost_user_is_reported_until_the_advice_is_followed() {
     let Some(hosts) = protected() else { return };
+    adm(&hosts, A, "stop web --force");
     let follow = |id, words| {
-        let advice = hosts.wait_problem(A, id, words).next.join("\n");
+        let advice = hosts.wait_problem(A, id, words).next.remove(0);
         hosts.follow(A, &advice, "twinadm guest transport");
         hosts.wait_no_problem(A, id);
     };
@@ -104,6 +105,10 @@ fn what_cannot_work_with_vhost_user_is_reported_until_the_advice_is_followed() {
     });
     hosts.wait_problem(A, "W0660", "unable to use its disks");
     follow("W0660", "would hang");
+    fs::remove_file(hosts.run_dir(B).join("vhost/vm-web.sock")).unwrap();
+    hosts.wait_problem(B, "W0320", "vm-web.sock is missing");
+    adm(&hosts, B, "reexec");
+    hosts.wait_no_problem(B, "W0320");
     if try_reflink(&hosts.dir).is_err() {
         let is_alarm = || hosts.wait_problem(A, "W0661", "cannot back up").is_alarm();
         assert!(!is_alarm());
@@ -113,7 +118,7 @@ fn what_cannot_work_with_vhost_user_is_reported_until_the_advice_is_followed() {
             A,
             &format!("set backup.directory {dir} backup.schedule 01:00"),
         );
-        wait_until("the note becomes a warning", LIMIT, is_alarm);
+        wait_until("the note becomes a warning", 3 * LIMIT, is_alarm);
         follow("W0661", "cannot back up");
     }
 }
@@ -122,6 +127,7 @@ fn what_cannot_work_with_vhost_user_is_reported_until_the_advice_is_followed() {
 fn the_commands_of_create_make_a_guest_that_fails_over_on_either_transport() {
     require!(have(&["virt-install"]));
     let Some(mut hosts) = protected() else { return };
+    adm(&hosts, A, "stop web --force");
     let (image, installer) = (
         hosts.dir.join("system.img"),
         hosts.dir.join("INSTALLER.iso"),

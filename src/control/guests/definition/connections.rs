@@ -4,7 +4,7 @@
 use roxmltree::Node;
 
 use super::xml::{child, is, read};
-use super::{Source, XmlError, shares_memory};
+use super::{Source, XmlError, export_at, shares_memory};
 
 /// The connection of one image to an NBD export, or to a vhost-user socket of twinblk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,8 +53,8 @@ pub fn connections(domain: &str) -> Result<Vec<Connection>, XmlError> {
 pub struct VhostUse {
     /// The paths of those that its disks name; empty for a guest on NBD.
     pub sockets: Vec<String>,
-    /// One of these disks is not connected again after a restart of the daemon.
-    pub lacks_reconnect: bool,
+    /// Those to which QEMU does not connect again after a restart of the daemon.
+    without_reconnect: Vec<String>,
     /// It has such a disk, but [`shares_memory`] does not hold.
     pub lacks_memory: bool,
 }
@@ -66,12 +66,32 @@ impl VhostUse {
         let mut found = Self::default();
         for connection in connections(domain).unwrap_or_default() {
             if let ConnectionKind::VhostUser { reconnects } = connection.kind {
-                found.sockets.extend(connection.socket);
-                found.lacks_reconnect |= !reconnects;
+                found.sockets.extend(connection.socket.clone());
+                found
+                    .without_reconnect
+                    .extend(connection.socket.filter(|_| !reconnects));
             }
         }
         found.lacks_memory = found.is_used() && !shares_memory(domain);
         found
+    }
+
+    /// Keeps only the volumes of `resource`. Another program may have its sockets in a directory `vhost`, too.
+    #[must_use]
+    pub fn on(mut self, resource: &str) -> Self {
+        let is_own = |socket: &String| {
+            export_at(socket).is_some_and(|export| export.split('/').next() == Some(resource))
+        };
+        self.sockets.retain(is_own);
+        self.without_reconnect.retain(is_own);
+        self.lacks_memory &= self.is_used();
+        self
+    }
+
+    /// Whether a restart of the daemon would leave a disk without its connection.
+    #[must_use]
+    pub fn lacks_reconnect(&self) -> bool {
+        !self.without_reconnect.is_empty()
     }
 
     /// Whether any disk uses such a socket.

@@ -12,11 +12,11 @@ pub const ALL_SOCKETS_SINCE: (u32, u32) = (0, 5);
 /// What is known to hold around a guest.
 #[derive(Clone, Debug, Default)]
 pub struct Surroundings {
-    /// A socket of the definition that this host does not have, although the resource is up.
-    pub missing_socket: Option<String>,
+    /// A socket of the definition that no group may open.
+    pub private_socket: Option<String>,
     /// The peer runs a release before [`ALL_SOCKETS_SINCE`].
     pub is_peer_older: bool,
-    /// The resource has `vhost-user = true`.
+    /// That peer was started with `vhost-user = true` for the resource.
     pub has_key: bool,
     /// A disk of this host's replica cannot have snapshots.
     pub lacks_snapshots: bool,
@@ -29,8 +29,8 @@ pub enum Conflict {
     NoReconnect,
     /// The daemon may refuse the guest's memory.
     Memory,
-    /// The guest cannot start on this host without this socket.
-    NoSocket(String),
+    /// Only a QEMU of its owner can open this socket.
+    PrivateSocket(String),
     /// The guest cannot start on the peer.
     OlderPeer,
     /// Neither a snapshot nor QEMU can hold the disks still for a backup.
@@ -54,9 +54,9 @@ pub fn conflicts(
     let mut sockets = defined.sockets.iter();
     let needs_newer = sockets.any(|socket| is_unserved_by_older(socket, around.has_key));
     let all = [
-        either(|used| used.lacks_reconnect).then_some(Conflict::NoReconnect),
+        either(VhostUse::lacks_reconnect).then_some(Conflict::NoReconnect),
         either(|used| used.lacks_memory).then_some(Conflict::Memory),
-        around.missing_socket.clone().map(Conflict::NoSocket),
+        around.private_socket.clone().map(Conflict::PrivateSocket),
         (needs_newer && around.is_peer_older).then_some(Conflict::OlderPeer),
         (either(VhostUse::is_used) && around.lacks_snapshots).then_some(Conflict::NoLiveBackup),
     ];
@@ -74,9 +74,9 @@ mod tests {
     #[test]
     fn a_conflict_stands_while_the_definition_or_the_running_guest_has_it() {
         let with = |from, to| VhostUse::of(&FIT.replace(from, to));
-        let (fit, foreign) = (VhostUse::of(FIT), with("vhost", "spdk"));
+        let (fit, foreign) = (VhostUse::of(FIT), with("yes", "no").on("web"));
         let around = |is_peer_older, has_key, lacks_snapshots| Surroundings {
-            missing_socket: None,
+            private_socket: None,
             is_peer_older,
             has_key,
             lacks_snapshots,

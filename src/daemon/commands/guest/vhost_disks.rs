@@ -6,6 +6,8 @@
 
 use std::path::Path;
 
+use replicator::types::DiskIndex;
+
 use crate::daemon::commands::guest::migration_error::MigrationError;
 use crate::daemon::commands::local::Local;
 use crate::daemon::state::board::BoardState;
@@ -27,28 +29,27 @@ impl VhostDisks {
     pub(super) fn of(local: Local<'_>, domain: &str, pid: i32) -> Result<Self, MigrationError> {
         let live = local.settings.libvirt().domain(domain).xml(Xml::Live);
         let used = VhostUse::of(&live.map_err(|error| MigrationError::Libvirt(error.into()))?);
-        let row = local.resource.row();
-        let places = Vec::from_iter(row.disk_ids().filter_map(|volume| {
+        let volumes = local.resource.volumes.iter().enumerate();
+        let disks = Vec::from_iter(volumes.filter_map(|(index, volume)| {
             // The run directory may have several names.
-            let own = served_vhost_socket(local.resource, "".as_ref(), volume)?;
+            let own = served_vhost_socket(local.resource, "".as_ref(), volume.id)?;
             let is_own = |socket: &String| Path::new(usual_socket(socket)).ends_with(&own);
-            row.place(volume)
-                .filter(|_| used.sockets.iter().any(is_own))
+            used.sockets.iter().any(is_own).then_some(DiskIndex(index))
         }));
-        if places.is_empty() {
+        if disks.is_empty() {
             return Ok(Self {
                 interruptions: None,
             });
         }
         let interruptions = local.read(|known| {
             let shard = known.shard.as_ref()?;
-            let is_connected = |place: &usize| {
+            let is_connected = |disk: &DiskIndex| {
                 shard
                     .nbd_clients
                     .iter()
-                    .any(|it| it.pid == Some(pid) && it.place == *place)
+                    .any(|it| it.pid == Some(pid) && it.disk_index() == *disk)
             };
-            places
+            disks
                 .iter()
                 .all(is_connected)
                 .then_some(shard.vhost_interruptions)

@@ -194,11 +194,21 @@ fn check_reexec<'a>(
 
 /// Refuses a downgrade while a guest needs a socket that the older program would not open: now, or after a failover.
 fn check_older_sockets(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
+    // The older program reads the files, whatever is in force.
+    let files = load_usable(settings)
+        .ok()
+        .map(|usable| usable.checked.config);
+    let has_key = |name: &str| {
+        files
+            .iter()
+            .filter_map(|config| config.resource(name))
+            .any(|own| own.vhost_user)
+    };
     let uses_one = |guest: &VolumeUse| {
         let line = std::fs::read(format!("/proc/{}/cmdline", guest.pid)).unwrap_or_default();
         let own = format!("/vhost/{}.", guest.resource.name);
         let is_lost = |word: &str| {
-            word.contains(&own) && is_unserved_by_older(word, guest.resource.vhost_user)
+            word.contains(&own) && is_unserved_by_older(word, has_key(&guest.resource.name))
         };
         String::from_utf8_lossy(&line).split('\0').any(is_lost)
     };
@@ -207,14 +217,22 @@ fn check_older_sockets(settings: &Settings, board: &Board) -> Result<(), ErrorRe
     let libvirt = Libvirt::of(settings.config().node(settings.node()))
         .with_timeout(Timeout::Brief + Timeout::Brief);
     for resource in settings.resources().all() {
-        let is_lost = |socket: &String| is_unserved_by_older(socket, resource.vhost_user);
+        let is_lost = |socket: &String| is_unserved_by_older(socket, has_key(&resource.name));
         if let Some(guest) = &resource.guest
             && guest.qemu.is_none()
             && guest.service.is_none()
-            && if_defined(libvirt.domain(&guest.domain).xml(Xml::Next))?
-                .is_some_and(|xml| VhostUse::of(&xml).sockets.iter().any(is_lost))
         {
-            needed = Some(resource.name.clone());
+            for kind in [Xml::Next, Xml::Live] {
+                let xml = if_defined(libvirt.domain(&guest.domain).xml(kind))?.unwrap_or_default();
+                if VhostUse::of(&xml)
+                    .on(&resource.name)
+                    .sockets
+                    .iter()
+                    .any(is_lost)
+                {
+                    needed = Some(resource.name.clone());
+                }
+            }
         }
     }
     let Some(name) = needed else { return Ok(()) };

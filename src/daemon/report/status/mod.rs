@@ -43,7 +43,9 @@ use crate::daemon::state::replicas::{is_finding_unrecorded, learnt_at};
 use crate::daemon::state::shard_snapshot::{
     READ_ONLY_SUFFIX, ShardSnapshot, Traffic, VolumeSnapshot,
 };
-use twinblk_host::config::{Config, OnNoQuorum, ResourceConfig, VolumeConfig, size_text};
+use twinblk_host::config::{
+    Config, OnNoQuorum, ResourceConfig, VolumeConfig, served_vhost_socket, size_text,
+};
 
 pub(crate) use self::compared::{last_verify, why_words};
 
@@ -352,7 +354,7 @@ fn volume_status(
         export_read_only: (up && resource.read_only_export)
             .then(|| unix_uri(&format!("{export}{READ_ONLY_SUFFIX}"), &socket)),
         export_tcp: nbd_tcp_uri(context, &export).filter(|_| up),
-        export_vhost_user: (resource.vhost_sockets(context.run_dir).get(nr))
+        export_vhost_user: served_vhost_socket(resource, context.run_dir, volume.id)
             .filter(|_| up)
             .map(|it| it.display().to_string()),
         mapped: known.mapped.get(&volume.id).cloned(),

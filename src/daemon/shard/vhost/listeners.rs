@@ -52,7 +52,7 @@ impl VolumeSocket {
         if is_short {
             path.as_mut_os_string().push(SHORT_SOCKET_SUFFIX);
         }
-        match listen(io, &path, &setup.nbd_socket) {
+        match listen(io, &path, setup) {
             Ok(socket) => Ok(Some(Self {
                 volume,
                 is_short,
@@ -75,7 +75,7 @@ impl Drop for VolumeSocket {
     }
 }
 
-fn listen(io: &Reactor, path: &Path, nbd_socket: &Path) -> io::Result<Socket> {
+fn listen(io: &Reactor, path: &Path, setup: &ResourceSetup) -> io::Result<Socket> {
     if let Some(directory) = path.parent() {
         DirBuilder::new()
             .recursive(true)
@@ -87,7 +87,10 @@ fn listen(io: &Reactor, path: &Path, nbd_socket: &Path) -> io::Result<Socket> {
         Ok(()) | Err(_) => {}
     }
     let listener = UnixListener::bind(path)?;
-    socket_group::share_like(path, nbd_socket)?;
+    match setup.has_vhost_key {
+        true => socket_group::share_like(path, &setup.nbd_socket)?,
+        false => socket_group::share_no_wider(path, &setup.nbd_socket)?,
+    }
     Ok(io.adopt(OwnedFd::from(listener))?)
 }
 

@@ -246,9 +246,9 @@ impl<'a> Found<'a> {
             context.tell_result(&note);
         }
         let is_nbd = is_volume && disk_of(new, target).is_some_and(|disk| !disk.is_vhost_user);
-        if is_nbd && VhostUse::of(new).is_used() {
+        if is_nbd && VhostUse::of(&self.definition).is_used() {
             context.tell_result(&format!(
-                "{} uses NBD, unlike other disks of the guest; to switch it: twinadm guest transport {} vhost-user",
+                "{} uses NBD, although the guest was defined with vhost-user; to switch it: twinadm guest transport {} vhost-user",
                 self.name(), quoted(&self.disk.domain)
             ));
         }

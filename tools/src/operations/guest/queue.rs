@@ -159,7 +159,7 @@ pub(crate) fn removal_note(definition: &str, target: &str) -> Option<String> {
     }
     let name = Inventory::of(definition).unwrap_or_default().name;
     Some(format!(
-        "{name}: {target} loses the short queue for a slow link ({}); if you had set that yourself, put it back: virsh edit {}",
+        "{name}: {target} loses the short queue for a slow link ({}) as it leaves its volume; if you had set that yourself, put it back: virsh edit {}",
         lost.join(" "),
         quoted(&name)
     ))

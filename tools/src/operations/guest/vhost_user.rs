@@ -84,7 +84,7 @@ pub(crate) fn is_defined(
         return Ok(false);
     };
     let defined = if_defined(libvirt.domain(&guest.domain).xml(Xml::Next))?;
-    Ok(defined.is_some_and(|xml| VhostUse::of(&xml).is_used()))
+    Ok(defined.is_some_and(|xml| VhostUse::of(&xml).on(&resource.name).is_used()))
 }
 
 /// Refuses to bind a disk that the guest could not use over vhost-user. `format`: that of its data.

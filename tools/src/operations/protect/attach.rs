@@ -112,7 +112,7 @@ fn run(
         )
     };
     let by_nbd = endpoint(Transport::Nbd)?;
-    let as_defined = match VhostUse::of(&facts.domain.definition).is_used() {
+    let as_defined = match VhostUse::of(&facts.domain.definition).on(name).is_used() {
         true => endpoint(Transport::VhostUser)?,
         false => by_nbd.clone(),
     };
@@ -196,7 +196,7 @@ fn target_for(domain: &Domain, resource: &str, number: u16) -> Result<String, Er
         .next()
         .and_then(|it| disk_with(&domain.live_definition, &it.target));
     let first = match first.is_some_and(|it| it.contains(" bus='scsi'")) {
-        true if !VhostUse::of(&domain.definition).is_used() => "sda",
+        true if !VhostUse::of(&domain.definition).on(resource).is_used() => "sda",
         _ => "vda",
     };
     let definitions = [&domain.definition, &domain.live_definition];

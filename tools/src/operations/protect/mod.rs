@@ -52,7 +52,7 @@ use crate::operations::guest::reconnects;
 use crate::operations::hosts::Hosts;
 use crate::operations::provision::lines_of;
 use crate::operations::task::Task;
-use crate::operations::transport::like_other_disks;
+use crate::operations::transport::{check_peer, like_other_disks};
 
 /// `guest protect`.
 ///
@@ -87,6 +87,7 @@ fn run_protect(
     let mut executor = Executor::new(hosts, task, &facts, &plan);
     let preview = executor.preview()?;
     let resource = &plan.checkpoint.resource;
+    check_peer(hosts, resource, name, &facts.domain.definition)?;
     if let Some(why) = why_no_failover(&hosts.config, resource) {
         context.tell_result(&format!(
             "{name}: it will not fail over automatically: {why}"
@@ -123,10 +124,15 @@ fn run_protect(
             .run(&preview)
             .map_err(|failure| amend(failure, |report| report.next(ways_on)))?;
         tell_protected(hosts, &facts, &plan);
-        // The files have the new volumes now.
-        let hosts = &Hosts::find(context, "guest")?;
         if let Err(report) = fit_disks(hosts, &policy, &facts.domain, resource, &targets) {
-            context.tell_warning(&report.next(format!("{name} is protected; to fit its queues to the link: twinadm guest transport {typed} --queue auto")));
+            let transport = match VhostUse::of(&facts.domain.definition)
+                .on(resource)
+                .is_used()
+            {
+                true => " vhost-user",
+                false => "",
+            };
+            context.tell_warning(&report.next(format!("{name} is protected; to fit its disks to the link: twinadm guest transport {typed}{transport} --queue auto")));
         }
     }
     let table = facts.guest_of(resource);

@@ -43,7 +43,7 @@ pub(super) fn switched(definition: &str, target: &str, to: &Endpoint) -> Result<
         Endpoint::Nbd { .. } => !old.is_used(),
         Endpoint::VhostUser(_) => {
             check_disk(definition, target, None)?;
-            old.is_used() && !old.lacks_reconnect
+            old.is_used() && !old.lacks_reconnect()
         }
     };
     let new = match is_there {

@@ -9,6 +9,7 @@ use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, OperationKind, ResourceStatus, exit};
 use serde_json::json;
 use twinblk_control::guests::definition::VhostUse;
+use twinblk_control::policy::readiness::transport::is_unserved_by_older;
 use twinblk_host::config::canonical::Value;
 use twinblk_host::config::{Configuration, ResourceConfig, is_no_domain_name};
 use twinblk_host::libvirt::Xml;
@@ -16,6 +17,7 @@ use twinblk_host::libvirt::Xml;
 use self::definition::{switched, volumes_in};
 use crate::cli::{GuestTransport, QueueChoice, Transport};
 use crate::client::local;
+use crate::client::orders::missing;
 use crate::context::{Context, Failure, Output};
 use crate::operations::backup::can_snapshot;
 use crate::operations::config::apply::{apply_resource, check_resource};
@@ -83,6 +85,45 @@ pub(crate) fn transport(context: &Context, arguments: &GuestTransport) -> Result
     switch.run()
 }
 
+fn is_closed(status: &ResourceStatus) -> bool {
+    status
+        .volumes
+        .iter()
+        .all(|volume| volume.export_vhost_user.is_none())
+}
+
+/// Refuses a guest on the resource `name` whose vhost-user sockets an older peer lacks.
+pub(super) fn check_peer(
+    hosts: &Hosts<'_>,
+    name: &str,
+    domain: &str,
+    definition: &str,
+) -> Result<(), ErrorReport> {
+    let (used, peer) = (VhostUse::of(definition).on(name), &hosts.peer);
+    if !used.is_used() || !is_older(hosts.context, peer)? {
+        return Ok(());
+    }
+    let has_key = !is_closed(&hosts.status_on(peer, name)?);
+    if !used
+        .sockets
+        .iter()
+        .any(|socket| is_unserved_by_older(socket, has_key))
+    {
+        return Ok(());
+    }
+    let what = format!("{peer} could not run {domain}");
+    Err(ErrorReport::new(
+        ErrorId::PeerCannotRunGuest,
+        what,
+        "its older daemon lacks the vhost-user socket",
+    )
+    .next(format!(
+        "twinadm guest transport {} vhost-user --queue long",
+        quoted(domain)
+    ))
+    .next("then run the command again"))
+}
+
 /// `definition` with vhost-user for the new volumes `targets`, if the guest's other disks use that. QEMU can copy a disk
 /// only to NBD.
 pub(super) fn like_other_disks(
@@ -92,10 +133,15 @@ pub(super) fn like_other_disks(
     targets: &[String],
 ) -> Result<String, ErrorReport> {
     let (context, mut new) = (hosts.context, definition.to_owned());
-    if !VhostUse::of(definition).is_used() {
+    if !VhostUse::of(definition).on(name).is_used() {
         return Ok(new);
     }
-    let resource = local::resource(&hosts.config, name)?;
+    // Only the files have the new volumes.
+    let config = context
+        .load_config()
+        .map_err(|_| missing("a valid configuration"))?
+        .config;
+    let resource = local::resource(&config, name)?;
     for disk in volumes_in(definition, resource)
         .iter()
         .filter(|disk| targets.contains(&disk.target))
@@ -250,8 +296,6 @@ impl Switch<'_> {
             {
                 self.check_backups()?;
             }
-            let is_closed =
-                |it: &ResourceStatus| it.volumes.iter().all(|it| it.export_vhost_user.is_none());
             if !self.resource.vhost_user || statuses.iter().any(is_closed) {
                 check_resource(self.hosts.context, name)?;
                 steps.push((
