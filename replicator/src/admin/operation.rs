@@ -307,7 +307,7 @@ impl OperationKind {
     /// Whether it is resumed on the present Primary, wherever it began.
     #[must_use]
     pub fn follows_primary(&self) -> bool {
-        self.replaces_content() || matches!(self, Self::VolumeAdd | Self::Transport)
+        self.replaces_content() || *self == Self::VolumeAdd
     }
 
     /// Whether it overwrites volumes.

@@ -13,7 +13,7 @@ use super::admission::{Mode, admit};
 use super::{Operations, background, lock, reconcile, store, text};
 use crate::daemon::net::request::{Answers, Asker};
 use twinblk_control::policy::operations::exclusion::{is_freezing, is_midway, preemptor};
-use twinblk_control::policy::operations::lifecycle::repeats;
+use twinblk_control::policy::operations::lifecycle::repeated;
 
 pub(crate) fn answer(
     it: Operations<'_>,
@@ -51,9 +51,10 @@ pub(crate) fn answer(
             };
             admit(it, &new, mode, timeout, answers)?;
             let mut list = list();
-            list.operations.retain(|it| {
-                it.resource == new.resource && (it.is_unfinished() || repeats(&new, it))
-            });
+            let earlier = repeated(&list.operations, &new).cloned();
+            list.operations
+                .retain(|it| it.resource == new.resource && it.is_unfinished());
+            list.operations.extend(earlier);
             list
         }
         OperationRequest::Update { id, changes } => {

@@ -177,7 +177,7 @@ pub(crate) fn finish(settings: &Settings, board: &Board, id: &str) {
         let found = all
             .iter_mut()
             .filter(|it| it.id == id && lifecycle::awaits_goal(it));
-        found.for_each(lifecycle::finish);
+        found.for_each(|record| lifecycle::finish(record, Some(clock::unix_millis())));
     });
 }
 

@@ -8,7 +8,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use replicator::admin::{ErrorReport, Operation, Response, exit};
+use replicator::admin::{ErrorReport, Operation, ResourceStatus, Response, exit};
 use replicator::types::{DiskState, VolumeId};
 use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::definition::{Inventory, Source, WritableDisk, allows_snapshots};
@@ -24,7 +24,8 @@ use super::hosts::Hosts;
 use super::provision::known;
 use super::provision::mirrored::{Mirrored, VOLUME_KEY};
 use super::provision::relocation::NodePool;
-use super::{replace, resize, snapshot, task, transport};
+use super::resource::{is_in_sync, is_primary};
+use super::{protect, resize, snapshot, task, transport};
 use crate::cli::selector::VolumeName;
 use crate::cli::{
     self, Command, CommandLine, GuestSubcommand, NodeSubcommand, SnapshotVerb, VolumeSubcommand,
@@ -83,29 +84,23 @@ impl Goal<'_> {
                 None => self.has_no_steps(|dry| resize::resize(dry, new)),
             },
             // Only its data show that the voters have recorded the end.
-            Command::Remove(_) => Ok(!self.task.data.is_empty()
+            Command::Remove(_) => Ok(self.is_own()
+                && !self.task.data.is_empty()
                 && self.hosts.config.resource(self.name).is_none()
                 && self.on_both(|node| Ok(known(context, self.name, node)?.is_none()))?),
             Command::UndoResync(_) => {
                 let status = self.hosts.status_on(&self.task.node, self.name)?;
                 let disk = status.volumes.first().and_then(|volume| volume.disk);
-                Ok(matches!(
-                    disk,
-                    Some(DiskState::UpToDate | DiskState::Outdated)
-                ))
+                Ok(disk == Some(DiskState::Outdated))
             }
-            Command::Snapshot(SnapshotVerb::Create(new)) => Ok(snapshot::list(context, self.name)?
-                .local(&new.snapshot.name)
-                .is_some()),
+            Command::Snapshot(SnapshotVerb::Create(new)) => self.has_snapshot(&new.snapshot.name),
             Command::Snapshot(SnapshotVerb::Remove(old)) => {
                 let all = snapshot::list(context, self.name)?;
                 Ok(all.away.is_empty() && all.copies.iter().all(|(_, copy)| copy.name != old.name))
             }
             Command::Set(keys) => self.has_no_steps(|dry| set::set(dry, keys)),
             Command::Apply(files) => self.has_no_steps(|dry| apply::apply(dry, files)),
-            Command::Node(NodeSubcommand::Replace(node)) => {
-                self.has_no_steps(|dry| replace::replace_node(dry, node))
-            }
+            Command::Node(NodeSubcommand::Replace(_)) => self.is_node_replaced(),
             Command::Reexec(_) => Ok(self.hosts.config.nodes.iter().all(|node| {
                 let began = std::time::Duration::from_millis(self.task.started_unix_millis);
                 let daemon = client::send(context, Some(&node.name), rpc::version());
@@ -119,7 +114,12 @@ impl Goal<'_> {
     fn holds_for_guest(&self, verb: &GuestSubcommand) -> Holds {
         match verb {
             GuestSubcommand::Protect(_) => self.has_disks(|_| self.is_protected()),
-            GuestSubcommand::Release(_) => {
+            GuestSubcommand::Release(old) if self.is_own() => {
+                for target in protect::copied_disks(self.task)? {
+                    if !self.has_disk(&old.domain, |disk| disk.target == target)? {
+                        return Ok(false);
+                    }
+                }
                 let now = self.mirrored()?;
                 self.on_both(|node| {
                     let is_unused = |id| {
@@ -135,7 +135,7 @@ impl Goal<'_> {
                     && self.is_on_peer(domain)?),
                 None => self.has_no_steps(|dry| transport::transport(dry, new)),
             },
-            GuestSubcommand::MigrateIn(copy) if self.is_own() => {
+            GuestSubcommand::MigrateIn(copy) if self.runs_here(&copy.into.disk.domain) => {
                 let (old, number) = (
                     &copy.into.disk,
                     VolumeName::parse(&copy.into.resource)?.number,
@@ -146,7 +146,7 @@ impl Goal<'_> {
                         && self.is_volume(disk, number.unwrap_or(0))
                 })
             }
-            GuestSubcommand::MigrateOut(copy) if self.is_own() => {
+            GuestSubcommand::MigrateOut(copy) if self.runs_here(&copy.to.disk.domain) => {
                 let (old, new) = (
                     &copy.to.disk,
                     Some(Source::Path(copy.to.path.display().to_string())),
@@ -164,7 +164,8 @@ impl Goal<'_> {
         let number =
             number.filter(|number| now.size_of(VolumeId(*number)) >= new.size.unwrap_or(1));
         Ok(match (number, self.protected_domain()) {
-            (Some(_), _) if !new.attach => true,
+            // An older daemon would not tell a repeated command which volume it has added.
+            (Some(_), _) if !new.attach => self.is_own(),
             (Some(number), Some(domain)) if now.primary == self.hosts.here => {
                 self.has_disk(domain, |disk| self.is_volume(disk, number))?
                     && self.is_on_peer(domain)?
@@ -222,6 +223,43 @@ impl Goal<'_> {
         let attached = self.hosts.status_on(here, self.name)?.volumes;
         let attached = attached.iter().map(|volume| volume.disk_path.as_deref());
         Ok(self.is_own() && is_listed && attached.eq(disks().map(|path| path.to_str())))
+    }
+
+    fn has_snapshot(&self, name: &str) -> Holds {
+        let all = snapshot::list(self.hosts.context, self.name)?;
+        let usable = all
+            .copies
+            .iter()
+            .filter(|(_, copy)| copy.name == name && copy.state.is_usable());
+        let is_whole =
+            matches!(Vec::from_iter(usable)[..], [(_, one), (_, other)] if one.id == other.id);
+        // With checksums, the command goes on to check the copies.
+        let volumes = self.hosts.status_on(&self.hosts.here, self.name)?.volumes;
+        Ok(is_whole && volumes.iter().all(|volume| !volume.integrity))
+    }
+
+    /// Whether the new node has its votes and replicas, and could take over.
+    fn is_node_replaced(&self) -> Holds {
+        let context = self.hosts.context;
+        client::orders::snapshot(&context.at(&self.task.subject), None)?;
+        self.on_both(|node| {
+            let status = client::orders::snapshot(&context.at(node), None)?;
+            let is_whole = |own: &ResourceStatus| {
+                is_in_sync(own)
+                    && own.without_vote.is_empty()
+                    && own
+                        .guest
+                        .iter()
+                        .flat_map(|guest| &guest.state_copy)
+                        .all(|copy| copy.current || !is_primary(own))
+            };
+            Ok(status.resources.iter().all(is_whole)
+                && status
+                    .cluster
+                    .other_nodes
+                    .iter()
+                    .all(|other| other.takeover_blockers.is_empty()))
+        })
     }
 
     fn is_protected(&self) -> Holds {
@@ -304,6 +342,17 @@ impl Goal<'_> {
 
     fn on_both(&self, holds: impl Fn(&str) -> Holds) -> Holds {
         Ok(holds(&self.hosts.here)? && holds(&self.hosts.peer)?)
+    }
+
+    /// An edited definition alone does not show that a copy is complete.
+    fn runs_here(&self, domain: &str) -> bool {
+        self.is_own()
+            && self
+                .hosts
+                .libvirt
+                .domain(domain)
+                .condition()
+                .is_ok_and(|now| now.runs())
     }
 
     fn is_own(&self) -> bool {

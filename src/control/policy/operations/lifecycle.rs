@@ -15,7 +15,7 @@ use super::exclusion::{conflicts, is_half_done};
 /// How many records a node keeps of its own operations that have left no state behind.
 pub(super) const HISTORY_MAX: usize = 64;
 
-/// For how long after a task was interrupted the same command counts as its repetition.
+/// For how long after a task was [found finished](finish) the next one of its kind counts as its repetition.
 const REPETITION_MILLIS: u64 = 3_600_000;
 
 /// Records an operation that was admitted. It notes the conflicting operations of the other node that it preempts:
@@ -102,8 +102,6 @@ fn take_over(new: &mut Operation, earlier: &mut Operation) {
     }
     if earlier.is_interrupted() {
         earlier.state = OperationState::Resumed;
-    } else if earlier.state == OperationState::Done {
-        earlier.data.clear();
     }
 }
 
@@ -120,7 +118,7 @@ pub fn awaits_goal(record: &Operation) -> bool {
 }
 
 /// Closes an interrupted operation whose goal holds.
-pub fn finish(record: &mut Operation) {
+pub fn finish(record: &mut Operation, unix_millis: Option<u64>) {
     use OperationKind::{Remove, ReplaceDisk, VolumeAdd};
     // Whoever has not seen the end of `volume add --size` repeats it, and must get no second volume. The error of
     // `--attach` advises a command that names the volume.
@@ -129,18 +127,21 @@ pub fn finish(record: &mut Operation) {
     if was_told || !matches!(record.kind, VolumeAdd | ReplaceDisk | Remove) {
         record.data.clear();
     }
-    record.state = OperationState::Done;
+    (record.state, record.ended_unix_millis) = (OperationState::Done, unix_millis);
 }
 
-/// Whether `new` repeats a command that was [found finished](finish), and so needs its data.
-pub fn repeats(new: &Operation, earlier: &Operation) -> bool {
-    let ended = earlier
-        .ended_unix_millis
-        .unwrap_or(earlier.started_unix_millis);
-    earlier.state == OperationState::Done
-        && !earlier.data.is_empty()
-        && (&new.node, &new.command) == (&earlier.node, &earlier.command)
-        && new.started_unix_millis.saturating_sub(ended) < REPETITION_MILLIS
+/// The operation that was [found finished](finish), if `new` may be its repetition, and so needs its data.
+pub fn repeated<'a>(records: &'a [Operation], new: &Operation) -> Option<&'a Operation> {
+    let has_begun =
+        |record: &Operation| record.state == OperationState::Done || record.step.is_some();
+    let last = records
+        .iter()
+        .rfind(|record| new.resumes(record) && has_begun(record))?;
+    let age = new
+        .started_unix_millis
+        .saturating_sub(last.ended_unix_millis?);
+    (last.state == OperationState::Done && !last.data.is_empty() && age < REPETITION_MILLIS)
+        .then_some(last)
 }
 
 /// Marks as interrupted each running operation for which `is_dead` says that its process is gone.

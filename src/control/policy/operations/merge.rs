@@ -83,7 +83,9 @@ pub fn merge(
         };
         if let Some(copy) = copy.filter(|copy| merged.is_interrupted() && is_closed(copy)) {
             match &copy.state {
-                OperationState::Done if !merged.needs_recovery() => finish(&mut merged),
+                OperationState::Done if !merged.needs_recovery() => {
+                    finish(&mut merged, copy.ended_unix_millis)
+                }
                 state => merged.state = state.clone(),
             }
         }

@@ -21,7 +21,7 @@ use replicator::admin::{
 
 use super::exclusion::{conflicts, lock_of, obstacle, scratch_resource};
 use super::lifecycle::{
-    HISTORY_MAX, apply, awaits_goal, begin, finish, forget, interrupt, prune, repeats,
+    HISTORY_MAX, apply, awaits_goal, begin, finish, forget, interrupt, prune, repeated,
 };
 use super::merge::{Authority, covers, merge};
 
@@ -296,7 +296,7 @@ proptest! {
 }
 
 #[test]
-fn a_task_that_either_host_finds_finished_is_repeated_once_by_the_same_command() {
+fn a_task_that_either_host_finds_finished_is_repeated_once_on_either() {
     let mut again = Operation::new(Kind::VolumeAdd, "r");
     again.node = "a".to_owned();
     let mut killed = again.clone();
@@ -306,14 +306,15 @@ fn a_task_that_either_host_finds_finished_is_repeated_once_by_the_same_command()
     copy.undo.push(Undo::new(UndoAction::Resume, "7"));
     assert!(awaits_goal(&killed) && !awaits_goal(&copy));
     copy.undo.clear();
-    finish(&mut copy);
+    finish(&mut copy, Some(0));
+    again.node = "b".to_owned();
 
     let mut records = merge("a", &[killed], &[copy], |_| Authority::Own);
-    assert!(!records[0].is_unfinished() && repeats(&again, &records[0]));
+    assert!(!records[0].is_unfinished() && repeated(&records, &again).is_some());
     let mut next_day = again.clone();
     next_day.started_unix_millis = 86_400_000;
-    assert!(!repeats(&next_day, &records[0]));
+    assert!(repeated(&records, &next_day).is_none());
     begin(&mut records, again.clone());
-    apply(&mut records, "", &Change::TakeOver, 0);
-    assert!(!repeats(&again, &records[0]));
+    apply(&mut records, "", &Change::End(State::Done, None), 0);
+    assert!(repeated(&records, &again).is_none());
 }

@@ -16,7 +16,7 @@ use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::guest_disks::halt_of;
 use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::operations::exclusion::{lock_of, obstacle};
+use twinblk_control::policy::operations::exclusion::{is_half_done, lock_of, obstacle};
 use twinblk_control::policy::operations::lifecycle::awaits_goal;
 use twinblk_host::program::NO_TIMEOUT;
 
@@ -96,6 +96,12 @@ impl OperationRecovery {
                     .shown
                     .as_ref()
                     .and_then(|shown| shown.pid);
+                // Without a warning there is no hurry.
+                let (view, pid) = if is_half_done(record) {
+                    (view, pid)
+                } else {
+                    (None, None)
+                };
                 // A halted QEMU answers nothing.
                 halt_of(board, id)
                     .is_none()

@@ -95,7 +95,7 @@ export function taskCommands(task: Task, cluster: Cluster): Command[] {
   if (task.state !== "interrupted" || task.command.length === 0) return [];
   // Only the Primary can write, and it may have changed since.
   const primary = cluster.resources.find((it) => it.name === task.resource)?.primary;
-  const on = ["restore", "rollback"].includes(task.kind) ? primary : task.node;
+  const on = ["restore", "rollback", "volume-add"].includes(task.kind) ? primary : task.node;
   const commands: Command[] = on && hosts.includes(on) ? [{ kind: "resume-task", task, on }] : [];
   const needsRecovery = task.incomplete.length > 0 || task.undo.length > 0;
   return needsRecovery ? commands : [...commands, { kind: "abandon-task", task, on: asked }];

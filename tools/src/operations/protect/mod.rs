@@ -37,7 +37,7 @@ use twinblk_host::libvirt::Xml;
 pub(crate) use self::attach::attach_volume;
 use self::domain::Domain;
 pub(crate) use self::handoff::run_handoff;
-pub(crate) use self::operation::recover;
+pub(crate) use self::operation::{copied_disks, recover};
 use self::plan::{Facts, Plan, is_on};
 use self::preparation::Preparation;
 pub(crate) use self::rename::check_new_name;

@@ -128,3 +128,8 @@ pub(crate) fn recover(context: &Context, operation: &Operation) -> Result<u8, Fa
         Ok(exit::OK)
     })
 }
+
+/// The names, in the guest, of the disks that an interrupted operation was copying.
+pub(crate) fn copied_disks(operation: &Operation) -> Result<Vec<String>, ErrorReport> {
+    Ok(task::data_of::<Checkpoint>(operation, KEY)?.map_or_else(Vec::new, |begun| begun.disks))
+}
