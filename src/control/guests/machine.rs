@@ -481,6 +481,10 @@ impl Guest {
     /// Notes that a probe found no process. `is_first_answer` says that the hypervisor has answered for the first time.
     fn note_no_process(&mut self, domain: &Result<DomainState, Fault>, is_first_answer: bool) {
         self.note_process_exit();
+        // A process that appears from now on was started by hand.
+        if self.conditions.hold == Hold::Stopped && matches!(domain, Ok(DomainState::Off(_))) {
+            self.starts.end_late_create();
+        }
         if self.starts.has_late_failure() {
             self.exits.note_failed_start();
         }

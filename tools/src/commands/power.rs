@@ -48,7 +48,7 @@ pub(crate) fn power(context: &Context, verb: &PowerCommand) -> Result<u8, Failur
                 && matches!(failure, Failure::Report(report) if report.id == ErrorId::OrderUnderWay.code())
         };
         let attempt = || send(context, Some(&name), request.clone());
-        let result = Wait::new(Timeout::Cluster)
+        let result = Wait::new(context.timeout.unwrap_or(Timeout::Cluster.get()))
             .slow()
             .retry(must_repeat, attempt);
         code = after(context, code, result)?;

@@ -87,6 +87,11 @@ impl Starts {
         self.late_create = self.created_in.filter(|_| !has_process);
     }
 
+    /// Notes that no request to create the guest is pending in the hypervisor.
+    pub(super) fn end_late_create(&mut self) {
+        self.late_create = None;
+    }
+
     /// Notes that a new process was found; `after_create` says that this was directly after a start attempt. Returns
     /// the number of the activation in which twinblk created the process, if it did.
     pub(super) fn note_process(&mut self, after_create: bool) -> Option<u64> {

@@ -288,3 +288,18 @@ fn a_start_that_outlasts_a_stop_never_boots_the_guest() {
     assert_eq!(host.took_signals(), [Order::Kill(vm)]);
     assert_eq!(host.asked, None);
 }
+
+#[test]
+fn a_start_by_hand_is_not_taken_for_one_that_hung_before_the_stop() {
+    let mut host = Host::primary(PrimaryChange::Planned);
+    host.guest.set_hold(Hold::Stopped);
+    host.answers_with(Order::Create, Err(Fault::TimedOut));
+    host.wait(5 * SECOND);
+    host.answers(Order::Look);
+    let vm = ProcessId { pid: 9, start: 9 };
+    (host.vm, host.domain) = (Some(vm), DomainState::Paused(PauseReason::Other));
+    host.wait(5 * SECOND);
+    host.answers(Order::Look);
+    host.answers(Order::Guard(vm));
+    assert_eq!(host.took_signals(), []);
+}

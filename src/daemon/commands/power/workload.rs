@@ -114,15 +114,19 @@ impl<'a> Workload<'a> {
     ) -> Outcome {
         let (settings, board) = (self.local.settings, self.local.board);
         let (domain, node) = (&self.guest.domain, settings.name());
-        if !self.is_forced_stop() {
-            check_not_halted(self.local, || self.not_done())?;
+        match self.is_forced_stop() {
+            // One that is refused must overrule nothing.
+            true => self.check()?,
+            false => check_not_halted(self.local, || self.not_done())?,
         }
         let _turn = (!dry_run).then(|| self.take_turn()).transpose()?;
         let has_killed = self.kill.get().is_some();
         if self.action == PowerAction::Start && !dry_run && self.shown().here {
             self.probe();
         }
-        self.check()?;
+        if !self.is_forced_stop() {
+            self.check()?;
+        }
         let shown = self.shown();
         let stays_off = board.read(|board| board.power.stays_off(self.local.name()));
         let (verb, changes) = match self.action {
