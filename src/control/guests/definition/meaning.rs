@@ -3,6 +3,8 @@
 //! `virsh attach-disk --config` appends the controller that a disk needs, and `virsh define` of that very text sorts it
 //! in. So two hosts print one definition in different orders.
 
+use std::collections::BTreeSet;
+
 use roxmltree::Node;
 
 use super::xml::{child, is, read};
@@ -24,11 +26,20 @@ struct Meaning {
 /// Whether the two describe the same guest. A text that cannot be parsed equals only itself.
 #[must_use]
 pub fn is_same_definition(one: &str, other: &str) -> bool {
-    let of = |text| read(text, |tree| meaning(tree.top, 0)).ok();
+    let of = |text| {
+        read(text, |tree| {
+            let boots = tree
+                .elements("boot")
+                .filter_map(|boot| boot.attribute("dev"))
+                .collect();
+            meaning(tree.top, &boots, 0)
+        })
+        .ok()
+    };
     one == other || of(one).is_some_and(|one| Some(one) == of(other))
 }
 
-fn meaning<'a>(element: Node<'a, 'a>, depth: usize) -> Meaning {
+fn meaning<'a>(element: Node<'a, 'a>, boots: &BTreeSet<&str>, depth: usize) -> Meaning {
     let named = |space: Option<&str>, name: &str| format!("{} {name}", space.unwrap_or_default());
     let attributes = element
         .attributes()
@@ -40,7 +51,7 @@ fn meaning<'a>(element: Node<'a, 'a>, depth: usize) -> Meaning {
         if depth == DEPTH_MAX {
             text += &node.document().input_text()[node.range()];
         } else if node.is_element() {
-            children.push(meaning(node, depth + 1));
+            children.push(meaning(node, boots, depth + 1));
         } else if node.is_text() {
             text += node.text().unwrap_or_default().trim();
         }
@@ -53,7 +64,7 @@ fn meaning<'a>(element: Node<'a, 'a>, depth: usize) -> Meaning {
     let tag = element.tag_name();
     Meaning {
         name: named(tag.namespace(), tag.name()),
-        is_ordered: !identifies_itself(element),
+        is_ordered: !identifies_itself(element, boots),
         attributes,
         text,
         children,
@@ -61,8 +72,15 @@ fn meaning<'a>(element: Node<'a, 'a>, depth: usize) -> Meaning {
 }
 
 /// Whether its position says nothing, unlike that of a `<boot>` or of an argument for QEMU.
-fn identifies_itself<'a>(element: Node<'a, 'a>) -> bool {
+fn identifies_itself<'a>(element: Node<'a, 'a>, boots: &BTreeSet<&str>) -> bool {
     let keyed = ["controller", "disk", "input", "feature", "timer", "vcpupin"];
+    // With `<os><boot dev='hd'/>`, the first disk boots.
+    let class = [("disk", "hd"), ("interface", "network")]
+        .into_iter()
+        .find(|(name, _)| is(element, name));
+    if class.is_some_and(|(_, class)| boots.contains(&class)) {
+        return false;
+    }
     keyed.iter().any(|name| is(element, name)) || child(element, "address").is_some()
 }
 
@@ -74,6 +92,8 @@ mod tests {
     fn order_counts_only_where_it_has_a_meaning() {
         for (one, other, is_same) in [
             ("<controller index='1'/>", "<controller index='2'/>", true),
+            ("<disk>a</disk>", "<disk>b</disk>", true),
+            ("<disk>a</disk>", "<disk>b</disk><boot dev='hd'/>", false),
             ("<vcpu>1</vcpu>", "<memory>2</memory>", true),
             (
                 "<rng><address bus='1'/></rng>",

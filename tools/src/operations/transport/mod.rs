@@ -8,7 +8,7 @@ mod definition;
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, OperationKind, ResourceStatus, exit};
 use serde_json::json;
-use twinblk_control::guests::definition::VhostUse;
+use twinblk_control::guests::definition::{VhostUse, is_same_definition};
 use twinblk_control::policy::readiness::transport::is_unserved_by_older;
 use twinblk_host::config::canonical::Value;
 use twinblk_host::config::{Configuration, ResourceConfig, is_no_domain_name};
@@ -200,7 +200,11 @@ impl Switch<'_> {
             let targets = Vec::from_iter(volumes.map(|disk| disk.target));
             let fitted = policy.fit(&defined, &new, &targets);
             policy.check(&fitted, &targets)?;
-            Ok((new != defined, fitted.xml != defined, fitted))
+            Ok((
+                !is_same_definition(&new, &defined),
+                !is_same_definition(&fitted.xml, &defined),
+                fitted,
+            ))
         };
         let intent = Intent::new(OperationKind::Transport, name);
         task::run(context, intent, |task| {

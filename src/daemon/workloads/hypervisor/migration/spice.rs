@@ -26,6 +26,10 @@ pub(super) fn without_consoles(pid: i32, arguments: &[String]) -> Vec<String> {
             .iter()
             .any(|word| word.starts_with(NO_HANDOVER[0]))
     {
+        tracing::info!(
+            pid,
+            "disconnecting any SPICE console of the guest for its migration"
+        );
         if let Err(error) = disconnect(pid, server) {
             tracing::warn!(%error, pid, "the guest's SPICE consoles cannot be disconnected");
         }
