@@ -277,23 +277,23 @@ impl Mirrored {
 
     /// Takes the mark of new ones from the disks that are in use, so that no later command overwrites them.
     pub(crate) fn commit_disks(&self) -> Result<(), ErrorReport> {
-        let orders = [NodeId::A, NodeId::B].map(|node| {
-            let mut order = disk_order(self.name(), self.total.bytes().0);
+        for node in [NodeId::A, NodeId::B] {
             for volume in &self.resource.volumes {
                 let (replica, size) = (volume.replica(node), self.size_of(volume.id));
-                let paths = replica
-                    .meta
-                    .iter()
-                    .chain([&replica.disk])
-                    .filter(|_| size > 0);
-                order.create.extend(paths.map(|path| SizedDisk {
-                    path: path.display().to_string(),
-                    size,
-                }));
+                let meta = replica.meta.iter().filter(|_| volume.id.0 == 0);
+                for path in meta.chain([&replica.disk]).filter(|_| size > 0) {
+                    let mut order = disk_order(self.name(), self.total.bytes().0);
+                    let path = path.display().to_string();
+                    (order.step, order.create) = (PartStep::Finish, vec![SizedDisk { path, size }]);
+                    match request_disks(&self.context, self.config.node_name(node), order, |_| ()) {
+                        // Then no command of this host has created it either.
+                        Err(report) if report.id == ErrorId::NotFromElsewhere.code() => {}
+                        result => drop(result?),
+                    }
+                }
             }
-            order
-        });
-        self.order_disks(orders, PartStep::Finish).map(drop)
+        }
+        Ok(())
     }
 
     /// The resource's file, with the size that each volume has in the view.
