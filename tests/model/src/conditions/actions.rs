@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 
 use testkit::cluster::{A, B, Cluster, HOSTS, NAMES};
 use testkit::error::{Result, ensure, unexpected};
-use testkit::guest::{Condition, Record};
+use testkit::guest::{Condition, Key, Record};
 use testkit::scratch::{entries, system};
+use testkit::wait::eventually;
 
+use crate::conditions::TIMEOUT;
 use crate::conditions::subject::Subject;
 use crate::conditions::table::{Action, Fate, State, Transfer};
 use crate::transport::Transport;
@@ -94,6 +96,7 @@ pub(crate) fn check_product(
         Ok(())
     };
     let resource = &subject.resource;
+    let is_vhost_user = subject.transport == Transport::VhostUser;
     let second_volume = match subject.transport {
         Transport::Nbd => format!("{resource}/1"),
         Transport::VhostUser => format!("{}/vhost/{resource}.1.sock", cluster.run_dir(A).display()),
@@ -111,16 +114,23 @@ pub(crate) fn check_product(
                 &format!("{resource}.img.snap.cell"),
             )?)
         }),
-        Action::Resize if fate.state == State::Off => {
+        Action::Resize
+            if fate.state == State::Off || is_vhost_user && fate.state == State::Crashed =>
+        {
             let len = fs::metadata(cluster.replica(B, resource))?.len();
             ensure(len == GROWN_LEN, format!("its replica has {len} bytes"))
         }
-        Action::Resize if subject.transport == Transport::VhostUser => {
-            let capacity = virtio_capacity(cluster, subject)?;
-            ensure(
-                capacity == Some(GROWN_LEN),
-                format!("its disk has {capacity:?} bytes"),
-            )
+        // QEMU takes a new size only while the guest drives the disk.
+        Action::Resize if is_vhost_user => {
+            subject.check_alive(cluster, fate)?;
+            eventually(TIMEOUT, || {
+                subject.guest.tell(cluster.try_libvirt(A)?, Key::Write)?;
+                let capacity = virtio_capacity(cluster, subject)?;
+                ensure(
+                    capacity == Some(GROWN_LEN),
+                    format!("its disk has {capacity:?} bytes"),
+                )
+            })
         }
         Action::Resize => {
             let info = cluster

@@ -261,6 +261,8 @@ impl Subject {
         let before = self.guest.record()?;
         match fate.state {
             State::Running => {}
+            // An earlier check has resumed it.
+            _ if self.guest.state(libvirt)?.starts_with("running") => {}
             State::Paused => drop(libvirt.run(&["resume", &self.guest.name])?),
             State::Suspended => {
                 libvirt.run(&["dompmwakeup", &self.guest.name])?;
