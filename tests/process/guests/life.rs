@@ -9,11 +9,12 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use testkit::scratch::entries;
+use testkit::wait::holds_within;
 
 use self::linux::{Console, TIMEOUT};
 use crate::alone::qemu_guest::kernel;
 use crate::support::cluster::{A, B, Cluster, NAMES, RES};
-use crate::support::programs::{Ran, am_root, have, now, poll, run, twinadm, wait_for};
+use crate::support::programs::{Ran, am_root, have, now, run, twinadm, wait_for};
 
 const MANUAL: [&str; 4] = [
     include_str!("../../../docs/guests.md"),
@@ -33,6 +34,8 @@ struct Story {
     disks: &'static str,
     /// The lines of `md5sum` for what the guest has written and synced.
     files: BTreeSet<String>,
+    /// The first status that has not become healthy. The story goes on, and fails at its end.
+    unhealthy: Option<String>,
 }
 
 /// The manual's examples are about several guests.
@@ -61,6 +64,7 @@ impl Story {
             domain: "web",
             disks: "vda",
             files: BTreeSet::new(),
+            unhealthy: None,
         }
     }
 
@@ -125,7 +129,7 @@ impl Story {
         for disk in self.disks.split(' ') {
             let file = format!("/{disk}/{step}");
             self.files.extend(console.run(&format!(
-                "mountpoint -q /{disk} && head -c 200000 /dev/urandom > {file} && md5sum {file} && sync"
+                "[ -d /{disk}/lost+found ] && head -c 200000 /dev/urandom > {file} && md5sum {file} && sync"
             )));
         }
         eprintln!(
@@ -136,15 +140,11 @@ impl Story {
         console.run("cat /proc/sys/kernel/random/boot_id")
     }
 
-    fn wait_healthy(&self) {
-        for host in [A, B] {
-            let is_green =
-                || (self.cluster.adm(host, &["status", "--nagios"]).code == Some(0)).then_some(());
-            assert!(
-                poll(TIMEOUT / 2, is_green).is_some(),
-                "{}",
-                self.cluster.adm(host, &["status"]).stdout
-            );
+    fn wait_healthy(&mut self) {
+        let is_green = |host| self.cluster.adm(host, &["status", "--nagios"]).code == Some(0);
+        if self.unhealthy.is_none() && !holds_within(TIMEOUT / 3, || is_green(A) && is_green(B)) {
+            let status = [A, B].map(|host| self.shell(host, "twinadm status").stderr);
+            self.unhealthy = Some(status.concat());
         }
     }
 
@@ -295,4 +295,5 @@ fn a_linux_guest_keeps_its_files_from_its_installation_to_its_restore() {
     story.fail_over(A, "failed-over-again");
     story.delete();
     story.restore(saved);
+    assert_eq!(story.unhealthy, None);
 }

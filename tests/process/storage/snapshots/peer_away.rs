@@ -96,8 +96,9 @@ fn verbs_that_need_both_hosts_say_so_and_what_works_meanwhile() {
     let Some(mut lab) = without_peer() else {
         return;
     };
+    let create = format!("create new --size 8MiB {}", lab.cluster.pool_flags());
     for (line, advice) in [
-        ("create new --size 8MiB --pool DIR.new", None),
+        (create.as_str(), None),
         ("resize vm-web/1", None),
         ("volume add vm-web --size 1MiB -o json", None),
         ("volume del vm-web/1 --yes", None),
