@@ -86,7 +86,7 @@ impl Device {
         match self {
             Self::Virtio => ([("queue_size", "16"), ("queues", "1")], "256"),
             Self::VhostUser => ([("queue_size", "32"), ("queues", "1")], "128"),
-            Self::ScsiController => ([("cmd_per_lun", "16"), ("max_sectors", "256")], "128"),
+            Self::ScsiController => ([("cmd_per_lun", "32"), ("max_sectors", "1024")], "128"),
         }
     }
 

@@ -218,7 +218,7 @@ mod tests {
         let auto = |xml: String| fit(Auto, true, true, "", &xml).xml;
         assert_eq!(
             auto(scsi("")),
-            scsi("<driver cmd_per_lun='16' max_sectors='256'/>")
+            scsi("<driver cmd_per_lun='32' max_sectors='1024'/>")
         );
         let system = |id| {
             auto(format!(
