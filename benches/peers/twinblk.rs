@@ -124,14 +124,16 @@ fn create(
         true => "vhost-user = true\n",
         false => "",
     };
-    let volume = match settings.server {
-        Server::Checksums => "integrity = \"crc32c\"\n",
-        _ => "",
+    let (failover, volume) = match settings.server {
+        Server::ProtocolA => ("failover = \"manual\"\n", ""),
+        Server::Checksums => ("", "integrity = \"crc32c\"\n"),
+        _ => ("", ""),
     };
+    let lines = [lines, failover].concat();
     let configure = |disks: &[PathBuf]| {
         let disks = [A, B].map(|node| disks[node].clone());
         let file = format!("resources.d/{name}.toml");
-        let table = resource_table(name, lines, volume, &disks, &metas);
+        let table = resource_table(name, &lines, volume, &disks, &metas);
         std::fs::write(cluster.config_dir(A).join(file), table)
     };
     // `create-md` sees that a sparse file is empty, but not that a loop device is. The first sync would fill memory.
