@@ -13,7 +13,7 @@ use replicator::types::{DiskState, VolumeId};
 use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::definition::{Inventory, Source, WritableDisk, allows_snapshots};
 use twinblk_host::config::ResourceConfig;
-use twinblk_host::libvirt::Xml;
+use twinblk_host::libvirt::{Xml, if_defined};
 use twinblk_host::qemu_disks::smaller_nodes;
 use twinblk_host::rpc;
 
@@ -83,11 +83,7 @@ impl Goal<'_> {
                 Some(size) => self.has_grown(new, size),
                 None => self.has_no_steps(|dry| resize::resize(dry, new)),
             },
-            // Only its data show that the voters have recorded the end.
-            Command::Remove(_) => Ok(self.is_own()
-                && !self.task.data.is_empty()
-                && self.hosts.config.resource(self.name).is_none()
-                && self.on_both(|node| Ok(known(context, self.name, node)?.is_none()))?),
+            Command::Remove(_) => self.is_removed(),
             Command::UndoResync(_) => {
                 let status = self.hosts.status_on(&self.task.node, self.name)?;
                 let disk = status.volumes.first().and_then(|volume| volume.disk);
@@ -130,6 +126,11 @@ impl Goal<'_> {
                         && now.resource.row().disk_ids().all(is_unused))
                 })
             }
+            // This host's definition goes after the peer's, and together with its disks.
+            GuestSubcommand::Delete(old) => {
+                let defined = if_defined(self.hosts.libvirt.domain(&old.domain).xml(Xml::Next));
+                Ok(matches!(defined, Ok(None)) && self.is_removed()?)
+            }
             GuestSubcommand::Transport(new) => match self.protected_domain() {
                 Some(domain) => Ok(transport::transport(&self.dry(), new)? == exit::OK
                     && self.is_on_peer(domain)?),
@@ -157,6 +158,14 @@ impl Goal<'_> {
             }
             _ => Ok(false),
         }
+    }
+
+    fn is_removed(&self) -> Holds {
+        // Without data, the task has not got as far as the voters.
+        Ok(self.is_own()
+            && !self.task.data.is_empty()
+            && self.hosts.config.resource(self.name).is_none()
+            && self.on_both(|node| Ok(known(self.hosts.context, self.name, node)?.is_none()))?)
     }
 
     fn is_added(&self, now: &Mirrored, new: &cli::VolumeAddArgs) -> Holds {
