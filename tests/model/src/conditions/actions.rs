@@ -120,17 +120,24 @@ pub(crate) fn check_product(
             let len = fs::metadata(cluster.replica(B, resource))?.len();
             ensure(len == GROWN_LEN, format!("its replica has {len} bytes"))
         }
-        // QEMU takes a new size only while the guest drives the disk.
+        // QEMU takes a new size only while the disk is active. This guest resets it after each request, so one is held.
         Action::Resize if is_vhost_user => {
             subject.check_alive(cluster, fate)?;
-            eventually(TIMEOUT, || {
-                subject.guest.tell(cluster.try_libvirt(A)?, Key::Write)?;
+            let keys = subject.guest.record()?.keys;
+            cluster.run_line(A, &format!("suspend-io {resource}"))?;
+            subject.guest.press(cluster.try_libvirt(A)?, Key::Write)?;
+            let grown = eventually(TIMEOUT, || {
                 let capacity = virtio_capacity(cluster, subject)?;
                 ensure(
                     capacity == Some(GROWN_LEN),
                     format!("its disk has {capacity:?} bytes"),
                 )
-            })
+            });
+            cluster.run_line(A, &format!("resume-io {resource}"))?;
+            subject
+                .guest
+                .wait_record("answers a key", |it| it.keys != keys)?;
+            grown
         }
         Action::Resize => {
             let info = cluster
@@ -156,6 +163,15 @@ pub(crate) fn check_product(
             )
         }
         Action::Attach => check_source(1, &second_volume),
+        // QEMU copies the disk through NBD, and keeps that until the guest's next start.
+        Action::Protect if is_vhost_user => {
+            let (now, next) = (
+                sources(cluster, subject, &[])?,
+                sources(cluster, subject, &["--inactive"])?,
+            );
+            let has_it = now.contains(&format!("{resource}/1")) && next.contains(&second_volume);
+            ensure(has_it, format!("its disks are {now:?}, and then {next:?}"))
+        }
         Action::Protect if subject.condition == Condition::Disconnected => {
             check_source(1, &second_volume)
         }

@@ -281,11 +281,10 @@ impl Subject {
         })
     }
 
-    /// All its volumes must use its transport, in its process and in its definition.
+    /// All its volumes must be defined with its transport.
     pub(crate) fn check_transport(&self, cluster: &Cluster, host: usize) -> Result<()> {
-        let name = &self.guest.name;
-        let both = format!("dumpxml {name}; dumpxml --inactive {name}");
-        let used = Transport::used_in(&cluster.try_libvirt(host)?.run(&[&both])?);
+        let words = ["dumpxml", "--inactive", &self.guest.name];
+        let used = Transport::used_in(&cluster.try_libvirt(host)?.run(&words)?);
         let wanted = Vec::from_iter(self.is_managed.then_some(self.transport));
         ensure(used == wanted, format!("its disks use {used:?}"))
     }

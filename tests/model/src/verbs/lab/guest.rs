@@ -184,10 +184,13 @@ impl RealGuest {
     }
 }
 
+/// The model writes to blocks that the guest does not use, also while that runs.
+pub(crate) fn share(cluster: &Cluster, name: &str) -> Result<()> {
+    commands::insist(cluster, A, &format!("set {name}.shareable=true --restart"))
+}
+
 /// Makes `domain` the managed guest of a resource that has its boot sector, and starts it.
 pub(crate) fn manage(cluster: &Cluster, name: &str, domain: &str) -> Result<()> {
-    // The model writes to blocks that the guest does not use, also while that runs.
-    commands::insist(cluster, A, &format!("set {name}.shareable=true --restart"))?;
     let keys = [
         ("domain", domain),
         ("on-demote", ON_DEMOTE),

@@ -8,7 +8,7 @@ use testkit::guest::Condition;
 use testkit::wait::holds_within;
 
 use super::Session;
-use crate::verbs::lab::guest::{RealGuest, manage, set_migration};
+use crate::verbs::lab::guest::{RealGuest, manage, set_migration, share};
 use crate::verbs::lab::{TIMEOUT, commands};
 use crate::verbs::model::{Action, Activity, GUEST, Guest, Upset, Verb};
 
@@ -25,6 +25,7 @@ pub(super) fn install(session: &mut Session<'_>) -> Result<()> {
         none => none.insert(RealGuest::new(session.cluster)?),
     };
     let definition = real.define(session.cluster, name, session.transport)?;
+    share(session.cluster, name)?;
     manage(session.cluster, name, &definition.name)?;
     session.tracker.definition = Some(definition);
     session.tracker.set_guest(Guest::new(name));

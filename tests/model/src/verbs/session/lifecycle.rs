@@ -15,7 +15,7 @@ use testkit::wait::{eventually, holds_within};
 use super::{Session, guest};
 use crate::transport::Transport;
 use crate::verbs::lab::domains::{self, GUEST_NAMES};
-use crate::verbs::lab::guest::{manage, set_migration};
+use crate::verbs::lab::guest::{manage, set_migration, share};
 use crate::verbs::lab::{TIMEOUT, backups, commands, files, peer};
 use crate::verbs::model::{Action, Definition, Guest, Kind, Power, Verb, same};
 use crate::verbs::schedule::{Change, Role};
@@ -223,6 +223,7 @@ fn bring_back(session: &mut Session<'_>, restore: Verb, domain: &str) -> Result<
         let blocks = content[&0].image.blocks();
         session.insist(&Action::new(host, &name, Verb::Create { blocks }))?;
     }
+    share(session.cluster, &name)?;
     session.insist(&Action::new(host, &name, restore))?;
     commands::insist(
         session.cluster,
