@@ -41,8 +41,8 @@ use crate::render::words;
 /// Runs `twinadm` with these arguments, of which the first is the program's name; returns the exit code.
 #[must_use]
 pub fn main(arguments: Vec<OsString>) -> u8 {
-    let arguments = guest_names::resolved(arguments, |globals| {
-        resources_with_guests(&Context::new(globals))
+    let arguments = guest_names::resolved(arguments, |globals, matters| {
+        resources_with_guests(&Context::new(globals), matters)
     });
     guest_names::RESOLVED_LINE.get_or_init(|| arguments.clone());
     let cli: CommandLine = match cli::help::parse_as(&arguments) {

@@ -16,7 +16,7 @@ use super::{CommandLine, Globals};
 pub(crate) static RESOLVED_LINE: OnceLock<Vec<OsString>> = OnceLock::new();
 
 /// The verbs whose `RES` is the name of a new resource.
-const CREATING: [&str; 3] = ["create", "adopt", "protect"];
+const CREATING: [&str; 3] = [" create", " adopt", " guest protect"];
 
 /// No real argument contains it.
 const MARKER: &str = "\0";
@@ -24,10 +24,11 @@ const MARKER: &str = "\0";
 /// A resource's name, and that of its guest.
 pub(crate) type Named = (String, Option<String>);
 
-/// `line` with resources in place of their guests. `known` is called only if the line has a place for one.
+/// `line` with resources in place of their guests. `known` is called only if the line has a place for one; it gets a
+/// test for whether a list of resources would change the line.
 pub(crate) fn resolved(
     mut line: Vec<OsString>,
-    known: impl FnOnce(&Globals) -> Vec<Named>,
+    known: impl FnOnce(&Globals, &dyn Fn(&[Named]) -> bool) -> Vec<Named>,
 ) -> Vec<OsString> {
     let Ok(Mentions {
         globals: Some(globals),
@@ -36,7 +37,11 @@ pub(crate) fn resolved(
     else {
         return line;
     };
-    let known = known(&globals);
+    let known = known(&globals, &|known| {
+        values
+            .iter()
+            .any(|(value, separators)| with_resource(value, separators, known).is_some())
+    });
     for (value, separators) in values {
         let Some(new) = with_resource(&value, separators, &known) else {
             continue;
@@ -98,8 +103,9 @@ struct Mentions {
 #[derive(Clone)]
 struct Typed(String);
 
-fn lenient(verb: Command) -> Command {
-    let creates = CREATING.contains(&verb.get_name());
+/// `path` has the words that lead to `verb`, each after a space.
+fn lenient(verb: Command, path: &str) -> Command {
+    let creates = CREATING.contains(&path);
     let accept = |argument: Arg| {
         let placeholder = argument.get_value_names().and_then(<[_]>::first);
         let is_resource =
@@ -110,14 +116,17 @@ fn lenient(verb: Command) -> Command {
             false => argument,
         }
     };
-    verb.mut_args(accept).mut_subcommands(lenient)
+    verb.mut_args(accept).mut_subcommands(|inner| {
+        let path = format!("{path} {}", inner.get_name());
+        lenient(inner, &path)
+    })
 }
 
 impl Parser for Mentions {}
 
 impl CommandFactory for Mentions {
     fn command() -> Command {
-        lenient(CommandLine::command())
+        lenient(CommandLine::command(), "")
     }
 
     fn command_for_update() -> Command {
@@ -177,7 +186,7 @@ mod tests {
             .into_iter()
             .chain(line.split(' '))
             .map(OsString::from);
-        let words = resolved(words.collect(), |_| known.to_vec());
+        let words = resolved(words.collect(), |_, _| known.to_vec());
         Vec::from_iter(words[1..].iter().map(|word| word.to_string_lossy())).join(" ")
     }
 

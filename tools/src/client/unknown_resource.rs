@@ -2,11 +2,12 @@
 //! name may be.
 
 use std::path::Path;
+use std::time::Duration;
 
 use replicator::admin::ErrorReport;
 use twinblk_host::config::IGNORED_BECAUSE;
+use twinblk_host::rpc;
 
-use super::orders::snapshot;
 use crate::cli::guest_names::Named;
 use crate::compat;
 use crate::context::Context;
@@ -14,8 +15,12 @@ use crate::context::Context;
 /// Most names that are listed. Among more, `twinadm status` is easier to read.
 const NAMES_MAX: usize = 8;
 
-/// The resources in the files, even in invalid ones. The arbitrator has no such files, and asks the host of `--node`.
-pub(crate) fn resources_with_guests(context: &Context) -> Vec<Named> {
+/// The resources in the files, even in invalid ones. If that list `matters`, the daemon corrects it, since an edit may
+/// not be in force. The arbitrator has no such files, and asks the host of `--node`.
+pub(crate) fn resources_with_guests(
+    context: &Context,
+    matters: &dyn Fn(&[Named]) -> bool,
+) -> Vec<Named> {
     let Ok(usable) = context.load_usable() else {
         return Vec::new();
     };
@@ -26,13 +31,15 @@ pub(crate) fn resources_with_guests(context: &Context) -> Vec<Named> {
     let mut all = Vec::from_iter(invalid.map(|name| (name.to_owned(), None)));
     let valid = usable.checked.config.resources.into_iter();
     all.extend(valid.map(|resource| (resource.name, resource.guest.map(|guest| guest.domain))));
-    if all.is_empty() && context.node.is_some() {
-        let served = snapshot(context, None)
+    if matters(&all) || all.is_empty() && context.node.is_some() {
+        let report = super::query_within(context, Duration::ZERO, rpc::status_report(None));
+        for resource in report
             .into_iter()
-            .flat_map(|status| status.resources);
-        all.extend(
-            served.map(|resource| (resource.name, resource.guest.map(|guest| guest.domain))),
-        );
+            .flat_map(|report| report.status.resources)
+        {
+            all.retain(|(name, _)| *name != resource.name);
+            all.push((resource.name, resource.guest.map(|guest| guest.domain)));
+        }
     }
     all
 }

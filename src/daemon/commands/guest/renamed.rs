@@ -13,7 +13,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::guest_state::{InstallLock, StateError};
 use twinblk_host::config::ResourceConfig;
 
-/// A guest whose recorded UUID has another name in this host's libvirt than in its table.
+/// A guest that has another name in this host's libvirt than in its table.
 pub(crate) struct Renamed<'a> {
     old: &'a str,
     pub(super) new: String,
@@ -34,17 +34,13 @@ impl<'a> Renamed<'a> {
                 &disk_sockets(xml),
             )
         };
-        let under_old = stored(old);
-        if under_old.as_deref().is_some_and(has_it) {
-            return None;
-        }
         let new = GuestState::new(settings, &resource.name, old)
             .naming()
             .other_name()?;
         has_it(&stored(&new)?).then_some(Self {
             old,
             new,
-            is_old_taken: under_old.is_some(),
+            is_old_taken: stored(old).is_some(),
         })
     }
 

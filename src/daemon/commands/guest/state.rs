@@ -29,7 +29,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::state::workload_handle::WorkloadRequest;
 pub(crate) use crate::daemon::workloads::hypervisor::guest_state::{GuestState, Stamp};
 use crate::daemon::workloads::hypervisor::guest_state::{Installed, Record, StateError, unit_of};
-use twinblk_control::guests::definition::{check_disk, escaped, state_files};
+use twinblk_control::guests::definition::{check_disk, escaped, state_files, with_name};
 use twinblk_control::guests::{Fault, Stop};
 use twinblk_control::policy::guest_state::{Parts, Plan, Receiver, Step, may_install};
 use twinblk_host::config::vhost_path;
@@ -335,7 +335,8 @@ impl<'a> Transfer<'a> {
             }
             return done(is_unbound, format!("{domain} keeps its present definition"));
         }
-        let state = self.parts_of(report);
+        let mut state = self.parts_of(report);
+        state.definition = state.definition.and_then(|xml| with_name(&xml, domain));
         check(state.definition.as_deref().unwrap_or_default()).map_err(failure)?;
         local.install(&lock, None, &state, false).map_err(failure)?;
         done(true, format!("{domain} is defined on {node}"))

@@ -102,7 +102,11 @@ fn delete_only_what_is_its_own(hosts: &Cluster) {
         &format!("delete {free}"),
         &format!("keep {shared}")
     );
-    let confirmation = listed.stderr.split_whitespace().last().unwrap();
+    let confirmation = listed
+        .stderr
+        .split_whitespace()
+        .find(|word| word.starts_with("--yes-lose"))
+        .unwrap();
 
     let reader = File::open(&free).unwrap();
     assert_contains!(delete(confirmation).stderr, "is in use");

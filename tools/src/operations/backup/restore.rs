@@ -167,13 +167,15 @@ impl Backup {
             .map(|it| guest::load(dir, number, it))
             .transpose()
             .map_err(or_disks)?;
+        let bound = target.status().guest.as_ref().map(|it| &it.domain);
         let define = || match record.zip(state.as_ref()) {
             Some((record, state)) => {
-                define_guest(context, name, &record.domain, state).map_err(or_disks)
+                // The guest may have been renamed since.
+                define_guest(context, name, bound.unwrap_or(&record.domain), state)
+                    .map_err(or_disks)
             }
             None => Ok(()),
         };
-        let bound = target.status().guest.as_ref().map(|it| &it.domain);
         if !context.dry_run {
             target.confirm(consent, &summary)?;
             // Damage to a part that is left out does not matter.
@@ -188,7 +190,7 @@ impl Backup {
             };
             verify(context, &format!("verifying {title}"), dir, &needed)?;
             // A bound guest is started when the replacement ends, so it must be defined by then.
-            if bound == record.map(|it| &it.domain) {
+            if target.status().guest.iter().any(|guest| !guest.service) {
                 define()?;
             }
             context.tell(&format!("restoring {name}"));

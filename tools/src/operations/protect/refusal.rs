@@ -54,6 +54,8 @@ pub(super) enum Refusal {
     /// It has this resource, and another one was named.
     #[error("its resource is {0}")]
     OtherResource(String),
+    #[error("another resource has its new name, so commands would act on that one")]
+    NameOfResource,
     #[error("{from} was renamed to {to}, and its guest table still has the old name")]
     Renamed { from: String, to: String },
     #[error("{other} uses {resource}, too")]
@@ -160,6 +162,7 @@ impl Refusal {
                 "first, on its Primary: twinadm guest protect {}",
                 quoted(to)
             ),
+            Self::NameOfResource => "give it another name".to_owned(),
             Self::NameTaken(_) => "name another one: --resource NAME".to_owned(),
             Self::OtherResource(_) => "run the command without --resource".to_owned(),
             Self::NotPrimary(resource) => {

@@ -6,7 +6,7 @@
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, GuestPart, PartReport};
 use twinblk_control::guests::condition::{Action, Condition};
-use twinblk_control::guests::definition::Inventory;
+use twinblk_control::guests::definition::{Inventory, state_files};
 use twinblk_host::libvirt::defined::reported;
 use twinblk_host::libvirt::{Libvirt, Xml};
 
@@ -76,7 +76,18 @@ pub(super) fn follow(
     );
     hosts
         .guest_part(&hosts.peer, resource, part)
-        .map_err(|report| report.next(undo))?;
+        .map_err(|report| report.next(&undo))?;
+    // The peer learns the UUID from the guest's state, so that must be able to travel.
+    let obstacle = match state_files(&facts.domain.definition) {
+        Err(error) => Some(Refusal::State(error)),
+        Ok(_) if hosts.config.is_insecure() => Some(Refusal::Insecure),
+        Ok(_) => {
+            (new != resource && facts.resource(new).is_some()).then_some(Refusal::NameOfResource)
+        }
+    };
+    if let Some(obstacle) = obstacle {
+        return Err(obstacle.report(new).next(undo).into());
+    }
     let others = guest_rules::naming(&hosts.config, &[old, new]);
     let files = || {
         others
@@ -88,7 +99,7 @@ pub(super) fn follow(
         files().try_for_each(|name| check_resource(context, name))?;
     }
     let step = format!(
-        "{old}: rename it to {new} in the files, and on {}",
+        "{old}: rename it to {new} in the files, with `replicate-state`, and on {}",
         hosts.peer
     );
     task.perform(&[((), step)], |()| {

@@ -5,12 +5,14 @@
 //!
 //! Invariant: the metadata are deleted last, so a repeated command has the same proof.
 
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, PartReport};
 use replicator::types::NodeId;
-use twinblk_control::guests::definition::{Inventory, Source, sources, state_files};
+use serde::{Deserialize, Serialize};
+use twinblk_control::guests::definition::{Inventory, Source, WritableDisk, sources, state_files};
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
 use twinblk_host::libvirt::defined::{Defined, definitions, uses};
@@ -20,13 +22,39 @@ use twinblk_host::{disk_identity, files, lvm};
 use crate::client::local;
 use crate::context::Context;
 use crate::operations::config::edit::first_error;
-use crate::operations::guest::defined::is_export_of;
+use crate::operations::guest::defined::{is_export_of, local_export};
 use crate::operations::provision::part_report;
 use crate::operations::replica::create_md::{check_no_user, failed, is_device, is_same};
 
-/// Why a disk in the resource's file is not deleted.
+/// Something of the guest on one host. The steps of this part's report are these, as JSON.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Item {
+    pub(super) what: String,
+    /// Why it is not deleted.
+    pub(super) kept: Option<String>,
+}
+
+impl Item {
+    fn new(what: impl Display, kept: Option<Kept>) -> Self {
+        Self {
+            what: what.to_string(),
+            kept: kept.map(|why| why.to_string()),
+        }
+    }
+
+    pub(super) fn line(&self, node: &str) -> String {
+        match &self.kept {
+            Some(why) => format!("{node}: keep {}: {why}", self.what),
+            None => format!("{node}: delete {}", self.what),
+        }
+    }
+}
+
+/// Why an item is not deleted.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Kept {
+    #[error("it does not belong to the resource")]
+    Foreign,
     #[error("no metadata prove that it is the guest's")]
     Unproven,
     #[error("{0} uses it, too")]
@@ -56,7 +84,7 @@ struct Host<'a> {
     dry_run: bool,
 }
 
-/// Returns a line for each thing that is deleted or kept.
+/// Deletes, or only lists, the [`Item`]s of the guest `domain` and its resource `name`.
 pub(crate) fn delete_part(
     context: &Context,
     name: &str,
@@ -69,32 +97,22 @@ pub(crate) fn delete_part(
         .checked
         .config;
     let node = local::data_node(config, &context.local_node())?;
-    let mut lines = Vec::new();
+    let mut items = Vec::new();
     let Some(resource) = config.resource(name) else {
-        return Ok(part_report(0, lines));
+        return Ok(part_report(0, Vec::new()));
     };
     let libvirt = Libvirt::of(config.node(node));
     let all = definitions(&libvirt, &[Xml::Next, Xml::Live])?;
-    let names = [
-        domain,
-        resource
-            .guest
-            .as_ref()
-            .map_or(domain, |table| &table.domain),
-    ];
     let own =
-        guest_among(&all, name, &names).map_err(|obstacle| obstacle.report(domain, resource))?;
+        guest_among(&all, name, domain).map_err(|obstacle| obstacle.report(domain, resource))?;
     let others = Vec::from_iter(
         all.iter()
             .filter(|other| own.is_none_or(|own| own.domain != other.domain)),
     );
-    if let Some(namesake) = others
-        .iter()
-        .find(|other| names.contains(&other.domain.as_str()))
-    {
-        lines.push(format!(
-            "keep the domain {}: it has no volume of {name}",
-            namesake.domain
+    if others.iter().any(|other| other.domain == domain) {
+        items.push(Item::new(
+            format!("the domain {domain}"),
+            Some(Kept::Foreign),
         ));
     }
     let host = Host {
@@ -106,40 +124,56 @@ pub(crate) fn delete_part(
         dry_run,
     };
     if let Some(own) = own {
-        lines.extend(host.undefine(own)?);
+        items.extend(host.undefine(own)?);
     }
     for (path, is_proven) in host.disks() {
         if path.try_exists().map_err(|error| failed(&path, &error))? {
-            lines.push(host.delete(&path, is_proven)?);
-        } else {
-            lines.push(format!("skip {}: it does not exist", path.display()));
+            items.push(host.delete(&path, is_proven)?);
         }
     }
-    Ok(part_report(0, lines))
+    Ok(part_report(
+        0,
+        items
+            .iter()
+            .map(|item| serde_json::json!(item).to_string())
+            .collect(),
+    ))
 }
 
-/// The only domain that has volumes of `resource`. It must be off, and have one of these `names`.
+/// Whether the guest writes to this disk through a socket of `resource`. Another server may have an export of that name.
+pub(super) fn writes_to(disk: &WritableDisk, resource: &str) -> bool {
+    let export = disk
+        .source
+        .as_ref()
+        .filter(|source| is_export_of(source, resource))
+        .and_then(local_export);
+    export.is_some_and(|(name, socket)| {
+        !name.ends_with("/ro") && socket.contains(&format!("/{resource}."))
+    })
+}
+
+/// The only domain that has volumes of `resource`. It must be off, write to them, and have this `name`.
 fn guest_among<'a>(
     all: &'a [Defined],
     resource: &str,
-    names: &[&str],
+    name: &str,
 ) -> Result<Option<&'a Defined>, Obstacle<'a>> {
     let mut own = None;
     for defined in all {
         let has_volume = sources(&defined.xml)
             .map(|sources| sources.iter().any(|source| is_export_of(source, resource)));
         let is_own = own.is_some_and(|own: &Defined| own.domain == defined.domain);
+        let writes = || {
+            Inventory::of(&defined.xml)
+                .is_ok_and(|all| all.disks.iter().any(|disk| writes_to(disk, resource)))
+        };
         match has_volume {
             _ if is_own && defined.kind == Xml::Live => {
                 return Err(Obstacle::Runs(&defined.domain));
             }
             Ok(false) => {}
             Err(_) if !defined.xml.contains(resource) => {}
-            Ok(true)
-                if own.is_none()
-                    && defined.kind == Xml::Next
-                    && names.contains(&defined.domain.as_str()) =>
-            {
+            Ok(true) if defined.kind == Xml::Next && defined.domain == name && writes() => {
                 own = Some(defined)
             }
             Ok(true) | Err(_) => return Err(Obstacle::OtherUser(&defined.domain)),
@@ -158,17 +192,20 @@ impl Obstacle<'_> {
         report.next(match self {
             Self::Runs(name) if resource.guest.iter().any(|table| table.domain == *name) => format!("twinadm stop {}", resource.name),
             Self::Runs(name) => format!("virsh shutdown {}", quoted(name)),
-            Self::OtherUser(name) => format!("if the guest was renamed, use its new name; otherwise take them out: virsh edit {}", quoted(name)),
+            Self::OtherUser(name) => format!("if the guest was renamed, follow the advice of `status` first; otherwise take them out: virsh edit {}", quoted(name)),
         })
     }
 }
 
 impl Host<'_> {
-    fn undefine(&self, own: &Defined) -> Result<Vec<String>, ErrorReport> {
+    fn undefine(&self, own: &Defined) -> Result<Vec<Item>, ErrorReport> {
         let Inventory { uuid, disks, .. } = Inventory::of(&own.xml).unwrap_or_default();
-        let mut lines = vec![format!(
-            "delete the domain {} ({uuid}), with any TPM state and saved memory",
-            own.domain
+        let mut items = vec![Item::new(
+            format!(
+                "the domain {} ({uuid}), with any TPM state and saved memory",
+                own.domain
+            ),
+            None,
         )];
         let nvram_of = |defined: &Defined| state_files(&defined.xml).ok()?.nvram;
         let mut keeps_nvram = true;
@@ -182,17 +219,14 @@ impl Host<'_> {
                 .find(shares)
                 .map(|other| Kept::Shared(other.domain.clone()));
             keeps_nvram = kept.is_some();
-            lines.push(line(Path::new(&nvram), kept));
+            items.push(Item::new(&nvram, kept));
         }
         for source in disks.iter().filter_map(|disk| disk.source.as_ref()) {
             let (Source::Path(place)
             | Source::Export { name: place, .. }
             | Source::Volume { volume: place, .. }) = source;
             if !is_export_of(source, &self.resource.name) {
-                lines.push(format!(
-                    "keep {place}: it is no volume of {}",
-                    self.resource.name
-                ));
+                items.push(Item::new(place, Some(Kept::Foreign)));
             }
         }
         if !self.dry_run {
@@ -200,7 +234,7 @@ impl Host<'_> {
                 .domain(&uuid)
                 .delete(keeps_nvram, own.xml.contains("persistent_state='yes'"))?;
         }
-        Ok(lines)
+        Ok(items)
     }
 
     /// The disks, each with whether it is provably the resource's. The one with the metadata is the last.
@@ -257,7 +291,7 @@ impl Host<'_> {
         )
     }
 
-    fn delete(&self, path: &Path, is_proven: bool) -> Result<String, ErrorReport> {
+    fn delete(&self, path: &Path, is_proven: bool) -> Result<Item, ErrorReport> {
         let kept = self.why_kept(path, is_proven)?;
         if kept.is_none() && !self.dry_run {
             check_no_user(path, None)?;
@@ -266,61 +300,76 @@ impl Host<'_> {
                 None => files::remove(path).map_err(|error| failed(path, &error))?,
             }
         }
-        Ok(line(path, kept))
-    }
-}
-
-fn line(path: &Path, kept: Option<Kept>) -> String {
-    match kept {
-        Some(why) => format!("keep {}: {why}", path.display()),
-        None => format!("delete {}", path.display()),
+        Ok(Item::new(path.display(), kept))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use Obstacle::{OtherUser, Runs};
+    use Xml::{Live, Next};
+
+    const VOLUME: &str = "<source path='/run/vhost/vm-web.1.sock'/>";
+    const READ_ONLY: &str =
+        "<source protocol='nbd' name='vm-web/ro'><host socket='/run/vm-web.sock'/></source>";
+    const REMOTE: &str = "<source protocol='nbd' name='vm-web'><host name='nas'/></source>";
+    const FILE: &str = "<source file='/srv/vm-web.img'/>";
+
+    fn defined((domain, kind, source): (&str, Xml, &str)) -> Defined {
+        let xml =
+            format!("<domain><devices><disk>{source}<target dev='vda'/></disk></devices></domain>");
+        Defined {
+            domain: domain.to_owned(),
+            kind,
+            xml,
+        }
+    }
 
     #[test]
     fn a_domain_is_deleted_only_as_the_sole_user_with_the_right_name() {
-        use Obstacle::{OtherUser, Runs};
-        use Xml::{Live, Next};
-        let [nbd, vhost, file, broken] = [
-            "<source protocol='nbd' name='vm-web/ro'/>",
-            "<source path='/run/vhost/vm-web.1.sock'/>",
-            "<source file='/srv/vm-web.img'/>",
-            "<vm-web",
-        ];
         for (domains, expected) in [
+            ([("web", Next, VOLUME), ("db", Live, FILE)], Ok(true)),
+            ([("web", Next, FILE), ("web", Live, FILE)], Ok(false)),
             (
-                vec![("web", Next, vhost), ("db", Next, file), ("db", Live, file)],
-                Ok(Some("web")),
-            ),
-            (vec![("web", Next, file), ("web", Live, file)], Ok(None)),
-            (
-                vec![("web", Next, nbd), ("web", Live, file)],
+                [("web", Next, VOLUME), ("web", Live, FILE)],
                 Err(Runs("web")),
             ),
             (
-                vec![("web", Next, file), ("shop", Next, nbd)],
-                Err(OtherUser("shop")),
+                [("web", Next, FILE), ("db", Next, VOLUME)],
+                Err(OtherUser("db")),
             ),
             (
-                vec![("web", Next, nbd), ("clone", Next, nbd)],
-                Err(OtherUser("clone")),
+                [("web", Next, VOLUME), ("db", Next, READ_ONLY)],
+                Err(OtherUser("db")),
             ),
-            (vec![("web", Next, broken)], Err(OtherUser("web"))),
+            (
+                [("web", Next, READ_ONLY), ("db", Next, FILE)],
+                Err(OtherUser("web")),
+            ),
+            (
+                [("web", Next, REMOTE), ("db", Next, FILE)],
+                Err(OtherUser("web")),
+            ),
         ] {
-            let all = Vec::from_iter(domains.into_iter().map(|(domain, kind, xml)| Defined {
-                domain: domain.to_owned(),
-                kind,
-                xml: xml.to_owned(),
-            }));
-            let found = guest_among(&all, "vm-web", &["web", "clone"]);
+            let all = domains.map(defined);
             assert_eq!(
-                found.map(|own| own.map(|own| own.domain.as_str())),
+                guest_among(&all, "vm-web", "web").map(|own| own.is_some()),
                 expected
             );
         }
+    }
+
+    #[test]
+    fn unknown_never_permits_deleting_a_guest() {
+        test_common::assert_unknown_never_permits(|[has_volume, is_other_apart]| {
+            let source =
+                |has: Option<bool>| has.map_or("<vm-web", |has| if has { VOLUME } else { FILE });
+            let all = [
+                ("web", Next, source(has_volume)),
+                ("db", Next, source(is_other_apart.map(|apart| !apart))),
+            ];
+            matches!(guest_among(&all.map(defined), "vm-web", "web"), Ok(Some(_)))
+        });
     }
 }

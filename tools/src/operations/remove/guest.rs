@@ -7,22 +7,23 @@ use std::collections::BTreeSet;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, GuestPart, OperationKind, RemoveStep, Verb};
+use replicator::types::ResourceId;
 use serde::{Deserialize, Serialize};
-use twinblk_control::guests::definition::sources;
+use twinblk_control::guests::definition::Inventory;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::Xml;
 
+use super::belongings::{Item, writes_to};
 use super::{Survey, There, end, newest, not_taken_over, statuses};
 use crate::cli::{GuestDelete, SnapshotName, SnapshotVerb};
-use crate::client::orders::{give_one, put_plan};
+use crate::client::orders::{give_one, missing, put_plan};
 use crate::context::{Context, Failure};
 use crate::operations::advice::amend;
 use crate::operations::config::apply::{apply_resource, check_resource};
 use crate::operations::config::guest_rules;
-use crate::operations::guest::defined::is_export_of;
 use crate::operations::guest::disk::check_name;
 use crate::operations::hosts::Hosts;
-use crate::operations::provision::{ask_part, known, lines_of, put_done, without_result};
+use crate::operations::provision::{ask_part, known, lines_of, without_result};
 use crate::operations::resource::is_primary;
 use crate::operations::snapshot;
 use crate::operations::task::{self, Intent, Task};
@@ -31,10 +32,12 @@ use crate::operations::task::{self, Intent, Task};
 const CONSENT: &str = "consent";
 
 /// The confirmation of an interrupted deletion. A guest that was served again since needs a new confirmation.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Consent {
-    /// The view that was confirmed.
+    /// The view after the command's own demotion.
     view: u64,
+    /// Hashes of the items and snapshots that may be deleted.
+    losses: BTreeSet<u64>,
 }
 
 /// How far the resource is from its end.
@@ -47,23 +50,36 @@ enum Stage {
 }
 
 impl Consent {
-    fn covers(self, stage: Stage) -> bool {
-        match stage {
+    fn covers(&self, stage: Stage, losses: &BTreeSet<u64>) -> bool {
+        let is_unused = match stage {
             Stage::Served => false,
-            // The command's own demotion takes one view.
-            Stage::Unserved(view) => view == self.view || view == self.view + 1,
+            Stage::Unserved(view) => view == self.view,
             Stage::Ended => true,
-        }
+        };
+        is_unused && losses.is_subset(&self.losses)
     }
+}
+
+fn losses(steps: &[(Step<'_>, String)]) -> BTreeSet<u64> {
+    let names = steps.iter().flat_map(|(step, _)| match step {
+        Step::RemoveSnapshot(snapshot) => vec![snapshot.name.clone()],
+        Step::Delete(node, items) => items
+            .iter()
+            .filter(|item| item.kept.is_none())
+            .map(|item| item.line(node))
+            .collect(),
+        _ => Vec::new(),
+    });
+    names.map(|name| ResourceId::of_name(&name).0).collect()
 }
 
 enum Step<'a> {
     Demote(&'a str),
-    RemoveSnapshot(String),
+    RemoveSnapshot(SnapshotName),
     /// Take this guest out of the rules of another resource.
     EditRules(&'a ResourceConfig, &'a str),
     End,
-    Delete(&'a str),
+    Delete(&'a str, Vec<Item>),
     Remove(&'a str, RemoveStep),
 }
 
@@ -101,22 +117,28 @@ pub(crate) fn delete_guest(context: &Context, arguments: &GuestDelete) -> Result
         };
         let steps = deletion.plan()?;
         if !context.dry_run {
-            deletion.confirm(task, &lines_of(&steps), arguments.yes_lose.as_deref())?;
+            deletion.confirm(task, &steps, arguments.yes_lose.as_deref())?;
         }
-        task.perform(&steps, |step| deletion.carry_out(step))
+        let mut kept = Vec::new();
+        task.perform(&steps, |step| deletion.carry_out(step, &mut kept))
             .map_err(|failure| {
                 amend(failure, |report| {
                     report.next("run the command again to continue")
                 })
             })?;
-        let message = format!(
-            "{domain} and {name} are deleted on both hosts, and their names are free; backups are kept"
-        );
-        put_done(context, name, true, &message)
+        let rest = if kept.is_empty() {
+            "and their names are free"
+        } else {
+            "except for what is listed as kept"
+        };
+        let message =
+            format!("{domain} and {name} are deleted on both hosts, {rest}; backups stay");
+        let record = serde_json::json!({ "resource": name, "changed": true, "message": message, "kept": kept });
+        context.tell_as(&record, &message)
     })
 }
 
-/// The resource whose table names the guest, or that an interrupted command was deleting, or that has its only volumes.
+/// The resource whose table names the guest, or that an interrupted command was deleting, or that has all its disks.
 fn resource_of(hosts: &Hosts<'_>, domain: &str) -> Result<String, ErrorReport> {
     let all = || hosts.config.resources.iter();
     let is_named = |resource: &&ResourceConfig| {
@@ -134,28 +156,27 @@ fn resource_of(hosts: &Hosts<'_>, domain: &str) -> Result<String, ErrorReport> {
     {
         return Ok(begun.resource);
     }
-    let sources = sources(&hosts.libvirt.domain(domain).xml(Xml::Next)?).unwrap_or_default();
-    let used = all().filter(|resource| {
-        sources
-            .iter()
-            .any(|source| is_export_of(source, &resource.name))
-    });
-    let why = match Vec::from_iter(used)[..] {
-        [only]
-            if only
-                .guest
-                .iter()
-                .all(|table| table.service.is_none() && table.qemu.is_none()) =>
-        {
-            return Ok(only.name.clone());
-        }
-        [] => "it has no replicated volume, so libvirt's own tools delete it",
-        _ => "it is not protected, and has no single resource of its own",
+    let disks = Inventory::of(&hosts.libvirt.domain(domain).xml(Xml::Next)?)
+        .unwrap_or_default()
+        .disks;
+    let has_all = |resource: &&ResourceConfig| {
+        !disks.is_empty() && disks.iter().all(|disk| writes_to(disk, &resource.name))
     };
-    Err(
-        ErrorReport::new(ErrorId::GuestUnfit, format!("{domain} is not deleted"), why)
-            .next("twinadm guest list"),
-    )
+    let (why, next) = match all().find(has_all) {
+        Some(own) if own.guest.is_none() => return Ok(own.name.clone()),
+        Some(own) => (
+            format!("the table of {} has another name", own.name),
+            format!(
+                "if it was renamed, first: twinadm guest protect {}",
+                quoted(domain)
+            ),
+        ),
+        None => (
+            "it is not protected, and no resource has all its disks".to_owned(),
+            "delete it with libvirt's own tools".to_owned(),
+        ),
+    };
+    Err(ErrorReport::new(ErrorId::GuestUnfit, format!("{domain} is not deleted"), why).next(next))
 }
 
 impl<'a> Deletion<'a> {
@@ -165,7 +186,9 @@ impl<'a> Deletion<'a> {
         } = *self;
         let (mut steps, mut deletions) = (Vec::new(), Vec::new());
         for (node, status) in statuses(found) {
-            deletions.push((Step::Delete(node), self.delete_on(node, true)?.join("\n")));
+            let items = self.delete_on(node, true)?;
+            let text = Vec::from_iter(items.iter().map(|item| item.line(node))).join("\n");
+            deletions.push((Step::Delete(node, items), text));
             if status.volumes.iter().any(|volume| volume.nbd_clients > 0)
                 || !status.idle_clients.is_empty()
             {
@@ -185,6 +208,11 @@ impl<'a> Deletion<'a> {
             let copies = snapshot::list(hosts.context, name)?.copies.into_iter();
             for snapshot in BTreeSet::from_iter(copies.map(|(_, copy)| copy.name)) {
                 let text = format!("{name}: delete the snapshot {snapshot}");
+                let snapshot = SnapshotName {
+                    resource: name.to_owned(),
+                    name: snapshot,
+                };
+                snapshot::check_none_unfinished(task::unfinished(hosts.context), &snapshot)?;
                 steps.push((Step::RemoveSnapshot(snapshot), text));
             }
             if let Some(table) = hosts
@@ -237,43 +265,59 @@ impl<'a> Deletion<'a> {
         }
     }
 
-    fn confirm(&self, task: &Task, plan: &[String], typed: Option<&str>) -> Result<(), Failure> {
+    fn confirm(
+        &self,
+        task: &Task,
+        plan: &[(Step<'_>, String)],
+        typed: Option<&str>,
+    ) -> Result<(), Failure> {
         let (context, domain, view) = (self.hosts.context, self.domain, self.view());
         if task
             .data(CONSENT)?
-            .is_some_and(|earlier: Consent| earlier.covers(self.stage()))
+            .is_some_and(|earlier: Consent| earlier.covers(self.stage(), &losses(plan)))
         {
             return Ok(());
         }
         let word = format!("{}@{view}", self.name);
         if typed != Some(&word) {
-            put_plan(context, plan)?;
+            put_plan(context, &lines_of(plan))?;
             let question =
                 format!("Only a backup can bring {domain} back. To delete it, type {word}: ");
-            if context.prompt(&question).as_ref() != Some(&word) {
+            // The guest may be started or changed while the question is open.
+            if context.prompt(&question).as_ref() != Some(&word)
+                || losses(&self.plan()?) != losses(plan)
+            {
                 let what = format!("{domain} is not deleted until you confirm it");
-                let why = "it is deleted on both hosts with its disks and snapshots, as listed; only its backups are kept";
+                let why = "it is deleted on both hosts with its disks and snapshots, as listed; its backups stay";
                 let next = format!("twinadm guest delete {} --yes-lose={word}", quoted(domain));
                 return Err(ErrorReport::new(ErrorId::WouldLose, what, why)
                     .next(next)
                     .into());
             }
-            // The guest may have been started while the question was open.
-            self.plan()?;
         }
-        Ok(task.set_data(CONSENT, &Consent { view })?)
+        let view = view + u64::from(matches!(self.stage(), Stage::Served));
+        Ok(task.set_data(
+            CONSENT,
+            &Consent {
+                view,
+                losses: losses(plan),
+            },
+        )?)
     }
 
-    fn delete_on(&self, node: &str, dry_run: bool) -> Result<Vec<String>, ErrorReport> {
+    fn delete_on(&self, node: &str, dry_run: bool) -> Result<Vec<Item>, ErrorReport> {
         let part = GuestPart::Delete {
             domain: self.domain.to_owned(),
             dry_run,
         };
         let lines = self.hosts.guest_part(node, self.name, part)?;
-        Ok(lines.iter().map(|line| format!("{node}: {line}")).collect())
+        lines
+            .iter()
+            .map(|line| serde_json::from_str(line).map_err(|_| missing("the list of its files")))
+            .collect()
     }
 
-    fn carry_out(&self, step: &Step<'_>) -> Result<(), Failure> {
+    fn carry_out(&self, step: &Step<'_>, kept: &mut Vec<String>) -> Result<(), Failure> {
         let quiet = &Context {
             quiet: true,
             ..without_result(self.hosts.context)
@@ -283,14 +327,8 @@ impl<'a> Deletion<'a> {
             Step::Demote(node) => {
                 _ = give_one(&quiet.at(node), name, Verb::Secondary { resource, force })?
             }
-            Step::RemoveSnapshot(ref name) => {
-                snapshot::snapshot(
-                    quiet,
-                    &SnapshotVerb::Remove(SnapshotName {
-                        resource,
-                        name: name.clone(),
-                    }),
-                )?;
+            Step::RemoveSnapshot(ref named) => {
+                _ = snapshot::snapshot(quiet, &SnapshotVerb::Remove(named.clone()))?
             }
             Step::EditRules(other, guest) => {
                 guest_rules::replace(quiet, other, guest, None)?;
@@ -302,10 +340,11 @@ impl<'a> Deletion<'a> {
                 }
                 end(quiet, name, self.found)?;
             }
-            Step::Delete(node) => {
+            Step::Delete(node, _) => {
                 give_one(&quiet.at(node), name, Verb::Down { resource, force })?;
-                for line in self.delete_on(node, false)? {
-                    self.hosts.context.tell_result(&line);
+                for item in self.delete_on(node, false)? {
+                    self.hosts.context.tell(&item.line(node));
+                    kept.extend(item.kept.map(|_| format!("{node}: {}", item.what)));
                 }
             }
             Step::Remove(node, step) => {
@@ -321,18 +360,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_confirmation_lasts_until_the_guest_is_served_again() {
-        let stages = [
-            Stage::Unserved(7),
-            Stage::Unserved(8),
-            Stage::Ended,
-            Stage::Served,
-            Stage::Unserved(9),
-            Stage::Unserved(0),
-        ];
-        assert_eq!(
-            stages.map(|stage| Consent { view: 7 }.covers(stage)),
-            [true, true, true, false, false, false]
-        );
+    fn a_confirmation_lasts_until_the_guest_is_served_again_or_more_would_go() {
+        use Stage::{Ended, Served, Unserved};
+        let consent = Consent {
+            view: 7,
+            losses: [1, 2].into(),
+        };
+        let covered = |loss| {
+            [Unserved(7), Ended, Served, Unserved(8)]
+                .map(|stage| consent.covers(stage, &[loss].into()))
+        };
+        assert_eq!(covered(2), [true, true, false, false]);
+        assert_eq!(covered(3), [false; 4]);
     }
 }

@@ -491,6 +491,7 @@ fn erase(context: &Context, name: &str) -> Result<PartReport, Failure> {
             .as_ref()
             .filter(|guest| guest.service.is_none());
         match defined_with_export(config.node(node), name, "") {
+            Ok(Some(other)) if named.is_none_or(|guest| guest.domain != other) => steps.push(format!("{other} is still defined with {name}, and cannot start any more")),
             Ok(guest) => steps.extend(guest.map(|guest| format!(
                 "{guest} stays defined; to delete it with its UEFI variables and TPM state, on {here}: virsh undefine --nvram {}",
                 quoted(&guest)

@@ -100,7 +100,7 @@ pub(super) fn clone(context: &Context, arguments: &cli::SnapshotClone) -> Result
 }
 
 /// Refuses to remove a snapshot from which a clone has begun to make its resource: nothing else could finish that.
-pub(super) fn check_none_unfinished(
+pub(crate) fn check_none_unfinished(
     unfinished: Result<Vec<Operation>, ErrorReport>,
     snapshot: &SnapshotName,
 ) -> Result<(), ErrorReport> {

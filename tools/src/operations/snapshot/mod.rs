@@ -27,6 +27,7 @@ use replicator::admin::{
     ResourceIdentity, SnapshotReport, SnapshotStep, Verb, snapshot_order,
 };
 
+pub(crate) use self::clone::check_none_unfinished;
 pub(crate) use self::create::create;
 pub(crate) use self::listing::Listing;
 use self::nodes::Nodes;

@@ -193,6 +193,9 @@ impl GuestState {
 
     /// The present state. The guest may run.
     pub(crate) fn capture(&self) -> Result<Parts, StateError> {
+        if let Some(name) = self.naming().other_name() {
+            return Err(StateError::Renamed(name));
+        }
         let definition = self.definition()?;
         self.capture_with(definition.ok_or(StateError::Libvirt(Fault::NoDomain))?)
     }

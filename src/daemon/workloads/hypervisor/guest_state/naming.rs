@@ -31,13 +31,26 @@ impl Naming<'_> {
         files::xml_in(self.0.path(DEFINITIONS)).filter(|(name, _)| name != self.0.domain.name())
     }
 
-    /// The name of the domain with the recorded UUID, if the table has another one.
+    /// The guest's name, if the table's domain lacks the resource, and another one has it. That one must have the
+    /// recorded UUID; without `replicate-state` there is none.
     pub(crate) fn other_name(&self) -> Option<String> {
-        let uuid = self.recorded()?.uuid;
-        let has_uuid = |xml: &str| {
-            xml.contains(&uuid) && state_files(xml).is_ok_and(|files| files.uuid == uuid)
-        };
-        Some(self.other_domains().find(|(_, xml)| has_uuid(xml))?.0)
+        let socket = format!("/{}.sock", self.0.store.resource);
+        if self
+            .0
+            .stored_definition()
+            .is_some_and(|xml| xml.contains(&socket))
+        {
+            return None;
+        }
+        let uuid = self
+            .recorded()
+            .map(|files| format!("<uuid>{}</uuid>", files.uuid))
+            .unwrap_or_default();
+        Some(
+            self.other_domains()
+                .find(|(_, xml)| xml.contains(&socket) && xml.contains(&uuid))?
+                .0,
+        )
     }
 
     /// Another domain that uses this file of UEFI variables.
@@ -153,7 +166,7 @@ mod tests {
             });
             let xml = |name, uuid| {
                 format!(
-                    "<domain><name>{name}</name><uuid>{uuid}</uuid><os firmware='efi'/></domain>"
+                    "<domain><name>{name}</name><uuid>{uuid}</uuid><os firmware='efi'/><host socket='/vm-web.sock'/></domain>"
                 )
             };
             let nvram = |name| web.path(&format!("/var/lib/libvirt/qemu/nvram/{name}_VARS.fd"));
@@ -165,7 +178,11 @@ mod tests {
             fs::create_dir_all(web.path(DEFINITIONS)).unwrap();
             fs::write(shop.definition_file(), xml("shop", OWN)).unwrap();
             if is_name_reused {
-                fs::write(web.definition_file(), xml("web", OTHER)).unwrap();
+                fs::write(
+                    web.definition_file(),
+                    xml("web", OTHER).replace("vm-web", "other"),
+                )
+                .unwrap();
             }
             assert_eq!(web.naming().other_name().as_deref(), Some("shop"));
             assert_eq!(shop.naming().other_name(), None);

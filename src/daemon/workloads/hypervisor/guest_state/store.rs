@@ -35,7 +35,7 @@ pub(super) struct Receipt {
 #[derive(Clone, Debug)]
 pub(super) struct Store {
     state_dir: PathBuf,
-    resource: String,
+    pub(super) resource: String,
     dir: PathBuf,
 }
 
