@@ -154,7 +154,8 @@ impl Story {
         self.wait_healthy();
     }
 
-    /// Unlike real hosts, the two have their sockets in different directories, so the target needs another definition.
+    /// Unlike real hosts, the two have their sockets in different directories, so the target needs another definition,
+    /// and `protect` has left live migration off.
     fn translate_sockets(&self, from: usize, to: usize) {
         let running = self
             .cluster
@@ -164,6 +165,9 @@ impl Story {
         let [old, new] = [from, to].map(|host| self.cluster.run_dir(host).display().to_string());
         let file = self.cluster.dir.join("target.xml");
         fs::write(&file, running.replace(&old, &new)).unwrap();
+        self.cluster
+            .adm(from, &["set", "vm-web.guest.migrate-to", "peer"])
+            .ok();
         let options = format!("\"--xml {}\"", file.display());
         self.cluster
             .adm(from, &["set", "vm-web.guest.migrate-options", &options])

@@ -7,10 +7,7 @@ use replicator::admin::{Code, ErrorReport, Status};
 use replicator::types::DiskState;
 use twinblk_host::rpc;
 
-use crate::cli::{
-    self, Command, GuestSubcommand as Guest, NodeSubcommand as Node, SnapshotVerb,
-    VolumeSubcommand as Volume,
-};
+use crate::cli::{self, Command, GuestSubcommand, NodeSubcommand, SnapshotVerb, VolumeSubcommand};
 use crate::client;
 use crate::context::{Context, ERROR_EXPLAINER};
 
@@ -31,28 +28,32 @@ fn meanwhile(command: &Command) -> Option<&'static str> {
         Command::Create(_) => {
             "install a guest on a plain disk and protect it later, or run a backup: twinadm backup boot DIR"
         }
-        Command::Adopt(_) | Command::Guest(Guest::Protect(_) | Guest::MigrateIn(_)) => {
+        Command::Adopt(_)
+        | Command::Guest(GuestSubcommand::Protect(_) | GuestSubcommand::MigrateIn(_)) => {
             "the guest can run on its present disks; one that was renamed needs its old name for that"
         }
-        Command::Resize(_) | Command::Volume(Volume::Add(_)) => {
+        Command::Resize(_) | Command::Volume(VolumeSubcommand::Add(_)) => {
             "give the guest a plain disk in libvirt; it then cannot fail over until you protect it again"
         }
-        Command::Volume(Volume::Del(_)) => {
+        Command::Volume(VolumeSubcommand::Del(_)) => {
             "take the disk from the guest: virsh detach-disk GUEST TARGET --persistent"
         }
-        Command::Guest(Guest::Transport(_) | Guest::Release(_)) => "the guest can run as it is",
-        Command::Guest(Guest::Delete(_)) => "keep the guest off: twinadm stop GUEST",
+        Command::Guest(GuestSubcommand::Transport(_) | GuestSubcommand::Release(_)) => {
+            "the guest can run as it is"
+        }
+        Command::Guest(GuestSubcommand::Delete(_)) => "keep the guest off: twinadm stop GUEST",
         Command::Snapshot(SnapshotVerb::Clone(_)) => {
             "roll back to the snapshot, or copy its raw images from the paths in: twinadm snapshot list RES -o json"
         }
         Command::Snapshot(SnapshotVerb::Remove(_)) => "give new snapshots other names",
-        Command::Move(_) | Command::Node(Node::Drain(_) | Node::Evacuate) => {
+        Command::Move(_) | Command::Node(NodeSubcommand::Drain(_) | NodeSubcommand::Evacuate) => {
             "the guests stay here; before you switch this host off, too: twinadm cluster stop --within 5m"
         }
         Command::Verify(_)
         | Command::Invalidate(_)
         | Command::InvalidateRemote(_)
         | Command::ReplaceDisk(_)
+        | Command::SplitBrain(cli::SplitBrain::Resolve(_))
         | Command::Detach(_) => {
             "keep this host's replica in use, and back it up: twinadm backup RES --to DIR"
         }
