@@ -24,8 +24,7 @@ const MANUAL: [&str; 4] = [
 ];
 
 /// For a small guest without a screen, on hosts without a network.
-const INSTALL_OPTIONS: &str =
-    "--memory 256 --vcpus 1 --network none --graphics none --noautoconsole --wait 3";
+const INSTALL_OPTIONS: &str = "--vcpus 1 --network none --graphics none --noautoconsole --wait 3";
 
 struct Story {
     cluster: Cluster,
@@ -177,6 +176,7 @@ impl Story {
     fn install(&mut self, installer: PathBuf) {
         let advice = self.manual(B, "twinadm create vm-web --size 40GiB");
         let install = printed(&advice, "virt-install --name")
+            .replace("--memory 4096", "--memory 512")
             .replace("INSTALLER.iso", installer.to_str().unwrap());
         self.shell(B, &format!("{install} {INSTALL_OPTIONS}")).ok();
         fs::remove_file(installer).unwrap();
