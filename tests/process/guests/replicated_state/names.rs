@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 
-use super::{UUID, state, state_files, stopped, tpms_made};
+use super::{UUID, state, state_files, stopped};
 use crate::guests::{DOMAIN, LIMIT, add_guest};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES};
 use crate::support::programs::wait_until;
@@ -43,7 +43,9 @@ fn a_guest_is_known_by_its_uuid_until_it_is_deleted() {
     hosts.adm(A, &["move", NEW, NAMES[B]]).ok();
     hosts.adm(A, &["start", NEW]).ok();
     hosts.libvirt(B).virsh(&["suspend", NEW]).ok();
-    assert_eq!(tpms_made(&hosts, B), 0);
+    let log = format!("libvirt-{B}/var/log/swtpm/libvirt/qemu/{NEW}-swtpm.log");
+    let log = fs::read_to_string(hosts.dir.join(log)).unwrap();
+    assert!(!log.contains("manufacturing"), "a new TPM: {log}");
 
     let memory = format!("file={}", hosts.dir.join("memory").display());
     hosts

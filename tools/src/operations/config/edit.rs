@@ -90,7 +90,7 @@ impl ConfigFile {
         &self.path
     }
 
-    /// Sets a key, and creates its table if that is missing.
+    /// Sets a key, and creates its table if that is missing. An empty list is invalid, so it removes the key.
     pub(crate) fn set(
         &mut self,
         table: Table<'_>,
@@ -134,6 +134,9 @@ impl ConfigFile {
             return document::remove(&mut self.document, &path);
         };
         path.push(key(&name));
+        if value.as_array().is_some_and(toml_edit::Array::is_empty) {
+            return document::remove(&mut self.document, &path);
+        }
         document::set(&mut self.document, &path, value)
     }
 

@@ -243,7 +243,7 @@ fn why_no_failover(config: &Config, resource: &str) -> Option<&'static str> {
 fn tell_of_other_tools(hosts: &Hosts<'_>, name: &str, resource: &str) {
     let peer = &hosts.peer;
     hosts.context.tell_result(&format!(
-        "{name}: these tools do not work on a protected guest, and twinadm has a verb for each:\n  \
+        "{name}: these tools do not work on a protected guest; use these verbs instead:\n  \
          virtnbdbackup, and any other backup of its image files: `backup {resource} --to DIR`\n  \
          libvirt's snapshots, and virt-clone: `snapshot create {resource} NAME`, `snapshot clone`\n  \
          resizing with libvirt or qemu-img: `resize {resource} --size SIZE --extend`\n  \

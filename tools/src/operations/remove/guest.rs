@@ -205,16 +205,6 @@ impl<'a> Deletion<'a> {
             }
         }
         if found.len() == 2 {
-            let copies = snapshot::list(hosts.context, name)?.copies.into_iter();
-            for snapshot in BTreeSet::from_iter(copies.map(|(_, copy)| copy.name)) {
-                let text = format!("{name}: delete the snapshot {snapshot}");
-                let snapshot = SnapshotName {
-                    resource: name.to_owned(),
-                    name: snapshot,
-                };
-                snapshot::check_none_unfinished(task::unfinished(hosts.context), &snapshot)?;
-                steps.push((Step::RemoveSnapshot(snapshot), text));
-            }
             if let Some(table) = hosts
                 .config
                 .resource(name)
@@ -228,6 +218,16 @@ impl<'a> Deletion<'a> {
                     );
                     steps.push((Step::EditRules(other, &table.domain), text));
                 }
+            }
+            let copies = snapshot::list(hosts.context, name)?.copies.into_iter();
+            for snapshot in BTreeSet::from_iter(copies.map(|(_, copy)| copy.name)) {
+                let text = format!("{name}: delete the snapshot {snapshot}");
+                let snapshot = SnapshotName {
+                    resource: name.to_owned(),
+                    name: snapshot,
+                };
+                snapshot::check_none_unfinished(task::unfinished(hosts.context), &snapshot)?;
+                steps.push((Step::RemoveSnapshot(snapshot), text));
             }
         }
         steps.extend(
