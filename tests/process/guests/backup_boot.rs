@@ -292,11 +292,7 @@ fn on_an_overlay_that_is_kept(spare: &Spare<'_>) {
     );
     change("detach-device");
     // A replica outlives its guest's definition.
-    let disks = spare.libvirt.virsh(&["domblklist", COPY]).ok();
-    let disk = disks
-        .split_whitespace()
-        .find(|word| word.contains(".boot/"));
-    let replica = PathBuf::from(disk.unwrap()).with_file_name("vm-new.img");
+    let replica = spare.state.join(format!("images/{COPY}.boot/vm-new.img"));
     fs::write(&replica, "data").unwrap();
     let said = spare.boot(&["--discard", "--yes"]).exits(4);
     assert!(

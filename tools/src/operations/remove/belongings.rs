@@ -6,6 +6,7 @@
 //! Invariant: the metadata are deleted last, so a repeated command has the same proof.
 
 use std::fmt::Display;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
@@ -268,9 +269,9 @@ impl Host<'_> {
                 .flat_map(|volume| volume.replica(self.node).all());
             other.name != self.resource.name && paths.any(|other| is_same(other, path))
         };
-        let device = rustix::fs::stat(path)
-            .map_err(|error| failed(path, &error.into()))?
-            .st_rdev;
+        let device = std::fs::metadata(path)
+            .map_err(|error| failed(path, &error))?
+            .rdev();
         Ok(
             match (
                 self.config.resources.iter().find(has_it),
