@@ -85,6 +85,9 @@ fn libvirts_own_tools_are_refused_or_reported_with_advice_that_works() {
     another_guest_works(hosts.libvirt(A));
     hosts.kill(A);
     refused_virsh(&hosts, A, &["restore", &memory]);
+    hosts.libvirt(A).virsh(&["domrename", DOMAIN, "shop"]).ok();
+    let said = refused_virsh(&hosts, A, &["start", "shop"]);
+    assert_contains!(said, "whose guest has another name");
     // As after a purge of the package: libvirt still expects a hook.
     fs::remove_dir_all(hook_file(&hosts, A).parent().unwrap()).unwrap();
     another_guest_works(hosts.libvirt(A));

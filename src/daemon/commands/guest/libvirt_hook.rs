@@ -101,12 +101,26 @@ pub(crate) fn refusal_without_daemon(
     config.resources.iter().find_map(|resource| {
         let facts = configured(&config, run_dir, resource, action)?;
         let Verdict::Refuse(refusal) = decide(action.operation, facts) else {
+            let may_be_renamed = facts.has_volume && !facts.is_named && !resource.shareable;
+            if may_be_renamed && action.operation == LibvirtOperation::Prepare {
+                return Some(refusal_of_other_name(&resource.name, &action.domain));
+            }
             return refusal_of_blank_state(resource, &action.domain, boot_layout(action, facts)?);
         };
         let (name, domain) = (&resource.name, &action.domain);
         let next = format!("on the Primary of {name}: {}", boot_command(domain));
         Some(report(refusal, name, domain).next(next))
     })
+}
+
+/// Only the daemon can tell a rescue system from the renamed guest, which would run without fencing.
+fn refusal_of_other_name(resource: &str, domain: &str) -> ErrorReport {
+    let what = format!("twinblk refuses to start {domain}");
+    let why = format!(
+        "it has a volume of {resource}, whose guest has another name, and twinblkd does not answer"
+    );
+    ErrorReport::new(Code::LibvirtActionRefused, what, why)
+        .next("try again once the daemon answers")
 }
 
 /// The state files of the resource's guest, if libvirt is about to boot it. A migration brings its own.
