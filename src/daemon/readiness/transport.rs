@@ -168,20 +168,20 @@ fn problem(
     home: &str,
 ) -> Problem {
     let (here, peer, typed) = (settings.name(), settings.peer_name(), quoted(domain));
-    let switch = |to: &str| format!("on {home}: twinadm guest transport {typed} {to}");
+    let repair = format!("on {home}: twinadm guest transport {typed} vhost-user");
     let restart = format!("then, if it runs: twinadm restart {name}");
     let problem = match conflict {
         Conflict::NoReconnect => {
             let what = format!("the I/O of {domain} would hang after a restart of the daemon");
             Problem::new(Code::TransportUnfit, what)
                 .why("one of its vhost-user disks has no <reconnect>")
-                .steps([switch("vhost-user"), restart])
+                .steps([repair, restart])
         }
         Conflict::Memory => {
             let what = format!("{domain} may be unable to use its disks");
             Problem::new(Code::TransportUnfit, what)
                 .why("vhost-user needs its memory to be shared, in a memfd or in huge pages")
-                .steps([switch("vhost-user"), restart])
+                .steps([repair, restart])
         }
         Conflict::PrivateSocket(path) => {
             let what =
@@ -195,7 +195,7 @@ fn problem(
                 "{peer} cannot start {domain}: its older daemon lacks the vhost-user socket"
             );
             Problem::new(Code::PeerLacksSocket, what).steps([
-                switch("vhost-user --queue long"),
+                format!("{repair} --queue long"),
                 format!("or upgrade twinblk on {peer}"),
             ])
         }
@@ -203,7 +203,7 @@ fn problem(
             let what = format!("{here} cannot back up {domain} while it runs");
             let mut problem = Problem::new(Code::NoLiveBackup, what)
                 .why("its disks cannot have snapshots, and with vhost-user its data do not pass through QEMU")
-                .steps([switch("nbd"), restart, "or move its disks to LVM, XFS or Btrfs: twinadm help replace-disk".to_owned()]);
+                .steps([format!("on {home}: twinadm guest transport {typed} nbd"), restart, "or move its disks to LVM, XFS or Btrfs: twinadm help replace-disk".to_owned()]);
             if settings
                 .extensions()
                 .backup_of(Some(name))

@@ -229,12 +229,14 @@ impl<'a> Workload<'a> {
                 ErrorId::OrderUnderWay,
                 "another command is starting or stopping it",
             )
-            .next("wait for it to end, then try again")
-            .next(format!(
-                "or end it, and kill {}: twinadm stop {} --force",
-                self.guest.domain,
-                self.local.name()
-            ))
+            .steps([
+                "wait for it to end, then try again".to_owned(),
+                format!(
+                    "or end it, and kill {}: twinadm stop {} --force",
+                    self.guest.domain,
+                    self.local.name()
+                ),
+            ])
         };
         has_turn.then(|| Turn(settings, id)).ok_or_else(busy)
     }
