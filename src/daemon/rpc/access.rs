@@ -113,6 +113,10 @@ mod tests {
             "snapshot" => vec![step("snapshot", json!("list"))],
             "guest protect" => vec![state("send"), state("fetch")],
             "guest release" => vec![state("forget")],
+            "guest delete" => {
+                let part = json!({ "delete": { "domain": "web", "dry_run": false } });
+                vec![with(verb("guest-part"), "part", part)]
+            }
             "node replace" => vec![step("replace", json!("find-authority"))],
             "qualify" => vec![with(
                 verb("operation"),
