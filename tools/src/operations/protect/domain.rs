@@ -86,6 +86,10 @@ impl Domain {
 
     /// The ids of the processes that libvirt may have started for it.
     pub(super) fn processes(&self) -> Vec<i32> {
+        // Another libvirt, such as a user's session, may run a copy with the same UUID.
+        if self.live.is_none() {
+            return Vec::new();
+        }
         let argument = format!("\0-uuid\0{}\0", self.uuid());
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let found = entries.filter_map(|entry| {
@@ -139,4 +143,29 @@ fn inventory(libvirt: &Libvirt, xml: &str) -> Result<Inventory, ErrorReport> {
         }
     }
     Ok(inventory)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn a_process_with_its_uuid_is_not_that_of_a_guest_that_is_off() {
+        let mut domain = Domain::default();
+        domain.defined.uuid = format!("copy-{}", std::process::id());
+        let script = "printf qemu > /proc/$$/comm; echo; read -r _";
+        let mut command = Command::new("sh");
+        command.args(["-c", script, "-uuid", domain.uuid()]);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut copy = command.spawn().unwrap();
+        copy.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+
+        assert!(domain.processes().is_empty());
+        domain.live = Some(Inventory::default());
+        assert_eq!(domain.processes(), [copy.id().cast_signed()]);
+        copy.wait().unwrap();
+    }
 }

@@ -275,9 +275,7 @@ impl<'a> Executor<'a> {
         let (resource, uuid) = (&self.checkpoint.resource, self.facts.domain.uuid());
         let list = self.pivoted_file();
         // The daemon checks each.
-        let lines: Vec<_> = self
-            .facts
-            .domain
+        let lines: Vec<_> = Domain::read(&self.hosts.libvirt, uuid)?
             .processes()
             .iter()
             .map(|pid| format!("{pid}\n"))
