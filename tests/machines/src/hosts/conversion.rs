@@ -75,7 +75,7 @@ pub(super) fn copy_disk(lab: &Lab) -> Result<()> {
 pub(super) fn vhost_user(lab: &Lab) -> Result<()> {
     lab.clear_journals()?;
     configure(lab, "/^\\[resource.vm-web\\]/a forward = true")?;
-    let [transport, _] = GUESTS.lines("guest transport")?;
+    let [transport, _] = GUESTS.lines("guest transport web vhost-user")?;
     let script = format!(
         "twinadm guest bind web vda --into vm-web\n{transport}\nvirsh dumpxml web | grep vhostuser"
     );
