@@ -70,6 +70,16 @@ fn estimate(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorR
             let report = ErrorReport::new(ErrorId::LastGoodCopy, what, why);
             Some(report.next(format!("twinadm wait-sync {name}")))
         }
+        Verb::Move { to, .. } if serves && to != node && is_alone(resource) => {
+            let (what, why) = (
+                format!("{name} stays on {node}"),
+                format!("{to} is not connected"),
+            );
+            Some(
+                ErrorReport::new(ErrorId::NotUpToDate, what, why)
+                    .next(format!("twinadm wait-sync {name}")),
+            )
+        }
         Verb::Map { .. } if !serves => {
             let (what, why) = (
                 format!("{name} is not mapped on {node}"),
@@ -106,6 +116,11 @@ fn primary_there(resource: &ResourceStatus) -> Option<&str> {
     let mut peers = resource.peers.iter();
     let peer = peers.find(|peer| peer.role == Role::Primary)?;
     Some(&peer.node)
+}
+
+pub(crate) fn is_alone(resource: &ResourceStatus) -> bool {
+    let mut peers = resource.peers.iter();
+    peers.all(|peer| peer.connection != ConnectionState::Connected)
 }
 
 /// Whether guests of this Primary could go on with a peer's disks.

@@ -110,6 +110,7 @@ fn verbs_that_need_both_hosts_say_so_and_what_works_meanwhile() {
         ("bench net kvm-b", None),
         ("drill isolate kvm-a --yes", None),
         ("move vm-web kvm-b", None),
+        ("move vm-web kvm-b -n", None),
     ] {
         let said = lab.run(A, line).stderr;
         assert_contains!(said, "needs both hosts, and kvm-b is away", "meanwhile, ");
@@ -122,6 +123,9 @@ fn verbs_that_need_both_hosts_say_so_and_what_works_meanwhile() {
             lab.cluster.follow(A, &said, start);
         }
     }
+    assert_contains!(lab.run(A, "node drain kvm-a -n").stdout, "vm-web: stay");
+    let [real, dry] = ["", " -n"].map(|flag| lab.run(A, &format!("move vm-web kvm-b{flag}")));
+    assert_eq!(dry.code, real.code, "{}", real.stderr);
     assert!(!lab.run(A, "verify other").exits(7).contains("both hosts"));
     lab.heal(Some(B));
     assert!(lab.on_disk(B) == content(2));
