@@ -249,6 +249,14 @@ impl Story {
         self.bring_back(A);
     }
 
+    /// Leaves the hosts with different snapshots of one name, which the deletion has to remove both.
+    fn snapshot_on_the_other_host_alone(&mut self) {
+        self.cluster.crash(B);
+        self.check(A, "failed-over-again");
+        self.manual(A, "twinadm snapshot create vm-web before-upgrade");
+        self.bring_back(B);
+    }
+
     fn delete(&self) {
         self.manual(A, "twinadm stop shop");
         self.confirm(A, "twinadm guest delete shop");
@@ -296,7 +304,7 @@ fn a_linux_guest_keeps_its_files_from_its_installation_to_its_restore() {
     let saved = story.files.clone();
     story.check(B, "backed-up");
     story.roll_back_alone();
-    story.fail_over(A, "failed-over-again");
+    story.snapshot_on_the_other_host_alone();
     story.delete();
     story.restore(saved);
     assert_eq!(story.unhealthy, None);

@@ -15,7 +15,7 @@ use twinblk_host::libvirt::Xml;
 
 use super::belongings::{Item, writes_to};
 use super::{Survey, There, end, newest, not_taken_over, statuses};
-use crate::cli::{GuestDelete, SnapshotName, SnapshotVerb};
+use crate::cli::{GuestDelete, SnapshotName};
 use crate::client::orders::{give_one, missing, put_plan};
 use crate::context::{Context, Failure};
 use crate::operations::advice::amend;
@@ -328,7 +328,12 @@ impl<'a> Deletion<'a> {
                 _ = give_one(&quiet.at(node), name, Verb::Secondary { resource, force })?
             }
             Step::RemoveSnapshot(ref named) => {
-                _ = snapshot::snapshot(quiet, &SnapshotVerb::Remove(named.clone()))?
+                // `snapshot remove` would spare the newer of two with this name.
+                for (node, copy) in snapshot::list(quiet, name)?.copies {
+                    if copy.name == named.name {
+                        snapshot::remove_on(quiet, name, &copy.name, &node)?;
+                    }
+                }
             }
             Step::EditRules(other, guest) => {
                 guest_rules::replace(quiet, other, guest, None)?;
