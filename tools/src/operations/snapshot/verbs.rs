@@ -194,7 +194,9 @@ fn remove(context: &Context, task: &Task, snapshot: &SnapshotName) -> Result<u8,
     task.perform(&steps, |node| Ok(remove_on(context, resource, name, node)?))?;
     if let Some(node) = newer {
         let what = format!("only the older of two snapshots called {name} is removed");
-        let why = format!("{node} has a newer one, which was taken while the other host was away");
+        let why = format!(
+            "{node} has one that is newer by the hosts' clocks, taken while the other host was away"
+        );
         let next = format!("to remove that too: twinadm snapshot remove {resource} {name}");
         return Err(ErrorReport::new(ErrorId::SnapshotExists, what, why)
             .next(next)
