@@ -89,16 +89,16 @@ pub fn smaller_nodes(
     size: u64,
 ) -> Result<Vec<String>, Fault> {
     let smaller = |disk: &Value| {
-        let it = disk.get("inserted")?;
-        let (export, _) = it["file"]
+        let medium = disk.get("inserted")?;
+        let (export, _) = medium["file"]
             .as_str()?
             .strip_prefix("nbd+unix:///")?
             .split_once('?')?;
         // An image format has a size of its own.
-        let is_raw = matches!(it["drv"].as_str()?, "raw" | "nbd");
-        let is_smaller = it["image"]["virtual-size"].as_u64()? < size;
+        let is_raw = matches!(medium["drv"].as_str()?, "raw" | "nbd");
+        let is_smaller = medium["image"]["virtual-size"].as_u64()? < size;
         let is_meant = is_raw && is_smaller && exports.iter().any(|own| own == export);
-        it["node-name"]
+        medium["node-name"]
             .as_str()
             .filter(|_| is_meant)
             .map(str::to_owned)
