@@ -56,8 +56,7 @@ pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8,
     let page = path.map(ReportFile::open).transpose()?;
     if arguments.last {
         let result = last::newest(context, &hosts)?;
-        let text = text::whole(&result, context.color);
-        return show(context, page, &result, &text);
+        return show(context, page, &result);
     }
     let plan = Plan::new(context, &hosts, arguments)?;
     if context.dry_run {
@@ -76,12 +75,8 @@ pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8,
             let what = "the result is not kept for --last";
             context.tell_warning(&ErrorReport::new(ErrorId::DirectoryUnusable, what, why));
         }
-        show(
-            context,
-            page,
-            &result,
-            &text::ending(&result, context.color),
-        )
+        context.tell("");
+        show(context, page, &result)
     })
 }
 
@@ -98,15 +93,14 @@ fn confirm(context: &Context, plan: &Plan) -> Result<(), ErrorReport> {
     Err(ErrorReport::new(ErrorId::NeedsYes, what, why).next("run the command again with --yes"))
 }
 
-/// Prints `text` or the JSON, and writes the page. Either is done even if the other fails.
+/// Prints the text or the JSON, and writes the page. Either is done even if the other fails.
 fn show(
     context: &Context,
     page: Option<ReportFile>,
     result: &Qualification,
-    text: &str,
 ) -> Result<u8, Failure> {
     let printed = match context.output {
-        Output::Plain => context.put(text),
+        Output::Plain => context.put(&text::whole(result, context.verbose > 0, context.color)),
         Output::Json => context.put_json(result, false),
     };
     let written = page.map_or(Ok(()), |page| page.write(context, result));

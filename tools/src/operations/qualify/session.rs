@@ -16,7 +16,7 @@ use super::schedule::budget;
 use super::scratch::NAME;
 use super::{cleanup, failures, guest, power_cut, readiness, speed, text};
 use crate::context::clock::{now, unix_millis};
-use crate::context::{Failure, Output, interrupt};
+use crate::context::{Failure, interrupt};
 
 const SCRATCH: &str = "scratch-resource";
 
@@ -209,10 +209,8 @@ impl<'a> Session<'a> {
     fn end_stage(&mut self) {
         let stage = self.run.end_stage();
         let context = self.run.context;
-        if context.output == Output::Plain {
-            // A reader that has gone must not prevent the cleanup.
-            context.put(&text::stage(&stage, context.color)).ok();
-        }
+        // As progress, since an interrupted run prints no report.
+        context.tell(text::stage(&stage, context.verbose > 0, context.color).trim_end());
         self.stages.push(stage);
     }
 }

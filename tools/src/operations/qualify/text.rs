@@ -18,17 +18,38 @@ const PROVING: [StageName; 5] = [
     StageName::PowerCut,
 ];
 
-/// All stages, the key figures, the suggestions, and the verdict in the last line.
-pub(super) fn whole(result: &Qualification, color: bool) -> String {
-    let stages = result.stages.iter().map(|it| stage(it, color));
-    stages.collect::<String>() + &ending(result, color)
+/// The key figures, all stages, the suggestions, and the verdict in the last line.
+pub(super) fn whole(result: &Qualification, verbose: bool, color: bool) -> String {
+    let stages = String::from_iter(result.stages.iter().map(|it| stage(it, verbose, color)));
+    figures(result) + &stages + &ending(result, color)
 }
 
-pub(super) fn stage(stage: &Stage, color: bool) -> String {
-    let lens = stage.checks.iter().map(|it| it.id.len());
+fn figures(result: &Qualification) -> String {
+    let mut text = String::new();
+    for figure in key_figures::of(result) {
+        if let Some(value) = figure.value {
+            text += &format!("{:<15}  {value:>10}  {}\n", figure.title, figure.meaning);
+        }
+    }
+    if !text.is_empty() {
+        text.push('\n');
+    }
+    text
+}
+
+/// Passed checks are only counted, unless `verbose` is set.
+pub(super) fn stage(stage: &Stage, verbose: bool, color: bool) -> String {
+    let checks = stage.checks.iter();
+    let shown = Vec::from_iter(checks.filter(|it| verbose || it.verdict != Verdict::Passed));
+    let folded = match stage.checks.len() - shown.len() {
+        0 => String::new(),
+        count => format!(": {} passed", counted(count, "check")),
+    };
+    let lens = shown.iter().map(|it| it.id.len());
     let width = lens.fold(ID_WIDTH_MIN, usize::max);
-    let checks = String::from_iter(stage.checks.iter().map(|it| check(it, width, color)));
-    format!("{} ({})\n{checks}", stage.name.word(), time(stage.seconds))
+    let lines = String::from_iter(shown.iter().map(|it| check(it, width, color)));
+    let (name, took) = (stage.name.word(), time(stage.seconds));
+    format!("{name} ({took}){folded}\n{lines}")
 }
 
 /// One line, and one more for each line of advice.
@@ -53,16 +74,8 @@ fn check(check: &Check, id_width: usize, color: bool) -> String {
     text
 }
 
-pub(super) fn ending(result: &Qualification, color: bool) -> String {
+fn ending(result: &Qualification, color: bool) -> String {
     let mut text = String::new();
-    for figure in key_figures::of(result) {
-        if let Some(value) = figure.value {
-            text += &format!("  {:<15}  {value:>10}  {}\n", figure.title, figure.meaning);
-        }
-    }
-    if !text.is_empty() {
-        text.insert_str(0, "\nfigures\n");
-    }
     if !result.suggestions.is_empty() {
         text += "\nsuggestions\n";
     }
@@ -206,28 +219,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_reads_as_its_checks_then_suggestions_then_the_verdict() {
+    fn a_report_begins_with_its_figures_and_lists_passed_checks_only_on_request() {
         let expected = "\
-readiness (3s)
-  passed   doctor            nothing to do on 3 nodes
-speed (1m11s)
-  passed   link              kvm-a to kvm-b: 112 MiB/s
+migration pause     62.0 ms  longest time without a write of the test guest
+
+readiness (3s): 1 check passed
+speed (1m11s): 2 checks passed
   failed   link              kvm-b to kvm-a: packets of 9000 bytes do not reach 10.9.0.1
                        next  set the same MTU on both hosts and on the switch
-  passed   disk              kvm-a: 480 MiB/s
   warning  disk              kvm-b: a commit takes 31.0 ms
                        next  use a disk with power-loss protection
-guest (2m50s)
-  passed   live-migration    kvm-a to kvm-b: the guest paused for 62.0 ms
+guest (2m50s): 1 check passed
   skipped  backup            no time was left
 failures (0s)
   skipped  isolation         vm-web would fail over
                        next  run it again with --disturb
-cleanup (8s)
-  passed   cleanup           nothing is left
-
-figures
-  migration pause     62.0 ms  longest time without a write of the test guest
+cleanup (8s): 1 check passed
 
 suggestions
   twinadm set net.compression=lz4
@@ -235,7 +242,10 @@ suggestions
 
 failed: 1 of 7 checks (link) in 4m12s; skipped: part of guest (backup), failures; not run: power-cut
 ";
-        assert_eq!(whole(&sample(), false), expected);
+        assert_eq!(whole(&sample(), false, false), expected);
+        let verbose = whole(&sample(), true, false);
+        assert_eq!(verbose.matches("\n  passed ").count(), 5);
+        assert!(verbose.contains("cleanup (8s)\n  passed   cleanup           nothing is left\n"));
     }
 
     #[test]
