@@ -207,9 +207,15 @@ fn pack(
         Profile::Debug => "dpkg-deb -Zgzip -z1",
         Profile::Release | Profile::Arm64 => "dpkg-deb -Zxz -z3",
     };
-    run::tool(line, &[&"--root-owner-group", &"--build", &tree, &file])?;
+    archive(line, &tree, &file)?;
     println!("{}", file.display());
     Ok(())
+}
+
+/// Directories and manual pages have the modes of the builder's umask, which `dpkg-deb` would refuse or pass on.
+fn archive(dpkg_deb: &str, tree: &Path, file: &Path) -> Result<()> {
+    run::tool("chmod -R u=rwX,go=rX", &[&tree])?;
+    run::tool(dpkg_deb, &[&"--root-owner-group", &"--build", &tree, &file]).map(drop)
 }
 
 const CONSOLE: &str = "cockpit-twinblk";
@@ -496,9 +502,10 @@ mod tests {
         let (root, file) = (dir.join("root"), dir.join("twinblk.deb"));
         // postinst must not create a group on this machine.
         let path = path_with(&dir, "getent");
-        let mut pack = Command::new("dpkg-deb");
-        pack.args(["-Znone", "--root-owner-group", "--build"]);
-        run::output(pack.arg(data_host(&dir)).arg(&file)).expect("a package");
+        let tree = data_host(&dir);
+        // As under `umask 077`.
+        run::tool("chmod -R go=", &[&tree]).unwrap();
+        archive("dpkg-deb -Znone", &tree, &file).expect("a package");
         fs::create_dir_all(root.join("var/lib/dpkg/info")).unwrap();
         fs::create_dir_all(root.join("var/lib/dpkg/updates")).unwrap();
         files::install(root.join("var/lib/dpkg/status"), "").unwrap();
