@@ -91,7 +91,6 @@ pub(super) fn migrate(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// This precedes the faults, since a protected guest pauses on I/O errors only from its next start on.
 pub(super) fn stop(lab: &Lab) -> Result<()> {
     let primary = lab.wait_for_writes(&HOSTS)?;
     let shutdowns = lab.reports(primary, SHUT_DOWN)?.len();
