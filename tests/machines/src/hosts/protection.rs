@@ -79,7 +79,13 @@ pub(super) fn protect(lab: &Lab) -> Result<()> {
     let command = INSTALLING.block("guest protect")?;
     without_guest_boot(lab, || lab.run(KvmA, &command))?;
     lab.run(KvmB, "grep migrate-to /etc/twinblk/resources.d/vm-web.toml")?;
+    let domain_id = || lab.run(KvmA, "virsh domid web");
+    let (before, boots) = (domain_id()?, lab.reports(KvmA, 'T')?.len());
     restart_if_fragile(lab)?;
+    if domain_id()? != before {
+        // The firmware may need longer than `settle` waits.
+        lab.wait_for_report(KvmA, 'T', boots)?;
+    }
     settle(lab)
 }
 
