@@ -3,11 +3,14 @@
 
 use anyhow::{Result, anyhow};
 
+use super::conversion::GUESTS;
+use super::guest::{DOMAIN_HEAD, DOMAIN_TAIL};
 use super::lab::{Lab, each};
 use super::machine::DATA_DISK;
 use super::network::Node::{self, Arbitrator, KvmA};
 use super::network::{HOSTS, NODES};
 use super::pages::Page;
+use super::recovery::confirm;
 use super::steps::expect;
 
 const BACKUP: Page = Page {
@@ -207,6 +210,30 @@ pub(super) fn roll_back(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
+/// Each resource in turn gets a snapshot and the protected guest `web`, which never runs.
+pub(super) fn delete_guest(lab: &Lab) -> Result<()> {
+    let [stop, delete] = GUESTS.lines("guest delete")?;
+    lab.run(KvmA, &format!("md5sum {DIR}/*/backup-* > backups.md5"))?;
+    for resource in RESOURCES {
+        let primary = lab.primary_of(resource)?;
+        let script = format!(
+            "twinadm snapshot create {resource} last
+            echo \"{DOMAIN_HEAD}$(twinadm guest xml {resource}){DOMAIN_TAIL}\" | virsh define /dev/stdin
+            twinadm guest protect web"
+        );
+        lab.run(primary, &script)?;
+        let exist = format!("virsh dominfo web; lvs vg0/{resource}{{,.md,.snap.last}}");
+        lab.run_on(&HOSTS, &exist)?;
+        lab.run(primary.peer(), &stop)?;
+        confirm(lab, primary.peer(), &delete)?;
+    }
+    let only_the_pool = "(lvs --noheadings -o lv_name; virsh list --all --name
+        find /etc/twinblk/resources.d -name '*.toml') > left
+        cat left; xargs < left | grep -x pool";
+    lab.run_on(&HOSTS, only_the_pool)?;
+    lab.run(KvmA, "md5sum --check backups.md5").map(drop)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -214,6 +241,7 @@ mod tests {
     #[test]
     fn the_manual_has_the_commands_that_the_story_runs() {
         BACKUP.lines::<3>("twinadm backup list").unwrap();
+        GUESTS.lines::<2>("guest delete").unwrap();
         for words in ["twinadm restore", "qemu-img convert", "enable --now"] {
             assert!(BACKUP.block(words).unwrap().contains(THIN), "{words}");
         }

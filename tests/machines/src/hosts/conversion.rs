@@ -12,7 +12,7 @@ use super::payload::GUEST;
 use super::recovery::{INSTALLING, confirm};
 use super::steps::{RESOURCE_FILE, settle, without_guest_boot};
 
-const GUESTS: Page = Page {
+pub(super) const GUESTS: Page = Page {
     text: include_str!("../../../../docs/guests.md"),
     differences: &[],
 };

@@ -136,6 +136,7 @@ pub(super) const STEPS: &[Step] = &[
     step("restore", "restore the first backups", backups::restore),
     step("backup-timer", "the timers of both hosts fire, and make one backup", backups::schedule),
     step("rollback-cut", "cut the Primary's power in the middle of a rollback", backups::roll_back),
+    step("delete-guest", "`guest delete` on thin and thick volumes leaves only the backups", backups::delete_guest),
     step("qualify-pool", "scale the timeouts, and make a volume group on a disk with a volatile cache", qualify::pool),
     check("qualify", "`qualify` passes in its planned time, and does not hold the guest up", qualify::pass),
     check("qualify-packets", "it names a link that drops large packets", qualify::drop_large_packets),
@@ -209,7 +210,7 @@ pub(super) const STORIES: &[(&str, &str)] = &[
     ),
     (
         "backup-lvm",
-        "boot-installed cluster backup backup-cut restore backup-timer rollback-cut",
+        "boot-installed cluster backup backup-cut restore backup-timer rollback-cut delete-guest",
     ),
 ];
 
