@@ -18,6 +18,7 @@ use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
 use twinblk_host::libvirt::defined::{Defined, definitions, uses};
 use twinblk_host::libvirt::{Libvirt, Xml};
+use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{disk_identity, files, lvm};
 
 use crate::client::local;
@@ -295,7 +296,8 @@ impl Host<'_> {
     fn delete(&self, path: &Path, is_proven: bool) -> Result<Item, ErrorReport> {
         let kept = self.why_kept(path, is_proven)?;
         if kept.is_none() && !self.dry_run {
-            check_no_user(path, None)?;
+            // udev examines a device when the daemon has closed it.
+            Wait::new(Timeout::Thread).retry(|_| is_device(path), || check_no_user(path, None))?;
             match lvm::Volume::of(path) {
                 Some(volume) => volume.remove()?,
                 None => files::remove(path).map_err(|error| failed(path, &error))?,
