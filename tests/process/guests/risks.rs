@@ -377,6 +377,18 @@ fn an_upgrade_pauses_the_guest_for_a_daemon_that_does_not() {
     site.0.install(A, released.as_ref()).unwrap();
     assert_contains!(site.0.adm(A, &["reexec"]).exits(4), "E0623", "older");
     site.assert_writes("a refused downgrade");
+
+    // A guest that is safe holds up no upgrade, even if the program starts slowly and libvirt does not answer.
+    site.survives(A, "restart vm-shop --force");
+    site.0.adm(A, &["reexec"]).ok();
+    let slow = format!("#!/bin/sh\nsleep 1.2\nexec {new:?} \"$@\"\n");
+    write_with_mode(&dir.join("twinblkd"), slow, 0o755);
+    site.0.install(A, &dir).unwrap();
+    site.0.libvirt(A).signal(Signal::SIGSTOP);
+    let upgrade = site.0.adm(A, &["reexec"]);
+    site.0.libvirt(A).signal(Signal::SIGCONT);
+    upgrade.ok();
+    site.assert_writes("an upgrade beside a hung libvirt");
 }
 
 #[test]

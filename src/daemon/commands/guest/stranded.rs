@@ -14,7 +14,7 @@ pub(crate) fn check_stranded_guests(
     local: Local<'_>,
     what: impl FnOnce() -> String,
 ) -> Result<(), ErrorReport> {
-    let libvirt = local.settings.libvirt();
+    let libvirt = local.settings.libvirt().best_effort();
     let uses = VolumeUse::all(local.settings, local.board).into_iter();
     let stranded = uses
         .filter(|used| used.resource.name == local.name())

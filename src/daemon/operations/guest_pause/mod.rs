@@ -141,7 +141,8 @@ pub(crate) fn pause_guests(
     scope: Scope,
     on_wait: &mut dyn FnMut(),
 ) -> Result<Option<fs::File>, NotPaused> {
-    let libvirt = settings.libvirt();
+    // A daemon that stops waits for each definition, and the command line usually has the answer, too.
+    let libvirt = settings.libvirt().best_effort();
     pause_all(
         settings.run_dir(),
         &libvirt,

@@ -49,7 +49,8 @@ pub(crate) fn pause_for_older(
     })?;
     pause_all(
         run_dir,
-        &Libvirt::of(config.node(node)),
+        // A pause takes two more calls, and a guest whose command line is safe needs none.
+        &Libvirt::of(config.node(node)).with_timeout(fixed::REHEARSAL_STEP / 3),
         uses,
         Scope::Fragile,
         fixed::REHEARSAL_STEP,

@@ -26,6 +26,8 @@ pub(crate) struct RunningGuest {
     /// `None` for a QEMU that neither libvirt nor twinblk has started.
     pub(crate) control: Option<Control>,
     arguments: Vec<String>,
+    /// With the time that the caller has for reading a definition.
+    libvirt: Libvirt,
 }
 
 /// The way to a guest's monitor.
@@ -81,6 +83,7 @@ impl RunningGuest {
                 .map(|qemu| Control::Qmp(qemu.monitor.clone()))
                 .or(domain),
             arguments,
+            libvirt: libvirt.clone(),
         })
     }
 
@@ -107,11 +110,10 @@ impl RunningGuest {
     }
 
     fn defined_disks(&self, which: Xml, resource: &str) -> Option<Vec<OnDisconnect>> {
-        let Some(Control::Libvirt { uri, uuid }) = &self.control else {
+        let Some(Control::Libvirt { uuid, .. }) = &self.control else {
             return None;
         };
-        // A daemon that stops waits for this, and the command line usually has the answer, too.
-        let domain = Libvirt::new(uri).best_effort().domain(uuid);
+        let domain = self.libvirt.domain(uuid);
         disk_error_policy::in_definition(&domain.xml(which).ok()?, resource)
     }
 }
