@@ -327,7 +327,7 @@ fn a_forwarded_guest_writes_on_when_the_primary_stops_for_good() {
 }
 
 #[test]
-#[ignore = "TWINBLK_TEST_RELEASED names a directory with the programs of 0.4.0"]
+#[ignore = "needs the released programs: cargo xtask mixed"]
 fn a_guest_that_an_older_peer_forwards_is_not_interrupted() {
     let released = std::env::var_os("TWINBLK_TEST_RELEASED").unwrap();
     let Some(site) = Site::on(B, false, Some(released.as_ref())) else {
@@ -351,7 +351,7 @@ fn a_guest_that_an_older_peer_forwards_is_not_interrupted() {
 }
 
 #[test]
-#[ignore = "TWINBLK_TEST_RELEASED names a directory with the programs of 0.4.0"]
+#[ignore = "needs the released programs: cargo xtask mixed"]
 fn an_upgrade_pauses_the_guest_for_a_daemon_that_does_not() {
     let released = std::env::var_os("TWINBLK_TEST_RELEASED").unwrap();
     let Some(mut site) = Site::begin(true, Some(released.as_ref())) else {

@@ -57,6 +57,8 @@ pub(crate) fn mixed(arguments: &[String]) -> Outcome {
         [_, dir] => std::path::absolute(dir)?,
         _ => programs()?,
     };
-    let mut tests = run::xtask("test released:: --ignored");
+    let mut tests = run::xtask(
+        "test released:: risks::a_guest_that_an_older_peer risks::an_upgrade_pauses --ignored",
+    );
     run::passes(tests.env("TWINBLK_TEST_RELEASED", dir).env("CI", "true"))
 }

@@ -107,6 +107,8 @@ pub(super) const JOBS: &[Job] = &[
     job("console-guest",       "soak clusters", "tests",                3, Main,   Command("console --guest")),
     job("vhost-user-kills",    "soak clusters", "tests",                3, Main,   Command("TWINBLK_TEST_KILLS=10 test vhost_guest")),
     job("guests",              "soak clusters", "tests",                5, Main,   Command("test ten_guests live_move::conditions:: --ignored")),
+    job("crowds",              "soak clusters", "tests",                3, Main,   Command("test orders_at_once_lose a_crowd_of_operators --ignored")),
+    job("timeouts",            "soak clusters", "tests",                3, Main,   Command("test holds_the_files_of_the_peer hangs_before_it_has_begun --ignored")),
     job("test-long",           "gate clusters", "tests",               25, Main,   Command("test --long")),
     job("test-slow",           "gate clusters", "tests",               25, Main,   Command("test --slow")),
     job("chaos",               "soak clusters", "tests",               15, Main,   Command("chaos --trials 100 --seed {tree}")),
