@@ -40,6 +40,7 @@ survive() {
 cat > /bin/virsh << 'EOF'
 #!/sbin/dash
 node=${3##*/}; shift 3
+for domain; do :; done # the last argument
 dir=/run/virsh-$node
 mkdir -p $dir
 pid=$(cat $dir/pid 2> /dev/null)
@@ -47,18 +48,18 @@ case $1 in
   domstats)
     # libvirt's numbers for the state and its reason.
     is() { printf 'state.state=%s\nstate.reason=%s\n' $1 $2; }
-    if [ "$4" = immortal ]; then is 1 1 # running, booted
+    if [ "$domain" = immortal ]; then is 1 1 # running, booted
     elif [ -z "$pid" ]; then is 5 0 # shut off, unknown
     elif ! kill -0 $pid 2> /dev/null; then is 5 3 # shut off, crashed
     elif [ -e $dir/paused ]; then is 3 11 # paused, starting up
     else is 1 1; fi ;;
   start)
     touch $dir/paused
-    qemu-guest /guest.sh guest=$2 /run/$node/nbd/vm-web.sock < /dev/null > /dev/null 2>&1 &
+    qemu-guest /guest.sh guest=$domain /run/$node/nbd/vm-web.sock < /dev/null > /dev/null 2>&1 &
     echo $! > $dir/pid ;;
   resume) rm -f $dir/paused ;;
   dumpxml)
-    echo "<domain><name>$2</name><devices><disk type='network' device='disk'>
+    echo "<domain><name>$domain</name><devices><disk type='network' device='disk'>
       <source protocol='nbd' name='vm-web'><host transport='unix' socket='/run/$node/nbd/vm-web.sock'/></source>
       <target dev='vda'/></disk></devices></domain>" ;;
   dominfo) echo "Managed save: no" ;;
