@@ -6,7 +6,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use replicator::io::DiskNumber;
 use replicator::types::disk_meter::UNIT_LEN;
 
 use crate::disk_cache::{entries, place_of, push_disks};
@@ -29,8 +28,7 @@ pub enum Backing {
 impl Backing {
     /// Looks it up; `pvmove` may change the result.
     #[must_use]
-    pub fn of(number: DiskNumber) -> Self {
-        let (DiskNumber::BlockDevice(device) | DiskNumber::File { device, .. }) = number;
+    pub fn of(device: u64) -> Self {
         let all = || Self::Among(disks_below(entries(Path::new("/sys/block"))));
         let disks = disks_below([place_of(device)]);
         match disks.first() {

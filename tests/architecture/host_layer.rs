@@ -100,3 +100,9 @@ fn one_function_renames_a_file_into_place() {
     ];
     assert_only_in(&owners, &["fs::rename"]);
 }
+
+/// Only the daemon enables that feature, so `cargo install --path tools` would not compile.
+#[test]
+fn only_the_daemon_uses_the_engines_io() {
+    assert_only_in(&["src/daemon/"], &["replicator::io"]);
+}

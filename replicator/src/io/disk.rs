@@ -195,6 +195,13 @@ pub enum DiskNumber {
 }
 
 impl DiskNumber {
+    /// The block device itself, or the device of the file's filesystem.
+    #[must_use]
+    pub fn device(self) -> u64 {
+        let (Self::BlockDevice(device) | Self::File { device, .. }) = self;
+        device
+    }
+
     /// Number of the file or device with this metadata.
     #[must_use]
     pub fn of(found: &std::fs::Metadata) -> Self {

@@ -46,7 +46,7 @@ impl BusyDisks {
         let counts = Vec::from_iter(
             devices
                 .iter()
-                .map(|(_, number)| Backing::of(*number).work()),
+                .map(|(_, number)| Backing::of(number.device()).work()),
         );
         for ((place, number), (count, before)) in
             devices.into_iter().zip(counts.iter().zip(&earlier))

@@ -151,7 +151,7 @@ impl Disks {
             let disk = match known {
                 Some(mut disk) if disk.is_probed == is_probed => {
                     if self.passes.is_multiple_of(LOOKUP_PASSES) {
-                        disk.backing = Backing::of(probe.number);
+                        disk.backing = Backing::of(probe.number.device());
                     }
                     Watched {
                         part,
@@ -165,7 +165,7 @@ impl Disks {
                     health.past = past
                         .or_else(|| pasts.get().get(&path).copied())
                         .unwrap_or_default();
-                    let (backing, probed_at) = (Backing::of(probe.number), Instant::ZERO);
+                    let (backing, probed_at) = (Backing::of(probe.number.device()), Instant::ZERO);
                     Watched {
                         part,
                         path,
