@@ -69,6 +69,21 @@ fn an_arbitrator_is_readmitted_as_soon_as_it_was_started() {
 }
 
 #[test]
+fn a_vote_does_not_wait_for_a_cluster_that_is_stopped() {
+    let mut cluster = Setup::default().serving();
+    lose_voter_store(&mut cluster, ARBITRATOR);
+    cluster.start(ARBITRATOR).unwrap();
+    wait_without_vote(&cluster, ARBITRATOR);
+    cluster.adm(A, &["cluster", "stop", "--within", "1m"]).ok();
+    let readmit = ["voter", "readmit", NAMES[ARBITRATOR], "--timeout", "60s"];
+    let begun = now();
+    let refusal = cluster.adm(A, &readmit).exits(4);
+    assert!(begun.elapsed().as_secs() < 30, "{refusal}");
+    cluster.follow(A, &refusal, "twinadm cluster start");
+    assert_contains!(cluster.adm(A, &readmit).stderr, "votes again");
+}
+
+#[test]
 fn a_host_and_then_the_other_ones_disk_are_replaced_under_a_writer() {
     let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);

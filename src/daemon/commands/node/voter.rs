@@ -10,6 +10,7 @@ use replicator::types::NodeId;
 
 use crate::daemon::commands::checks::{find_node, order_result};
 use crate::daemon::commands::local::Local;
+use crate::daemon::commands::power::cluster::check_not_stopped;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
 use crate::daemon::quorum::handle::QuorumHandle;
@@ -71,6 +72,11 @@ pub(crate) fn restore_vote(
     if !gone && !own.is_empty() {
         await_voter(board, &mut command);
     }
+    // No Primary will come that could propose the change.
+    let stop = check_not_stopped(board, String::new).err();
+    if stop.is_some() {
+        command.timeout = command.timeout.min(Timeout::Peer.get());
+    }
     let (changed, refused) = order_all(settings, board, quorum, &command, &own, answers);
     let undecided = refused.iter().find(|(_, report)| report.is_undecided());
     if let Some((_, first)) = undecided.or(refused.first()) {
@@ -83,7 +89,9 @@ pub(crate) fn restore_vote(
             (!names.is_empty()).then(|| format!("{result} for {}", names.join(", ")))
         });
         let results: Vec<_> = results.collect();
-        let mut report = first.clone();
+        let mut report = stop
+            .filter(|_| undecided.is_none())
+            .unwrap_or_else(|| first.clone());
         report.what = format!("the vote of {name} {}", results.join(", and "));
         for step in &mut report.next {
             *step = step.replace("NODE", name);
