@@ -210,7 +210,7 @@ pub(super) fn roll_back(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// Each resource in turn gets a snapshot and the protected guest `web`, which never runs.
+/// Each resource in turn gets a snapshot and the protected guest `web`, which has no system that could shut down.
 pub(super) fn delete_guest(lab: &Lab) -> Result<()> {
     let [stop, delete] = GUESTS.lines("guest delete")?;
     lab.run(KvmA, &format!("md5sum {DIR}/*/backup-* > backups.md5"))?;
@@ -224,7 +224,7 @@ pub(super) fn delete_guest(lab: &Lab) -> Result<()> {
         lab.run(primary, &script)?;
         let exist = format!("virsh dominfo web; lvs vg0/{resource}{{,.md,.snap.last}}");
         lab.run_on(&HOSTS, &exist)?;
-        lab.run(primary.peer(), &stop)?;
+        lab.run(primary.peer(), &format!("{stop} --force"))?;
         confirm(lab, primary.peer(), &delete)?;
     }
     let only_the_pool = "(lvs --noheadings -o lv_name; virsh list --all --name
