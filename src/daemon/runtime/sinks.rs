@@ -163,6 +163,11 @@ impl ShardSink for NodeSink {
         self.node.settings.extensions().allows_fua()
     }
 
+    fn has_vhost_key(&self, resource: ResourceId) -> bool {
+        let config = self.node.settings.resources().with_id(resource);
+        config.is_some_and(|config| config.vhost_user)
+    }
+
     fn tell_disks(&self, resource: ResourceId, probes: DiskProbes) {
         self.node.shards.engines.note_disks(resource, probes);
     }

@@ -151,8 +151,6 @@ pub struct ResourceSetup {
     pub nbd_socket: PathBuf,
     /// Path of the vhost-user socket of its first volume, if it has such sockets.
     pub vhost_socket: Option<PathBuf>,
-    /// It has `vhost-user = true`, so QEMU's group gets those sockets even where it is denied that of NBD.
-    pub has_vhost_key: bool,
     /// The clients that may open it over TCP; `None`: any with a certificate of the authority, and clients without
     /// TLS.
     pub nbd_allow: Option<NbdAllow>,
@@ -477,6 +475,10 @@ pub trait ShardSink: Send {
     /// The present `[disk] fua`. It is asked for each durable write, so that a change takes effect at once.
     fn allows_fua(&self) -> bool {
         true
+    }
+    /// Whether a resource has `vhost-user = true`. QEMU's group then gets those sockets even where it is denied that of NBD.
+    fn has_vhost_key(&self, _resource: ResourceId) -> bool {
+        false
     }
     /// Takes the probes of a resource's disks, when it gets other disks.
     fn tell_disks(&self, _resource: ResourceId, _probes: DiskProbes) {}

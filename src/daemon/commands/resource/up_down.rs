@@ -383,7 +383,6 @@ fn setup_of(
         name: resource.name.clone(),
         row: resource.row(),
         nbd_socket: local.nbd_socket(),
-        has_vhost_key: resource.vhost_user,
         vhost_socket: served_vhost_socket(resource, settings.run_dir(), resource.row().first()),
         nbd_allow: resource.nbd_allow.clone(),
         lease: settings.resources().lease(local.id()).unwrap_or_default(),

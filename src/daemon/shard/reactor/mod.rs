@@ -187,6 +187,10 @@ impl Reactor {
         self.sink.allows_fua()
     }
 
+    pub(super) fn has_vhost_key(&self, resource: ResourceId) -> bool {
+        self.sink.has_vhost_key(resource)
+    }
+
     pub(super) fn tell_disks(&self, resource: ResourceId, probes: DiskProbes) {
         self.sink.tell_disks(resource, probes);
     }

@@ -308,7 +308,6 @@ impl Node {
             row: self.row.clone(),
             nbd_socket: self.socket(),
             vhost_socket: None,
-            has_vhost_key: false,
             nbd_allow: None,
             lease: Arc::clone(&self.lease),
             peer_timeout: Duration::from_secs(3),

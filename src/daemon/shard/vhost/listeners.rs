@@ -87,7 +87,7 @@ fn listen(io: &Reactor, path: &Path, setup: &ResourceSetup) -> io::Result<Socket
         Ok(()) | Err(_) => {}
     }
     let listener = UnixListener::bind(path)?;
-    match setup.has_vhost_key {
+    match io.has_vhost_key(setup.resource) {
         true => socket_group::share_like(path, &setup.nbd_socket)?,
         false => socket_group::share_no_wider(path, &setup.nbd_socket)?,
     }
