@@ -328,6 +328,7 @@ impl<'a> Deletion<'a> {
                 _ = give_one(&quiet.at(node), name, Verb::Secondary { resource, force })?
             }
             Step::RemoveSnapshot(ref named) => {
+                snapshot::check_none_unfinished(task::unfinished(quiet), named)?;
                 // `snapshot remove` would spare the newer of two with this name.
                 for (node, copy) in snapshot::list(quiet, name)?.copies {
                     if copy.name == named.name {
