@@ -70,14 +70,15 @@ fn estimate(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorR
             let report = ErrorReport::new(ErrorId::LastGoodCopy, what, why);
             Some(report.next(format!("twinadm wait-sync {name}")))
         }
-        Verb::Move { to, .. } if serves && to != node && is_alone(resource) => {
+        Verb::Move { to, .. } if serves && to != node && is_unconnected(resource) => {
             let (what, why) = (
                 format!("{name} stays on {node}"),
                 format!("{to} is not connected"),
             );
             Some(
-                ErrorReport::new(ErrorId::NotUpToDate, what, why)
-                    .next(format!("twinadm wait-sync {name}")),
+                ErrorReport::new(ErrorId::NotUpToDate, what, why).next(format!(
+                    "for the cause and its remedy: twinadm status {name}"
+                )),
             )
         }
         Verb::Map { .. } if !serves => {
@@ -118,7 +119,7 @@ fn primary_there(resource: &ResourceStatus) -> Option<&str> {
     Some(&peer.node)
 }
 
-pub(crate) fn is_alone(resource: &ResourceStatus) -> bool {
+pub(crate) fn is_unconnected(resource: &ResourceStatus) -> bool {
     let mut peers = resource.peers.iter();
     peers.all(|peer| peer.connection != ConnectionState::Connected)
 }

@@ -7,7 +7,7 @@ use replicator::types::Role;
 
 use crate::cli::{self, Switch};
 use crate::client;
-use crate::client::foreseen::is_alone;
+use crate::client::foreseen::is_unconnected;
 use crate::client::orders::{after, put_plan, snapshot, with_user_timeout};
 use crate::context::{Context, Failure};
 use twinblk_host::rpc;
@@ -65,7 +65,9 @@ fn drain_plan(status: &Status, restarts: bool) -> Vec<String> {
             let blocks =
                 |it: &&Problem| it.is(Code::MigrationBlocked) && it.resource.as_ref() == Some(name);
             steps.push(match status.cluster.self_check.iter().find(blocks) {
-                _ if is_alone(resource) => format!("{name}: stay, since {peer} is not connected"),
+                _ if is_unconnected(resource) => {
+                    format!("{name}: stay, since {peer} is not connected")
+                }
                 None => format!("{name}: move to {peer}"),
                 Some(Problem { what, .. }) if restarts => {
                     format!("{name}: move to {peer} with a restart, since {what}")
