@@ -19,14 +19,12 @@ use twinblk_control::guests::Fault;
 use twinblk_control::guests::definition::needs::{Footprint, Need, StoreKind};
 use twinblk_control::policy::readiness::guest::{Finding, Guest, Lack, Remedy, Supply, assess};
 use twinblk_control::policy::readiness::migration::{Migration, Route};
-use twinblk_host::libvirt::Xml;
 use twinblk_host::rpc;
 
 pub(crate) fn describe(settings: &Settings, domain: &str) -> Result<GuestDescription, ErrorReport> {
-    let (mut check, mut description) = (HostCheck::new(settings), GuestDescription::default());
+    let (mut check, mut description) = (HostCheck::patient(settings), GuestDescription::default());
     let failed = |fault| libvirt_failed(settings, &fault);
-    let definition = settings.libvirt().domain(domain).xml(Xml::Next);
-    description.definition = definition.map_err(|error| failed(error.into()))?;
+    description.definition = check.definition(domain).map_err(failed)?;
     let mut guest = guest_of(&description).map_err(failed)?;
     guest
         .defined
@@ -62,7 +60,7 @@ pub(crate) fn prepare(
     voice: &mut Voice<'_>,
 ) -> Result<ReadinessReport, ErrorReport> {
     let failed = |fault| libvirt_failed(settings, &fault);
-    let mut check = HostCheck::new(settings);
+    let mut check = HostCheck::patient(settings);
     let (guest, description) = if subject.home == subject.node {
         let guest = check
             .guests(&[subject.domain])

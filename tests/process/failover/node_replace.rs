@@ -5,7 +5,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
+use std::thread;
+use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use test_common::files::{open_for_writing, sparse_file};
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
@@ -238,4 +241,18 @@ fn a_guest_fails_over_to_a_host_that_did_not_know_it() {
         hosts.query(B).is_some_and(|it| it["role"] == "Primary")
     });
     hosts.wait_guest(B, "running");
+}
+
+#[test]
+fn a_replacement_outwaits_a_busy_libvirt() {
+    let Some(hosts) = Setup::default().timing("relaxed").running("") else {
+        return;
+    };
+    hosts.libvirt(A).signal(Signal::SIGSTOP);
+    let mut command = hosts.adm_command(A, &["node", "replace", NAMES[B], "--timeout=90s"]);
+    let replacement = thread::spawn(move || command.output().unwrap());
+    // Longer than a monitor waits for a query.
+    testkit::clock::pause(Duration::from_secs(14));
+    hosts.libvirt(A).signal(Signal::SIGCONT);
+    Ran::of(&replacement.join().unwrap()).ok();
 }

@@ -22,7 +22,7 @@ pub(crate) fn check_guest(settings: &Settings, requirements: Vec<HostRequirement
         return Err(holds_no_data(settings));
     }
     let failed = |fault| libvirt_failed(settings, &fault);
-    let (mut check, mut guest) = (HostCheck::new(settings), Guest::default());
+    let (mut check, mut guest) = (HostCheck::patient(settings), Guest::default());
     guest.defined.needs = requirements.iter().cloned().map(Need::from).collect();
     let host = check
         .survey(settings, core::slice::from_ref(&guest))

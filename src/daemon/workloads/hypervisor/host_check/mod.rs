@@ -23,6 +23,7 @@ use twinblk_control::guests::Fault;
 use twinblk_control::guests::definition::needs::{Footprint, Need};
 use twinblk_control::policy::readiness::guest::{Fact, Guest, Host, Supply};
 use twinblk_host::libvirt::{Libvirt, Xml, qemu_uid_in};
+use twinblk_host::wait::Timeout;
 
 /// Most levels of needs that build on each other, as in a backing chain.
 const DEPTH_MAX: usize = 16;
@@ -49,6 +50,19 @@ impl HostCheck {
             packages: [None; 2],
             qemu_uid: None,
         }
+    }
+
+    /// For a step of a long command, which no later pass repeats. The command's own resync may keep libvirt busy.
+    pub(crate) fn patient(settings: &Settings) -> Self {
+        Self {
+            libvirt: settings.libvirt().with_timeout(Timeout::Change),
+            ..Self::new(settings)
+        }
+    }
+
+    /// The definition with which `domain` starts next.
+    pub(crate) fn definition(&self, domain: &str) -> Result<String, Fault> {
+        Ok(self.libvirt.domain(domain).xml(Xml::Next)?)
     }
 
     /// The guests with these names; `None` for one that is not defined here.
