@@ -24,6 +24,7 @@ use twinblk_control::policy::readiness::migration::Migration;
 use twinblk_host::config::service_of;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::rpc;
+use twinblk_host::wait::SCALE_KEY;
 
 /// Most paths in one request, which has 16 KiB.
 const PATHS_MAX: usize = 16;
@@ -220,7 +221,31 @@ pub(crate) fn assess_now(
 }
 
 pub(crate) fn libvirt_failed(settings: &Settings, fault: &Fault) -> ErrorReport {
-    let what = format!("the libvirt of {} cannot be used", settings.name());
-    ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(fault))
-        .next(format!("install and start libvirt on {}", settings.name()))
+    let node = settings.name();
+    let what = format!("the libvirt of {node} cannot be used");
+    let report = ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(fault));
+    match fault {
+        Fault::TimedOut => report
+            .next(format!("on {node}, check that it answers: virsh list"))
+            .next(format!("on a slow host, raise {SCALE_KEY}")),
+        Fault::NoDomain => report.next(format!("on {node}, see its guests: virsh list --all")),
+        _ => report.next(format!("install and start libvirt on {node}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::tests::pair;
+
+    #[test]
+    fn a_libvirt_that_is_slow_or_lacks_the_guest_needs_no_installation() {
+        let (host, _peer) = pair();
+        let advice = |fault| libvirt_failed(&host.settings(), &fault).next.join("\n");
+        for fault in [Fault::TimedOut, Fault::NoDomain] {
+            let next = advice(fault);
+            assert!(next.contains("virsh list") && !next.contains("install"));
+        }
+        assert!(advice(Fault::Said("no socket".into())).contains("install"));
+    }
 }
