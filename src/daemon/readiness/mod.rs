@@ -226,7 +226,7 @@ pub(crate) fn libvirt_failed(settings: &Settings, fault: &Fault) -> ErrorReport 
     let report = ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(fault));
     match fault {
         Fault::TimedOut => report
-            .next(format!("on {node}, check that it answers: virsh list"))
+            .next(format!("on {node}, start it if this fails: virsh list"))
             .next(format!("on a slow host, raise {SCALE_KEY}")),
         Fault::NoDomain => report.next(format!("on {node}, see its guests: virsh list --all")),
         _ => report.next(format!("install and start libvirt on {node}")),
