@@ -112,7 +112,7 @@ impl Monitor for ReadinessMonitor {
         );
         for (resource, assessment) in all.into_iter().zip(assessments) {
             // A libvirt that does not answer is a problem of its own, and ends none.
-            let Some(Assessment {
+            let Ok(Assessment {
                 mut report, guest, ..
             }) = assessment
             else {

@@ -63,7 +63,7 @@ fn libvirt_guest(resource: &ResourceConfig) -> Option<&GuestConfig> {
     (resource.guest.as_ref()).filter(|it| it.qemu.is_none() && it.service.is_none())
 }
 
-/// Assesses this host for all of `resources` at once. `None` for a guest about which libvirt does not answer.
+/// Assesses this host for all of `resources` at once. A failure of libvirt concerns only its own guests.
 /// With `peers`, this host is also compared with the Primary: in read-only files, clocks, and for a live migration.
 pub(crate) fn assess_all(
     settings: &Settings,
@@ -71,7 +71,7 @@ pub(crate) fn assess_all(
     peers: Option<&PeerClient>,
     check: &mut HostCheck,
     resources: &[&ResourceConfig],
-) -> Vec<Option<Assessment>> {
+) -> Vec<Result<Assessment, Fault>> {
     let home_of = |resource: &ResourceConfig| {
         let primary = board.read(|board| primary_of(board, resource.id()));
         primary.map_or(settings.name(), |(_, node)| settings.node_name(node))
@@ -116,7 +116,7 @@ pub(crate) fn assess_all(
         if let Some(config) = service_of(resource) {
             let report =
                 service::readiness::report(settings.run_dir(), settings.name(), name, config);
-            return Some(Assessment {
+            return Ok(Assessment {
                 report,
                 ..Assessment::default()
             });
@@ -127,10 +127,11 @@ pub(crate) fn assess_all(
             ..
         }) = libvirt_guest(resource)
         else {
-            return Some(Assessment::default());
+            return Ok(Assessment::default());
         };
-        let (host, guests, comparison) = surveyed.as_ref().ok()?;
-        let guest = &guests[domains.iter().position(|it| it == domain)?];
+        let (host, guests, comparison) = surveyed.as_ref().map_err(Fault::clone)?;
+        let index = domains.iter().position(|it| it == domain);
+        let guest = &guests[index.ok_or(Fault::NoDomain)?];
         let home = home_of(resource);
         let subject = Subject {
             domain,
@@ -160,7 +161,7 @@ pub(crate) fn assess_all(
         let missing = transport::missing_socket(board, resource, guest, &subject);
         assessment.report.obstacles.extend(missing);
         assessment.guest = guest.clone();
-        Some(assessment)
+        Ok(assessment)
     };
     resources.iter().map(assess_one).collect()
 }
@@ -209,15 +210,9 @@ pub(crate) fn assess_now(
     board: &Board,
     peers: Option<&PeerClient>,
     resource: &ResourceConfig,
-) -> Option<Assessment> {
-    assess_all(
-        settings,
-        board,
-        peers,
-        &mut HostCheck::new(settings),
-        &[resource],
-    )
-    .pop()?
+) -> Result<Assessment, Fault> {
+    let mut check = HostCheck::new(settings);
+    assess_all(settings, board, peers, &mut check, &[resource]).remove(0)
 }
 
 pub(crate) fn libvirt_failed(settings: &Settings, fault: &Fault) -> ErrorReport {
@@ -237,6 +232,27 @@ pub(crate) fn libvirt_failed(settings: &Settings, fault: &Fault) -> ErrorReport 
 mod tests {
     use super::*;
     use crate::daemon::tests::pair;
+    use twinblk_host::libvirt::Libvirt;
+
+    #[test]
+    fn a_libvirt_that_fails_is_not_called_slow() {
+        let (host, _peer) = pair();
+        let settings = host.settings();
+        let mut resources = settings.config().resources.clone();
+        for guest in resources.iter_mut().flat_map(|it| &mut it.guest) {
+            guest.qemu = None;
+        }
+        let mut check = HostCheck::of(Libvirt::new("test:///nonexistent"));
+        let resources = Vec::from_iter(&resources);
+        let all = assess_all(
+            &settings,
+            &host.for_monitors().board,
+            None,
+            &mut check,
+            &resources,
+        );
+        assert!(matches!(all[..], [Ok(_), Err(Fault::Said(_))]));
+    }
 
     #[test]
     fn a_libvirt_that_is_slow_or_lacks_the_guest_needs_no_installation() {

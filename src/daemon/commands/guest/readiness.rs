@@ -18,7 +18,6 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::guest_disks::halt_of;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::host_check::fingerprint;
-use twinblk_control::guests::Fault;
 use twinblk_control::policy::reception::Reason;
 
 /// Refuses a move that would leave a disk of the guest behind.
@@ -46,16 +45,18 @@ pub(crate) fn check_nothing_stays_behind(
             format!("{name} stays on {here}"),
             &lacks,
         ),
-        Some(own) if own.ties.is_empty() => return Ok(()),
-        Some(own) => {
+        Ok(own) if own.ties.is_empty() => return Ok(()),
+        Ok(own) => {
             let what = format!("{name} stays on {here}: a disk of {domain} would stay behind");
             refusal_for(ErrorId::PeerCannotRunGuest, what, &own.ties)
         }
         // The guest has nothing to lose. libvirt answers nothing while it waits for a process to exit.
-        None if reason == Reason::Evacuation || !shown.runs || !shown.pid.is_some_and(is_alive) => {
+        Err(_)
+            if reason == Reason::Evacuation || !shown.runs || !shown.pid.is_some_and(is_alive) =>
+        {
             return Ok(());
         }
-        None => {
+        Err(_) => {
             let what = format!("{name} stays on {here}: its guest {domain} runs there");
             let why = "its disks were not checked, because libvirt has failed or not answered";
             ErrorReport::new(ErrorId::GuestStays, what, why).next(format!(
@@ -108,7 +109,7 @@ pub(crate) fn answer_readiness(
             let assessment = assess_now(settings, board, Some(peers), &resource);
             Ok(Reply::Readiness(
                 assessment
-                    .ok_or_else(|| libvirt_failed(settings, &Fault::TimedOut))?
+                    .map_err(|fault| libvirt_failed(settings, &fault))?
                     .report,
             ))
         }

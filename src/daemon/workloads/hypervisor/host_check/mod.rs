@@ -44,8 +44,12 @@ pub(crate) struct HostCheck {
 
 impl HostCheck {
     pub(crate) fn new(settings: &Settings) -> Self {
+        Self::of(settings.libvirt())
+    }
+
+    pub(crate) fn of(libvirt: Libvirt) -> Self {
         Self {
-            libvirt: settings.libvirt(),
+            libvirt,
             accepted: Vec::new(),
             packages: [None; 2],
             qemu_uid: None,
@@ -54,10 +58,7 @@ impl HostCheck {
 
     /// For a step of a long command, which no later pass repeats. The command's own resync may keep libvirt busy.
     pub(crate) fn patient(settings: &Settings) -> Self {
-        Self {
-            libvirt: settings.libvirt().with_timeout(Timeout::Change),
-            ..Self::new(settings)
-        }
+        Self::of(settings.libvirt().with_timeout(Timeout::Change))
     }
 
     /// The definition with which `domain` starts next.
