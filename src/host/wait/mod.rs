@@ -36,6 +36,7 @@ pub struct Wait<'a> {
     interval: Duration,
     interval_max: Duration,
     position: Option<u64>,
+    repeats_owed: usize,
     is_cancelled: Option<Box<dyn FnMut() -> bool + 'a>>,
 }
 
@@ -55,6 +56,7 @@ impl<'a> Wait<'a> {
             interval: INTERVAL_MIN,
             interval_max: INTERVAL_MAX,
             position: None,
+            repeats_owed: 0,
             is_cancelled: None,
         }
     }
@@ -68,6 +70,12 @@ impl<'a> Wait<'a> {
     /// Keeps checking at the shortest interval, because a guest is paused meanwhile, or others compete for the result.
     pub fn fast(mut self) -> Self {
         self.interval_max = INTERVAL_MIN;
+        self
+    }
+
+    /// Repeats the first check `count` times even past the limit, because the checks themselves bring the result about.
+    pub fn repeating(mut self, count: usize) -> Self {
+        self.repeats_owed = count;
         self
     }
 
@@ -188,7 +196,9 @@ impl<'a> Wait<'a> {
         }
         let interval = self.interval.min(self.deadline.left());
         self.interval = self.interval_max.min(self.interval.saturating_mul(2));
-        match (interval.is_zero(), self.position) {
+        let is_over = interval.is_zero() && self.repeats_owed == 0;
+        self.repeats_owed = self.repeats_owed.saturating_sub(1);
+        match (is_over, self.position) {
             (false, _) => Ok(interval),
             (true, None) => Err(Unknown::TimedOut(self.limit)),
             (true, Some(_)) => Err(Unknown::Stalled(self.limit)),

@@ -91,14 +91,15 @@ pub(crate) fn refresh_guest(
             place,
             pid,
         });
-        // The old connection may still serve the first try.
-        (nodes.iter()).try_for_each(|node| retry(has_ended, || resize_node(&monitor, node, size)))
+        (nodes.iter()).try_for_each(|node| resize_node(&monitor, node, size, has_ended))
     };
     let shown = show_size();
     // A guest without its connection stays paused, and a monitor takes the debt over.
-    if let Some(debt) = debt
-        .filter(|_| shown.is_ok() || !local.board.read(|board| is_disconnected(board, local.id())))
-    {
+    if let Some(debt) = debt.filter(|_| {
+        shown.is_ok()
+            || has_ended()
+            || !local.board.read(|board| is_disconnected(board, local.id()))
+    }) {
         retry(has_ended, || monitor.command("cont").map(drop)).map_err(|fault| {
             let what = format!("{domain} was paused to see its larger disk, and is not resumed");
             ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&fault))

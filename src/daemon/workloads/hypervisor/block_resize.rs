@@ -6,11 +6,59 @@
 use serde_json::json;
 
 use twinblk_control::guests::Fault;
-use twinblk_host::qemu_disks::{QemuMonitor, read_node};
+use twinblk_host::qemu_disks::{QemuMonitor, READS_TO_CONNECT, read_node};
+use twinblk_host::wait::{Timeout, Wait};
 
-/// Lets the guest see `size` bytes of a node whose connection was closed.
-pub(crate) fn resize_node(monitor: &impl QemuMonitor, node: &str, size: u64) -> Result<(), Fault> {
-    read_node(monitor, node)?;
+/// Lets the guest see `size` bytes of a node whose connection is being closed. Gives up when the guest `has_ended`.
+pub(crate) fn resize_node(
+    monitor: &impl QemuMonitor,
+    node: &str,
+    size: u64,
+    has_ended: impl Fn() -> bool,
+) -> Result<(), Fault> {
     let arguments = json!({ "node-name": node, "size": size });
-    monitor.execute("block_resize", &arguments).map(drop)
+    let attempt = || {
+        read_node(monitor, node)?;
+        monitor.execute("block_resize", &arguments).map(drop)
+    };
+    // The old connection may still serve the first read, and a last one takes the new connection up.
+    let wait = Wait::new(Timeout::Query).repeating(READS_TO_CONNECT + 1);
+    wait.retry(|fault| *fault != Fault::TimedOut && !has_ended(), attempt)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::time::Duration;
+
+    use serde_json::Value;
+    use twinblk_host::wait::{simulated, sleep};
+
+    use super::*;
+
+    /// A QEMU behind a busy libvirt.
+    struct Slow {
+        reads_missing: Cell<u32>,
+    }
+
+    impl QemuMonitor for Slow {
+        fn execute(&self, command: &str, _: &Value) -> Result<Value, Fault> {
+            sleep(Duration::from_secs(3));
+            match (command, self.reads_missing.get()) {
+                (_, 0) => {}
+                ("block_resize", _) => return Err(Fault::Said("Cannot grow NBD nodes".into())),
+                (_, missing) => self.reads_missing.set(missing - 1),
+            }
+            Ok(Value::Null)
+        }
+    }
+
+    #[test]
+    fn a_slow_qemu_gets_all_the_reads_that_a_new_connection_takes() {
+        for (reads, is_resized) in [(1, true), (3, true), (4, true), (100, false)] {
+            let reads_missing = Cell::new(reads);
+            let result = simulated(|| resize_node(&Slow { reads_missing }, "disk", 4096, || false));
+            assert_eq!(result.is_ok(), is_resized, "{reads} reads");
+        }
+    }
 }

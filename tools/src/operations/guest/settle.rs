@@ -13,7 +13,7 @@ use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::{Action, Condition, END_TIMEOUT, Treatment, treatment};
 use twinblk_host::libvirt::{Libvirt, Xml};
 use twinblk_host::qemu_disks::{
-    Export, RECONNECT_TIMEOUT, exports_without_delay, nbd_nodes, read_node,
+    Export, READS_TO_CONNECT, RECONNECT_TIMEOUT, exports_without_delay, nbd_nodes, read_node,
 };
 use twinblk_host::rpc;
 use twinblk_host::wait::{Timeout, Wait, scaled};
@@ -142,7 +142,9 @@ fn reconnect(context: &Context, libvirt: &Libvirt, domain: &str) -> Result<(), E
     };
     let monitor = libvirt.domain(domain);
     let mut exports = exports_without_delay(&monitor.xml(Xml::Live)?);
-    let mut wait = Wait::new(scaled(RECONNECT_TIMEOUT)).slow();
+    let mut wait = Wait::new(scaled(RECONNECT_TIMEOUT))
+        .slow()
+        .repeating(READS_TO_CONNECT);
     while !exports.is_empty() {
         let resources = resources(context);
         exports.retain(|export| is_unconnected(export, &resources));
