@@ -90,7 +90,7 @@ pub(super) const JOBS: &[Job] = &[
     job("meet",                 "soak simulation", "",          10, Main, Command("meet --report {report}")),
     job("zoo",                  "gate simulation", "",          10, Main, Command("zoo --report {report}")),
     job("fuzz",                 "soak simulation", "",          20, Main, Command("fuzz --report {report}")),
-    job("sim",                  "gate simulation", "simulator", 30, Main, Command("sim --seeds 50000 --base {fresh+tree}")),
+    job("sim",                  "gate simulation", "simulator", 21, Main, Command("sim --seeds 1000000 --minutes 20 --base {fresh+tree}")),
     job("verbs",                "soak simulation", "verbs",     80, Main, Command("verbs --rounds 2000 --keep-going --seed {tree}")),
     job("verbs-exclusion",      "soak simulation", "verbs",      3, Main, Command("verbs --plant exclusion --seed {tree}")),
     job("verbs-reconciliation", "soak simulation", "verbs",      3, Main, Command("verbs --plant reconciliation --seed {tree}")),
