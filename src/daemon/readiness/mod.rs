@@ -238,7 +238,8 @@ mod tests {
     fn a_libvirt_that_fails_is_not_called_slow() {
         let (host, _peer) = pair();
         let settings = host.settings();
-        let mut resources = settings.config().resources.clone();
+        let mut resources =
+            Vec::from_iter(settings.resources().all().iter().map(|it| (**it).clone()));
         for guest in resources.iter_mut().flat_map(|it| &mut it.guest) {
             guest.qemu = None;
         }
