@@ -78,7 +78,8 @@ export class Libvirt {
       `<domain type='qemu'><name>${name}</name><memory unit='MiB'>16</memory>
         <os><type machine='pc'>hvm</type></os><features><acpi/></features>
         <devices><controller type='usb' model='none'/>
-          <disk type='file'><source file='${disk}'/><target dev='vda'/></disk>
+          <disk type='file'><driver name='qemu' type='raw' error_policy='stop'/>
+            <source file='${disk}'/><target dev='vda'/></disk>
         </devices></domain>`,
     );
     await this.virsh("define", file);
