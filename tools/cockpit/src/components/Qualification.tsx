@@ -1,12 +1,13 @@
 // The last result of `twinadm qualify`, and the button that starts the next run.
 
 import { useQuery } from "../host/useQuery";
-import { duration } from "../model/format";
+import { count, duration } from "../model/format";
 import {
   type Check,
   findingsOf,
   gapsOf,
   headlineOf,
+  keyFiguresOf,
   type Plot,
   plotsOf,
   type Qualification,
@@ -66,8 +67,20 @@ export function QualificationPage() {
 function Summary({ result }: { result: Qualification }) {
   const { verdict, node, started_unix_millis: started, seconds, suggestions } = result;
   const { skipped, notRun } = gapsOf(result);
+  const figures = keyFiguresOf(result);
   return (
     <>
+      {figures.length > 0 && (
+        <dl class="key-figures">
+          {figures.map(({ title, value, meaning }) => (
+            <div key={title}>
+              <dt>{title}</dt>
+              <dd class="value">{value}</dd>
+              <dd class="subtle">{meaning}</dd>
+            </div>
+          ))}
+        </dl>
+      )}
       <Alert tone={verdict === "skipped" ? "warning" : TONES[verdict]} title={headlineOf(result)}>
         <p>
           <time>{dateTime(started)}</time> on {node}, in {duration(seconds)}.
@@ -94,6 +107,7 @@ function Summary({ result }: { result: Qualification }) {
 
 function StageCard({ stage }: { stage: Stage }) {
   const plots = plotsOf(stage);
+  const passed = stage.checks.filter((check) => check.verdict === "passed");
   const took = <span class="subtle">{duration(stage.seconds)}</span>;
   return (
     <Card title={capitalised(stage.name)} actions={took}>
@@ -104,7 +118,13 @@ function StageCard({ stage }: { stage: Stage }) {
           ))}
         </div>
       )}
-      <Checks checks={stage.checks} />
+      <Checks checks={stage.checks.filter((check) => check.verdict !== "passed")} />
+      {passed.length > 0 && (
+        <details>
+          <summary>{count(passed.length, "check")} passed</summary>
+          <Checks checks={passed} />
+        </details>
+      )}
     </Card>
   );
 }

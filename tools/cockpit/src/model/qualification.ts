@@ -50,6 +50,12 @@ export interface Plot {
   }[];
 }
 
+export interface KeyFigure {
+  title: string;
+  value: string;
+  meaning: string;
+}
+
 const STAGES = ["readiness", "speed", "guest", "failures", "power-cut"];
 
 /** The units that can be compared. */
@@ -58,6 +64,43 @@ const PLOTTED: Record<string, (value: number) => string> = {
   "bytes-per-second": rate,
   "per-second": (value) => `${Math.round(value)}/s`,
 };
+
+/** The same as in twinadm's report, each with the id of its check and the name of its figure. */
+const KEY_FIGURES = [
+  {
+    title: "Failover",
+    id: "failover",
+    name: "time until the guest writes again",
+    meaning: "until the test guest writes again; a real one must also boot",
+  },
+  {
+    title: "Migration pause",
+    id: "live-migration",
+    name: "pause",
+    meaning: "longest time without a write of the test guest",
+  },
+  {
+    title: "Commit latency",
+    id: "volume",
+    name: "commit latency",
+    meaning: "median of a 4 KiB write and a flush, on both hosts",
+  },
+  { title: "Throughput", id: "volume", name: "throughput", meaning: "large writes, on both hosts" },
+];
+
+/** Those that the run has measured. A time in one direction must not hide a failure in the other. */
+export function keyFiguresOf({ stages }: Qualification): KeyFigure[] {
+  return KEY_FIGURES.flatMap(({ title, id, name, meaning }) => {
+    const all = stages.flatMap((stage) => stage.checks).filter((check) => check.id === id);
+    // The second check of the volume is made without the peer.
+    const checks = id === "volume" ? all.slice(0, 1) : all;
+    const figures = checks.flatMap((check) => check.figures).filter((it) => it.name === name);
+    const [largest] = figures.sort((a, b) => b.value - a.value);
+    const hasFailed = checks.some((check) => check.verdict === "failed");
+    const value = hasFailed ? "failed" : largest && PLOTTED[largest.unit]?.(largest.value);
+    return value ? { title, value, meaning } : [];
+  });
+}
 
 export function headlineOf({ verdict, stages }: Qualification): string {
   const all = stages.flatMap((it) => it.checks);

@@ -169,6 +169,8 @@ step("a qualification of either host appears", async () => {
     ui.region("Last run"),
     /on kvm-b, in \d+ s\. Not run: speed, guest, failures, power-cut/,
   );
+  await shows(ui.region("Readiness"), /\d+ checks passed$/);
+  await ui.region("Readiness").getByText("checks passed").click();
   await shows(ui.region("Readiness"), /Passed doctor-nodes/);
 
   const sample = readFileSync("test/unit/qualification.json", "utf8")
@@ -176,6 +178,7 @@ step("a qualification of either host appears", async () => {
     .replace("no time was left", MARKUP);
   write(join(DIR, "kvm-a/state/qualify/last.json"), sample);
   await ui.follow("Overview", "Qualification");
+  await shows(ui.region("Last run"), /Migration pause 62 ms .* 1 check failed/);
   await shows(ui.region("Last run"), /1 check failed .* Failed link .* Suggested: twinadm set net/);
   await shows(ui.region("Speed"), /Throughput .* 480 MiB\/s .* Next step: set the same MTU/);
   await shows(ui.region("Guest"), HAS_MARKUP);

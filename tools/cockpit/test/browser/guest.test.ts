@@ -190,9 +190,12 @@ step("the cluster is qualified beside the guest", async () => {
   await ui.confirmation.click();
   await ui.button("Dismiss").waitFor({ timeout: QUALIFY_MS });
   await ui.button("Dismiss").click();
+  const figures = /Failover \d.* Migration pause \d.* Commit latency \d.* Throughput \d/;
+  await shows(ui.region("Last run"), figures);
+  await screenshot(ui.page, "qualified");
+  for (const stage of ["Guest", "Cleanup"]) await ui.region(stage).locator("summary").click();
   await shows(ui.region("Guest"), /Passed live-migration kvm-b to kvm-a/);
   await shows(ui.region("Cleanup"), /Passed cleanup/);
-  await screenshot(ui.page, "qualified");
   assert.equal(await there.virsh("domid", "web"), id);
   await ui.follow("Overview", "vm-web");
 });

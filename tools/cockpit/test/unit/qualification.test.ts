@@ -4,9 +4,11 @@ import { test } from "node:test";
 
 import { argumentsOf, needsHost, planOf } from "../../src/model/commands";
 import {
+  type Check,
   findingsOf,
   gapsOf,
   headlineOf,
+  keyFiguresOf,
   plotsOf,
   type Qualification,
 } from "../../src/model/qualification";
@@ -42,6 +44,30 @@ test("the verdict comes with its findings, and with what was skipped or not run"
     skipped: ["part of guest", "failures"],
     notRun: ["power-cut"],
   });
+});
+
+test("a key figure is of the worse direction, and of the volume only with its peer", () => {
+  const passed = (id: string, name: string, value: number, unit = "seconds"): Check => ({
+    id,
+    subject: null,
+    verdict: "passed",
+    message: "",
+    next: null,
+    figures: [{ name, value, unit, limit: null }],
+  });
+  const checks: Check[] = [
+    passed("failover", "time until the guest writes again", 5),
+    passed("failover", "time until the guest writes again", 6),
+    passed("live-migration", "pause", 0.1),
+    { ...passed("live-migration", "pause", 0), verdict: "failed", figures: [] },
+    passed("volume", "commit latency", 0.002),
+    passed("volume", "throughput", 1e9, "bytes-per-second"),
+  ];
+  const stages = [{ name: "guest", verdict: "failed" as const, seconds: 1, checks }];
+  assert.deepEqual(
+    keyFiguresOf({ ...SAMPLE, stages }).map(({ title, value }) => `${title}: ${value}`),
+    ["Failover: 6 s", "Migration pause: failed", "Commit latency: 2 ms"],
+  );
 });
 
 test("figures of one name share a scale that includes their limit", () => {
