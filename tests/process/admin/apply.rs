@@ -507,7 +507,9 @@ fn init_and_join_need_no_editor() {
     cluster.adm(A, &["status"]);
 
     let refused = cluster.with_state(B, &["join", tokens[1]]);
-    assert_contains!(refused.stderr, "for another node");
+    assert_contains!(refused.stderr, "for another node", "printed for kvm-b");
+    // The issuer answers a host whose name has a domain in the same way.
+    assert_contains!(refused.stderr, "hostnamectl set-hostname");
     assert_eq!(text(&cluster, B, CLUSTER), None);
     for (node, token) in [B, ARBITRATOR].into_iter().zip(tokens) {
         cluster.with_state(node, &["join", token]).ok();

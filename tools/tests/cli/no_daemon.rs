@@ -15,6 +15,37 @@ use replicator::types::{NodeId, ResourceId};
 
 const MIB: u64 = 1 << 20;
 
+#[test]
+fn init_advises_the_name_under_which_the_daemon_will_start() {
+    let scratch = Scratch::new();
+    let host = nix::unistd::gethostname().unwrap().into_string().unwrap();
+    let like = match host.split_once('.') {
+        Some((short, _)) => short.to_owned(),
+        None => format!("{host}.example"),
+    };
+    let init = |name: &str| {
+        let (own, state) = (format!("{name}=127.0.0.1:7790"), scratch.path("state"));
+        let line = [
+            "-n",
+            "init",
+            "lab",
+            "--node",
+            &own,
+            "--node",
+            "peer=127.0.0.1:7791",
+        ];
+        scratch.twinadm(&[&line[..], &["--state-dir", state.to_str().unwrap()]].concat())
+    };
+    let refused = init(&like);
+    let advice = format!("write {host}= in place of {like}=");
+    assert!(
+        refused.code == 7 && refused.err.contains(&advice),
+        "{refused:?}"
+    );
+    let followed = init(&host);
+    assert_eq!(followed.code, 14, "{followed:?}");
+}
+
 /// What is not built is unknown, not half there.
 #[test]
 fn unknown_verbs_and_flags_are_usage_errors() {

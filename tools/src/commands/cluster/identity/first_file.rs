@@ -9,6 +9,7 @@ use twinblk_host::config::canonical::{Value, key_text, toml_text};
 use twinblk_host::config::{Config, FileKind, SourceFile, parse};
 use twinblk_host::config_editor::ConfigEditor;
 
+use crate::client::local::no_such_node;
 use crate::context::{Context, Failure};
 
 /// The port of an address that names none.
@@ -77,6 +78,23 @@ pub(super) fn check(context: &Context, text: &str) -> Result<Config, Failure> {
     let checked = parse(&[source]).map_err(|found| context.refuse(&found))?;
     context.tell_diagnostics(&checked.warnings);
     Ok(checked.config)
+}
+
+/// Refuses nodes of which none is named like this `host`. `--node NAME` would get past this check, but the daemon's unit
+/// would then not start.
+pub(super) fn check_host_name(config: &Config, host: &str) -> Result<(), ErrorReport> {
+    if config.node_id(host).is_some() {
+        return Ok(());
+    }
+    let own = match config.node_like(host) {
+        Some(like) => format!("in this command, write {host}= in place of {like}="),
+        None => format!("run this command on one of the hosts, or name this one {host} in it"),
+    };
+    let others = "name the other machines as `uname -n` prints it there, too".to_owned();
+    Err(ErrorReport {
+        next: vec![own, others],
+        ..no_such_node(config, host)
+    })
 }
 
 pub(super) fn write(context: &Context, text: &str) -> Result<(), ErrorReport> {

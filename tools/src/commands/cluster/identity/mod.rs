@@ -17,6 +17,7 @@ use twinblk_host::identity::files::{self, KEYS_DIR, KeysError, NodeKeys};
 use twinblk_host::identity::joining::{
     JoinError, Joiner, fetch_configuration, join as join_cluster,
 };
+use twinblk_host::identity::message::JoinRefusal;
 use twinblk_host::identity::token::{NAME_LEN_MAX, TOKEN_LEN_MAX, Token};
 use twinblk_host::identity::tokens::{self, TOKEN_LIFE};
 use twinblk_host::wait::{Timeout, Wait};
@@ -175,7 +176,11 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
 
 /// This node in the cluster that `text` describes, and that text unless `twinblk.toml` has the same nodes already.
 fn described(context: &Context, text: String) -> Result<(Place, Option<String>), Failure> {
-    let place = Place::within(first_file::check(context, &text)?, context, "init")?;
+    let config = first_file::check(context, &text)?;
+    if context.node.is_none() {
+        first_file::check_host_name(&config, &local::node_name(context, "init")?)?;
+    }
+    let place = Place::within(config, context, "init")?;
     if first_file::is_missing(context) {
         return Ok((place, Some(text)));
     }
@@ -553,7 +558,17 @@ fn join_report(name: &str, token: &Token, error: &JoinError) -> ErrorReport {
         JoinError::Key(_) => no_randomness(&why),
         _ => {
             let what = format!("{issuer} does not let {name} join");
-            ErrorReport::new(ErrorId::JoinRefused, what, why)
+            let report = ErrorReport::new(ErrorId::JoinRefused, what, why);
+            match error {
+                // Another token would be refused as well.
+                JoinError::Refused(JoinRefusal::Node) => report.steps([
+                    format!("use the token that `twinadm init` has printed for {name}"),
+                    "if it has another name for this machine, even by capitals or a domain: hostnamectl \
+                     set-hostname NAME, then repeat this command"
+                        .to_owned(),
+                ]),
+                _ => report,
+            }
         }
     }
 }
