@@ -512,7 +512,8 @@ fn init_and_join_need_no_editor() {
     assert_contains!(refused.stderr, "hostnamectl set-hostname");
     assert_eq!(text(&cluster, B, CLUSTER), None);
     for (node, token) in [B, ARBITRATOR].into_iter().zip(tokens) {
-        cluster.with_state(node, &["join", token]).ok();
+        let wrapped = format!("{}\r\n  {}", &token[..72], &token[72..]);
+        cluster.with_state(node, &["join", &wrapped]).ok();
         assert_eq!(text(&cluster, node, CLUSTER), text(&cluster, A, CLUSTER));
         cluster.start(node).unwrap();
     }

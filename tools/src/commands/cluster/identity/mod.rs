@@ -483,6 +483,8 @@ fn read_token(argument: &str) -> Result<Token, ErrorReport> {
         }
         token => token.to_owned(),
     };
+    // Mail programs and serial consoles break its long line.
+    let text = String::from_iter(text.split_whitespace());
     Token::parse(&text).map_err(|error| unreadable(error.to_string()))
 }
 
