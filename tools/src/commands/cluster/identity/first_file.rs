@@ -88,7 +88,9 @@ pub(super) fn check_host_name(config: &Config, host: &str) -> Result<(), ErrorRe
     }
     let own = match config.node_like(host) {
         Some(like) => format!("in this command, write {host}= in place of {like}="),
-        None => format!("run this command on one of the hosts, or name this one {host} in it"),
+        None => {
+            format!("run it on one of the two hosts; if this is one, write {host}= as its name")
+        }
     };
     let others = "name the other machines as `uname -n` prints it there, too".to_owned();
     Err(ErrorReport {

@@ -565,7 +565,7 @@ fn join_report(name: &str, token: &Token, error: &JoinError) -> ErrorReport {
                 // Another token would be refused as well.
                 JoinError::Refused(JoinRefusal::Node) => report.steps([
                     format!("use the token that `twinadm init` has printed for {name}"),
-                    "if it has another name for this machine, even by capitals or a domain: hostnamectl \
+                    "if `init` has named this machine differently, even only in capitals or domain: hostnamectl \
                      set-hostname NAME, then repeat this command"
                         .to_owned(),
                 ]),
