@@ -1,14 +1,17 @@
 //! Compares this host with the one that has the guests: could they migrate here, and would their clocks be right?
 
-use replicator::admin::{HostProfile, MigrationSource};
+use std::time::Duration;
 
-use super::HostCheck;
+use replicator::admin::{ErrorReport, HostProfile, MigrationSource};
+
+use super::{HostCheck, libvirt_failed};
 use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::definition::needs::Footprint;
 use twinblk_control::policy::readiness::guest::{Finding, assess_clock};
 use twinblk_control::policy::readiness::migration::{Migration, Route};
 use twinblk_host::config::MigrationConfig;
-use twinblk_host::rpc;
+use twinblk_host::rpc::{self, RpcError};
 
 /// Most domains in one request, which has 16 KiB.
 const DOMAINS_MAX: usize = 32;
@@ -20,18 +23,29 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    /// `None` without `domains`, or if a libvirt or the peer does not answer. Version 0.3.0 does not.
-    pub(super) fn fetch(peers: &PeerClient, check: &HostCheck, domains: &[&str]) -> Option<Self> {
-        let mut parts = domains.chunks(DOMAINS_MAX).map(|chunk| {
+    /// `None` without `domains`, or if the peer is too old to answer. `time` replaces the timeout that suits a monitor.
+    pub(super) fn fetch(
+        settings: &Settings,
+        peers: &PeerClient,
+        check: &HostCheck,
+        domains: &[&str],
+        time: Option<Duration>,
+    ) -> Result<Option<Self>, ErrorReport> {
+        let parts = domains.chunks(DOMAINS_MAX).map(|chunk| {
             let domains = chunk.iter().map(|&it| it.to_owned()).collect();
-            peers.ask(rpc::migration_source(domains)).ok()
+            peers.ask(rpc::migration_source(domains).with_time(time))
         });
-        let mut peer = parts.next()??;
-        for part in parts {
-            peer.guests.extend(part?.guests);
-        }
-        let own = check.describe(&[]).ok()?.host;
-        Some(Self { own, peer })
+        let mut parts = match Result::<Vec<_>, _>::from_iter(parts) {
+            Err(RpcError::Older(_)) => return Ok(None),
+            parts => parts?.into_iter(),
+        };
+        let Some(mut peer) = parts.next() else {
+            return Ok(None);
+        };
+        peer.guests.extend(parts.flat_map(|part| part.guests));
+        let own = check.describe(&[]);
+        let own = own.map_err(|fault| libvirt_failed(settings, &fault))?.host;
+        Ok(Some(Self { own, peer }))
     }
 
     /// The migration of the peer's guest `domain` to this host.
@@ -60,5 +74,23 @@ pub(super) fn route(how: &MigrationConfig) -> Route {
                 .iter()
                 .any(|it| it.contains("://") || it.contains("unix:")),
         replaces_definition: has("--xml"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::tests::{Peer, pair};
+
+    #[test]
+    fn a_silent_peer_is_not_taken_for_an_old_one() {
+        let (host, peer) = pair();
+        let (settings, peers) = (host.settings(), host.peers());
+        let check = HostCheck::new(&settings);
+        let fetch = || Comparison::fetch(&settings, &peers, &check, &["web"], None);
+        peer.set(Peer::Older);
+        assert!(matches!(fetch(), Ok(None)));
+        peer.set(Peer::Silent);
+        assert!(fetch().is_err());
     }
 }

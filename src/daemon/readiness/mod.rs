@@ -99,7 +99,9 @@ pub(crate) fn assess_all(
             (is_wanted && !arrives).then_some(config.domain.as_str())
         });
         let compared: Vec<_> = compared.collect();
-        let comparison = peers.and_then(|peers| Comparison::fetch(peers, check, &compared));
+        // Without it, the report says that the blockers of a migration are unknown.
+        let comparison = peers
+            .and_then(|peers| Comparison::fetch(settings, peers, check, &compared, None).ok()?);
         let further = theirs().filter_map(|(guest, owner)| {
             Some(migration_of(comparison.as_ref()?, owner)?.further_needs(&guest.defined))
         });

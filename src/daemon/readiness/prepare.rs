@@ -20,6 +20,7 @@ use twinblk_control::guests::definition::needs::{Footprint, Need, StoreKind};
 use twinblk_control::policy::readiness::guest::{Finding, Guest, Lack, Remedy, Supply, assess};
 use twinblk_control::policy::readiness::migration::{Migration, Route};
 use twinblk_host::rpc;
+use twinblk_host::wait::Timeout;
 
 pub(crate) fn describe(settings: &Settings, domain: &str) -> Result<GuestDescription, ErrorReport> {
     let (mut check, mut description) = (HostCheck::patient(settings), GuestDescription::default());
@@ -120,9 +121,9 @@ pub(crate) fn prepare(
     }
     let (mut findings, remedies) = survey(&mut check)?;
     let is_peers = subject.home != subject.node;
-    let comparison = is_peers
-        .then(|| Comparison::fetch(peers, &check, &[subject.domain]))
-        .flatten();
+    let compared = is_peers.then_some(subject.domain);
+    let time = Some(Timeout::Change + Timeout::Change);
+    let comparison = Comparison::fetch(settings, peers, &check, compared.as_slice(), time)?;
     findings.extend(comparison.as_ref().and_then(|it| it.clock(&guest.defined)));
     let mut report = Assessment::of(&findings, subject, None).report;
     if is_peers {

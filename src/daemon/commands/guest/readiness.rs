@@ -145,7 +145,8 @@ pub(crate) fn answer_readiness(
                     domains.retain(|domain| Some(*domain) != libvirt_domain(&resource));
                 }
             }
-            let source = HostCheck::new(settings).describe(&domains);
+            // The caller's deadline limits the wait.
+            let source = HostCheck::patient(settings).describe(&domains);
             let source = source.map_err(|fault| libvirt_failed(settings, &fault))?;
             Ok(Reply::MigrationSource(Box::new(source)))
         }
