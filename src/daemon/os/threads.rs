@@ -1,7 +1,8 @@
 //! Starts the daemon's threads.
 
 use std::io;
-use std::sync::mpsc::channel;
+use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -26,6 +27,32 @@ pub(crate) fn spawn_named<T: Send + 'static>(
         .name(name.to_owned())
         .stack_size(stack_len)
         .spawn(run)
+}
+
+/// Runs the `jobs` in their order, at most `count` at a time. Nobody joins the threads, so a job may hang. The channel of
+/// a job closes without a result if no thread is left to run it.
+pub(crate) fn in_pool<R: Send + 'static>(
+    name: &str,
+    count: usize,
+    jobs: impl IntoIterator<Item = impl FnOnce() -> R + Send + 'static>,
+) -> Vec<Receiver<R>> {
+    let with_channel = |job| {
+        let (sender, result) = channel();
+        ((job, sender), result)
+    };
+    let (queue, results): (Vec<_>, Vec<_>) = jobs.into_iter().map(with_channel).unzip();
+    let queue = Arc::new(Mutex::new(queue.into_iter()));
+    for _ in 0..count.min(results.len()) {
+        let queue = Arc::clone(&queue);
+        let next = move || queue.lock().ok()?.next();
+        let work = move || {
+            while let Some((job, sender)) = next() {
+                sender.send(job()).ok();
+            }
+        };
+        spawn_named(name, STACK_LEN, work).ok();
+    }
+    results
 }
 
 /// Runs `work` for all `items` at once, each on a thread of its own. An error is that of the thread.
@@ -68,6 +95,19 @@ mod tests {
     use std::sync::mpsc::sync_channel;
 
     const LONG: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn a_job_that_hangs_holds_up_no_other_in_its_pool() {
+        let (release, released) = sync_channel::<()>(0);
+        let jobs =
+            [Some(released), None, None, None].map(|gate| move || gate.map(|gate| gate.recv()));
+        let results = in_pool("test", 2, jobs);
+        for result in &results[1..] {
+            assert_eq!(result.recv_timeout(LONG), Ok(None));
+        }
+        release.send(()).unwrap();
+        assert_eq!(results[0].recv_timeout(LONG), Ok(Some(Ok(()))));
+    }
 
     #[test]
     fn one_thread_that_hangs_is_not_waited_for_beyond_the_patience_for_all() {

@@ -8,15 +8,15 @@ pub(crate) mod record;
 pub(crate) mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
 use replicator::admin::{Code, ErrorReport};
 
 use self::record::{Pause, Pauses};
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::os::threads::in_pool;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::shard;
 use crate::daemon::state::board::Board;
@@ -174,40 +174,25 @@ fn pause_all(
         .map_err(|error| failed(&uses, Cause::System(error)))?;
     uses.sort_by_key(|used| used.pid);
     let guests = Vec::from_iter(uses.chunk_by(|one, next| one.pid == next.pid));
+    let jobs = guests.iter().map(|uses| {
+        let (run_dir, libvirt, uses) = (run_dir.to_owned(), libvirt.clone(), uses.to_vec());
+        move || match deadline.left().is_zero() {
+            true => Err(Cause::TimedOut),
+            false => pause(&Pauses::of(&run_dir), &libvirt, &uses, scope),
+        }
+    });
+    let results = in_pool("guest-pause", PARALLEL_MAX, jobs);
     let mut failure = None;
     // A failure ends nothing: a daemon that has got SIGTERM stops anyway, and the other guests need their pause.
-    for batch in guests.chunks(PARALLEL_MAX) {
-        let results =
-            Vec::from_iter(batch.iter().map(|uses| {
-                begin_pause(run_dir.to_owned(), libvirt.clone(), uses.to_vec(), scope)
-            }));
-        for (uses, result) in batch.iter().zip(results) {
-            on_wait();
-            let answer = Wait::new(deadline).reporting(&mut *on_wait).recv(&result);
-            let result = answer.known().unwrap_or(Err(Cause::TimedOut));
-            // A guest that has ended meanwhile needs nothing.
-            let cause = result.err().filter(|_| shard::is_guest(uses[0].pid));
-            failure = failure.or(cause.map(|cause| failed(uses, cause)));
-        }
+    for (uses, result) in guests.iter().zip(results) {
+        on_wait();
+        let answer = Wait::new(deadline).reporting(&mut *on_wait).recv(&result);
+        let result = answer.known().unwrap_or(Err(Cause::TimedOut));
+        // A guest that has ended meanwhile needs nothing.
+        let cause = result.err().filter(|_| shard::is_guest(uses[0].pid));
+        failure = failure.or(cause.map(|cause| failed(uses, cause)));
     }
     failure.map_or(Ok(Some(lock)), Err)
-}
-
-/// Uses a thread, which may hang with the guest. Without one, the channel closes.
-fn begin_pause(
-    run_dir: PathBuf,
-    libvirt: Libvirt,
-    uses: Vec<VolumeUse>,
-    scope: Scope,
-) -> mpsc::Receiver<Result<(), Cause>> {
-    let (sender, result) = mpsc::sync_channel(1);
-    let run = move || {
-        sender
-            .send(pause(&Pauses::of(&run_dir), &libvirt, &uses, scope))
-            .ok()
-    };
-    spawn_named("guest-pause", STACK_LEN, run).ok();
-    result
 }
 
 /// Pauses the one guest of `uses` if it needs that.
