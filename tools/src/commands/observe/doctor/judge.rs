@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use replicator::admin::{ErrorId, ErrorReport, HostReport, Problem, Status, exit};
+use replicator::admin::{Code, ErrorId, ErrorReport, HostReport, Problem, Status, exit};
 
 use super::capacity::{builds, memory, pools};
 use super::cluster::{cluster, findings, resources};
@@ -11,6 +11,7 @@ use super::on_time::{arbitrator, leases, on_time, pauses, shared_paths, votes};
 use super::syncs::syncs;
 use crate::render::health::{Health, health};
 use replicator::admin::text::{quoted, size};
+use twinblk_host::wait::SCALE_KEY;
 
 /// Clocks that differ by less than this count as equal: people compare seconds.
 const CLOCK_SLACK_MILLIS: u64 = 2_000;
@@ -35,6 +36,14 @@ pub(super) struct Answer {
     pub(super) host: HostReport,
     pub(super) asked_unix_millis: u64,
     pub(super) answered_unix_millis: u64,
+}
+
+/// The guests of this host.
+#[derive(Debug, Default)]
+pub(super) struct Guests {
+    pub(super) checked: Vec<Guest>,
+    /// libvirt has stopped answering, so there may be more.
+    pub(super) is_incomplete: bool,
 }
 
 /// A guest of this host and its disk.
@@ -69,7 +78,7 @@ pub(super) struct Facts {
     pub(super) others: Vec<Status>,
     /// All nodes, first the one whose daemon answered.
     pub(super) nodes: Vec<Node>,
-    pub(super) guests: Option<Vec<Guest>>,
+    pub(super) guests: Option<Guests>,
     pub(super) barred: Option<Vec<Barred>>,
 }
 
@@ -153,7 +162,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Check> {
     checks.extend(memory(&hosts));
     checks.extend(builds(&hosts));
     checks.extend(facts.barred.as_deref().map(sockets));
-    checks.extend(facts.guests.as_deref().map(guests));
+    checks.extend(facts.guests.as_ref().map(guests));
     checks
 }
 
@@ -380,7 +389,8 @@ fn sockets(barred: &[Barred]) -> Check {
     Check::new("sockets", "open to QEMU", findings)
 }
 
-fn guests(guests: &[Guest]) -> Check {
+fn guests(all: &Guests) -> Check {
+    let guests = &all.checked;
     let hasty = guests.iter().filter_map(does_not_wait);
     let started = guests.iter().filter(|it| it.autostart).map(|guest| {
         let domain = &guest.domain;
@@ -391,10 +401,17 @@ fn guests(guests: &[Guest]) -> Check {
             quoted(domain)
         ))
     });
+    let unchecked = all.is_incomplete.then(|| {
+        let what = "not all guests of this host were checked";
+        let report = ErrorReport::new(Code::LibvirtSilent, what, "libvirt has not answered");
+        note(report.next(format!(
+            "run this command again; on a slow host, raise {SCALE_KEY}"
+        )))
+    });
     Check::new(
         "guests",
         format!("{} wait for their disks, and for twinblk", guests.len()),
-        hasty.chain(started),
+        hasty.chain(started).chain(unchecked),
     )
 }
 

@@ -9,15 +9,15 @@ use replicator::admin::Status;
 use twinblk_control::guests::definition::{ConnectionKind, connections};
 use twinblk_host::libvirt::{Libvirt, LibvirtError, Xml};
 
-use super::judge::{Barred, Guest};
+use super::judge::{Barred, Guest, Guests};
 use crate::client::local::node_name;
 use crate::context::Context;
 
 /// Users as which libvirt runs QEMU: on Debian, and on other distributions.
 const QEMU_USERS: [&str; 2] = ["libvirt-qemu", "qemu"];
 
-/// Guests of this host that use a resource; `None` if libvirt does not answer, or there are none.
-pub(super) fn guests(context: &Context, status: &Status) -> Option<Vec<Guest>> {
+/// Guests of this host that use a resource; `None` if there are none, or this host has no libvirt.
+pub(super) fn guests(context: &Context, status: &Status) -> Option<Guests> {
     // If `--node` names another node, its guests are not on this host.
     if node_name(context, "doctor").is_err() {
         return None;
@@ -28,33 +28,39 @@ pub(super) fn guests(context: &Context, status: &Status) -> Option<Vec<Guest>> {
         .and_then(|it| config.node(it))?;
     let libvirt = Libvirt::for_checks(own);
     let mut can_reconnect = None;
-    let mut guests = Vec::new();
-    for resource in &status.resources {
-        let Some(guest) = resource.guest.as_ref().filter(|it| !it.service) else {
-            continue;
+    let mut look = |name: &str, resource: &str| {
+        let domain = libvirt.domain(name);
+        let Some(disks) = disk_settings(&domain.xml(Xml::Live)?, resource) else {
+            return Ok(None);
         };
-        let domain = libvirt.domain(&guest.domain);
-        let xml = match domain.xml(Xml::Live) {
-            Ok(xml) => xml,
-            Err(LibvirtError::NoDomain { .. } | LibvirtError::Failed { .. }) => continue,
-            // Each further guest could take as long.
-            Err(_) => break,
-        };
-        let Some(disks) = disk_settings(&xml, &resource.name) else {
-            continue;
-        };
-        guests.push(Guest {
-            domain: guest.domain.clone(),
-            resource: resource.name.clone(),
+        Ok(Some(Guest {
+            domain: name.to_owned(),
+            resource: resource.to_owned(),
             reconnect_delay: disks.reconnect_delay,
             can_reconnect: *can_reconnect
                 .get_or_insert_with(|| libvirt.supports_reconnect() != Some(false)),
             pauses: disks.pauses,
             loses_vhost_user: disks.loses_vhost_user,
-            autostart: matches!(domain.autostarts(), Ok(true)),
-        });
+            autostart: domain.autostarts()?,
+        }))
+    };
+    let mut guests = Guests::default();
+    for resource in &status.resources {
+        let Some(guest) = resource.guest.as_ref().filter(|it| !it.service) else {
+            continue;
+        };
+        match look(&guest.domain, &resource.name) {
+            Ok(found) => guests.checked.extend(found),
+            Err(LibvirtError::NoDomain { .. } | LibvirtError::Failed { .. }) => {}
+            Err(error) => {
+                let is_slow = matches!(error, LibvirtError::TimedOut { .. });
+                guests.is_incomplete = is_slow || !guests.checked.is_empty();
+                // Each further guest could take as long.
+                break;
+            }
+        }
     }
-    (!guests.is_empty()).then_some(guests)
+    (guests.is_incomplete || !guests.checked.is_empty()).then_some(guests)
 }
 
 /// How a guest's disks behave when their connection ends.

@@ -364,11 +364,14 @@ fn guests_that_do_not_wait_and_sockets_they_may_not_open_are_named() {
         autostart: domain == "x",
     };
     let mut facts = facts(|_| {});
-    facts.guests = Some(vec![
-        guest("web", Some(30)),
-        guest("db", None),
-        guest("x", Some(0)),
-    ]);
+    facts.guests = Some(Guests {
+        checked: vec![
+            guest("web", Some(30)),
+            guest("db", None),
+            guest("x", Some(0)),
+        ],
+        is_incomplete: false,
+    });
     facts.barred = Some(vec![Barred {
         path: "/run/twinblk/nbd/vm-web.sock".to_owned(),
         user: "libvirt-qemu".to_owned(),
@@ -378,6 +381,16 @@ fn guests_that_do_not_wait_and_sockets_they_may_not_open_are_named() {
         (ids.join(" "), exit),
         ("W0223 W0222 W0222 W0224".to_owned(), 12)
     );
+}
+
+#[test]
+fn guests_about_which_libvirt_is_silent_do_not_pass() {
+    let mut facts = facts(|_| {});
+    facts.guests = Some(Guests {
+        checked: Vec::new(),
+        is_incomplete: true,
+    });
+    assert_eq!(found(&facts), (vec!["W0345".to_owned()], 0));
 }
 
 /// libvirt 9.0, as in Debian 12, drops the reconnect delay from a definition.
