@@ -226,7 +226,9 @@ pub(crate) fn libvirt_failed(settings: &Settings, fault: &Fault) -> ErrorReport 
             .next(format!("on {node}, start it if this fails: virsh list"))
             .next(format!("on a slow host, raise {SCALE_KEY}")),
         Fault::NoDomain => report.next(format!("on {node}, see its guests: virsh list --all")),
-        _ => report.next(format!("install and start libvirt on {node}")),
+        _ => report.next(format!(
+            "on {node}, install or start it if this fails: virsh list"
+        )),
     }
 }
 
