@@ -508,8 +508,8 @@ fn init_and_join_need_no_editor() {
 
     let refused = cluster.with_state(B, &["join", tokens[1]]);
     assert_contains!(refused.stderr, "for another node", "printed for kvm-b");
-    // The issuer answers a host whose name has a domain in the same way.
-    assert_contains!(refused.stderr, "hostnamectl set-hostname");
+    // The issuer answers a misnamed host in the same way.
+    assert_contains!(refused.stderr, "repeat this command with that name");
     assert_eq!(text(&cluster, B, CLUSTER), None);
     for (node, token) in [B, ARBITRATOR].into_iter().zip(tokens) {
         let wrapped = format!("{}\r\n  {}", &token[..72], &token[72..]);

@@ -306,7 +306,7 @@ pub(crate) fn join(context: &Context, arguments: &cli::Join) -> Result<u8, Failu
 fn fetch_first_file(context: &Context, token: &Token) -> Result<Place, Failure> {
     let name = context.local_node();
     let fetched = until_reachable(context, || fetch_configuration(token, &name));
-    let text = fetched.map_err(|error| join_report(&name, token, &error))?;
+    let text = fetched.map_err(|error| join_report(context, &name, token, &error))?;
     let place = Place::within(first_file::check(context, &text)?, context, "join")?;
     let correction = format!(
         "correct it in twinblk.toml on {}, and run there: twinadm apply && twinadm reexec; then repeat this command, \
@@ -362,7 +362,7 @@ fn get_keys(
     };
     let scoped = place.with_scopes(token, issuer);
     let keys = until_reachable(context, || join_cluster(&scoped, joiner));
-    let keys = keys.map_err(|error| join_report(&place.name, token, &error))?;
+    let keys = keys.map_err(|error| join_report(context, &place.name, token, &error))?;
     match renews {
         true => keys.write_next(state_dir, None)?,
         false => keys.write(state_dir, None)?,
@@ -539,7 +539,7 @@ fn refuse_existing(state_dir: &Path) -> Result<(), ErrorReport> {
     }
 }
 
-fn join_report(name: &str, token: &Token, error: &JoinError) -> ErrorReport {
+fn join_report(context: &Context, name: &str, token: &Token, error: &JoinError) -> ErrorReport {
     let issuer = &token.issuer;
     let why = error.to_string();
     match error {
@@ -561,13 +561,17 @@ fn join_report(name: &str, token: &Token, error: &JoinError) -> ErrorReport {
         _ => {
             let what = format!("{issuer} does not let {name} join");
             let report = ErrorReport::new(ErrorId::JoinRefused, what, why);
+            let rename = match context.node {
+                Some(_) => "repeat this command with that name",
+                None => "hostnamectl set-hostname NAME, then repeat this command",
+            };
             match error {
                 // Another token would be refused as well.
                 JoinError::Refused(JoinRefusal::Node) => report.steps([
                     format!("use the token that `twinadm init` has printed for {name}"),
-                    "if `init` has named this machine differently, even only in capitals or domain: hostnamectl \
-                     set-hostname NAME, then repeat this command"
-                        .to_owned(),
+                    format!(
+                        "if `init` has named this machine differently, even only in capitals or domain: {rename}"
+                    ),
                 ]),
                 _ => report,
             }
