@@ -59,7 +59,11 @@ pub(super) fn report(
             };
             let why = format!("it is not known whether {there} can run {}", guest.domain);
             let answer = destination.readiness.as_ref();
-            unanswered(id, why, answer.and_then(|answer| answer.as_ref().err())).next(regardless)
+            let error = answer.and_then(|answer| answer.as_ref().err());
+            // The peer knows what is wrong with its libvirt, and its remedy restarts no guest.
+            let theirs = error.filter(|error| error.is(ErrorId::LibvirtFailed));
+            let remedies = theirs.iter().flat_map(|error| &error.report().next);
+            unanswered(id, why, error).steps(remedies).next(regardless)
         }
         (Unmet(Requirement::NotDrainedMeanwhile), _) => {
             drained("was drained while this command was waiting")

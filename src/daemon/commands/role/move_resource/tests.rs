@@ -412,7 +412,7 @@ fn a_second_move_does_not_take_the_volume_of_a_guest_that_is_being_migrated() {
 
 /// Its status arrives, but not its assessment.
 const LIBVIRT_HANGS: Peer = Peer::Scripted(|command| {
-    let report = ErrorReport::new(Code::LibvirtFailed, "libvirt hangs", "");
+    let report = ErrorReport::new(Code::LibvirtFailed, "libvirt hangs", "").next("start it");
     matches!(command, Command::Readiness(_)).then_some(Response::Error(report))
 });
 
@@ -433,6 +433,19 @@ fn no_guest_is_stopped_for_a_peer_that_has_not_confirmed_that_it_can_run_it() {
         a.run("node drain").assert_refused(Code::NotDrained);
         assert_eq!(a.take_events(), moves);
     }
+}
+
+#[test]
+fn the_peers_remedy_for_its_libvirt_comes_before_a_move_without_checks() {
+    let (a, b) = pair();
+    b.set(LIBVIRT_HANGS);
+    let report = a
+        .run("move web kvm-b")
+        .assert_refused(Code::PeerCannotRunGuest);
+    assert_eq!(
+        (report.next[1].as_str(), report.next.len()),
+        ("start it", 3)
+    );
 }
 
 #[test]
