@@ -27,6 +27,7 @@ use crate::daemon::report::decisions::note_local;
 use crate::daemon::state::board::{BoardState, Publisher, subject};
 use crate::daemon::state::guest_disks::{Unconnected, waiting_since};
 use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::hypervisor::late_reply;
 use crate::daemon::workloads::hypervisor::running_guest::Control;
 use twinblk_control::guests::condition::Condition;
 use twinblk_control::policy::held_io::{Facts, PAUSE_AFTER, PAUSE_TIME_MAX, Step, next_step};
@@ -225,6 +226,7 @@ fn request_pauses(pauses: &Pauses, due: &[Pause]) {
         within(deadline, || {
             let is_ready = || pause.control.is_running_undisturbed() == Ok(true);
             if Wait::new(Timeout::Brief).slow().until(is_ready) && pauses.add(pause).is_ok() {
+                late_reply::intercept(&pause.control, pause.pid);
                 pause.control.pause().ok();
             }
         });

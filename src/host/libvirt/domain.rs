@@ -1,8 +1,11 @@
 //! The state, the definition and the lifecycle of one guest.
 
+use std::io;
+use std::process::Child;
+
 use serde_json::{Value, json};
 
-use super::{Libvirt, LibvirtError, Result, field, flag, words};
+use super::{Launcher, Libvirt, LibvirtError, Result, field, flag, words};
 use crate::qemu_disks::QemuMonitor;
 use crate::wait::{Timeout, detached};
 use twinblk_control::guests::condition::{Condition, DomainStatus};
@@ -190,6 +193,13 @@ impl Domain {
     /// Returns once the guest has no request in flight.
     pub fn pause(&self) -> Result<()> {
         self.change("suspend", &[], Timeout::Query)
+    }
+
+    /// Starts a process that succeeds when this guest is next started, stopped, paused or resumed. It fails at once if
+    /// libvirt ends before.
+    pub fn await_lifecycle_event(&self, launcher: Launcher) -> io::Result<Child> {
+        let words = ["event", "--event", "lifecycle", "--domain", &self.name];
+        self.libvirt.spawn(launcher, &words)
     }
 
     /// Ends a pause, even after the caller's deadline.

@@ -178,7 +178,12 @@ impl Libvirt {
     /// case events no longer reach it, it also ends after an hour.
     pub fn await_lifecycle_event(&self, launcher: Launcher) -> io::Result<Child> {
         let words = ["event", "--event", "lifecycle", "--timeout", "3600"];
-        self.command(launcher, &words)
+        self.spawn(launcher, &words)
+    }
+
+    /// Starts a `virsh` of which only the end matters.
+    pub(super) fn spawn(&self, launcher: Launcher, words: &[&str]) -> io::Result<Child> {
+        self.command(launcher, words)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::thread;
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use test_common::files::write_with_mode;
@@ -183,11 +184,22 @@ fn a_paused_guest_blocks_no_other_and_outlives_its_libvirt() {
     hold(&hosts);
     assert_commands_answer(&hosts);
     hosts.adm(A, &["restart", "mail"]).ok();
+    // On a busy machine, the guest may only have got the signal.
+    let control = hosts.libvirt(A).virsh(&["domcontrol", DOMAIN]).ok();
     hosts.libvirts[A] = None;
     hosts.start_libvirt(A);
     hosts.adm(A, &["stop", "mail"]).ok();
+    // If QEMU runs before its write is answered, it confirms the pause to its next client for certain.
+    let pid = hosts.process(A).unwrap().cast_unsigned();
+    for _ in 0..20 {
+        testkit::process::signal(pid, Signal::SIGCONT);
+        testkit::clock::pause(Duration::from_millis(50));
+    }
     hosts.adm(A, &["resume-io", RES]).ok();
     wait_resumed(&hosts, 1);
+    if control.starts_with("occupied") {
+        assert_contains!(hosts.log_text(A), "to a libvirt that had ended");
+    }
 
     hold(&hosts);
     hosts.adm(A, &["stop", DOMAIN, "--force"]).ok();

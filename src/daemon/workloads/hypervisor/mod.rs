@@ -8,6 +8,7 @@ pub(crate) mod block_resize;
 pub(crate) mod guest_clock;
 pub(crate) mod guest_state;
 pub(crate) mod host_check;
+pub(crate) mod late_reply;
 mod migration;
 pub(super) mod overview;
 pub(super) mod qemu;

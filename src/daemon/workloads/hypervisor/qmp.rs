@@ -43,6 +43,26 @@ impl Monitor {
         Ok(agent)
     }
 
+    /// Reads the replies that the QEMU at `path` owes to an earlier client, so that the next one does not get them, and
+    /// returns their number. It waits as long as that QEMU lives.
+    pub(super) fn discard_late_replies(path: &Path) -> io::Result<usize> {
+        const ID: &str = "twinblk";
+        let mut monitor = Self {
+            stream: BufReader::new(Self::connect(path)?),
+            deadline: clock::now().plus(Duration::from_secs(u32::MAX.into())),
+        };
+        // QEMU answers in order.
+        let line = json!({ "execute": "qmp_capabilities", "id": ID }).to_string() + "\n";
+        monitor.stream.get_mut().write_all(line.as_bytes())?;
+        let mut count = 0;
+        loop {
+            match monitor.next_message()?.get("id") {
+                Some(id) if id == ID => return Ok(count),
+                id => count += usize::from(id.is_some()),
+            }
+        }
+    }
+
     fn connect(path: &Path) -> io::Result<UnixStream> {
         // A QEMU that hangs accepts nobody. Once its queue is full, connecting would wait for ever.
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
@@ -167,6 +187,26 @@ mod tests {
             .and_then(|mut agent| agent.ask("guest-get-time", &json!({})));
         assert_eq!(time.unwrap(), 2);
         agent.join().unwrap();
+    }
+
+    #[test]
+    fn a_late_reply_is_not_taken_for_the_own_one() {
+        let dir = test_common::TestDir::new("qmp");
+        let listener = std::os::unix::net::UnixListener::bind(dir.join("monitor")).unwrap();
+        let qemu = thread::spawn(move || {
+            let (client, _) = listener.accept().unwrap();
+            let late = json!({ "return": {}, "id": "libvirt-16" });
+            writeln!(&client, "{GREETING}\n{EVENT}\n{late}").unwrap();
+            for line in BufReader::new(&client).lines().map_while(Result::ok) {
+                let line: Value = serde_json::from_str(&line).unwrap();
+                writeln!(&client, "{}", json!({ "return": {}, "id": line["id"] })).unwrap();
+            }
+        });
+        assert_eq!(
+            Monitor::discard_late_replies(&dir.join("monitor")).unwrap(),
+            1
+        );
+        qemu.join().unwrap();
     }
 
     #[test]

@@ -1,0 +1,49 @@
+//! Keeps QEMU's reply to a pause from a libvirt that has not asked for it.
+//!
+//! A disk hangs, so the pause of its guest stays unconfirmed, and an administrator restarts libvirt. When the disk is
+//! back, QEMU sends the reply to its next client. The new libvirt takes it for the reply to its own first command,
+//! misreads the next one, and kills the guest. So the daemon queues at QEMU's monitor as soon as the old libvirt has ended.
+//! That takes milliseconds, and the new libvirt needs some tenths of a second to get there.
+
+use std::fs;
+use std::path::PathBuf;
+
+use super::qmp::Monitor;
+use super::running_guest::Control;
+use crate::daemon::os::subprocess::tied_command;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use twinblk_host::libvirt::Libvirt;
+
+/// Call this before the pause. Its thread ends with the pause's confirmation, or else with the guest.
+pub(crate) fn intercept(control: &Control, pid: i32) {
+    let (Control::Libvirt { uri, uuid }, Some(monitor)) = (control, monitor_of(pid)) else {
+        return;
+    };
+    let (domain, name) = (Libvirt::new(uri).domain(uuid), uuid.clone());
+    let run = move || {
+        let event = domain.await_lifecycle_event(tied_command);
+        if !event
+            .and_then(|mut virsh| virsh.wait())
+            .is_ok_and(|end| end.success())
+        {
+            match Monitor::discard_late_replies(&monitor) {
+                Ok(0) => {}
+                Ok(_) => {
+                    tracing::info!("{name} has confirmed its pause to a libvirt that had ended")
+                }
+                Err(error) => tracing::debug!(%error, "the monitor of {name} is gone or busy"),
+            }
+        }
+    };
+    spawn_named("late-reply", STACK_LEN, run).ok();
+}
+
+/// libvirt keeps the socket in the guest's own directory, which is the `HOME` of its QEMU.
+fn monitor_of(pid: i32) -> Option<PathBuf> {
+    let environment = fs::read(format!("/proc/{pid}/environ")).ok()?;
+    let environment = String::from_utf8_lossy(&environment);
+    let mut variables = environment.split('\0');
+    let home = variables.find_map(|variable| variable.strip_prefix("HOME="))?;
+    home.contains("/domain-")
+        .then(|| format!("/proc/{pid}/root{home}/monitor.sock").into())
+}
