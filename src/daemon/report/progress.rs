@@ -60,8 +60,26 @@ impl<'a> Voice<'a> {
         }
     }
 
+    /// How long the next wait may be silent. The silence of the steps before it counts, too.
+    pub(crate) fn silence_left(&self) -> Duration {
+        SPEAKS_EVERY.saturating_sub(clock::now().since(self.last))
+    }
+
     /// Whether the client is gone.
     pub(crate) fn is_unheard(&self) -> bool {
         self.answers.is_gone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_after_a_silent_step_speaks_earlier() {
+        let mut nobody = Nobody;
+        let mut voice = Voice::new(&mut nobody);
+        voice.last = Instant(voice.last.0 - 7_000_000_000);
+        assert!(voice.silence_left() <= Duration::from_secs(3));
     }
 }

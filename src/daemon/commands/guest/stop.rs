@@ -11,7 +11,7 @@ use replicator::types::ResourceId;
 use super::halted::check_not_halted;
 use super::kills::{KillWatch, was_killed};
 use crate::daemon::commands::local::Local;
-use crate::daemon::report::progress::{SPEAKS_EVERY, Voice, WORTH_TELLING};
+use crate::daemon::report::progress::{Voice, WORTH_TELLING};
 use crate::daemon::state::board::{Board, BoardState, GuestBoard};
 use crate::daemon::state::workload_handle::{WorkloadHandle, WorkloadRequest};
 use twinblk_control::guests::Stop;
@@ -159,10 +159,13 @@ fn await_stop(request: &StopRequest<'_>, voice: &mut Voice<'_>) -> StopEnd {
         let left = until
             .plus(exit_time.unwrap_or_default())
             .since(clock::now());
-        let ended = request.local.board.wait(left.min(SPEAKS_EVERY), |board| {
-            let end = stop_end(&board.known(id).guest, request.wish);
-            end.or(board.stopping.then_some(StopEnd::Stays))
-        });
+        let ended = request
+            .local
+            .board
+            .wait(left.min(voice.silence_left()), |board| {
+                let end = stop_end(&board.known(id).guest, request.wish);
+                end.or(board.stopping.then_some(StopEnd::Stays))
+            });
         match ended {
             Some(StopEnd::Off) if clock::now().since(begun) >= WORTH_TELLING => {
                 // The client counts the time for the next step from the newest line.

@@ -417,12 +417,12 @@ impl<'a> Workload<'a> {
         if self.shown().is_made {
             is_gone();
         }
-        let pause = if asks_kernel {
-            Timeout::Thread.get().min(SPEAKS_EVERY)
-        } else {
-            SPEAKS_EVERY
+        let pause = |voice: &Voice<'_>| match asks_kernel {
+            true => Timeout::Thread.get().min(voice.silence_left()),
+            false => voice.silence_left(),
         };
-        while !request.is_off_within(deadline().since(clock::now()).min(pause)) && !is_gone() {
+        while !request.is_off_within(deadline().since(clock::now()).min(pause(voice))) && !is_gone()
+        {
             if request.is_over()
                 && let Some(report) = not_asked_report(self.local, domain, &self.not_done())
             {
@@ -486,7 +486,7 @@ impl<'a> Workload<'a> {
             let left = began
                 .plus(self.timeout.unwrap_or(usual))
                 .since(clock::now());
-            let settled = board.wait(left.min(SPEAKS_EVERY), |board| {
+            let settled = board.wait(left.min(voice.silence_left()), |board| {
                 use GuestPhase::{Blocked, Off, Paused, WaitingToRetry};
                 let shown = board.known(id).guest.shown.as_ref()?;
                 let is_over =

@@ -7,6 +7,7 @@
 //! Invariant: whatever the other node does, the client gets a final line or its connection ends, and setting up
 //! takes no longer than [`Timeout::Peer`].
 
+use std::cell::RefCell;
 use std::io::{self, BufRead, BufReader, Write};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -78,6 +79,7 @@ struct Asked<'a> {
     board: &'a Board,
     deadline: Deadline,
     last: Option<Vec<u8>>,
+    on_wait: &'a dyn Fn(),
 }
 
 impl Answers for Asked<'_> {
@@ -92,6 +94,7 @@ impl Answers for Asked<'_> {
     }
 
     fn is_gone(&self) -> bool {
+        (self.on_wait)();
         self.deadline.is_over() || self.board.read(|board| board.stopping)
     }
 }
@@ -154,6 +157,18 @@ impl PeerClient {
         self.ask_as(Asker::DAEMON, self.settings.peer(), request)
     }
 
+    /// Like [`Self::ask`], and calls `on_wait` about twice a second meanwhile.
+    pub(crate) fn ask_reporting<R>(
+        &self,
+        request: Rpc<R>,
+        on_wait: impl FnMut(),
+    ) -> Result<R, RpcError> {
+        let on_wait = RefCell::new(on_wait);
+        self.exchange(Asker::DAEMON, self.settings.peer(), request, &|| {
+            on_wait.borrow_mut()()
+        })
+    }
+
     /// Asks `other` a question that any user may ask, which needs no privileged port.
     pub(crate) fn query<R>(&self, other: NodeId, request: Rpc<R>) -> Result<R, RpcError> {
         let asker = Asker {
@@ -175,6 +190,16 @@ impl PeerClient {
         other: NodeId,
         request: Rpc<R>,
     ) -> Result<R, RpcError> {
+        self.exchange(asker, other, request, &|| {})
+    }
+
+    fn exchange<R>(
+        &self,
+        asker: Asker,
+        other: NodeId,
+        request: Rpc<R>,
+        on_wait: &dyn Fn(),
+    ) -> Result<R, RpcError> {
         let name = self.settings.node_name(other);
         let deadline = Deadline::after(request.time() + Timeout::Peer);
         let limit = deadline.left();
@@ -182,6 +207,7 @@ impl PeerClient {
             board: &self.board,
             deadline,
             last: None,
+            on_wait,
         };
         let call = with_deadline(request.call(Some(name)), limit);
         self.pass_within(REQUESTS_MAX, other, &call, asker, &mut asked)

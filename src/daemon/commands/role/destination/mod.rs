@@ -133,14 +133,16 @@ impl<'a> Destination<'a> {
         else {
             return Ok(());
         };
-        voice.remind_after(WORTH_TELLING, || {
+        let step = || {
             format!(
                 "checking that {} can run {}",
                 local.peer_name(),
                 guest.domain
             )
-        });
-        self.readiness = Some(match peers.ask(rpc::assess(&self.resource.name)) {
+        };
+        voice.remind_after(WORTH_TELLING, step);
+        let request = rpc::assess(&self.resource.name);
+        self.readiness = Some(match peers.ask_reporting(request, || voice.remind(step)) {
             // Its status is all that such a version can tell, and an upgrade begins with a drain.
             Err(RpcError::Older(_)) => Ok(ReadinessReport::default()),
             answer => answer,
