@@ -185,19 +185,21 @@ fn a_paused_guest_blocks_no_other_and_outlives_its_libvirt() {
     assert_commands_answer(&hosts);
     hosts.adm(A, &["restart", "mail"]).ok();
     // On a busy machine, the guest may only have got the signal.
+    let pid = hosts.process(A).unwrap().cast_unsigned();
     let control = hosts.libvirt(A).virsh(&["domcontrol", DOMAIN]).ok();
+    let is_asked =
+        control.starts_with("occupied") && hosts.run_dir(A).join(format!("paused/{pid}")).exists();
     hosts.libvirts[A] = None;
     hosts.start_libvirt(A);
     hosts.adm(A, &["stop", "mail"]).ok();
     // If QEMU runs before its write is answered, it confirms the pause to its next client for certain.
-    let pid = hosts.process(A).unwrap().cast_unsigned();
     for _ in 0..20 {
         testkit::process::signal(pid, Signal::SIGCONT);
         testkit::clock::pause(Duration::from_millis(50));
     }
     hosts.adm(A, &["resume-io", RES]).ok();
     wait_resumed(&hosts, 1);
-    if control.starts_with("occupied") {
+    if is_asked {
         assert_contains!(hosts.log_text(A), "to a libvirt that had ended");
     }
 

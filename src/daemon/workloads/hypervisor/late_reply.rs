@@ -12,30 +12,36 @@ use super::qmp::Monitor;
 use super::running_guest::Control;
 use crate::daemon::os::subprocess::tied_command;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use twinblk_host::libvirt::Libvirt;
+use twinblk_control::guests::condition::Condition;
+use twinblk_host::libvirt::{Domain, Libvirt};
 
-/// Call this before the pause. Its thread ends with the pause's confirmation, or else with the guest.
+/// Call this before the pause. Its thread ends when the guest runs again, or has ended.
 pub(crate) fn intercept(control: &Control, pid: i32) {
     let (Control::Libvirt { uri, uuid }, Some(monitor)) = (control, monitor_of(pid)) else {
         return;
     };
     let (domain, name) = (Libvirt::new(uri).domain(uuid), uuid.clone());
     let run = move || {
-        let event = domain.await_lifecycle_event(tied_command);
-        if !event
-            .and_then(|mut virsh| virsh.wait())
-            .is_ok_and(|end| end.success())
-        {
-            match Monitor::discard_late_replies(&monitor) {
-                Ok(0) => {}
-                Ok(_) => {
-                    tracing::info!("{name} has confirmed its pause to a libvirt that had ended")
-                }
-                Err(error) => tracing::debug!(%error, "the monitor of {name} is gone or busy"),
+        // The first event confirms nothing: with SATA disks, QEMU announces the pause before it waits for them.
+        while has_next_event(&domain) {
+            if !monitor.exists() || matches!(domain.condition(), Ok(Condition::Running)) {
+                return;
             }
+        }
+        match Monitor::discard_late_replies(&monitor) {
+            Ok(0) => {}
+            Ok(_) => tracing::info!("{name} has confirmed its pause to a libvirt that had ended"),
+            Err(error) => tracing::debug!(%error, "the monitor of {name} is gone or busy"),
         }
     };
     spawn_named("late-reply", STACK_LEN, run).ok();
+}
+
+/// Waits for it. `false` if libvirt ends first.
+fn has_next_event(domain: &Domain) -> bool {
+    let virsh = domain.await_lifecycle_event(tied_command);
+    let end = virsh.and_then(|mut virsh| virsh.wait());
+    end.is_ok_and(|end| end.success())
 }
 
 /// libvirt keeps the socket in the guest's own directory, which is the `HOME` of its QEMU.
