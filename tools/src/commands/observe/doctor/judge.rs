@@ -42,7 +42,7 @@ pub(super) struct Answer {
 #[derive(Debug, Default)]
 pub(super) struct Guests {
     pub(super) checked: Vec<Guest>,
-    /// libvirt has stopped answering, so there may be more.
+    /// A query of libvirt has failed, so there may be more.
     pub(super) is_incomplete: bool,
 }
 
@@ -403,7 +403,11 @@ fn guests(all: &Guests) -> Check {
     });
     let unchecked = all.is_incomplete.then(|| {
         let what = "not all guests of this host were checked";
-        let report = ErrorReport::new(Code::LibvirtSilent, what, "libvirt has not answered");
+        let report = ErrorReport::new(
+            Code::LibvirtSilent,
+            what,
+            "libvirt has failed or not answered",
+        );
         note(report.next(format!(
             "run this command again; on a slow host, raise {SCALE_KEY}"
         )))

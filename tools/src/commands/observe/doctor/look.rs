@@ -51,10 +51,13 @@ pub(super) fn guests(context: &Context, status: &Status) -> Option<Guests> {
         };
         match look(&guest.domain, &resource.name) {
             Ok(found) => guests.checked.extend(found),
-            Err(LibvirtError::NoDomain { .. } | LibvirtError::Failed { .. }) => {}
+            Err(LibvirtError::NoDomain { .. }) => {}
+            Err(LibvirtError::Failed { .. } | LibvirtError::Incomplete) => {
+                guests.is_incomplete = true
+            }
             Err(error) => {
                 let is_slow = matches!(error, LibvirtError::TimedOut { .. });
-                guests.is_incomplete = is_slow || !guests.checked.is_empty();
+                guests.is_incomplete |= is_slow || !guests.checked.is_empty();
                 // Each further guest could take as long.
                 break;
             }
