@@ -218,6 +218,10 @@ impl HeldIoMonitor {
 /// Asks the hypervisors, but pauses no guest whose monitor is busy: that may be with a pause by the administrator, which
 /// waits for the same requests. Whatever fails here is left to the signal.
 fn request_pauses(pauses: &Pauses, due: &[Pause]) {
+    // The administrator or an earlier daemon may have asked already.
+    for pause in due {
+        late_reply::intercept(&pause.control, pause.pid);
+    }
     let deadline = Deadline::after(PAUSE_TIME_MAX);
     let Ok(_lock) = within(deadline, || pauses.lock_to_pause(Wait::new(Timeout::Brief))) else {
         return;
@@ -226,7 +230,6 @@ fn request_pauses(pauses: &Pauses, due: &[Pause]) {
         within(deadline, || {
             let is_ready = || pause.control.is_running_undisturbed() == Ok(true);
             if Wait::new(Timeout::Brief).slow().until(is_ready) && pauses.add(pause).is_ok() {
-                late_reply::intercept(&pause.control, pause.pid);
                 pause.control.pause().ok();
             }
         });

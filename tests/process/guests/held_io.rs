@@ -79,6 +79,14 @@ fn wait_resumed(hosts: &Cluster, boots: u32) {
     );
 }
 
+/// If QEMU runs before its write is answered, it confirms the pause to its next client for certain.
+fn accept_next_client(pid: u32) {
+    for _ in 0..20 {
+        testkit::process::signal(pid, Signal::SIGCONT);
+        testkit::clock::pause(Duration::from_millis(50));
+    }
+}
+
 /// A hold that is ended by `resume-io`, and one that ends with the daemon.
 fn hold_twice(hosts: &mut Cluster, boots: u32) {
     let pid = hosts.guest(A).unwrap()["pid"].take();
@@ -171,6 +179,34 @@ fn a_pause_needs_no_libvirt_and_leaves_that_of_the_administrator() {
 }
 
 #[test]
+fn a_pause_of_the_administrator_outlives_its_libvirt() {
+    let Some(mut hosts) = running_with_agent() else {
+        return;
+    };
+    let pid = hosts.process(A).unwrap();
+    hosts.adm(A, &["suspend-io", RES]).ok();
+    hosts.wait_field(A, "/volumes/0/inflight_requests", 1);
+    let libvirt = hosts.libvirt(A);
+    thread::scope(|scope| {
+        scope.spawn(|| libvirt.virsh(&["suspend", DOMAIN]));
+        let stopped = scope.spawn(|| wait_stopped(&hosts)).join();
+        libvirt.signal(Signal::SIGKILL);
+        stopped.unwrap();
+    });
+    hosts.libvirts[A] = None;
+    hosts.start_libvirt(A);
+    accept_next_client(pid.cast_unsigned());
+    hosts.adm(A, &["resume-io", RES]).ok();
+    wait_until("the daemon has read the reply", LIMIT, || {
+        hosts.log_text(A).contains("to a libvirt that had ended")
+    });
+    hosts.wait_no_problem(A, "W0343");
+    hosts.adm(A, &["start", DOMAIN]).ok();
+    wait_resumed(&hosts, 1);
+    assert_eq!(hosts.process(A), Some(pid));
+}
+
+#[test]
 fn a_paused_guest_blocks_no_other_and_outlives_its_libvirt() {
     let Some(mut hosts) = running_with_agent() else {
         return;
@@ -192,11 +228,7 @@ fn a_paused_guest_blocks_no_other_and_outlives_its_libvirt() {
     hosts.libvirts[A] = None;
     hosts.start_libvirt(A);
     hosts.adm(A, &["stop", "mail"]).ok();
-    // If QEMU runs before its write is answered, it confirms the pause to its next client for certain.
-    for _ in 0..20 {
-        testkit::process::signal(pid, Signal::SIGCONT);
-        testkit::clock::pause(Duration::from_millis(50));
-    }
+    accept_next_client(pid);
     hosts.adm(A, &["resume-io", RES]).ok();
     wait_resumed(&hosts, 1);
     if is_asked {

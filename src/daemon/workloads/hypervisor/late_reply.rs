@@ -5,36 +5,52 @@
 //! misreads the next one, and kills the guest. So the daemon queues at QEMU's monitor as soon as the old libvirt has ended.
 //! That takes milliseconds, and the new libvirt needs some tenths of a second to get there.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::qmp::Monitor;
 use super::running_guest::Control;
+use crate::daemon::os::guarded::Guarded;
 use crate::daemon::os::subprocess::tied_command;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use twinblk_control::guests::condition::Condition;
 use twinblk_host::libvirt::{Domain, Libvirt};
 
-/// Call this before the pause. Its thread ends when the guest runs again, or has ended.
+/// The processes of the guests that have a thread here.
+static WATCHED: Guarded<BTreeSet<i32>> = Guarded::new(BTreeSet::new());
+
+/// Call this before a pause, and also if someone else may have asked for one. Its thread ends when the guest is resumed,
+/// or has ended.
 pub(crate) fn intercept(control: &Control, pid: i32) {
     let (Control::Libvirt { uri, uuid }, Some(monitor)) = (control, monitor_of(pid)) else {
         return;
     };
+    if !WATCHED.lock().insert(pid) {
+        return;
+    }
     let (domain, name) = (Libvirt::new(uri).domain(uuid), uuid.clone());
     let run = move || {
-        // The first event confirms nothing: with SATA disks, QEMU announces the pause before it waits for them.
-        while has_next_event(&domain) {
-            if !monitor.exists() || matches!(domain.condition(), Ok(Condition::Running)) {
-                return;
-            }
-        }
-        match Monitor::discard_late_replies(&monitor) {
-            Ok(0) => {}
-            Ok(_) => tracing::info!("{name} has confirmed its pause to a libvirt that had ended"),
-            Err(error) => tracing::debug!(%error, "the monitor of {name} is gone or busy"),
-        }
+        watch(&domain, &name, &monitor);
+        WATCHED.lock().remove(&pid);
     };
-    spawn_named("late-reply", STACK_LEN, run).ok();
+    if spawn_named("late-reply", STACK_LEN, run).is_err() {
+        WATCHED.lock().remove(&pid);
+    }
+}
+
+fn watch(domain: &Domain, name: &str, monitor: &Path) {
+    // The first event confirms nothing: with SATA disks, QEMU announces the pause before it waits for them.
+    while has_next_event(domain) {
+        if !monitor.exists() || matches!(domain.condition(), Ok(Condition::Running)) {
+            return;
+        }
+    }
+    match Monitor::discard_late_replies(monitor) {
+        Ok(0) => {}
+        Ok(_) => tracing::info!("{name} has confirmed its pause to a libvirt that had ended"),
+        Err(error) => tracing::debug!(%error, "the monitor of {name} is gone or busy"),
+    }
 }
 
 /// Waits for it. `false` if libvirt ends first.
