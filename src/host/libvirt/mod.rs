@@ -101,6 +101,12 @@ impl Libvirt {
         }
     }
 
+    /// The same libvirt for long work, which a late answer would undo, and which itself keeps the host busy.
+    #[must_use]
+    pub fn patient(&self) -> Self {
+        self.with_timeout(Timeout::Change)
+    }
+
     /// The same libvirt for a caller that can do without the answer, and must itself answer within [`Timeout::Peer`].
     #[must_use]
     pub fn best_effort(&self) -> Self {

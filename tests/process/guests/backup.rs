@@ -148,6 +148,7 @@ echo "$4" >> "$here/verbs"
 case "$4 $6" in
   "domfsfreeze web") [ ! -e "$here/fails" ] || { echo "error: a hook has failed" >&2; exit 1; } ;;
   "domfsthaw web") [ ! -e "$here/hangs" ] ;;
+  "backup-dumpxml web") [ ! -e "$here/busy" ] || { rm "$here/busy"; sleep 11; }; exec virsh "$@" ;;
   "dumpxml web") virsh "$@" | sed "s|</devices>|<channel><target name='org.qemu.guest_agent.0' state='connected'/></channel>&|" ;;
   *) exec virsh "$@" ;;
 esac
@@ -221,7 +222,10 @@ fn a_guest_without_snapshots_is_backed_up_while_it_writes_and_never_suffers() {
     let slow = begin(1, &["--max-rate", "400KiB/s"]);
     guest_does("write -P 8 7M 64k");
     guest_does("write -z -u 6M 128k");
+    // The question whether the job has lasted then takes longer than a monitor would wait.
+    fs::write(bin.join("busy"), "").unwrap();
     assert_contains!(end(slow, None), "complete: full, filesystem-consistent");
+    assert!(!bin.join("busy").exists());
     holds(1, "read -P 7 6M 128k");
     holds(1, "read -P 7 7M 128k");
     assert_contains!(

@@ -28,7 +28,7 @@ impl<'a> Hosts<'a> {
         Ok(Self {
             context,
             peer: config.node_name(node.peer()).to_owned(),
-            libvirt: Libvirt::of(config.node(node)),
+            libvirt: Libvirt::of(config.node(node)).patient(),
             config,
             here,
             node,

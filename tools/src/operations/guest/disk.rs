@@ -46,7 +46,7 @@ impl<'a> Found<'a> {
         disk: &'a GuestDisk,
     ) -> Result<Self, ErrorReport> {
         let node = local::data_node(config, node)?;
-        let libvirt = Libvirt::of(config.node(node));
+        let libvirt = Libvirt::of(config.node(node)).patient();
         let domain = disk.domain.as_str();
         check_name(domain)?;
         settle(context, &libvirt, domain, Action::Protect)?;

@@ -42,7 +42,7 @@ pub(crate) fn settle(
         );
     }
     // libvirt answers nothing about a domain while it waits for its QEMU to exit, which it does for up to 40 s.
-    let patient = libvirt.with_timeout(Timeout::Change).domain(domain);
+    let patient = libvirt.patient().domain(domain);
     let mut wait = Wait::new(context.timeout.unwrap_or(scaled(END_TIMEOUT))).slow();
     let (mut start_wait, mut was_told) = (None, false);
     loop {

@@ -23,7 +23,6 @@ use twinblk_control::guests::Fault;
 use twinblk_control::guests::definition::needs::{Footprint, Need};
 use twinblk_control::policy::readiness::guest::{Fact, Guest, Host, Supply};
 use twinblk_host::libvirt::{Libvirt, Xml, qemu_uid_in};
-use twinblk_host::wait::Timeout;
 
 /// Most levels of needs that build on each other, as in a backing chain.
 const DEPTH_MAX: usize = 16;
@@ -58,7 +57,7 @@ impl HostCheck {
 
     /// For a step of a long command, which no later pass repeats. The command's own resync may keep libvirt busy.
     pub(crate) fn patient(settings: &Settings) -> Self {
-        Self::of(settings.libvirt().with_timeout(Timeout::Change))
+        Self::of(settings.libvirt().patient())
     }
 
     /// The definition with which `domain` starts next.

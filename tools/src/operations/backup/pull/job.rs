@@ -61,7 +61,7 @@ fn name_for(directory: &str) -> String {
 pub(crate) fn libvirt_of(context: &Context, node: &str) -> Libvirt {
     let usable = context.load_usable().ok();
     let config = usable.as_ref().map(|it| &it.checked.config);
-    Libvirt::of(config.and_then(|it| it.node(it.node_id(node)?)))
+    Libvirt::of(config.and_then(|it| it.node(it.node_id(node)?))).patient()
 }
 
 impl Job {

@@ -9,7 +9,7 @@ use replicator::admin::{ErrorId, ErrorReport};
 use serde::{Deserialize, Serialize};
 use twinblk_control::guests::definition::escaped;
 use twinblk_host::libvirt::{Libvirt, Listed};
-use twinblk_host::wait::{Timeout, Wait};
+use twinblk_host::wait::Wait;
 use twinblk_host::{files, system_error};
 
 use super::hypervisor::{ARCH, Hypervisor, Platform};
@@ -100,7 +100,7 @@ fn libvirt(context: &Context) -> Result<Libvirt, Failure> {
     let config = context.load_config()?.config;
     let node = local::data_node(&config, &local::node_name(context, "qualify")?)?;
     // libvirt may first have to start.
-    Ok(Libvirt::of(config.node(node)).with_timeout(Timeout::Change))
+    Ok(Libvirt::of(config.node(node)).patient())
 }
 
 fn inspect(libvirt: &Libvirt) -> Result<Hypervisor, Failure> {
