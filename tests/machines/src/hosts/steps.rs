@@ -13,7 +13,7 @@ use super::network::{HOSTS, NODES};
 use super::payload::{CURRENT, GUEST, RELEASED};
 use super::{
     backups, container, conversion, daily, defaults, disaster, encryption, import, kvm, nfs,
-    pacemaker, protection, qualify, recovery, services, switch, ups,
+    pacemaker, protection, qualify, recovery, services, switch, ups, wait,
 };
 
 pub(super) struct Step {
@@ -464,7 +464,14 @@ fn remove(lab: &Lab) -> Result<()> {
 
 fn doctor(lab: &Lab) -> Result<()> {
     each(&HOSTS, |host| {
-        let reply = lab.attempt(host, "twinadm doctor -o json 2> /dev/null")?;
+        // This note advises to run the command again.
+        let reply = wait::until("libvirt answers doctor in time", || {
+            let reply = lab.attempt(host, "twinadm doctor -o json 2> /dev/null")?;
+            Ok((!reply
+                .output
+                .contains("not all guests of this host were checked"))
+            .then_some(reply))
+        })?;
         let json: serde_json::Value = reply.output.parse().unwrap_or_default();
         let checks = json["checks"].as_array().filter(|all| !all.is_empty());
         let is_clean = checks.is_some_and(|all| all.iter().all(|check| check["ok"] == true));
