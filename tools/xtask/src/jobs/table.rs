@@ -86,14 +86,11 @@ pub(super) const JOBS: &[Job] = &[
     job("build-released",  "", "", 20, Main, Build(|| released::programs().map(|_| true))),
 
     // Searches by seeds, or of all cases, whose judge is a model.
-    job("explore",              "gate simulation", "simulator",  5, Main, Command("explore --report {report}")),
-    job("meet",                 "soak simulation", "",          10, Main, Command("meet --report {report}")),
-    job("zoo",                  "gate simulation", "",          10, Main, Command("zoo --report {report}")),
-    job("fuzz",                 "soak simulation", "",          20, Main, Command("fuzz --report {report}")),
-    job("sim",                  "gate simulation", "simulator", 21, Main, Command("sim --seeds 1000000 --minutes 20 --base {fresh+tree}")),
-    job("verbs",                "soak simulation", "verbs",     80, Main, Command("verbs --rounds 2000 --keep-going --seed {tree}")),
-    job("verbs-exclusion",      "soak simulation", "verbs",      3, Main, Command("verbs --plant exclusion --seed {tree}")),
-    job("verbs-reconciliation", "soak simulation", "verbs",      3, Main, Command("verbs --plant reconciliation --seed {tree}")),
+    job("meet",                 "soak simulation", "",      10, Main, Command("meet --report {report}")),
+    job("fuzz",                 "soak simulation", "",      20, Main, Command("fuzz --report {report}")),
+    job("verbs",                "soak simulation", "verbs", 80, Main, Command("verbs --rounds 2000 --keep-going --seed {tree}")),
+    job("verbs-exclusion",      "soak simulation", "verbs",  3, Main, Command("verbs --plant exclusion --seed {tree}")),
+    job("verbs-reconciliation", "soak simulation", "verbs",  3, Main, Command("verbs --plant reconciliation --seed {tree}")),
 
     // The real programs on this machine. The failover trials mostly wait for timeouts.
     job("failover-fast",       "soak clusters", "packages trials",     20, Beside, Command("failover --trials 100 --profile fast --seed {tree}")),
@@ -109,8 +106,12 @@ pub(super) const JOBS: &[Job] = &[
     job("guests",              "soak clusters", "tests",                5, Main,   Command("test ten_guests live_move::conditions:: --ignored")),
     job("crowds",              "soak clusters", "tests",                3, Main,   Command("test orders_at_once_lose a_crowd_of_operators --ignored")),
     job("timeouts",            "soak clusters", "tests",                3, Main,   Command("test holds_the_files_of_the_peer hangs_before_it_has_begun --ignored")),
-    job("test-long",           "gate clusters", "tests",               25, Main,   Command("test --long")),
     job("test-slow",           "gate clusters", "tests",               25, Main,   Command("test --slow")),
+    // The long tier mostly waits, so the searches of the gate run beside it.
+    job("explore",             "gate simulation", "simulator",          5, Idle,   Command("explore --report {report}")),
+    job("zoo",                 "gate simulation", "",                  10, Idle,   Command("zoo --report {report}")),
+    job("sim",                 "gate simulation", "simulator",         21, Idle,   Command("sim --seeds 1000000 --minutes 20 --base {fresh+tree}")),
+    job("test-long",           "gate clusters", "tests",               25, Main,   Command("test --long")),
     job("chaos",               "soak clusters", "tests",               15, Main,   Command("chaos --trials 100 --seed {tree}")),
     job("conditions-bookworm", "soak clusters", "tests",               20, Main,   Command("conditions --suite bookworm --seed {tree}")),
     job("conditions-trixie",   "soak clusters", "tests",               20, Main,   Command("conditions --suite trixie --seed {tree}")),
