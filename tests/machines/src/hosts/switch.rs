@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use xtask::report::now;
 
 use super::kvm::{is_frozen, memory_checksum, settle};
-use super::lab::Lab;
+use super::lab::{Lab, each};
 use super::network::HOSTS;
 use super::network::Node::Arbitrator;
 use super::steps::without_guest_boot;
@@ -25,6 +25,11 @@ const CLOCK_IS_RIGHT: &str =
     "before=$(date +%s); guest=$(virsh domtime web | tr -dc 0-9); after=$(date +%s)
     echo $before $guest $after; test $guest -ge $((before - 5)) -a $guest -le $((after + 5))";
 
+const ONLY_AN_OLD_QEMU_IS_REPORTED: &str = r#"version=$(virsh version | sed -n 's/^Running hypervisor: QEMU //p')
+    test -n "$version"
+    expected=$(dpkg --compare-versions "$version" lt 9.1 && echo W0663 || true)
+    test "$(twinadm status -o json | grep -o W0663 | sort -u)" = "$expected""#;
+
 pub(super) fn add_card(lab: &Lab) -> Result<()> {
     let script = "lan=$(ip -br address show to 192.168.1.0/24 | cut -d' ' -f1)
         virsh attach-interface web direct $lan --model virtio --config
@@ -38,6 +43,7 @@ pub(super) fn use_vhost_user(lab: &Lab) -> Result<()> {
         twinadm restart web
         virsh dumpxml web | grep \"<disk type='vhostuser'\"";
     lab.run(lab.wait_for_writes(&HOSTS)?, script)?;
+    each(&HOSTS, |host| lab.retry(host, ONLY_AN_OLD_QEMU_IS_REPORTED))?;
     settle(lab)
 }
 
