@@ -45,6 +45,13 @@ pub(super) struct Disks {
     pub(super) is_reverted_since_force: bool,
 }
 
+impl Disks {
+    /// Whether another disk is in `place`, and not everything was copied to it yet.
+    pub(super) fn is_exchanged(&self, place: usize) -> bool {
+        self.is_foreign && matches!(self.drawer, Some(Taken::Disk { place: it, .. }) if it == place)
+    }
+}
+
 /// What was taken out, with everything that was written to it.
 #[derive(Debug)]
 pub(super) enum Taken {
@@ -95,7 +102,9 @@ impl World {
         let target = &self.nodes[node.index()];
         let in_use = target.engine().map(|it| it.disk_state());
         let is_free = in_use.is_none_or(|it| it == DiskState::Diskless);
-        let there = place < target.disks.count() && is_free;
+        // A released disk is none of the replica's any more, although the checkers go on reading it.
+        let is_released = place < target.row.count() && target.row.is_hole(target.row.start(place));
+        let there = place < target.disks.count() && is_free && !is_released;
         // A disk that was put in by mistake is only taken out to put the old one back.
         if !there || !target.is_quiet() || target.exchanged.is_foreign {
             return;

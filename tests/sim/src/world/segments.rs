@@ -43,8 +43,13 @@ impl World {
         let row = self
             .segmented()
             .filter(|it| **it == target.row && target.engine().is_some());
-        let Some(row) = row.and_then(|it| it.clone().without_disk(it.place_of(it.last_start())))
-        else {
+        let without_disk = |row: &VolumeRow| {
+            let place = row.place_of(row.last_start());
+            // The checkers go on reading a released disk, so it has to be the right one.
+            let is_own = !target.exchanged.is_exchanged(place);
+            row.clone().without_disk(place).filter(|_| is_own)
+        };
+        let Some(row) = row.and_then(without_disk) else {
             return;
         };
         self.take_row(node, row);
@@ -69,6 +74,51 @@ impl World {
         {
             let detail = format!("the view has {size} blocks");
             self.fail(Violation::new("a tombstone joins alone", detail));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::{MILLIS, SECS, SimTime};
+    use crate::plan::{Fault, FaultWhat, HASTE_FROM, Plan};
+
+    /// In the row of this seed, the volume in place 1 gets a tombstone.
+    const SEED: u64 = 28_059_308_999_219;
+
+    #[test]
+    fn a_disk_is_either_released_or_exchanged() {
+        for is_released_first in [true, false] {
+            let mut plan = Plan::of_seed(SEED);
+            let to = plan.options.device_blocks;
+            let fault = |at, length, what| Fault {
+                at: SimTime(at * SECS),
+                length,
+                what,
+            };
+            plan.faults = vec![
+                fault(1, 9 * SECS, FaultWhat::NameVolume(NodeId::A)),
+                fault(1, 9 * SECS, FaultWhat::NameVolume(NodeId::B)),
+                fault(2, MILLIS, FaultWhat::Grow { to }),
+                fault(3, 5 * SECS, FaultWhat::Detach(NodeId::B)),
+            ];
+            (plan.seed, plan.ops) = (HASTE_FROM, Vec::new());
+            let mut world = World::new(plan, false);
+            world.begin();
+            world.run_until(SimTime(4 * SECS));
+            assert!(world.has_joined());
+            if is_released_first {
+                world.release_disk(NodeId::B);
+            }
+            world.exchange(NodeId::B, 1, true);
+            world.release_disk(NodeId::B);
+            let node = world.node(NodeId::B);
+            let is_released = node.row.disk_places().all(|place| place != 1);
+            assert_eq!(
+                (is_released, node.exchanged.is_foreign),
+                (is_released_first, !is_released_first)
+            );
         }
     }
 }
