@@ -4,7 +4,7 @@
 //! One case is excused (docs/dev/design.md#the-last-replica): the process died before the metadata or the voter store
 //! could record that a disk lost its cache.
 
-use replicator::types::{NodeId, View};
+use replicator::types::{DiskState, NodeId, View};
 
 use crate::clock::{SECS, SimTime};
 use crate::plan::{Fault, FaultWhat};
@@ -50,6 +50,12 @@ impl World {
         }
         if !view.in_sync.contains(node) {
             // It serves from its peer's disk: what guests read there is checked.
+            return;
+        }
+        let target = self.node(node);
+        if target.engine().map(|it| it.disk_state()) == Some(DiskState::Failed) {
+            // It failed before the activation was recorded, and answers nothing until the next one.
+            target.lost_cache = lost_cache;
             return;
         }
         let data = &self.nodes[node.index()].data;
