@@ -4,6 +4,8 @@
 //! never becomes stale. Only greetings are exchanged while an operation of an earlier session or activation may
 //! still reach the disk (R14).
 
+use core::time::Duration;
+
 use super::handshake;
 use super::handshake::{Rule, SyncDecision};
 use super::session::{Phase, Session};
@@ -187,15 +189,17 @@ impl Engine {
         };
         let rtt = self.now.since(sent);
         (session.rtt, session.last_pong) = (Some(rtt), self.now);
-        let waited = || {
-            self.now
-                .since(self.guests.oldest_write().unwrap_or(self.now))
-        };
-        let (timeout, guests_wait) = (self.config.timeout, self.watches_rate().then(waited));
+        let (timeout, guests_wait) = (self.config.timeout, self.guests_wait_for_link());
         let link = &mut self.peer.link_health;
         if link.note_pong(self.now, rtt, timeout, guests_wait) {
             self.ping(out);
         }
+    }
+
+    /// How long the oldest write has waited, if guests wait for what is on the link.
+    fn guests_wait_for_link(&self) -> Option<Duration> {
+        let oldest = || self.guests.oldest_write().unwrap_or(self.now);
+        self.watches_rate().then(|| self.now.since(oldest()))
     }
 
     /// Sends a ping that measures the link, unless one is unanswered.
@@ -517,9 +521,11 @@ impl Engine {
             self.peer.link_health.forget_failures();
         }
         if let Some(hello) = self.peer.hello().filter(|_| failed) {
+            let waited = self.guests_wait_for_link().unwrap_or_default();
+            let overdue = waited.saturating_sub(self.config.timeout);
             self.peer
                 .link_health
-                .note_failure(self.now, hello.incarnation);
+                .note_failure(self.now, hello.incarnation, overdue);
         }
     }
 

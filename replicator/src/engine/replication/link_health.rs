@@ -2,14 +2,17 @@
 //!
 //! A link can pass beacons, handshakes and pings, and still be useless: a switch drops large frames, a firewall resets
 //! each connection at its first write, a congested path carries a trickle. Each new session then looks healthy and
-//! gives guests a new reason to wait. Two rules end that:
+//! gives guests a new reason to wait. Three rules end that:
 //!
 //! * A session whose pings are stuck behind data that barely move is ended like a silent one.
+//! * That takes up to twice as long as finding silence. What guests have waited beyond the timeout is taken off the
+//!   time that the next session has to make the peer equal.
 //! * After sessions have failed one after the other, the Primary delays its next greeting. The controller then removes
 //!   the peer as it does a dead one, and guests pay for another attempt only now and then.
 
 use core::time::Duration;
 
+use crate::engine::Engine;
 use crate::types::{BLOCK_LEN, BlockRange, Instant};
 
 /// Least rate of a link on which data queue up, in bytes a second. It is below what the largest frame needs to arrive
@@ -25,6 +28,9 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 /// Longest delay, and so the longest time until a repaired link is used again.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// Least time that a new session has to make the peer equal. The controller takes a new session for a peer that is
+/// back, so the peer must be lost anew in it, and not stay lost.
+const EQUALISE_MIN: Duration = Duration::from_millis(100);
 
 /// What the present session and the last ones have shown of the link.
 #[derive(Clone, Debug, Default)]
@@ -58,6 +64,8 @@ struct Failures {
     backoff: Duration,
     /// The peer's process in the last of these sessions.
     incarnation: u128,
+    /// How much longer than the timeout a guest had waited when that session ended.
+    overdue: Duration,
 }
 
 impl LinkHealth {
@@ -137,10 +145,10 @@ impl LinkHealth {
         u128::from(self.delivered - window.delivered) < expected
     }
 
-    /// The link has ended a session with the peer's process `incarnation` while data were waiting.
-    pub(super) fn note_failure(&mut self, now: Instant, incarnation: u128) {
-        let earlier = self.failures;
-        let earlier = earlier.filter(|it| now.since(it.last) < FORGOTTEN_AFTER);
+    /// The link has ended a session with the peer's process `incarnation` while data were waiting. A guest had
+    /// waited `overdue` beyond the timeout.
+    pub(super) fn note_failure(&mut self, now: Instant, incarnation: u128, overdue: Duration) {
+        let earlier = self.recent_failures(now);
         let first = earlier.map_or(now, |it| it.first);
         let backoff = earlier
             .filter(|_| now.since(first) >= STALLED_AFTER)
@@ -152,7 +160,20 @@ impl LinkHealth {
             last: now,
             backoff,
             incarnation,
+            overdue,
         });
+    }
+
+    fn recent_failures(&self, now: Instant) -> Option<Failures> {
+        self.failures
+            .filter(|it| now.since(it.last) < FORGOTTEN_AFTER)
+    }
+
+    /// How long guests wait for a resync that begins `now` to make the peer equal.
+    pub(super) fn equalise_time(&self, now: Instant) -> Duration {
+        let overdue = self.recent_failures(now).map(|it| it.overdue);
+        let left = Engine::EQUALISE_TIME.saturating_sub(overdue.unwrap_or_default());
+        left.max(EQUALISE_MIN)
     }
 
     /// Another process of the peer explains the earlier failures better than the link does.
@@ -272,36 +293,52 @@ mod tests {
     fn a_few_quick_resets_delay_nothing() {
         let mut link = LinkHealth::default();
         for millis in [0, 100, 1_999] {
-            link.note_failure(at(millis), 1);
+            link.note_failure(at(millis), 1, Duration::ZERO);
             assert_eq!(link.retry_at(true), None);
         }
-        link.note_failure(at(2_000), 1);
+        link.note_failure(at(2_000), 1, Duration::ZERO);
         assert_eq!(link.retry_at(true), Some(at(7_000)));
     }
 
     #[test]
     fn the_delay_grows_to_its_limit_unless_guests_wait() {
         let mut link = LinkHealth::default();
-        link.note_failure(at(0), 1);
+        link.note_failure(at(0), 1, Duration::ZERO);
         let mut now = 3_000;
         for backoff in [5_000, 10_000, 20_000, 30_000, 30_000] {
-            link.note_failure(at(now), 1);
+            link.note_failure(at(now), 1, Duration::ZERO);
             assert_eq!(link.retry_at(false), Some(at(now + backoff)));
             assert_eq!(link.retry_at(true), Some(at(now + 5_000)));
             now += backoff + 3_000;
         }
-        link.note_failure(at(now + 120_000), 1);
+        link.note_failure(at(now + 120_000), 1, Duration::ZERO);
         assert!(!link.is_stalled(), "an unrelated failure");
     }
 
     #[test]
     fn a_restarted_peer_is_greeted_at_once() {
         let mut link = LinkHealth::default();
-        link.note_failure(at(0), 1);
-        link.note_failure(at(3_000), 1);
+        link.note_failure(at(0), 1, Duration::ZERO);
+        link.note_failure(at(3_000), 1, Duration::ZERO);
         link.note_incarnation(1);
         assert!(link.is_stalled());
         link.note_incarnation(2);
         assert_eq!(link.retry_at(false), None);
+    }
+
+    #[test]
+    fn what_guests_have_waited_beyond_the_timeout_is_taken_off_the_next_resync() {
+        for (overdue, begins, left) in [
+            (0, 50, 3_000),
+            (1_200, 50, 1_800),
+            (9_000, 50, 100),
+            (9_000, 120_000, 3_000),
+        ] {
+            let mut link = LinkHealth::default();
+            link.note_failure(at(0), 1, Duration::from_millis(overdue));
+            assert_eq!(link.equalise_time(at(begins)), Duration::from_millis(left));
+            link.forget_failures();
+            assert_eq!(link.equalise_time(at(begins)), Engine::EQUALISE_TIME);
+        }
     }
 }

@@ -192,6 +192,11 @@ impl PeerLink {
         }
     }
 
+    /// The same for a resync that begins `now`.
+    pub(crate) fn equalise_deadline(&self, now: Instant) -> Instant {
+        now.plus(self.link_health.equalise_time(now))
+    }
+
     pub(crate) fn is_copying_to_peer(&self) -> bool {
         let phase = self.session.as_ref().map(|session| &session.phase);
         matches!(phase, Some(Phase::SyncSource(source)) if !source.is_exchanging())

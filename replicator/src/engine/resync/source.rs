@@ -36,7 +36,8 @@ pub(crate) struct SourceSync {
     unreadable: bool,
     /// The unreadable blocks that were reported, at most `Engine::UNREADABLE_TOLD_MAX`.
     told: BTreeSet<BlockIndex>,
-    began: Instant,
+    /// When guests stop waiting for the replicas to be equal.
+    deadline: Instant,
 }
 
 /// Stage of a resync at its source.
@@ -72,7 +73,7 @@ impl SourceSync {
     /// or cannot, with an unreadable block. Guests stop waiting after [`Engine::EQUALISE_TIME`] in any case.
     pub(crate) fn awaited_until(&self) -> Option<Instant> {
         let awaited = self.sync.equalise && !self.unreadable;
-        awaited.then(|| self.began.plus(Engine::EQUALISE_TIME))
+        awaited.then_some(self.deadline)
     }
 }
 
@@ -96,7 +97,7 @@ impl Engine {
                 acks: 0,
                 unreadable: false,
                 told: BTreeSet::new(),
-                began: self.now,
+                deadline: self.peer.equalise_deadline(self.now),
             }),
             out,
         );

@@ -559,6 +559,31 @@ fn guests_wait_for_a_slow_peer_to_be_equal_no_longer_than_for_a_takeover() {
     pair.assert_peer_rejoins(A);
 }
 
+/// The session ends a second after the timeout, as one over a trickling link may.
+#[test]
+fn guests_that_have_waited_beyond_the_timeout_wait_that_much_less_for_equality() {
+    let mut pair = Pair::in_sync();
+    let overdue = Duration::from_secs(1);
+    pair.hold_disk(B, true);
+    let write = pair.write(A, 5, 5);
+    pair.live(pair.nodes[0].engine.config.timeout + overdue);
+    pair.cut_link();
+    pair.release_disk(B);
+    let lost = pair.count(A, |event| *event == Event::PeerLost);
+    pair.start_link();
+    pair.hold_disk(B, true);
+    pair.live(Engine::EQUALISE_TIME - overdue - Duration::from_millis(400));
+    assert_eq!(pair.count(A, |event| *event == Event::PeerLost), lost);
+    pair.live(Duration::from_millis(600));
+    assert_eq!(pair.count(A, |event| *event == Event::PeerLost), lost + 1);
+    assert_eq!(pair.answer(write), None);
+    pair.remove_peer(A);
+    pair.run();
+    assert_eq!(pair.answer(write), Some(Ok(GuestReply::Done)));
+    pair.release_disk(B);
+    pair.assert_peer_rejoins(A);
+}
+
 /// The Primary's own disk may be the slow one, too. A peer that is equal before a view has left it out is
 /// reported as back.
 #[test]
