@@ -65,6 +65,8 @@ pub(super) struct Attached {
     start: ByteOffset,
     /// Requests with their cookies that were sent and are not submitted yet.
     sent: VecDeque<(RequestId, u64)>,
+    /// The end of the client's bytes has reached the session.
+    has_hung_up: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -133,6 +135,7 @@ impl World {
             owner,
             start,
             sent: VecDeque::new(),
+            has_hung_up: false,
         };
         self.nbd.open.insert(nr, attached);
         Some(nr)
@@ -243,6 +246,7 @@ impl World {
         let Some(attached) = self.nbd.open.get_mut(&socket) else {
             return;
         };
+        attached.has_hung_up = true;
         let submitted = attached.socket.receive_end();
         self.submit_all(socket, submitted);
         let Some(attached) = self.nbd.open.remove(&socket) else {
@@ -341,7 +345,8 @@ impl World {
         }
     }
 
-    /// A guest keeps to the protocol: its session stays open, speaks NBD, and answers nothing by itself.
+    /// A guest keeps to the protocol: its session stays open until it hangs up, speaks NBD, and answers nothing by
+    /// itself.
     fn watch_socket(&mut self, nr: u64) {
         let attached = self.nbd.open.get_mut(&nr).expect("it was just found");
         if attached.owner == Owner::Rude {
@@ -350,7 +355,8 @@ impl World {
         let socket = &mut attached.socket;
         let unasked = socket.client.next_reply();
         let unasked = unasked.map(|it| (it.cookie, it.result.err()));
-        let (closed, broken) = (socket.closed, &socket.broken);
+        let is_due = |end: &CloseReason| attached.has_hung_up && *end == CloseReason::PeerClosed;
+        let (closed, broken) = (socket.closed.filter(|end| !is_due(end)), &socket.broken);
         if unasked.is_some() || closed.is_some() || broken.is_some() {
             let detail = format!("NBD {nr}: reply {unasked:?}, end {closed:?}, client {broken:?}");
             self.fail(unfit(detail));
