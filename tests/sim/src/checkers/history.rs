@@ -38,6 +38,8 @@ enum Outcome {
     InFlight,
     Acknowledged,
     Unknown,
+    /// Unknown, and its guest got the error of a disk.
+    Failed,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -227,6 +229,12 @@ impl History {
             record.outcome = Outcome::Unknown;
             self.open.push(write);
         }
+    }
+
+    /// A disk has failed a write, and its guest is told so. Any part of it may have taken effect.
+    pub fn fail(&mut self, write: WriteNr) {
+        self.forget(write);
+        self.writes[at(u64::from(write.0) - 1)].outcome = Outcome::Failed;
     }
 
     /// A new activation serves: nothing of an earlier one may take effect from now on (R9, R14).

@@ -239,7 +239,10 @@ impl World {
     /// instead of waiting. For smaller seeds it is enough that a disk could have broken in that run.
     pub(super) fn watch_error(&mut self, node: NodeId, asked: &Asked, error: GuestError) {
         if let Some(write) = asked.write {
-            self.history.forget(write);
+            match error {
+                GuestError::Io(_) => self.history.fail(write),
+                _ => self.history.forget(write),
+            }
         }
         if error == GuestError::NoQuorum && self.plan.options.errors {
             let now = self.local_now(node);

@@ -7,7 +7,7 @@
 use crate::clock::SimTime;
 use crate::stamp::Value;
 
-use super::{Checked, Entry, History, Must, at};
+use super::{Checked, Entry, History, Must, Outcome, at};
 
 impl History {
     /// The last volatile copy of a cell may be gone: what was never flushed may be there or not.
@@ -18,7 +18,10 @@ impl History {
             if entry.durable || !may_be_gone(&entry) {
                 continue;
             }
+            // The guest of a failed write has been told already, even if it could read that write for a while.
+            let is_told = self.record(&entry).outcome == Outcome::Failed;
             let untold = self.zone(&entry, Must::Acknowledged).or(entry.untold);
+            let untold = untold.filter(|_| !is_told);
             self.has_excused = true;
             self.has_untold |= untold.is_some();
             let entry = &mut self.cells[at(cell)].entries[index];
@@ -100,5 +103,25 @@ mod tests {
         history.close_unknown(SimTime(5));
         history.power_cut(SimTime(6), |_| Vec::new()).unwrap();
         assert!(shows(&history, old).is_ok());
+    }
+
+    #[test]
+    fn a_write_that_was_seen_is_a_loss_unless_its_guest_got_an_error() {
+        for has_failed in [false, true] {
+            let mut history = History::new(1);
+            let old = written(&mut history, 1);
+            history.flush(SimTime(3), Covers::All);
+            let new = history.invoke(SimTime(4), Effect::Data, 0, 1);
+            match has_failed {
+                true => history.fail(new),
+                false => history.forget(new),
+            }
+            let seen = Value::Written(new);
+            history.observe(0, seen, SimTime(5), SimTime(6)).unwrap();
+            let before = history.check(0, Value::Written(old), SimTime(7), Must::Acknowledged);
+            assert!(before.is_err(), "only a lost cache excuses it");
+            history.power_cut(SimTime(8), |_| Vec::new()).unwrap();
+            assert_eq!(shows(&history, old).is_ok(), has_failed);
+        }
     }
 }
