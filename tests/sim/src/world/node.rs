@@ -120,6 +120,8 @@ pub(super) struct Node {
     pub(super) lost_cache: Option<LostCache>,
     /// It was a resync's target when last looked at.
     pub(super) is_target: bool,
+    /// Its suspension of writes was settled when last looked at.
+    pub(super) is_settled: bool,
     /// Data generation of its replica when it last connected to its peer.
     pub(super) lineage: Option<DataGeneration>,
     /// Number of faults that hold the process down.
@@ -284,6 +286,7 @@ impl Node {
             disordered: false,
             lost_cache: None,
             is_target: false,
+            is_settled: false,
             lineage: None,
             held_down: 0,
             disk_away: 0,

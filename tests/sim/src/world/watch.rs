@@ -421,7 +421,10 @@ impl World {
         }
         self.watch_lineage(node, snapshot.replication);
         self.watch_lag(node, None);
-        if snapshot.suspension == Some(Suspension::Settled) {
+        let is_settled = snapshot.suspension == Some(Suspension::Settled);
+        let was_settled = core::mem::replace(&mut self.node(node).is_settled, is_settled);
+        // A peer that restarts during the suspension is resynced, and a disk that fails then may tear those writes.
+        if is_settled && !(was_settled && self.is_lost(node.peer())) {
             self.watch_suspended(node);
         }
     }
