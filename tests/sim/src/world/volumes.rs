@@ -54,7 +54,7 @@ impl World {
 
     /// Removes the further volume from the node's file, if it still waits. This is not done while the node is down.
     pub(super) fn unname_volume(&mut self, node: NodeId) {
-        if self.nodes[node.index()].engine().is_some() {
+        if self.nodes[node.index()].engine().is_some() && self.may_name_all_disks(node) {
             self.take_row(node, self.plan.options.row.clone());
         }
     }
@@ -66,9 +66,16 @@ impl World {
         let joins = newest.is_some_and(|view| view.cause == ViewCause::Resized);
         let waits = self.plan.seed >= STRIKES_FROM
             && self.rng(Whose::Node(node), Stream::Power).chance(500);
-        if joins && self.has_joined() && !waits {
+        if joins && self.has_joined() && !waits && self.may_name_all_disks(node) {
             self.node(node).row = self.plan.options.row.clone();
         }
+    }
+
+    /// The simulator goes on writing to a released disk, for its checkers. One without an identity then differs from
+    /// its samples, and would rightly be refused.
+    fn may_name_all_disks(&self, node: NodeId) -> bool {
+        let row = &self.nodes[node.index()].row;
+        !self.is_anonymous() || row.disk_places().count() == row.count()
     }
 
     /// `adjust`: the daemon takes the volumes of its file, or refuses them, and the file is changed back.
