@@ -10,11 +10,11 @@
 #[cfg(test)]
 mod tests;
 
-use crate::meta::Superblock;
 use crate::meta::page::PageBytes;
 use crate::meta::samples::volume::VolumeSamples;
 use crate::meta::samples::{self, Content, SECTOR_LEN, SECTORS_PER_BLOCK, Sample, Slot};
 use crate::meta::superblock::Sampling;
+use crate::meta::{ReplicaState, Superblock};
 use crate::types::{BlockCount, BlockIndex, ByteOffset, DeviceIdentity, ReplicaId, VolumeRow};
 
 /// The search for first samples ends with this many.
@@ -107,6 +107,14 @@ fn is_trusted(identity: Identity, content: Comparison, is_moved: bool) -> bool {
     }
 }
 
+/// Whether a full resync has begun, and none of its progress is recorded. It records another disk's identity before
+/// that disk's samples, so after a crash the samples may be those of a disk that can no longer return.
+fn awaits_every_block(superblock: &Superblock) -> bool {
+    superblock.state == ReplicaState::SyncTarget
+        && superblock.bitmap_base.is_none()
+        && superblock.in_sync_from.is_none()
+}
+
 /// A recorded sample, and the present content of its sector; `None` if that cannot be read.
 type Reading = (Sample, Option<Content>);
 
@@ -189,7 +197,10 @@ impl Evidence {
     ) -> Verdict {
         let volume = VolumeSamples::at(&mut self.volumes, place);
         let blocks = row.mapped_blocks(place, superblock.size);
+        let recorded = superblock.devices.get(place).cloned().unwrap_or_default();
+        let identity = Identity::of(&recorded, &disk.identity());
         let is_waived = superblock.is_new()
+            || (identity == Identity::Same && awaits_every_block(superblock))
             || blocks.0 == 0
             || match superblock.sampling() {
                 Sampling::Absent | Sampling::Kept => false,
@@ -207,8 +218,6 @@ impl Evidence {
         let is_moved = slot
             .as_ref()
             .is_some_and(|slot| ![0, path].contains(&slot.path));
-        let recorded = superblock.devices.get(place).cloned().unwrap_or_default();
-        let identity = Identity::of(&recorded, &disk.identity());
         let content = match slot {
             _ if is_waived => Comparison::Waived,
             Some(slot) if slot.is_lost => Comparison::SamplesLost,

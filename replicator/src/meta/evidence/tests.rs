@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::meta::page::ZERO_PAGE;
-use crate::meta::{MetaOptions, NewReplica, PAGE_LEN, ReplicaState};
+use crate::meta::{MetaOptions, NewReplica, PAGE_LEN};
 use crate::types::{NodeId, ResourceId, VolumeId};
 
 /// Each block is full of one byte.
@@ -146,6 +146,28 @@ fn released_metadata_accept_no_blank_disk_without_identity_until_the_operator_do
         metadata.0.forget_content();
         assert_eq!(metadata.attach(&blank), Verdict::Trusted);
         assert_eq!(metadata.attach(&blank), Verdict::Trusted);
+    }
+}
+
+/// The power failed between the two records with which a full resync takes another disk.
+#[test]
+fn a_disk_that_a_full_resync_has_taken_is_not_doubted_for_the_samples_of_the_old_one() {
+    let new = used_disk("naa.2").filled(0..512, 9);
+    for (state, base, serial, verdict) in [
+        (ReplicaState::SyncTarget, None, "naa.2", Verdict::Trusted),
+        (ReplicaState::SyncTarget, None, "naa.3", Verdict::Foreign),
+        (ReplicaState::SyncTarget, None, "", Verdict::Foreign),
+        (ReplicaState::SyncTarget, Some(3), "naa.2", Verdict::Foreign),
+        (ReplicaState::Outdated, None, "naa.2", Verdict::Foreign),
+    ] {
+        let mut metadata = Metadata::sampled(&used_disk("naa.1"));
+        metadata.0.devices = vec![new.identity()];
+        (metadata.0.state, metadata.0.bitmap_base) = (state, base.map(ReplicaId));
+        let found = metadata.attach(&Disk {
+            serial,
+            ..new.clone()
+        });
+        assert_eq!(found, verdict, "{state:?} {base:?} {serial}");
     }
 }
 
