@@ -5,8 +5,8 @@
 //! gives guests a new reason to wait. Three rules end that:
 //!
 //! * A session whose pings are stuck behind data that barely move is ended like a silent one.
-//! * That takes up to twice as long as finding silence. What guests have waited beyond the timeout is taken off the
-//!   time that the next session has to make the peer equal.
+//! * Finding such a trickle takes up to twice the timeout. What guests have waited beyond the timeout is therefore
+//!   taken off the time that the next session has to make the peer equal.
 //! * After sessions have failed one after the other, the Primary delays its next greeting. The controller then removes
 //!   the peer as it does a dead one, and guests pay for another attempt only now and then.
 
@@ -28,8 +28,8 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 /// Longest delay, and so the longest time until a repaired link is used again.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// Least time that a new session has to make the peer equal. The controller takes a new session for a peer that is
-/// back, so the peer must be lost anew in it, and not stay lost.
+/// Least time that a new session has to make the peer equal. With no time at all, the engine would not report
+/// `PeerLost` again, and the controller, which forgets that report at each new session, would never remove the peer.
 const EQUALISE_MIN: Duration = Duration::from_millis(100);
 
 /// What the present session and the last ones have shown of the link.

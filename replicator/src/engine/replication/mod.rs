@@ -192,7 +192,7 @@ impl PeerLink {
         }
     }
 
-    /// The same for a resync that begins `now`.
+    /// Until when guests would wait for a resync that begins `now` to make the peer equal.
     pub(crate) fn equalise_deadline(&self, now: Instant) -> Instant {
         now.plus(self.link_health.equalise_time(now))
     }
