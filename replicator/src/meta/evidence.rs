@@ -10,11 +10,11 @@
 #[cfg(test)]
 mod tests;
 
+use crate::meta::Superblock;
 use crate::meta::page::PageBytes;
 use crate::meta::samples::volume::VolumeSamples;
 use crate::meta::samples::{self, Content, SECTOR_LEN, SECTORS_PER_BLOCK, Sample, Slot};
 use crate::meta::superblock::Sampling;
-use crate::meta::{ReplicaState, Superblock};
 use crate::types::{BlockCount, BlockIndex, ByteOffset, DeviceIdentity, ReplicaId, VolumeRow};
 
 /// The search for first samples ends with this many.
@@ -107,14 +107,6 @@ fn is_trusted(identity: Identity, content: Comparison, is_moved: bool) -> bool {
     }
 }
 
-/// Whether a full resync has begun, and none of its progress is recorded. It records another disk's identity before
-/// that disk's samples, so after a crash the samples may be those of a disk that can no longer return.
-fn awaits_every_block(superblock: &Superblock) -> bool {
-    superblock.state == ReplicaState::SyncTarget
-        && superblock.bitmap_base.is_none()
-        && superblock.in_sync_from.is_none()
-}
-
 /// A recorded sample, and the present content of its sector; `None` if that cannot be read.
 type Reading = (Sample, Option<Content>);
 
@@ -170,7 +162,7 @@ impl Evidence {
     #[must_use]
     pub fn new(superblock: &Superblock, read: impl Fn(ByteOffset) -> Option<PageBytes>) -> Self {
         let mut slots = match superblock.sampling() {
-            Sampling::Kept | Sampling::Stale => {
+            Sampling::Kept | Sampling::Stale | Sampling::Pending => {
                 samples::decode(&samples::SAMPLES_OFFSETS.map(read), superblock.replica)
             }
             Sampling::Absent | Sampling::Waived => Vec::new(),
@@ -200,11 +192,11 @@ impl Evidence {
         let recorded = superblock.devices.get(place).cloned().unwrap_or_default();
         let identity = Identity::of(&recorded, &disk.identity());
         let is_waived = superblock.is_new()
-            || (identity == Identity::Same && awaits_every_block(superblock))
             || blocks.0 == 0
             || match superblock.sampling() {
                 Sampling::Absent | Sampling::Kept => false,
                 Sampling::Waived => true,
+                Sampling::Pending => identity == Identity::Same,
                 Sampling::Stale => !volume
                     .slot()
                     .is_some_and(|slot| is_erased(&slot, blocks, disk)),

@@ -27,7 +27,7 @@ use super::LocalDisk;
 use super::ops::MetaThen;
 use crate::engine::resize::volumes::{has_all, row_of_replica};
 use crate::engine::{AttachError, AttachRequest, EngineConfig, Outbox, ReplicaMark};
-use crate::meta::superblock::trim_devices;
+use crate::meta::superblock::{Sampling, trim_devices};
 use crate::meta::{Recovered, ReplicaState, Superblock};
 use crate::types::{BlockCount, DeviceIdentity, Instant, Places, View, ViewNumber};
 
@@ -251,16 +251,39 @@ impl LocalDisk {
         }
     }
 
-    /// Makes the present disks those of the metadata, and returns them for the record. The caller is about to record
-    /// that nothing on them is believed.
-    pub(crate) fn take_devices(&mut self, config: &EngineConfig) -> Vec<DeviceIdentity> {
-        // The pump records the samples after the caller's record. In the other order, a crash would leave a trusted disk.
+    /// Makes the present disks those of the metadata, in one record with `change`, which says that nothing on them is
+    /// believed.
+    ///
+    /// The samples of a doubted replica are those of its old disks, and the superblock says so until the new ones are
+    /// durable. Otherwise the peer could wait, after a crash, for a disk that the metadata no longer know. If the new
+    /// samples came first, a crash would leave a trusted disk.
+    pub(crate) fn take_devices(
+        &mut self,
+        now: Instant,
+        config: &EngineConfig,
+        change: impl FnOnce(&mut Superblock),
+        then: MetaThen,
+        out: &mut Outbox,
+    ) {
         self.accept_samples(config.row.count());
         let Some(replica) = &mut self.replica else {
-            return Vec::new();
+            return;
         };
-        replica.doubted = false;
-        replica.devices.clone()
+        let has_old_samples = core::mem::take(&mut replica.doubted) && self.sampler.is_some();
+        let devices = replica.devices.clone();
+        let take = |superblock: &mut Superblock| {
+            superblock.devices = devices;
+            if has_old_samples {
+                superblock.set_sampling(Sampling::Pending);
+            }
+            change(superblock);
+        };
+        self.record(now, take, then, out);
+        if has_old_samples {
+            self.record_samples(now, out);
+            let keep = |superblock: &mut Superblock| superblock.set_sampling(Sampling::Kept);
+            self.record(now, keep, MetaThen::Nothing, out);
+        }
     }
 
     /// Removes from the metadata the disks of volumes that neither the view nor the configuration has. Others may use

@@ -189,11 +189,10 @@ impl Engine {
         self.disk.forget_marks_beyond(BlockCount(0));
         self.disk.settle();
         self.ahead_record.change(false);
-        let devices = self.disk.take_devices(&self.config);
-        self.disk.record(
+        self.disk.take_devices(
             self.now,
+            &self.config,
             |superblock| {
-                superblock.devices = devices;
                 // Half a copy is no history. If the peer is promoted by force, it is not asked about this one.
                 superblock.data_generation = None;
                 superblock.bitmap_base = None;

@@ -12,7 +12,7 @@ use crate::engine::request::write::disk_command;
 use crate::engine::role::split_brain::known_view;
 use crate::engine::verify::digest::digests;
 use crate::engine::{CloseReason, DiskCommand, Engine, Outbox, ReplicaMark};
-use crate::meta::ReplicaState;
+use crate::meta::{ReplicaState, Superblock};
 use crate::protocol::{DataKind, Message, ResyncReply, WriteId};
 use crate::types::slab::Key;
 use crate::types::time::earliest;
@@ -468,8 +468,6 @@ impl Engine {
             return;
         };
         let (id, marked) = (session.id, self.disk.dirty_blocks() > 0);
-        // A resync of marked blocks alone does not change which devices are recorded.
-        let devices = sync.full.then(|| self.disk.take_devices(&self.config));
         self.peer.begin_recording();
         if sync.coarse {
             self.disk.set_coarse(true);
@@ -477,33 +475,31 @@ impl Engine {
         if !sync.full {
             self.disk.begin_writeback(self.now, out);
         }
-        self.disk.record(
-            self.now,
-            |superblock| {
-                if let Some(devices) = devices {
-                    superblock.devices = devices;
-                }
-                superblock.data_generation = source.data_generation;
-                superblock.bitmap_base = Some(source.replica).filter(|_| !sync.full);
-                superblock.zero_proven = false;
-                superblock.full_sync_needed = false;
-                superblock.put_back &= !sync.full;
-                superblock.only_copy_in = None;
-                superblock.assumed_equal &= !sync.full;
-                if !sync.equalise {
-                    superblock.in_sync_from = None;
-                    superblock.state = match superblock.state {
-                        _ if marked => ReplicaState::SyncTarget,
-                        ReplicaState::SyncTarget => ReplicaState::SyncTarget,
-                        _ => ReplicaState::Outdated,
-                    };
-                }
-            },
-            MetaThen::TargetRecorded(id),
-            out,
-        );
+        let change = |superblock: &mut Superblock| {
+            superblock.data_generation = source.data_generation;
+            superblock.bitmap_base = Some(source.replica).filter(|_| !sync.full);
+            superblock.zero_proven = false;
+            superblock.full_sync_needed = false;
+            superblock.put_back &= !sync.full;
+            superblock.only_copy_in = None;
+            superblock.assumed_equal &= !sync.full;
+            if !sync.equalise {
+                superblock.in_sync_from = None;
+                superblock.state = match superblock.state {
+                    _ if marked => ReplicaState::SyncTarget,
+                    ReplicaState::SyncTarget => ReplicaState::SyncTarget,
+                    _ => ReplicaState::Outdated,
+                };
+            }
+        };
+        let then = MetaThen::TargetRecorded(id);
         if sync.full {
+            self.disk
+                .take_devices(self.now, &self.config, change, then, out);
             begin_full_bitmap(self.now, &mut self.peer, &mut self.disk, out);
+        } else {
+            // A resync of marked blocks alone does not change which devices are recorded.
+            self.disk.record(self.now, change, then, out);
         }
     }
 
@@ -634,12 +630,11 @@ impl Engine {
         if self.invalidate.begin_recording() {
             self.disk.set_coarse(true);
         }
-        let devices = self.disk.take_devices(&self.config);
         let known = known_view(&self.authority, &self.disk);
-        self.disk.record(
+        self.disk.take_devices(
             self.now,
+            &self.config,
             |superblock| {
-                superblock.devices = devices;
                 // Lower only if this node had decided alone (`follows_others`).
                 superblock.last_view = superblock.last_view.min(known);
                 superblock.state = match superblock.state {

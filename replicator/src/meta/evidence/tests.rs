@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::meta::page::ZERO_PAGE;
-use crate::meta::{MetaOptions, NewReplica, PAGE_LEN};
+use crate::meta::{MetaOptions, NewReplica, PAGE_LEN, ReplicaState};
 use crate::types::{NodeId, ResourceId, VolumeId};
 
 /// Each block is full of one byte.
@@ -149,25 +149,35 @@ fn released_metadata_accept_no_blank_disk_without_identity_until_the_operator_do
     }
 }
 
-/// The power failed between the two records with which a full resync takes another disk.
+/// Otherwise the resync would overwrite somebody's filesystem, and a forced promotion would serve a blank disk.
 #[test]
-fn a_disk_that_a_full_resync_has_taken_is_not_doubted_for_the_samples_of_the_old_one() {
-    let new = used_disk("naa.2").filled(0..512, 9);
-    for (state, base, serial, verdict) in [
-        (ReplicaState::SyncTarget, None, "naa.2", Verdict::Trusted),
-        (ReplicaState::SyncTarget, None, "naa.3", Verdict::Foreign),
-        (ReplicaState::SyncTarget, None, "", Verdict::Foreign),
-        (ReplicaState::SyncTarget, Some(3), "naa.2", Verdict::Foreign),
-        (ReplicaState::Outdated, None, "naa.2", Verdict::Foreign),
+fn a_disk_that_awaits_a_full_resync_must_still_show_its_samples() {
+    let disk = used_disk("naa.1");
+    for byte in [0, 9] {
+        let mut metadata = Metadata::sampled(&disk);
+        (metadata.0.state, metadata.0.bitmap_base) = (ReplicaState::SyncTarget, None);
+        assert_eq!(
+            metadata.attach(&disk.filled(0..512, byte)),
+            Verdict::Foreign
+        );
+        assert_eq!(metadata.attach(&disk), Verdict::Trusted);
+    }
+}
+
+#[test]
+fn pending_samples_excuse_only_a_disk_with_the_recorded_identity() {
+    for (recorded, found, verdict) in [
+        ("naa.2", "naa.2", Verdict::Trusted),
+        ("naa.2", "naa.3", Verdict::Foreign),
+        ("naa.2", "", Verdict::Foreign),
+        ("", "naa.2", Verdict::Foreign),
+        ("", "", Verdict::Foreign),
     ] {
         let mut metadata = Metadata::sampled(&used_disk("naa.1"));
-        metadata.0.devices = vec![new.identity()];
-        (metadata.0.state, metadata.0.bitmap_base) = (state, base.map(ReplicaId));
-        let found = metadata.attach(&Disk {
-            serial,
-            ..new.clone()
-        });
-        assert_eq!(found, verdict, "{state:?} {base:?} {serial}");
+        metadata.0.devices = vec![used_disk(recorded).identity()];
+        metadata.0.set_sampling(Sampling::Pending);
+        let disk = used_disk(found).filled(0..512, 9);
+        assert_eq!(metadata.attach(&disk), verdict, "{recorded:?} {found:?}");
     }
 }
 

@@ -10,7 +10,9 @@ use crate::meta::page::PageBytes;
 const SAMPLES_KEPT: u64 = 1 << 0;
 const SAMPLES_WAIVED: u64 = 1 << 1;
 const EXPENDABLE: u64 = 1 << 2;
-const ALL: u64 = SAMPLES_KEPT | SAMPLES_WAIVED | EXPENDABLE;
+const SAMPLES_PENDING: u64 = 1 << 3;
+const SAMPLING: u64 = SAMPLES_KEPT | SAMPLES_WAIVED | SAMPLES_PENDING;
+const ALL: u64 = SAMPLING | EXPENDABLE;
 const REPEATED_AT: usize = size_of::<RawSuperblock>();
 
 /// Whether the sample page describes the disks.
@@ -23,6 +25,9 @@ pub(crate) enum Sampling {
     Waived,
     /// Others have written to the only copy. Any content is accepted, but not that all data are gone.
     Stale,
+    /// A full resync has just taken other disks, and the samples may still be those of the old ones. Any content is
+    /// accepted, but only on a disk with the recorded identity.
+    Pending,
 }
 
 pub(super) fn put(page: &mut PageBytes, compat: u64) {
@@ -36,21 +41,23 @@ pub(super) fn valid(page: &PageBytes, compat: u64) -> u64 {
 
 impl Superblock {
     pub(crate) fn sampling(&self) -> Sampling {
-        match self.features.compat & (SAMPLES_KEPT | SAMPLES_WAIVED) {
+        match self.features.compat & SAMPLING {
             SAMPLES_KEPT => Sampling::Kept,
             SAMPLES_WAIVED => Sampling::Waived,
+            SAMPLES_PENDING => Sampling::Pending,
             0 => Sampling::Absent,
             _ => Sampling::Stale,
         }
     }
 
     pub(crate) fn set_sampling(&mut self, sampling: Sampling) {
-        self.features.compat &= !(SAMPLES_KEPT | SAMPLES_WAIVED);
+        self.features.compat &= !SAMPLING;
         self.features.compat |= match sampling {
             Sampling::Absent => 0,
             Sampling::Kept => SAMPLES_KEPT,
             Sampling::Waived => SAMPLES_WAIVED,
             Sampling::Stale => SAMPLES_KEPT | SAMPLES_WAIVED,
+            Sampling::Pending => SAMPLES_PENDING,
         };
     }
 
