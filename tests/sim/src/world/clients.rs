@@ -237,7 +237,9 @@ impl World {
         let engine = self.nodes[node.index()].engine();
         let size = engine.map_or(0, |engine| engine.volume_blocks().0);
         let is_offered = engine.is_some_and(|engine| engine.offered_blocks().0 == size);
-        if size > 0 && is_offered {
+        // A Primary that was replaced during a pause answers no request, and cannot know of a later growth.
+        let is_replaced = self.writer.newest().is_some_and(|it| it.primary != node);
+        if size > 0 && is_offered && !is_replaced {
             self.watch_size(node, size);
         }
         let size = self.detached_from().map_or(size, |end| end.min(size));
