@@ -6,7 +6,7 @@ use replicator::types::Instant;
 
 use super::service::Failure;
 use twinblk_control::guests::condition::DomainStatus;
-use twinblk_control::guests::{DomainState, Fault};
+use twinblk_control::guests::{DomainState, Ended, Fault};
 
 /// What a driver needs from whatever runs its workload. Each call may take long, and finally ends with a [`Fault`].
 pub(super) trait Backend: Send {
@@ -18,6 +18,10 @@ pub(super) trait Backend: Send {
     /// The guest's state and definition, if they cost next to nothing: usually what the hypervisor has said about all
     /// guests, if nothing has changed since.
     fn known(&self) -> Option<Answer>;
+    /// How its last process has ended, by a record that lasts longer than its status.
+    fn logged_end(&self) -> Option<Ended> {
+        None
+    }
     /// Which disk of a paused guest has which error.
     fn disk_error(&self) -> Result<Option<String>, Fault>;
     /// The guest's definition: as it runs, or as it is started next.

@@ -30,7 +30,7 @@ use twinblk_control::guests::condition::{Condition, DomainStatus};
 use twinblk_control::guests::definition::{self, Build, build_of, has_huge_pages, preserves_crash};
 use twinblk_control::guests::freeze::FreezeObstacle;
 use twinblk_control::guests::{
-    Bound, DomainState, Fault, Order, OrderId, PauseReason, ProcessId, Seen,
+    Bound, DomainState, Ended, Fault, Order, OrderId, PauseReason, ProcessId, Seen,
 };
 
 /// A guest's state machine has at most one job under way.
@@ -68,6 +68,8 @@ pub(super) struct Driver {
     pub(super) was_reset: Option<bool>,
     /// The hypervisor's last answer; `None` before the first probe.
     pub(super) status: Option<Result<DomainStatus, Fault>>,
+    /// The guest has had a process, and the hypervisor has not said yet how that ended.
+    pub(super) awaits_end: bool,
     pub(super) stopped: Stopped,
     pub(super) newer: Arc<NewerThere>,
     pub(super) room: SharedRoom,
@@ -338,9 +340,8 @@ impl Driver {
         if let (Some(saved), Ok(status), false) = (&mut self.saved_memory, &status, is_halted) {
             saved.follow(id, *status);
         }
-        let domain = self
-            .stopped
-            .explain(status.map(|status| status.state), process.is_some());
+        let state = self.with_forgotten_end(status.map(|status| status.state), process.is_some());
+        let domain = self.stopped.explain(state, process.is_some());
         let guarded = process.as_ref().map(|(id, _)| {
             let socket = self.socket_of(*id);
             let there = GuardLinks::is_there(&socket);
@@ -375,6 +376,23 @@ impl Driver {
             disk_error: disk_error.unwrap_or_default(),
         };
         (process, seen)
+    }
+
+    /// Completes the first report of a guest's end, if the hypervisor has forgotten the reason already.
+    fn with_forgotten_end(
+        &mut self,
+        state: Result<DomainState, Fault>,
+        has_process: bool,
+    ) -> Result<DomainState, Fault> {
+        let is_off = matches!(state, Ok(DomainState::Off(_)) | Err(Fault::NoDomain));
+        if has_process || !is_off {
+            self.awaits_end |= has_process;
+            return state;
+        }
+        let is_forgotten = std::mem::take(&mut self.awaits_end)
+            && matches!(state, Ok(DomainState::Off(Ended::Never)) | Err(_));
+        let logged = is_forgotten.then(|| self.hypervisor.logged_end()).flatten();
+        logged.map_or(state, |how| Ok(DomainState::Off(how)))
     }
 
     /// Replaces [`Self::look`] when that failed with a `fault`: a guest that runs must not count as stopped.
@@ -455,7 +473,6 @@ mod tests {
     use crate::daemon::workloads::process::start_of;
     use test_common::StandIn;
     use test_common::TestDir;
-    use twinblk_control::guests::Ended;
     use twinblk_host::config::WatchdogMode;
 
     /// Counts the orders to create the guest.
@@ -480,6 +497,10 @@ mod tests {
                 status: DomainState::Off(Ended::ByHand).into(),
                 definition: self.definition(false).ok()?.into(),
             })
+        }
+
+        fn logged_end(&self) -> Option<Ended> {
+            Some(Ended::ByOthers)
         }
 
         fn disk_error(&self) -> Result<Option<String>, Fault> {
@@ -524,12 +545,26 @@ mod tests {
             condition: None,
             was_reset: None,
             status: None,
+            awaits_end: false,
             stopped: Stopped::new(guardians, "vm-web"),
             newer: Arc::default(),
             room: SharedRoom::default(),
             state: None,
             start_guard: Arc::new(|_, _| Ok(())),
         }
+    }
+
+    #[test]
+    fn the_log_explains_only_an_end_that_this_daemon_has_seen() {
+        let dir = TestDir::new("forgotten-end");
+        let mut driver = driver(&dir, &Arc::default());
+        let off = |how| Ok(DomainState::Off(how));
+        assert_eq!(driver.look(false).1.domain, off(Ended::Never));
+        let guest = StandIn::start(&dir, "qemu-system-x86_64", &["guest=web-q35", SOCKET]);
+        assert!(driver.look(false).0.is_some());
+        drop(guest);
+        assert_eq!(driver.look(false).1.domain, off(Ended::ByOthers));
+        assert_eq!(driver.look(false).1.domain, off(Ended::Never));
     }
 
     /// Story: since a snapshot the guest had written to a file of the other host, which died. `blockcommit` had copied

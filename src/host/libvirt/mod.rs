@@ -12,6 +12,7 @@ mod domain;
 mod error;
 mod host;
 mod job;
+mod log;
 mod needs;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ pub use self::error::{LibvirtError, if_defined};
 use self::error::{batch_reply, reply};
 pub use self::host::{Listed, Versions, release};
 pub use self::job::{BACKUP_PREFIX, MigrationProgress, Pending};
+pub use self::log::LOG_DIR;
 pub use self::needs::{qemu_uid_in, remedy_words};
 use crate::config::NodeConfig;
 use crate::program::Program;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::overview::Overview;
 use crate::daemon::workloads::backend::{Answer, Backend};
-use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::{Condition, DomainStatus};
+use twinblk_control::guests::{Ended, Fault};
 use twinblk_host::libvirt::{Domain, Start, Xml};
 use twinblk_host::qemu_disks::QemuMonitor;
 use twinblk_host::wait::{Timeout, within};
@@ -23,6 +23,10 @@ impl Backend for Virsh {
 
     fn known(&self) -> Option<Answer> {
         self.overview.answer(self.domain.name())
+    }
+
+    fn logged_end(&self) -> Option<Ended> {
+        self.domain.logged_end()
     }
 
     fn disk_error(&self) -> Result<Option<String>, Fault> {

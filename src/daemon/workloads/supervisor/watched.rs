@@ -147,6 +147,7 @@ impl Watched {
             inspection: None,
             was_reset: None,
             status: None,
+            awaits_end: false,
             condition: None,
             build: Build::default(),
             has_huge_pages: false,

@@ -25,7 +25,7 @@ use crate::operations::qualify::scratch::NAME;
 const UUID: &str = "7477696e-626c-4b71-b561-6c6966790001";
 
 /// The one directory in which both AppArmor and SELinux let virtlogd write for a guest.
-const LOG_DIR: &str = "/var/log/libvirt/qemu";
+const LOG_DIR: &str = twinblk_host::libvirt::LOG_DIR;
 
 /// Longest wait of one probe, after which its requester can notice Ctrl-C.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
