@@ -13,7 +13,7 @@ use test_common::files::open_for_writing;
 use super::devices::Loops;
 use super::volume_del::IdleGuest;
 use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
-use crate::support::programs::{am_root, have, program, wait_until};
+use crate::support::programs::{am_root, have, hold_for, program, wait_until};
 
 /// Not at a place that is sampled.
 const AT: u64 = (5 << 20) + 20_480;
@@ -94,6 +94,20 @@ fn a_file_that_was_written_while_down_never_overwrites_its_peer_and_is_mended() 
     cluster.rejoin(B);
     assert_contains!(cluster.log_text(B), "somebody wrote");
     assert_eq!(byte_on(&cluster, B), 0);
+
+    let doubts = |cluster: &Cluster| cluster.log_text(B).matches("while it was down").count();
+    for is_written in [false, true] {
+        let before = doubts(&cluster);
+        cluster.attach(A).write(0, &[8; 4096]).unwrap();
+        cluster.kill(B);
+        hold_for(Duration::from_millis(500), || {});
+        if is_written {
+            disk.write_all_at(&[9], AT).unwrap();
+        }
+        cluster.rejoin(B);
+        assert_eq!(doubts(&cluster) > before, is_written);
+        assert_eq!(byte_on(&cluster, B), 0);
+    }
 
     for hides_it in [false, true] {
         cluster.adm(A, &["secondary", RES]).ok();

@@ -1,5 +1,6 @@
 //! The devices of a shard's resources: attaching them, their operations, and releasing them.
 
+mod activity;
 mod attach;
 mod jobs;
 mod markers;
@@ -369,6 +370,7 @@ impl Disks {
                 return;
             }
             replica.markers.note(&resource.setup().row, &command);
+            replica.note_activity(io.now());
         }
         match replica.and_then(Replica::disk_in_use) {
             Some(queue) => {
@@ -391,7 +393,11 @@ impl Disks {
         request: MetaRequest,
     ) {
         self.follow_fua_setting(io, resources, key);
-        match self.replicas.get_mut(key).and_then(Replica::meta_in_use) {
+        let mut replica = self.replicas.get_mut(key);
+        if let Some(replica) = &mut replica {
+            replica.note_activity(io.now());
+        }
+        match replica.and_then(Replica::meta_in_use) {
             Some(queue) => queue.begin(&mut io.backend(), op, request),
             None => {
                 let result = Err(DiskError::Gone);

@@ -109,7 +109,9 @@ impl Opening {
             self.expected
                 .note_past_writes(own, (disks, meta), &devices, &self.socket)?;
             self.expected.protect_if_filled(own, meta, &devices)?;
-            let change = self.expected.note_change((disks, meta), &devices)?;
+            let change = self
+                .expected
+                .note_change((disks, meta), &devices, &self.socket)?;
             evidence = self
                 .expected
                 .examine((disks, meta), &devices, &identified, change)?;

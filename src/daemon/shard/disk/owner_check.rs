@@ -25,6 +25,7 @@ use replicator::types::{
     BlockCount, ByteLen, DeviceIdentity, DiskError, NodeId, ResourceId, VolumeRow,
 };
 
+use super::activity::change_since_crash;
 use super::open::Devices;
 use super::outside_writes::first_written;
 use super::stamp::{Change, StampFile};
@@ -149,11 +150,13 @@ impl Expected {
         }
     }
 
-    /// Records what the stamp shows of the time since the replica was closed, and returns that.
+    /// Records what is known of the time since the replica was last used, and returns that. `socket`: the resource's
+    /// NBD socket.
     pub(super) fn note_change(
         &self,
         (paths, place): (&[PathBuf], &MetaPlace),
         (disks, meta): &Devices,
+        socket: &Path,
     ) -> Result<Change, OpenError> {
         // A new replica has checks of its own, and everything is copied to one that has failed or was restored.
         let is_concerned = |own: &Superblock| {
@@ -164,7 +167,14 @@ impl Expected {
         };
         let joined = self.row.disk_places().filter(|at| *at < self.joined(&own));
         let volumes = self.row.disk_ids().take(joined.count());
-        let change = self.stamp.change(&own, volumes.zip(disks));
+        let used = volumes.zip(disks);
+        let change = match own.open && clock::boot_id().is_ok_and(|boot| boot == own.boot_id) {
+            true => {
+                let found = |disk: &&Disk| own.devices.contains(&disk_identity::of(disk.file()));
+                change_since_crash(socket, used.map(|(_, disk)| disk).filter(found))
+            }
+            false => self.stamp.change(&own, used),
+        };
         let disk = super::open::first_of(paths);
         let disk = disk.display();
         match change {

@@ -9,8 +9,9 @@ use replicator::io::{
     OpenError, Unmapping, unmapping, write_cache,
 };
 use replicator::types::slab::Key;
-use replicator::types::{BLOCK_LEN, DiskError, DiskState, OpId, ReplicaMark, VolumeRow};
+use replicator::types::{BLOCK_LEN, DiskError, DiskState, Instant, OpId, ReplicaMark, VolumeRow};
 
+use super::activity::Activity;
 use super::jobs::{Job, Outcome, VolumeChange, Wanted, measure};
 use super::markers::Markers;
 use super::open::Devices;
@@ -38,6 +39,7 @@ pub(crate) struct Replica {
     /// Which record of its metadata is valid once the replica has ended.
     last_record: LastRecord,
     pub(super) stamp: StampFile,
+    activity: Option<Activity>,
     attach_error: Option<AttachFailure>,
     /// Place of the volume whose disk failed.
     failed_place: Option<usize>,
@@ -86,6 +88,7 @@ impl Replica {
                 "what a trim frees here, in volume {volume}: {freed}"
             );
         }
+        self.activity = Activity::begin(&setup.nbd_socket);
         let place = Place::of(key);
         let (disk_tokens, meta_tokens) = (Owner::Disk(place).token(), Owner::Meta(place).token());
         self.disk = Some(DiskQueue::new(
@@ -96,6 +99,13 @@ impl Replica {
         ));
         let origin = meta.origin();
         self.meta = Some(MetaQueue::new(meta, origin, pool.clone(), meta_tokens));
+    }
+
+    /// Notes that an operation on its devices begins or has ended.
+    pub(super) fn note_activity(&mut self, now: Instant) {
+        if let Some(activity) = &mut self.activity {
+            activity.note(now);
+        }
     }
 
     /// The data devices in the order of the row, then the metadata area.
@@ -193,6 +203,7 @@ impl Replica {
         completion: Completion,
         engine: impl FnOnce(Input),
     ) -> bool {
+        self.note_activity(io.now());
         let Some(queue) = &mut self.disk else {
             return false;
         };
@@ -212,6 +223,7 @@ impl Replica {
         completion: Completion,
         mut engine: impl FnMut(Input),
     ) {
+        self.note_activity(io.now());
         if let Some(queue) = &mut self.meta {
             for (op, result) in queue.on_completion(&mut io.backend(), completion) {
                 engine(Input::MetaDone { op, result });
@@ -302,6 +314,7 @@ impl Replica {
             return None;
         }
         let disks: Vec<Disk> = self.disk.take()?.disks().cloned().collect();
+        let activity = self.activity.take();
         let meta = self.meta.take().map(|it| it.disk().clone());
         let record = self.letting_go.then_some(self.last_record);
         // A failed disk may hang, and gets a resync anyway.
@@ -316,6 +329,9 @@ impl Replica {
             }
             if let Some(superblock) = superblock {
                 stamp.record(superblock, volumes.into_iter().zip(&disks));
+            }
+            if let Some(activity) = activity {
+                activity.end();
             }
             probe::close(disks.into_iter().chain(meta));
             Outcome::Closed

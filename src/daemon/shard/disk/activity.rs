@@ -1,0 +1,111 @@
+//! Notices that an image file was written after the daemon had crashed (docs/dev/design.md#writes-that-bypass-twinblk).
+//!
+//! A crash leaves no stamp, and ends the locks. So the shard keeps touching an empty file in the run directory while it
+//! uses a replica's disks. An image that was modified clearly later than that file was written by somebody else.
+//!
+//! Invariant: the file is touched at most [`INTERVAL`] before each operation begins, and before each one is seen to end.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use nix::sys::stat::futimens;
+use nix::sys::statfs::{FUSE_SUPER_MAGIC, NFS_SUPER_MAGIC, fstatfs};
+use nix::sys::time::TimeSpec;
+use replicator::io::{Disk, DiskNumber};
+use replicator::types::Instant;
+
+use super::stamp::Change;
+use twinblk_host::disk_identity::path_of;
+
+const INTERVAL: Duration = Duration::from_millis(50);
+/// The kernel may begin the daemon's last operation this much later than usual. A false alarm costs a comparison.
+const OWN_WRITE_LIKELY: Duration = Duration::from_millis(300);
+/// The same where a false alarm costs a decision of the operator.
+const OWN_WRITE_POSSIBLE: Duration = Duration::from_secs(5);
+
+/// The record of when the daemon last used the disks of one replica.
+pub(super) struct Activity {
+    path: PathBuf,
+    file: File,
+    next_touch: Instant,
+}
+
+impl Activity {
+    /// Begins a new record beside the resource's NBD `socket`.
+    pub(super) fn begin(socket: &Path) -> Option<Self> {
+        let path = file_of(socket);
+        Some(Self {
+            file: File::create(&path).ok()?,
+            path,
+            next_touch: Instant::default(),
+        })
+    }
+
+    /// Only a crash leaves the record behind.
+    pub(super) fn end(self) {
+        fs::remove_file(self.path).ok();
+    }
+
+    pub(super) fn note(&mut self, now: Instant) {
+        if now >= self.next_touch {
+            self.next_touch = now.plus(INTERVAL);
+            futimens(&self.file, &TimeSpec::UTIME_NOW, &TimeSpec::UTIME_NOW).ok();
+        }
+    }
+}
+
+/// The gravest change of the `disks` since the process that last had them has crashed, in this boot.
+pub(super) fn change_since_crash<'d>(
+    socket: &Path,
+    disks: impl Iterator<Item = &'d Disk>,
+) -> Change {
+    let Ok(last_use) = fs::metadata(file_of(socket)).and_then(|file| file.modified()) else {
+        return Change::NotSeen;
+    };
+    let modified = disks.filter_map(modified_by_this_clock).max();
+    modified.map_or(Change::NotSeen, |time| change_between(last_use, time))
+}
+
+/// A server stamps its files by a clock of its own.
+fn modified_by_this_clock(disk: &Disk) -> Option<SystemTime> {
+    let kind = fstatfs(disk.file()).ok()?.filesystem_type();
+    let is_file = matches!(disk.number(), DiskNumber::File { .. });
+    let is_local = is_file && ![FUSE_SUPER_MAGIC, NFS_SUPER_MAGIC].contains(&kind);
+    let found = fs::metadata(path_of(disk.file()))
+        .ok()
+        .filter(|_| is_local)?;
+    found.modified().ok()
+}
+
+fn change_between(last_use: SystemTime, modified: SystemTime) -> Change {
+    match modified.duration_since(last_use) {
+        Ok(later) if later > OWN_WRITE_POSSIBLE => Change::Written,
+        Ok(later) if later > OWN_WRITE_LIKELY => Change::Touched,
+        _ => Change::NotSeen,
+    }
+}
+
+fn file_of(socket: &Path) -> PathBuf {
+    let name = socket.file_stem().unwrap_or_default().to_string_lossy();
+    socket.with_file_name(format!(".{name}.activity"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_later_a_change_the_surer_it_is_of_others() {
+        let at = |millis| SystemTime::UNIX_EPOCH + Duration::from_millis(millis);
+        let changes =
+            [9_000, 10_060, 11_000, 60_000].map(|time| change_between(at(10_000), at(time)));
+        let expected = [
+            Change::NotSeen,
+            Change::NotSeen,
+            Change::Touched,
+            Change::Written,
+        ];
+        assert_eq!(changes, expected);
+    }
+}
