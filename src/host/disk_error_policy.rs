@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use crate::qemu_disks::delay::DELAY_SECS;
 use crate::qemu_disks::names_without_delay;
 use twinblk_control::guests::definition::queue::usual_socket;
 use twinblk_control::guests::definition::{Connection, ConnectionKind, connections};
@@ -28,8 +29,11 @@ pub fn behaviour(connection: &Connection, resource: &str) -> Option<OnDisconnect
             is_vhost_socket(socket, resource).then_some(OnDisconnect::Waits)
         }
         // The directory may have several names, such as /run and /var/run.
-        ConnectionKind::Nbd { delay_secs, pauses } => (Path::new(socket).file_stem()? == resource)
-            .then(|| OnDisconnect::of_nbd(delay_secs > Some(0), pauses)),
+        ConnectionKind::Nbd { delay_secs, pauses } => {
+            let never_fails = pauses || delay_secs >= Some(DELAY_SECS.into());
+            (Path::new(socket).file_stem()? == resource)
+                .then(|| OnDisconnect::of_nbd(delay_secs > Some(0), never_fails))
+        }
     }
 }
 
@@ -87,6 +91,7 @@ mod tests {
         for (driver, content, expected) in [
             ("", plain.clone(), Some(Fails)),
             ("", source("<reconnect delay='0'/>"), Some(Fails)),
+            ("", source("<reconnect delay='315360000'/>"), Some(Waits)),
             ("error_policy='enospace'", plain.clone(), Some(Fails)),
             (
                 "error_policy='stop' rerror_policy='report'",

@@ -21,7 +21,7 @@ use twinblk_control::guests::Fault;
 use twinblk_control::guests::definition::Connection;
 
 /// Ten years: QEMU has no value for "for ever".
-const DELAY_SECS: u32 = 10 * 365 * 24 * 3600;
+pub const DELAY_SECS: u32 = 10 * 365 * 24 * 3600;
 
 /// Follows the socket's path in the name of a marker. QEMU does not show a node's delay, so an empty file records it.
 const MARKER_INFIX: &str = ".waits-";

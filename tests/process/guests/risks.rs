@@ -216,12 +216,9 @@ fn a_linux_guest_that_was_protected_while_it_ran_writes_through_every_restart() 
     site.0.start(A).unwrap();
     site.assert_writes("SIGTERM");
     assert_eq!(site.0.libvirt(A).process(DOMAIN).unwrap(), process);
-    // A newer libvirt sets a limited delay itself, and may leave no way to change that.
-    if !site.virsh(&["dumpxml", DOMAIN]).contains("<reconnect") {
-        let log = site.0.log_text(A);
-        for needless in ["W0333", "pausing shop", "now wait for the daemon"] {
-            assert!(!log.contains(needless), "{needless}");
-        }
+    let log = site.0.log_text(A);
+    for needless in ["W0333", "pausing shop", "now wait for the daemon"] {
+        assert!(!log.contains(needless), "{needless}");
     }
 
     // This guest ignores the power button.

@@ -22,7 +22,8 @@ pub(crate) enum Endpoint {
     Nbd {
         socket: PathBuf,
         export: String,
-        reconnects: bool,
+        /// `None` if libvirt cannot set one.
+        delay_secs: Option<u32>,
     },
     VhostUser(PathBuf),
 }
@@ -56,7 +57,16 @@ impl Endpoint {
         Self::Nbd {
             socket: absolute(socket),
             export: export.to_owned(),
-            reconnects: reconnects(),
+            delay_secs: reconnects().then_some(RECONNECT_DELAY),
+        }
+    }
+
+    /// For the copy of a running guest's disk. The guest keeps its old error policy, so its requests must never fail.
+    pub(crate) fn nbd_for_pivot(socket: &Path, export: &str) -> Self {
+        Self::Nbd {
+            socket: absolute(socket),
+            export: export.to_owned(),
+            delay_secs: reconnects().then_some(twinblk_host::qemu_disks::delay::DELAY_SECS),
         }
     }
 
@@ -92,9 +102,7 @@ impl Endpoint {
     /// The attributes of `<reconnect>`. Without it a restart of the daemon would cost a vhost-user guest its disk.
     fn reconnect(&self) -> Option<String> {
         match self {
-            Self::Nbd { reconnects, .. } => {
-                reconnects.then(|| format!("delay='{RECONNECT_DELAY}'"))
-            }
+            Self::Nbd { delay_secs, .. } => delay_secs.map(|secs| format!("delay='{secs}'")),
             Self::VhostUser(_) => Some("enabled='yes' timeout='1'".to_owned()),
         }
     }

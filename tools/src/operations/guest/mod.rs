@@ -150,7 +150,7 @@ mod tests {
         Endpoint::Nbd {
             socket: socket.into(),
             export: "vm-web".to_owned(),
-            reconnects: true,
+            delay_secs: Some(30),
         }
     }
 

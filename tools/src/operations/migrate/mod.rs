@@ -165,7 +165,8 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
             "the guest continues on its old disk; the copy in {export} is incomplete: never `bind` it, but run this \
              command again"
         );
-        found.copy_to(&backing, next).map_err(|report| {
+        let copy = Endpoint::nbd_for_pivot(&path, export).backing("raw", EXPORT_TUNING);
+        found.copy_to(&copy, next).map_err(|report| {
             // A record with data would count as interrupted, although nothing is left to finish.
             let now = Found::look(context, &config, &status.node, &arguments.disk);
             if now.is_ok_and(|now| !now.is_export(export, &path)) {

@@ -374,7 +374,7 @@ fn backing(place: &Source) -> Result<Backing, ErrorReport> {
         return Ok(backing_of_path(Path::new(path), driver("raw", "")));
     }
     let (name, socket) = local_export(place).ok_or_else(no_socket)?;
-    Ok(Endpoint::nbd(socket.as_ref(), name).backing("raw", " error_policy='stop'"))
+    Ok(Endpoint::nbd_for_pivot(socket.as_ref(), name).backing("raw", " error_policy='stop'"))
 }
 
 fn no_socket() -> ErrorReport {
