@@ -3,6 +3,7 @@
 //! to it corrupts the file.
 
 use std::fs::File;
+use std::io::Read;
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 
@@ -12,6 +13,9 @@ use crate::disk_users::is_same;
 const DEPTH_MAX: usize = 64;
 /// Longest name of a backing file in bytes (QEMU's docs/interop/qcow2.txt).
 const NAME_LEN_MAX: u32 = 1023;
+/// Bytes that hold the header and its extensions.
+const HEAD_LEN: u64 = 4096;
+const DATA_FILE_EXTENSION: usize = 0x4441_5441;
 
 /// Whether `file` is a snapshot on top of `disk`, or of a snapshot of it.
 #[must_use]
@@ -22,6 +26,24 @@ pub fn lies_on(file: &Path, disk: &Path) -> bool {
 /// The backing file of `file`, that of the backing file, and so on.
 pub fn chain_beneath(file: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     std::iter::successors(beneath(file), |image| beneath(image)).take(DEPTH_MAX)
+}
+
+/// The external file that holds the data of a qcow2 image. A relative name is taken to lie beside the image.
+#[must_use]
+pub fn data_file(file: &Path) -> Option<PathBuf> {
+    let mut head = Vec::new();
+    (open_image(file)?.take(HEAD_LEN).read_to_end(&mut head)).ok()?;
+    let number = |at: usize| {
+        let bytes = head.get(at..)?.first_chunk()?;
+        usize::try_from(u32::from_be_bytes(*bytes)).ok()
+    };
+    // Only version 3 has such files. Its extensions follow the header, each with its type and length.
+    let mut at = number(100).filter(|_| head.starts_with(b"QFI\xfb\0\0\0\x03"))?;
+    while number(at).filter(|kind| *kind != 0)? != DATA_FILE_EXTENSION {
+        at += 8 + number(at + 4)?.next_multiple_of(8);
+    }
+    let name = head.get(at + 8..)?.get(..number(at + 4)?)?;
+    Some(file.parent()?.join(str::from_utf8(name).ok()?))
 }
 
 /// Opens a disk for reading. A definition may also name a FIFO or a serial port, which would block.
@@ -76,6 +98,22 @@ mod tests {
 
     use super::*;
     use test_common::TestDir;
+
+    #[test]
+    fn the_data_file_is_found_among_the_extensions() {
+        let dir = TestDir::new("overlay");
+        let mut image = b"QFI\xfb\0\0\0\x03".to_vec();
+        image.resize(100, 0);
+        image.extend(b"\0\0\0\x68\xe2\x79\x2a\xca\0\0\0\x03raw\0\0\0\0\0");
+        for (rest, expected) in [
+            (&b"DATA\0\0\0\x07web.raw\0"[..], Some(dir.join("web.raw"))),
+            (b"DATA\xff\xff\xff\xffweb.raw\0", None),
+            (&[0; 16], None),
+        ] {
+            fs::write(dir.join("web.qcow2"), [&image, rest].concat()).unwrap();
+            assert_eq!(data_file(&dir.join("web.qcow2")), expected);
+        }
+    }
 
     #[test]
     fn a_snapshot_is_known_by_the_disk_beneath_it_through_others() {

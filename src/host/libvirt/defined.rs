@@ -9,7 +9,7 @@ use twinblk_control::guests::definition::{Source, pool_path, sources};
 use super::{Libvirt, LibvirtError, Listed, Result, SYSTEM_URI, Xml, if_defined, words};
 use crate::config::NodeConfig;
 use crate::disk_users::{is_partition_of, is_same};
-use crate::overlay::chain_beneath;
+use crate::overlay::{chain_beneath, data_file};
 use crate::program::ProgramError;
 
 /// Where the system instance keeps its domains, pools and managed saves, below the root directory.
@@ -160,11 +160,13 @@ impl Libvirt {
         paths.filter_map(Result::transpose).collect()
     }
 
-    /// Like [`Self::paths_of`], with the backing files that the images themselves name.
+    /// Like [`Self::paths_of`], with the backing files and data files that the images themselves name.
     pub fn images_of(&self, sources: &[Source]) -> Result<Vec<PathBuf>> {
         let named = self.paths_of(sources)?;
         let beneath = Vec::from_iter(named.iter().flat_map(|path| chain_beneath(path)));
-        Ok([named, beneath].concat())
+        let images = [named, beneath].concat();
+        let data = Vec::from_iter(images.iter().filter_map(|image| data_file(image)));
+        Ok([images, data].concat())
     }
 
     /// The active storage pool that lists `path` as a volume, as far as libvirt says.
