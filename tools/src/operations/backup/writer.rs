@@ -69,14 +69,6 @@ impl BackupWriter<'_> {
         Ok(Vec::new())
     }
 
-    /// Whether `previous` has read the other replica, whose unchanged blocks may not be those of this one. A verify
-    /// may have found and repaired differences since; only clocks could say that it was earlier.
-    fn may_differ_from(&self, previous: &Manifest) -> bool {
-        let peers = self.status.resources[0].peers.iter();
-        let mut volumes = peers.flat_map(|it| &it.volumes);
-        previous.node != self.status.node && volumes.any(|it| it.last_verify.is_some())
-    }
-
     fn write_from(
         &self,
         snapshots: &Snapshots<'_>,
@@ -85,7 +77,8 @@ impl BackupWriter<'_> {
         let generations = generations(self.context, &self.arguments.resource)?;
         let identity = identity(self.context, &self.arguments.resource)?;
         let draft = self.dir.begin()?;
-        let base = self.previous.filter(|it| !self.may_differ_from(it));
+        // A backup of the other replica may hold a corrupt block, which no later write would replace.
+        let base = self.previous.filter(|it| it.node == self.status.node);
         let base = base.and_then(|it| it.snapshot.as_deref());
         // Before the snapshot, whose check against the checksums may take hours.
         let (omissions, omissions_unknown) = match Coverage::ask(self.context, self.status) {
