@@ -39,6 +39,9 @@ pub struct GuestStateReport {
     pub nbd_socket: String,
     /// Path of its first vhost-user socket there.
     pub vhost_socket: String,
+    /// The unreplicated disks and directories that the sender has on storage of its own; `None` if that is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_stores: Option<Vec<String>>,
 }
 
 /// Leaves the secrets out.

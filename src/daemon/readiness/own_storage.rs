@@ -12,7 +12,8 @@ use twinblk_control::guests::definition::needs::Footprint;
 use twinblk_control::guests::{Fault, PrimaryChange};
 use twinblk_control::policy::readiness::guest::{Guest, Host};
 use twinblk_control::policy::readiness::storage::{
-    Owner, Owners, Residence, may_be_local, owners_after_probe, owners_after_transfer,
+    Owner, Owners, Residence, local_stores, may_be_local, owners_after_probe,
+    owners_after_transfer, with_peers_disks,
 };
 use twinblk_host::config::{ResourceConfig, keys};
 
@@ -25,7 +26,8 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::guest_state::primary_of;
 use crate::daemon::state::settings::Settings;
 
-const WORDS: [(Owner, &str); 3] = [
+const WORDS: [(Owner, &str); 4] = [
+    (Owner::PeersDisk, "peers-disk"),
     (Owner::Here, "here"),
     (Owner::Elsewhere, "elsewhere"),
     (Owner::Server, "server"),
@@ -42,21 +44,38 @@ pub(crate) struct OwnStorage<'a> {
 impl OwnStorage<'_> {
     /// Records the stores of a definition that this host sends as the Primary.
     pub(crate) fn note_sent(self, definition: &str) -> io::Result<()> {
-        self.note_transfer(definition, None)
+        self.note_transfer(definition, None, None)
     }
 
-    /// Records the stores of the peer's definition.
-    pub(crate) fn note_received(self, definition: &str) -> io::Result<()> {
-        self.note_transfer(definition, Some(Residence::OnPeer))
+    /// The stores of a definition that this host has on storage of its own; `None` if that is unknown.
+    pub(crate) fn local_stores(self, definition: &str) -> Option<Vec<String>> {
+        let probed = self.probe(definition).ok()?;
+        Some(probed.map_or_else(Vec::new, |(guest, host)| local_stores(&guest, &host)))
     }
 
-    fn note_transfer(self, definition: &str, known: Option<Residence>) -> io::Result<()> {
+    /// Records the stores of the peer's definition, of which it has those `on_peers_disks` on storage of its own.
+    pub(crate) fn note_received(
+        self,
+        definition: &str,
+        on_peers_disks: Option<&[String]>,
+    ) -> io::Result<()> {
+        self.note_transfer(definition, Some(Residence::OnPeer), on_peers_disks)
+    }
+
+    fn note_transfer(
+        self,
+        definition: &str,
+        known: Option<Residence>,
+        on_peers_disks: Option<&[String]>,
+    ) -> io::Result<()> {
         let Ok(defined) = Footprint::of(definition) else {
             return Ok(());
         };
         let resources = self.resource_names();
         let after = |before: &Owners, residence| {
-            owners_after_transfer(before, &defined, &resources, known.unwrap_or(residence))
+            let residence = known.unwrap_or(residence);
+            let owners = owners_after_transfer(before, &defined, &resources, residence);
+            with_peers_disks(owners, on_peers_disks)
         };
         self.update(after)?.1
     }
@@ -112,15 +131,15 @@ impl OwnStorage<'_> {
             && (peers.view(Some(name)).guest(name)).is_some_and(|guest| guest.pid.is_some())
     }
 
-    /// For the daemon's own starts. A guest that has only volumes costs no probe.
-    pub(crate) fn check_start(self, definition: &str) -> Result<(), Fault> {
+    /// Looks at the stores of a definition. A guest that has only volumes costs no probe, and gives `None`.
+    fn probe(self, definition: &str) -> Result<Option<(Guest, Host)>, Fault> {
         let mut guest = Guest {
             defined: Footprint::of(definition).unwrap_or_default(),
             ..Guest::default()
         };
         let resources = self.resource_names();
         if !(guest.defined.stores.iter()).any(|store| may_be_local(store, &resources)) {
-            return Ok(());
+            return Ok(None);
         }
         guest.defined.needs.clear();
         let host =
@@ -128,6 +147,14 @@ impl OwnStorage<'_> {
         // A time-out would count as that of a start, whose process may still appear.
         let host =
             host.map_err(|_| Fault::Said("libvirt does not report its storage".to_owned()))?;
+        Ok(Some((guest, host)))
+    }
+
+    /// For the daemon's own starts.
+    pub(crate) fn check_start(self, definition: &str) -> Result<(), Fault> {
+        let Some((mut guest, host)) = self.probe(definition)? else {
+            return Ok(());
+        };
         self.note_probe(&mut guest, &host, None)?;
         match guest.foreign_places() {
             places if places.is_empty() => Ok(()),
@@ -289,7 +316,7 @@ mod tests {
         };
         let start = || storage.check_hook("web", &unreplicated_places(DEFINITION));
         start().unwrap();
-        storage.note_received(DEFINITION).unwrap();
+        storage.note_received(DEFINITION, None).unwrap();
         let refusal = start().unwrap_err();
         assert!(
             refusal

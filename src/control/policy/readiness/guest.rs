@@ -178,7 +178,7 @@ impl Guest {
 
     /// Whether the checked host has something other than the guest's data at `place`.
     pub fn is_foreign(&self, place: &str) -> bool {
-        self.owners.get(place) == Some(&Owner::Elsewhere) && !self.is_allowed(place)
+        self.owners.get(place).is_some_and(|owner| owner.is_other()) && !self.is_allowed(place)
     }
 
     /// The places that keep it from being started on the checked host.
@@ -286,7 +286,9 @@ fn assess_store(store: &Store, guest: &Guest, host: &Host) -> Option<Finding> {
     }
     let facts = host.facts_behind(store.backing.as_slice());
     let is = |supply| facts.iter().any(|fact| fact.supply == supply);
-    let is_local = !store.is_shared && !is(Supply::Remote) && !guest.is_allowed(&store.place);
+    let is_on_server =
+        is(Supply::Remote) && guest.owners.get(&store.place) != Some(&Owner::PeersDisk);
+    let is_local = !store.is_shared && !is_on_server && !guest.is_allowed(&store.place);
     let is_foreign = is_local && guest.is_foreign(&store.place);
     let is_missing = is(Supply::Lacking(Lack::Missing)) && !host.has_start_hook;
     (is_local || store.kind != StoreKind::Directory).then(|| Finding::NotReplicated {

@@ -16,8 +16,18 @@ pub enum Owner {
     Here,
     /// Not this host, whatever it has at that path.
     Elsewhere,
+    /// The peer, on storage of its own. So a server that this host has mounted at that path has other data.
+    PeersDisk,
     /// A server that both hosts reach.
     Server,
+}
+
+impl Owner {
+    /// Whether a guest would find other data than its own on this host.
+    #[must_use]
+    pub fn is_other(self) -> bool {
+        matches!(self, Self::Elsewhere | Self::PeersDisk)
+    }
 }
 
 /// The owners of a guest's unreplicated stores, by their places.
@@ -85,6 +95,37 @@ pub fn owners_after_transfer(
     kept.chain(owned).collect()
 }
 
+/// The places of the stores that `host` has on storage of its own. A hook may yet mount a server anywhere.
+#[must_use]
+pub fn local_stores(guest: &Guest, host: &Host) -> Vec<String> {
+    let is_local = |store: &&Store| {
+        let facts = host.facts_behind(store.backing.as_slice());
+        let is_present = facts
+            .first()
+            .is_some_and(|fact| fact.supply == Supply::Present);
+        is_present && !host.has_start_hook && may_be_local(store, &host.resources)
+    };
+    Vec::from_iter(
+        guest
+            .stores()
+            .filter(is_local)
+            .map(|store| store.place.clone()),
+    )
+}
+
+/// The owners after the peer has named its [`local_stores`], if it could.
+#[must_use]
+pub fn with_peers_disks(mut owners: Owners, places: Option<&[String]>) -> Owners {
+    for (place, owner) in &mut owners {
+        *owner = match (*owner, places.map(|places| places.contains(place))) {
+            (Owner::Elsewhere | Owner::Server, Some(true)) => Owner::PeersDisk,
+            (Owner::PeersDisk, Some(false)) => Owner::Elsewhere,
+            (owner, _) => owner,
+        };
+    }
+    owners
+}
+
 /// The owners after `host` was probed for the stores of `guest`.
 pub fn owners_after_probe(
     before: &Owners,
@@ -94,7 +135,7 @@ pub fn owners_after_probe(
 ) -> Owners {
     // The probe may be older than a definition that has just arrived, so it never forgets a store of the peer.
     let mut owners = before.clone();
-    owners.retain(|_, owner| residence != Residence::Here || *owner == Owner::Elsewhere);
+    owners.retain(|_, owner| residence != Residence::Here || owner.is_other());
     for store in guest
         .stores()
         .filter(|store| may_be_local(store, &host.resources))
@@ -106,6 +147,7 @@ pub fn owners_after_probe(
         let may_run_on_peer = residence == Residence::RunsOnPeer
             || residence == Residence::OnPeer && guest.is_allowed(&store.place);
         let owner = match before.get(&store.place) {
+            Some(Owner::PeersDisk) if !is_open => Some(Owner::PeersDisk),
             _ if is(Supply::Remote) => Some(Owner::Server),
             Some(&known) if is(Supply::Lacking(Lack::Silent)) => Some(known),
             _ if is_open => Some(Owner::Here),
@@ -215,6 +257,18 @@ mod tests {
             let mut peer = View::of(device).transfer(OnPeer);
             assert_eq!(peer.probe(&supply, Here), (true, true), "{device}");
         }
+    }
+
+    #[test]
+    fn a_server_does_not_stand_in_for_a_disk_of_the_peer() {
+        let mut view = View::of(DISK).transfer(OnPeer);
+        let local = ["/srv/data".to_owned()];
+        let told = [Some(&local[..]), None, Some(&[])];
+        let starts = told.map(|places| {
+            view.0.owners = with_peers_disks(view.0.owners.clone(), places);
+            view.probe(&Supply::Remote, Here).0
+        });
+        assert_eq!(starts, [false, false, true]);
     }
 
     #[test]

@@ -122,7 +122,11 @@ fn offer(guest: &Transfer<'_>, copy: Option<&str>) -> Outcome {
         state => state,
     };
     match state {
-        Ok(Some(state)) => Ok(guest.report(ViewNumber::NONE, state, false)),
+        Ok(Some(state)) => Ok(Response::GuestState(Box::new(guest.report(
+            ViewNumber::NONE,
+            state,
+            false,
+        )))),
         Ok(None) | Err(StateError::Libvirt(Fault::NoDomain)) => done(false, "there is none"),
         Err(error) => Err(guest.failure(&error)),
     }

@@ -211,15 +211,25 @@ impl<'a> Transfer<'a> {
         let is_unused = !runs && local.has_received_files(&state);
         let uses_volume = self.check_disk(state.definition.as_deref().unwrap_or_default());
         uses_volume.map_err(|fault| self.failure(&StateError::Libvirt(fault)))?;
+        let mut local_stores = None;
         if let Some(definition) = state.definition.as_deref().filter(|_| is_for_peer) {
             (self.own_storage().note_sent(definition)).map_err(|error| self.unrecorded(error))?;
+            local_stores = self.own_storage().local_stores(definition);
         }
-        Ok(self.report(view, state, is_unused))
+        Ok(Response::GuestState(Box::new(GuestStateReport {
+            local_stores,
+            ..self.report(view, state, is_unused)
+        })))
     }
 
-    pub(super) fn report(&self, view: ViewNumber, state: Parts, is_unused: bool) -> Response {
+    pub(super) fn report(
+        &self,
+        view: ViewNumber,
+        state: Parts,
+        is_unused: bool,
+    ) -> GuestStateReport {
         let [nbd_socket, vhost_socket] = self.sockets();
-        Response::GuestState(Box::new(GuestStateReport {
+        GuestStateReport {
             view: view.0,
             definition: state.definition.unwrap_or_default(),
             nvram: state.nvram,
@@ -227,7 +237,8 @@ impl<'a> Transfer<'a> {
             is_unused,
             nbd_socket,
             vhost_socket,
-        }))
+            local_stores: None,
+        }
     }
 
     /// The state in `report`, with this node's sockets.
@@ -273,6 +284,7 @@ impl<'a> Transfer<'a> {
         let before = self.receiver();
         let report = self.ask(rpc::guest_state(&self.resource.name, self.domain))?;
         let (view, is_unused) = (ViewNumber(report.view), report.is_unused);
+        let on_peers_disks = report.local_stores.clone();
         let incoming = self.parts_of(report);
         self.check_disk(incoming.definition.as_deref().unwrap_or_default())
             .map_err(|_| failure(StateError::Malformed))?;
@@ -304,7 +316,8 @@ impl<'a> Transfer<'a> {
             return Err(failure(StateError::Libvirt(fault)));
         }
         let definition = incoming.definition.as_deref().unwrap_or_default();
-        (self.own_storage().note_received(definition)).map_err(|error| self.unrecorded(error))?;
+        let noted = (self.own_storage()).note_received(definition, on_peers_disks.as_deref());
+        noted.map_err(|error| self.unrecorded(error))?;
         let installed = local.install(&lock, own, &incoming, is_unused);
         Ok(self.announce(history, copies, installed.map_err(failure)?))
     }

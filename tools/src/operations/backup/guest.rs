@@ -64,5 +64,6 @@ pub(super) fn load(dir: &Directory, number: u32, record: &GuestRecord) -> Result
         is_unused: false,
         nbd_socket: record.nbd_socket.clone(),
         vhost_socket: record.vhost_socket.clone(),
+        local_stores: None,
     })
 }
