@@ -357,9 +357,11 @@ fn a_disk_that_could_not_be_plugged_leaves_no_warning_after_the_next_boot() {
     assert_contains!(failed.unwrap().stderr, "when it is shut down and started");
     hosts.wait_problem(B, "W0324", "on the Primary");
 
+    // Afterwards kvm-a soon has what the firmware writes on kvm-b.
+    let before = state(&hosts, A);
     hosts.adm(A, &["move", RES, NAMES[B]]).ok();
 
-    run_firmware(&hosts, B, &state(&hosts, A));
+    run_firmware(&hosts, B, &before);
     wait_replicated(&hosts, B);
     for node in [A, B] {
         hosts.wait_no_problem(node, "W0324");

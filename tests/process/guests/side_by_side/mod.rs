@@ -75,7 +75,7 @@ fn play(rows: Vec<Row>, sites: usize) {
 }
 
 #[test]
-#[ignore = "takes minutes, and some rows still fail: cargo xtask test never_ends_worse --ignored"]
+#[ignore = "takes seven minutes: cargo xtask test never_ends_worse --ignored"]
 fn a_protected_guest_never_ends_worse_than_a_plain_one() {
     let wanted = std::env::var("TWINBLK_TEST_ROWS").unwrap_or_default();
     let mut rows = table::rows();

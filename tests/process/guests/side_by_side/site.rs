@@ -78,6 +78,10 @@ impl Site {
 
     /// Waits until either host may fail: the replicas are in sync, and the peer has the guest's definition.
     pub(super) fn wait_redundant(&self) {
+        self.wait_in_sync(true);
+    }
+
+    fn wait_in_sync(&self, needs_state: bool) {
         let is_redundant = || {
             let primary = self.primary(&self.resource)?;
             let status = self.cluster.resource_status(primary, &self.resource)?;
@@ -87,16 +91,20 @@ impl Site {
                     && status["peers"][0]["volumes"][0]["disk"] == "UpToDate"
             };
             let has_state = status["guest"]["state_copy"]["current"] == true;
-            Some(is_in_sync(&status) && is_in_sync(&peer) && has_state)
+            Some(is_in_sync(&status) && is_in_sync(&peer) && (has_state || !needs_state))
         };
         wait_until("the guest is redundant", TIMEOUT, || {
             is_redundant() == Some(true)
         });
     }
 
-    fn boot(&mut self, host: usize) {
+    fn power_on(&mut self, host: usize) {
         self.cluster.boot(host).unwrap();
         self.cluster.start_nodes().unwrap();
+    }
+
+    fn boot(&mut self, host: usize) {
+        self.power_on(host);
         self.wait_redundant();
     }
 
@@ -118,12 +126,19 @@ impl Site {
 
     /// `kvm-a` returns after its peer has had the time to start guests.
     pub(super) fn host_loses_power(&mut self) {
+        self.host_with_an_overlay_loses_power();
+        self.wait_redundant();
+    }
+
+    /// `kvm-a` keeps the definition that names its overlay, so it accepts no other one.
+    pub(super) fn host_with_an_overlay_loses_power(&mut self) {
         self.cluster.crash(A);
         wait_until("kvm-b takes over", TIMEOUT, || {
             self.primary(&self.resource) == Some(B)
         });
         hold_for(START_DELAY, || {});
-        self.boot(A);
+        self.power_on(A);
+        self.wait_in_sync(false);
     }
 
     pub(super) fn other_machines_fail_in_turn(&mut self) {

@@ -60,7 +60,7 @@ fn failures() -> Vec<Row> {
         suffers("the host loses power while the guest's memory is saved", Site::host_loses_power)
             .given("virsh managedsave $GUEST")
             .then("virsh start $GUEST").or_else("twinadm move $RES kvm-a; twinadm start $GUEST"),
-        suffers("the host loses power before a backup script has committed its external snapshot", Site::host_loses_power)
+        suffers("the host loses power before a backup script has committed its external snapshot", Site::host_with_an_overlay_loses_power)
             .given("take_external_snapshot; press KEY_6; sleep 1")
             .then("revive").or_as_advised("twinadm move").for_good(),
         suffers("the other machines fail in turn", Site::other_machines_fail_in_turn),
