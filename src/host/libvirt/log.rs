@@ -14,10 +14,11 @@ use super::Domain;
 pub const LOG_DIR: &str = "/var/log/libvirt/qemu";
 
 impl Domain {
-    /// How its last process has ended; `None` if the log does not say.
+    /// How its last process has ended; `None` if the log does not say. libvirt's files are below `root`.
     #[must_use]
-    pub fn logged_end(&self) -> Option<Ended> {
-        let log = fs::read(Path::new(LOG_DIR).join(format!("{}.log", self.name()))).ok()?;
+    pub fn logged_end(&self, root: &Path) -> Option<Ended> {
+        let dir = root.join(LOG_DIR.trim_start_matches('/'));
+        let log = fs::read(dir.join(format!("{}.log", self.name()))).ok()?;
         end_in(&String::from_utf8_lossy(&log))
     }
 }

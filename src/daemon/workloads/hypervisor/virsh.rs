@@ -1,5 +1,6 @@
 //! A libvirt domain as a [`Backend`].
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::overview::Overview;
@@ -14,6 +15,8 @@ pub(crate) struct Virsh {
     pub(crate) domain: Domain,
     /// What its libvirt has said about all guests.
     pub(crate) overview: Arc<Overview>,
+    /// The root directory, as its libvirt sees it.
+    pub(crate) root: PathBuf,
 }
 
 impl Backend for Virsh {
@@ -26,7 +29,7 @@ impl Backend for Virsh {
     }
 
     fn logged_end(&self) -> Option<Ended> {
-        self.domain.logged_end()
+        self.domain.logged_end(&self.root)
     }
 
     fn disk_error(&self) -> Result<Option<String>, Fault> {

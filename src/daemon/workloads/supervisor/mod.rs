@@ -25,7 +25,7 @@ use self::watched::Watched;
 use super::GUARDIANS;
 use super::exit_log::{ExitLog, restart_of};
 use super::freezer::Freezer;
-use super::hypervisor::guest_state::StartGuard;
+use super::hypervisor::guest_state::{StartGuard, root_of_test};
 use super::hypervisor::machine_settings::settings_of;
 use super::hypervisor::overview::Overview;
 use super::hypervisor::virsh::Virsh;
@@ -354,6 +354,7 @@ impl Guests {
             let virsh = Virsh {
                 domain: self.settings.libvirt().domain(&guest.domain),
                 overview: Arc::clone(&self.overview),
+                root: root_of_test(&self.settings).unwrap_or_else(|| "/".into()),
             };
             match Watched::start(self, resource, guest, virsh, since) {
                 Ok(one) => drop(self.watched.insert(id, one)),
