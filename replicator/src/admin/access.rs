@@ -198,7 +198,7 @@ impl Access {
                 | GuestStateStep::Forget { .. }
                 | GuestStateStep::Send { .. } => Self::Configure,
                 GuestStateStep::Define { .. } => Self::Local,
-                GuestStateStep::Pull { .. } => Self::Peer,
+                GuestStateStep::Pull { .. } | GuestStateStep::Unmirrored { .. } => Self::Peer,
             },
             Verb::Snapshot { step, .. } => match step {
                 SnapshotStep::Commit(_)

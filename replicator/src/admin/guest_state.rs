@@ -13,6 +13,12 @@ pub enum GuestStateStep {
     Send { domain: String },
     /// From the Primary to its peer: fetch the state, and install it. A request is too short to carry it.
     Pull { domain: String },
+    /// From the Primary to its peer: the guest's disk `target` is a `file` there, so the volume lacks its newest data.
+    Unmirrored {
+        domain: String,
+        target: String,
+        file: String,
+    },
     /// To the Primary, from its peer or its own host; answered by [`Response::GuestState`](super::Response::GuestState).
     Fetch { domain: String },
     /// To a node that is not Primary: keep a copy of the state, and undefine the domain.

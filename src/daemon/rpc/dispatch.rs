@@ -131,6 +131,7 @@ impl Dispatcher {
             peers: &self.peers,
             history: &self.history,
             copies: &self.state_copies,
+            newer_there: self.placement_file.newer_there(),
         }
     }
 

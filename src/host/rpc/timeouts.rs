@@ -94,6 +94,7 @@ fn of_verb(verb: &Verb) -> Duration {
         Verb::GuestState { step, .. } => match step {
             GuestStateStep::Fetch { .. } => Cluster.get(),
             GuestStateStep::Pull { .. } => Peer + Cluster + Disk,
+            GuestStateStep::Unmirrored { .. } => Peer + Disk,
             _ => Change + Change,
         },
         Verb::Snapshot { step, .. } => match step {

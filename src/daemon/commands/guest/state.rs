@@ -26,6 +26,7 @@ use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::guest_state::{StateCopies, is_heard, primary_of};
 use crate::daemon::state::history::History;
+use crate::daemon::state::newer_there::NewerThere;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::workload_handle::WorkloadRequest;
 pub(crate) use crate::daemon::workloads::hypervisor::guest_state::{GuestState, Stamp};
@@ -53,6 +54,7 @@ pub(crate) struct GuestStateSteps<'a> {
     pub(crate) peers: &'a PeerClient,
     pub(crate) history: &'a History,
     pub(crate) copies: &'a StateCopies,
+    pub(crate) newer_there: &'a NewerThere,
 }
 
 impl GuestStateSteps<'_> {
@@ -69,11 +71,13 @@ impl GuestStateSteps<'_> {
             peers,
             history,
             copies,
+            newer_there,
         } = *self;
         let (GuestStateStep::Send { domain }
         | GuestStateStep::Pull { domain }
         | GuestStateStep::Fetch { domain }
         | GuestStateStep::Define { domain, .. }
+        | GuestStateStep::Unmirrored { domain, .. }
         | GuestStateStep::Forget { domain }) = step;
         let transfer = Transfer {
             settings,
@@ -90,6 +94,14 @@ impl GuestStateSteps<'_> {
             GuestStateStep::Forget { .. } => transfer.forget(),
             GuestStateStep::Define { file, .. } => transfer.define(file),
             GuestStateStep::Pull { .. } => transfer.pull(history, copies),
+            GuestStateStep::Unmirrored { target, file, .. } => {
+                let place = format!("{}, where {target} is {file}", settings.peer_name());
+                let is_news = newer_there.note(&resource.name, Some(place.replace('\n', " ")));
+                done(
+                    is_news,
+                    format!("{domain} is not started on {}", settings.name()),
+                )
+            }
             GuestStateStep::Fetch { .. } if asker.relayed_by.is_some() => {
                 transfer.check_private().and_then(|()| transfer.read(true))
             }
@@ -140,7 +152,27 @@ impl<'a> Transfer<'a> {
         self.view_as_primary()?;
         let domain = self.domain.to_owned();
         let request = rpc::guest_state_step(&self.resource.name, GuestStateStep::Pull { domain });
-        self.ask(request).map(Response::from)
+        let sent = self.ask(request).map(Response::from);
+        sent.inspect_err(|_| self.tell_of_overlay())
+    }
+
+    /// Has the peer note at once that the guest writes to an external snapshot, if it does. The peer's own questions
+    /// would take a minute, and a failover meanwhile would boot the guest without those writes.
+    fn tell_of_overlay(&self) {
+        let (id, domain) = (self.resource.id(), self.domain.to_owned());
+        let definition = self.local().definition().ok().flatten();
+        let checked = definition.map(|definition| self.check_disk(&definition));
+        if let Some(Err(Fault::PastMirror { target, file })) = checked {
+            // The peer drops its note when it hears that the guest runs from its volume.
+            self.settings.workloads().send(id, WorkloadRequest::Recheck);
+            let step = GuestStateStep::Unmirrored {
+                domain,
+                target,
+                file,
+            };
+            self.ask(rpc::guest_state_step(&self.resource.name, step))
+                .ok();
+        }
     }
 
     /// Refuses a move unless the peer has the present state. `stop`: what happens to the guest here.

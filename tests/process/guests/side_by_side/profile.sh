@@ -69,6 +69,14 @@ is() { [ "$(virsh domstate "$GUEST")" = "$1" ]; }
 peer_knows_it_is_off() {
   [ "$PROTECTED" = false ] || await grep -qsz "\"$RES\": *{[^}]*switched_off" "$SITE/kvm-b/state/run-intents.json"
 }
+peer_soon_knows_of_the_snapshot() {
+  [ "$PROTECTED" = true ] || return 0
+  for _ in 1 2 3 4 5; do
+    grep -qs "^$RES " "$SITE/kvm-b/state/newer-there" && return
+    sleep 1
+  done
+  return 1
+}
 peer_definition_has() { # TEXT
   [ "$PROTECTED" = false ] || await says "$1" virsh -c "$PEER" dumpxml --inactive "$GUEST"
 }
