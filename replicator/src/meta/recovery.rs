@@ -12,7 +12,7 @@ use super::page::{MetaPage, PAGE_LEN, PageBytes, ZERO_PAGE};
 use super::superblock::{
     ChooseError, CopyIndex, Features, Superblock, SuperblockWriter, choose, unreadable_page,
 };
-use crate::types::{BlockIndex, ByteLen, ByteOffset, ByteRange, ExtentNr, ReplicaId};
+use crate::types::{BlockIndex, ByteLen, ByteOffset, ByteRange, CacheLoss, ExtentNr, ReplicaId};
 
 /// Greatest length of one read while loading: it bounds the buffer, and a device answers it as one request.
 pub const READ_LEN_MAX: u64 = 1 << 20;
@@ -99,13 +99,12 @@ pub fn choose_with_care(
     Ok((superblock, copy))
 }
 
-/// Notes that the disk of the only copy lost its cache. As after a power cut, the boot id is cleared. If the metadata
-/// are on the same disk, marks that counted as written may be lost too: the next attach trusts none of them, and
-/// compares everything with the peer.
-pub(crate) fn note_lost_cache(superblock: &mut Superblock) {
+/// Notes that a disk has lost its cache. As after a power cut, the boot id is cleared. If marks may be lost too, the
+/// next attach trusts none of them, and compares everything with the peer.
+pub(crate) fn note_lost_cache(superblock: &mut Superblock, loss: CacheLoss) {
     superblock.forget_boot();
     superblock.forget_checksums();
-    superblock.full_sync_needed = true;
+    superblock.full_sync_needed |= loss == CacheLoss::WritesAndMarks;
 }
 
 /// Whether a superblock copy is not whole, so that a newer one may be lost.
@@ -225,7 +224,7 @@ impl Recovered {
 pub struct Loader {
     area: ByteLen,
     /// The replica of which others know that its disk lost its cache.
-    lost_cache: Option<ReplicaId>,
+    lost_cache: Option<(ReplicaId, CacheLoss)>,
     stage: Stage,
     /// Set after a read of a range has failed: the pages of the range that were read since, one by one.
     pieces: Option<Vec<u8>>,
@@ -276,8 +275,8 @@ impl Loader {
 
     /// Notes that the disk of this replica lost its cache, which its metadata may have been unable to record.
     #[must_use]
-    pub fn with_lost_cache(mut self, replica: Option<ReplicaId>) -> Self {
-        self.lost_cache = replica;
+    pub fn with_lost_cache(mut self, lost: Option<(ReplicaId, CacheLoss)>) -> Self {
+        self.lost_cache = lost;
         self
     }
 
@@ -404,7 +403,7 @@ impl Opening {
         area: ByteLen,
         first: &PageBytes,
         second: &PageBytes,
-        lost_cache: Option<ReplicaId>,
+        lost_cache: Option<(ReplicaId, CacheLoss)>,
     ) -> Result<Self, MetaError> {
         let unreadable = [first, second].contains(&&unreadable_page());
         let (mut superblock, copy) = match choose_with_care(first, second) {
@@ -412,9 +411,9 @@ impl Opening {
             Err(_) if unreadable => return Err(MetaError::Unreadable),
             chosen => chosen?,
         };
-        if lost_cache == Some(superblock.replica) {
+        if let Some((_, loss)) = lost_cache.filter(|(replica, _)| *replica == superblock.replica) {
             crate::rare!("only the voter store knows of a lost cache (R23)");
-            note_lost_cache(&mut superblock);
+            note_lost_cache(&mut superblock, loss);
         }
         let layout = superblock.layout().ok_or(MetaError::Damaged)?;
         if area < layout.total() {

@@ -40,7 +40,7 @@ pub use latency::LatencyCounts;
 pub use payload::{Loan, Payload};
 pub use placement::{Failback, Window};
 pub use places::Places;
-pub use replica::{ReplicaFacts, ReplicaMark};
+pub use replica::{CacheLoss, ReplicaFacts, ReplicaMark};
 pub use splitmix::SplitMix64;
 pub use state::{
     ConnectionState, DiskState, Failover, ReplicationProtocol, ReplicationState, ResyncRate, Role,

@@ -70,6 +70,15 @@ impl ReplicaFacts {
     }
 }
 
+/// What a disk that has failed may have lost with its cache, from the least to the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CacheLoss {
+    /// Writes that were not flushed. The Primary has marked them, so a resync copies only those.
+    Writes,
+    /// Also marks that only this replica had, if its metadata are on the same disk. Every block must be compared.
+    WritesAndMarks,
+}
+
 /// An entry about a replica in the voter store, where it survives a failure of the data device (R23).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaMark {
@@ -84,8 +93,8 @@ pub enum ReplicaMark {
     /// Like [`Self::Written`], but recorded after an attach and at the start of a resync. From now on the disk takes
     /// writes, and may lose the cached ones in a power cut.
     Opened(u64),
-    /// The disk of the only copy failed, and may have lost its cache. The metadata may be unable to record that.
-    LostCache,
+    /// Its disk failed, and is left as after a power cut. The metadata may be unable to record that.
+    LostCache(CacheLoss),
     /// The replica is about to be flushed and closed. Once that is done, a power cut loses none of its writes.
     Closing,
 }

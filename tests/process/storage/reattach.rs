@@ -2,7 +2,7 @@
 
 use crate::support::cluster::{A, B, PATIENCE, RES, Setup};
 use crate::support::fault_disks::{Fault, can_run};
-use crate::support::programs::wait_until;
+use crate::support::programs::{wait_for, wait_until};
 
 #[test]
 fn both_disks_refuse_a_write_and_return_without_a_loss() {
@@ -52,6 +52,50 @@ fn disks_that_fail_in_turn_with_all_writes_flushed_cause_no_lossy_view() {
     let status = cluster.wait_both_up_to_date(A);
     assert_eq!([&status["forced"], &status["lossy"]], [false; 2]);
     assert_eq!(cluster.kill_and_compare_disks()[..4096], [7; 4096]);
+}
+
+#[test]
+fn a_disk_that_returns_keeps_the_block_that_the_other_one_cannot_read() {
+    require!(can_run());
+    let mut cluster = Setup::default().fault_disks().serving();
+    let mut nbd = cluster.attach(A);
+    nbd.write(1 << 20, &[7; 4096]).unwrap();
+    nbd.flush().unwrap();
+    cluster.disks[A][0].break_bytes(Fault::Fail, (1 << 20)..(1 << 20) + 512);
+    cluster.set_disk(B, Some(Fault::Fail));
+    nbd.write(0, &[8; 4096]).unwrap();
+    cluster.wait_in_sync(A, 1);
+    cluster.set_disk(B, None);
+    cluster.wait_both_up_to_date(A);
+    cluster.set_disk(A, None);
+    assert_eq!(
+        cluster.kill_and_compare_disks()[1 << 20..][..4096],
+        [7; 4096]
+    );
+}
+
+#[test]
+fn the_secondarys_disk_serves_if_only_it_returns() {
+    require!(can_run());
+    let cluster = Setup::default().fault_disks().serving();
+    let mut nbd = cluster.attach(A);
+    nbd.write(0, &[7; 4096]).unwrap();
+    nbd.flush().unwrap();
+    nbd.write(4096, &[8; 4096]).unwrap();
+    for node in [A, B] {
+        cluster.set_disk(node, Some(Fault::Fail));
+    }
+    std::thread::spawn(move || nbd.write(8192, &[9; 4096]).is_ok());
+    cluster.wait_field(B, "/volumes/0/disk", "Failed");
+    cluster.set_disk(B, None);
+    cluster.wait_field(B, "/volumes/0/disk", "UpToDate");
+    let primary = wait_for("a host serves from that disk alone", PATIENCE, || {
+        [A, B].into_iter().find(|node| {
+            let status = cluster.resource_status(*node, RES).unwrap_or_default();
+            status["role"] == "Primary" && status["in_sync"] == serde_json::json!(["kvm-b"])
+        })
+    });
+    assert_eq!(cluster.attach(primary).read(0, 4096).unwrap(), [7; 4096]);
 }
 
 #[test]

@@ -25,7 +25,7 @@ use story::Story;
 /// The stories of all rows.
 pub const TABLE: &str = include_str!("../rows.txt");
 /// Number of rows.
-pub const ROWS: u64 = 100;
+pub const ROWS: u64 = 101;
 
 /// How a story went with one seed.
 #[derive(Debug)]

@@ -16,7 +16,7 @@ use crate::meta::recovery::note_lost_cache;
 use crate::meta::{Conversion, Loader, Recovered, ReplicaState};
 use crate::protocol::{Message, WriteId};
 use crate::types::slab::Key;
-use crate::types::{BlockCount, DiskError, View};
+use crate::types::{BlockCount, CacheLoss, DiskError, View};
 
 /// An attach in progress.
 #[derive(Clone, Debug)]
@@ -86,7 +86,7 @@ impl Engine {
         self.disk.sampler = evidence.map(Sampler::new);
         self.disk.note_devices(&self.config, &request.devices);
         self.authority.raise_seal(request.seal);
-        let recorded = request.known.last.filter(|_| request.known.cache_lost);
+        let recorded = request.known.last.zip(request.known.cache_lost);
         crate::rare!(
             "only this process knows of a lost cache (R17)",
             if self.disk.lost_cache.is_some() && recorded.is_none()
@@ -186,17 +186,29 @@ impl Engine {
 
     /// `cache`: what the kind of the error says of it.
     fn fail_replica(&mut self, error: DiskError, cache: Option<Cache>, out: &mut Outbox) {
-        // Any other Secondary may have acknowledged writes that its disk never got (protocol B).
         let only_for_peer = !self.authority.is_active() && self.is_only_for_peer();
-        let serves = self.authority.own_in_sync() || only_for_peer;
+        // A truncated disk has lost flushed data, too.
+        let keeps_flushed = error != DiskError::Short;
+        let is_follower = !self.authority.is_active()
+            && self.disk.is_attached()
+            && self.disk.is_covered_by_peer();
+        // Under protocols A and B, a Secondary acknowledges writes that its disk has not got yet.
+        let waits_for_disk = self.disk.superblock().is_some_and(|superblock| {
+            superblock.boot_id == self.config.boot_id && !superblock.may_be_behind
+        });
+        let had_all =
+            self.authority.own_in_sync() || only_for_peer || is_follower && waits_for_disk;
         if self.disk.is_attached() {
-            self.judge_cache(serves && error != DiskError::Short, cache, out);
+            self.judge_cache(had_all && keeps_flushed, cache, out);
+            self.mark_missed_writes();
         } else if cache.is_none() {
             self.disk.failure.note_error();
         }
-        self.disk.failure.is_truncated |= error == DiskError::Short;
+        if !keeps_flushed {
+            self.disk.failure.is_truncated = true;
+            self.missed.forget();
+        }
         self.counters.io_errors += 1;
-        self.missed.forget();
         if !matches!(
             self.disk.state,
             AttachState::Attached | AttachState::Detaching
@@ -217,10 +229,10 @@ impl Engine {
         // until the peer has them, too (`pump_leave`).
         if self.authority.is_only_in_sync() || only_for_peer || self.alone_has_answered() {
             crate::rare!("the disk of the only replica fails (R17)");
-            // In the voter store, too: the metadata may fail for the same reason (R23).
-            self.disk.record_in_store(ReplicaMark::LostCache, out);
-            self.disk
-                .record(self.now, note_lost_cache, MetaThen::Nothing, out);
+            (self.disk).record_lost_cache(self.now, CacheLoss::WritesAndMarks, out);
+        } else if is_follower && keeps_flushed {
+            crate::rare!("a Secondary's disk fails, and keeps what it has flushed (D2)");
+            (self.disk).record_lost_cache(self.now, CacheLoss::Writes, out);
         } else {
             self.disk.record_failed(self.now, out);
         }
@@ -229,6 +241,20 @@ impl Engine {
             return;
         }
         self.stop_local_disk(error, out);
+    }
+
+    /// This Primary's disk goes out of use. Notes from now on what it misses, if the peer is known to be its equal.
+    pub(crate) fn mark_missed_writes(&mut self) {
+        let authority = &self.authority;
+        match authority.own_in_sync() && authority.peer_in_sync() && self.peer.is_equal() {
+            true => self.missed.begin(
+                &self.peer,
+                &self.disk,
+                &self.write_log,
+                self.verify.may_differ(),
+            ),
+            false => self.missed.forget(),
+        }
     }
 
     /// A write of the Primary under protocol C failed on this Secondary's disk. A disk that is only full still has
@@ -249,9 +275,11 @@ impl Engine {
     pub(crate) fn fail_peers_flush(&mut self, error: DiskError, out: &mut Outbox) {
         if self.is_full_secondary(error) {
             self.missed.forget();
-            self.disk.record_in_store(ReplicaMark::LostCache, out);
-            self.disk
-                .record(self.now, note_lost_cache, MetaThen::Nothing, out);
+            let loss = match self.disk.is_covered_by_peer() {
+                true => CacheLoss::Writes,
+                false => CacheLoss::WritesAndMarks,
+            };
+            self.disk.record_lost_cache(self.now, loss, out);
         }
         self.fail_peers_write(error, out);
     }
@@ -379,7 +407,7 @@ impl Engine {
         if !clean {
             // In the voter store, too: the metadata may be on the same disk (R23).
             let mark = match only {
-                true => ReplicaMark::LostCache,
+                true => ReplicaMark::LostCache(CacheLoss::WritesAndMarks),
                 false => ReplicaMark::Failed,
             };
             self.disk.record_in_store(mark, out);
@@ -390,7 +418,7 @@ impl Engine {
                 superblock.open &= !(clean && whole);
                 // The only copy is not marked as failed; see `fail_local_disk`.
                 if !clean && only {
-                    note_lost_cache(superblock);
+                    note_lost_cache(superblock, CacheLoss::WritesAndMarks);
                 } else if !clean {
                     superblock.note_failed();
                 }

@@ -194,6 +194,7 @@ impl Engine {
             bitmap: found.bitmap,
             writeback: Writeback::default(),
             lost_volatile: judged.lost_volatile,
+            has_served: false,
             was_closed,
             unclean_end,
             device: BlockCount::whole_blocks_in(request.device_len),

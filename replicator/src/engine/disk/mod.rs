@@ -33,7 +33,7 @@ use self::shared_flush::SharedFlush;
 use self::stall::Stall;
 use super::Counters;
 use crate::meta::evidence::Evidence;
-use crate::types::ReplicaId;
+use crate::types::{CacheLoss, ReplicaId};
 
 /// The backing devices and the metadata of this node's replica. Other folders may read the [`Replica`], and change it
 /// only through methods.
@@ -50,7 +50,7 @@ pub(crate) struct LocalDisk {
     sampler: Option<Box<Sampler>>,
     /// The replica whose disk may have lost its cache, until it is attached again. The metadata and the voter store may
     /// both have been unable to record that yet.
-    lost_cache: Option<ReplicaId>,
+    lost_cache: Option<(ReplicaId, CacheLoss)>,
     /// Whether a replica counts as failed, as the voter store was last told. It may not have recorded that yet.
     marked_failed: Option<(ReplicaId, bool)>,
     failure: Failure,

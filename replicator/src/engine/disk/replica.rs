@@ -23,7 +23,7 @@ use crate::meta::recovery::note_lost_cache;
 use crate::meta::{ActivityLog, Bitmap, ReplicaState, Superblock, SuperblockWriter};
 use crate::protocol::ReplicaClaim;
 use crate::types::{
-    BlockCount, DeviceIdentity, Instant, OpId, ReplicaId, View, ViewCause, ViewNumber,
+    BlockCount, CacheLoss, DeviceIdentity, Instant, OpId, ReplicaId, View, ViewCause, ViewNumber,
 };
 
 /// Metadata and devices of the attached (or failed) replica.
@@ -35,6 +35,9 @@ pub(crate) struct Replica {
     pub(super) writeback: Writeback,
     /// The replica was last open in another boot and was not closed: writes that completed without a flush may be lost.
     pub(crate) lost_volatile: bool,
+    /// It was the Primary's since it was attached or last equal to the peer. So it may have marks that the peer lacks,
+    /// and that are not durable yet.
+    pub(super) has_served: bool,
     /// The replica was closed cleanly before a new voter store attached it for the first time. So its disk has every
     /// write up to the superblock's `last_view`.
     pub(crate) was_closed: bool,
@@ -189,7 +192,13 @@ impl LocalDisk {
     /// Asks the voter store to record `mark`, and updates the engine's copy of what the store holds.
     pub(crate) fn record_in_store(&mut self, mark: ReplicaMark, out: &mut Outbox) {
         match mark {
-            ReplicaMark::LostCache => self.lost_cache = self.replica_id(),
+            ReplicaMark::LostCache(loss) => {
+                let lost = self.replica_id().map(|replica| (replica, loss));
+                let earlier = self
+                    .lost_cache
+                    .filter(|(replica, _)| Some(*replica) == self.replica_id());
+                self.lost_cache = earlier.filter(|(_, earlier)| *earlier > loss).or(lost);
+            }
             ReplicaMark::Attached(_) => {
                 // From now on the metadata record the lost cache. If the replica counts as failed, a `Failed` mark
                 // follows.
@@ -218,6 +227,29 @@ impl LocalDisk {
         if let Some(replica) = &mut self.replica {
             replica.lost_volatile = lost;
         }
+    }
+
+    /// Sets [`Replica::has_served`].
+    pub(crate) fn set_has_served(&mut self, has_served: bool) {
+        if let Some(replica) = &mut self.replica {
+            replica.has_served = has_served;
+        }
+    }
+
+    /// Whether the Primary's marks say all that this replica would lack after a power cut (D2).
+    pub(super) fn is_covered_by_peer(&self) -> bool {
+        self.replica().is_some_and(|replica| {
+            let superblock = replica.superblock.current();
+            let is_in_use = !superblock.is_new() && superblock.state != ReplicaState::Failed;
+            is_in_use && !replica.doubted && !replica.has_served
+        })
+    }
+
+    /// Records a failure that leaves the replica as after a power cut, in both the voter store and the superblock (R23).
+    pub(super) fn record_lost_cache(&mut self, now: Instant, loss: CacheLoss, out: &mut Outbox) {
+        self.record_in_store(ReplicaMark::LostCache(loss), out);
+        let change = |superblock: &mut Superblock| note_lost_cache(superblock, loss);
+        self.record(now, change, MetaThen::Nothing, out);
     }
 
     /// Sets [`Self::marks_are_coarse`] in memory. The next superblock write persists it.
@@ -254,13 +286,13 @@ impl LocalDisk {
     /// same way; otherwise no node could ever serve again.
     pub(crate) fn record_only_copy(&mut self, now: Instant, view: ViewNumber, out: &mut Outbox) {
         // The order matters: after a crash between the two entries, the replica must not appear intact.
-        self.record_in_store(ReplicaMark::LostCache, out);
+        self.record_in_store(ReplicaMark::LostCache(CacheLoss::WritesAndMarks), out);
         self.record_in_store(ReplicaMark::Clean, out);
         self.record(
             now,
             |superblock| {
                 superblock.state = ReplicaState::InSync { since: view };
-                note_lost_cache(superblock);
+                note_lost_cache(superblock, CacheLoss::WritesAndMarks);
             },
             MetaThen::Nothing,
             out,

@@ -8,7 +8,7 @@
 use crate::engine::resize::volumes::{has_all, row_of_replica};
 use crate::engine::{AttachError, AttachRequest, EngineConfig};
 use crate::meta::{MetaError, ReplicaState, Superblock};
-use crate::types::{BlockCount, DiskError, InSync, NodeId, ReplicaId, View};
+use crate::types::{BlockCount, CacheLoss, DiskError, InSync, NodeId, ReplicaId, View};
 
 /// What this node knows about its replicas, apart from their metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,8 +26,8 @@ pub struct KnownReplicas {
     pub forced: bool,
     /// How often the superblock of the replica attached last was written, at least.
     pub written: u64,
-    /// The disk of the replica attached last failed since, and may have lost its cache.
-    pub cache_lost: bool,
+    /// What the disk of the replica attached last may have lost, if it has failed since.
+    pub cache_lost: Option<CacheLoss>,
 }
 
 /// How a replica relates to the one that was attached here before.
@@ -61,7 +61,7 @@ impl KnownReplicas {
             only_copy: node.is_data() && view.is_some_and(|it| it.in_sync == InSync::only(node)),
             forced: node.is_data() && view.is_some_and(|it| it.forced),
             written: 0,
-            cache_lost: false,
+            cache_lost: None,
         }
     }
 
@@ -131,7 +131,7 @@ mod tests {
             only_copy,
             forced: false,
             written: 0,
-            cache_lost: false,
+            cache_lost: None,
         }
     }
 

@@ -1,12 +1,14 @@
-//! What a disk misses while an operator has taken it from this Primary (`detach`). If it comes back as it left, only
-//! that is copied to it (`primary_target.rs`).
+//! What this Primary's own disk misses after it has failed, or an operator has taken it (`detach`). If it comes back
+//! as it left, only that is copied to it (`primary_target.rs`, D2).
 //!
 //! Guests use the peer's disk meanwhile, and only this node writes there. So it can mark in memory what its own disk
 //! lacks, and neither node has to record anything. The marks end with the activation or the process: then everything is
 //! copied.
 //!
 //! Invariant: the marks cover every block in which the two disks may differ. What could make them differ in another way
-//! ends the marks: an error of this disk, anything else that was done to it, or doubts about the peer's.
+//! ends the marks: a truncation of this disk, anything else that was done to it, or doubts about the peer's.
+
+use core::ops::RangeInclusive;
 
 use crate::engine::disk::LocalDisk;
 use crate::engine::replication::PeerLink;
@@ -16,15 +18,15 @@ use crate::meta::{Bitmap, Superblock};
 use crate::protocol::ReplicaClaim;
 use crate::types::{BlockCount, BlockIndex, BlockRange, ReplicaId};
 
-/// What this Primary's own disk misses since an operator took it away, if that is known.
+/// What this Primary's own disk misses since it went out of use, if that is known.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MissedWrites {
     record: Option<Missed>,
 }
 
 impl MissedWrites {
-    /// The disk is about to leave, and works. Marks what may not be durable on both disks yet: this one may lose its
-    /// cache before it comes back.
+    /// The disk is about to leave. Marks what may not be durable on both disks yet: this one may lose its cache before
+    /// it comes back.
     pub(crate) fn begin(
         &mut self,
         peer: &PeerLink,
@@ -63,7 +65,8 @@ impl MissedWrites {
     pub(crate) fn note_left(&mut self, disk: &LocalDisk) {
         if let (Some(missed), Some(replica)) = (&mut self.record, disk.replica()) {
             let superblock = replica.superblock.current();
-            missed.left = Some((superblock.replica, superblock.sequence));
+            let sequences = replica.superblock.written()..=superblock.sequence;
+            missed.left = Some((superblock.replica, sequences));
             missed.is_back = false;
         }
     }
@@ -71,9 +74,13 @@ impl MissedWrites {
     /// A replica is attached, with the superblock `found`. `is_same`: nothing suggests that disk or metadata are others
     /// than before.
     pub(crate) fn note_back(&mut self, found: &Superblock, is_same: bool) {
-        let found = Some((found.replica, found.sequence));
+        let is_as_left = |missed: &Missed| {
+            missed.left.as_ref().is_some_and(|(replica, sequences)| {
+                *replica == found.replica && sequences.contains(&found.sequence)
+            })
+        };
         let missed = self.record.take();
-        let missed = missed.filter(|it| is_same && it.left == found);
+        let missed = missed.filter(|missed| is_same && is_as_left(missed));
         self.record = missed.map(|missed| Missed {
             is_back: true,
             ..missed
@@ -107,8 +114,8 @@ impl MissedWrites {
     /// The last operation on the disk has ended. Has the daemon remember the state of the metadata, so that it can tell
     /// later whether others wrote to the disk.
     pub(crate) fn tell_left(&mut self, disk: &mut LocalDisk, out: &mut Outbox) {
-        if let Some((_, written)) = self.record.as_ref().and_then(|it| it.left) {
-            disk.record_in_store(ReplicaMark::Written(written), out);
+        if let Some((_, sequences)) = self.record.as_ref().and_then(|it| it.left.as_ref()) {
+            disk.record_in_store(ReplicaMark::Written(*sequences.start()), out);
         }
     }
 
@@ -124,9 +131,9 @@ struct Missed {
     marks: Bitmap,
     /// The peer's replica, which has everything.
     peer: ReplicaId,
-    /// The replica that this engine let go of, and the sequence of its superblock then. Whoever uses the replica
-    /// raises that.
-    left: Option<(ReplicaId, u64)>,
+    /// The replica that this engine let go of, and the sequences that its superblock may have had then: a failing disk
+    /// may have missed the last records. Whoever uses the replica raises the sequence.
+    left: Option<(ReplicaId, RangeInclusive<u64>)>,
     /// The replica is attached again, as it was left.
     is_back: bool,
 }

@@ -1,5 +1,5 @@
 //! A Primary's own disk has failed, and a new one is attached while guests go on: it gets everything from the peer. A
-//! disk that an operator took away and that comes back as it left gets only what it has missed (`missed_writes.rs`).
+//! disk that comes back as it left gets only what it has missed (`missed_writes.rs`).
 //!
 //! ```text
 //!   attach             the view counts on the peer alone (`role/leave.rs`), so guests read there and write there
@@ -185,6 +185,7 @@ impl Engine {
     fn begin_own_resync(&mut self, out: &mut Outbox) {
         crate::rare!("a Primary gets a new disk while it serves");
         self.own_resync.stage = Stage::Recording;
+        self.disk.set_has_served(true);
         // From now on a mark here means that the block must be copied once more.
         self.disk.forget_marks_beyond(BlockCount(0));
         self.disk.settle();

@@ -533,6 +533,7 @@ impl Engine {
             && current.may_be_behind == behind
             && current.bits_coarse == self.disk.marks_are_coarse();
         let (lost, state) = (replica.lost_volatile, current.state);
+        self.disk.set_has_served(false);
         self.disk.set_lost_volatile(false);
         if !lost && recorded && matches!(state, ReplicaState::InSync { .. }) {
             return;
@@ -563,6 +564,7 @@ impl Engine {
             self.peer.takes_under_a(),
         );
         self.disk.set_lost_volatile(false);
+        self.disk.set_has_served(false);
         // Otherwise a restart before this node hears of the view would find the replica marked as failed.
         self.disk.record_in_store(ReplicaMark::Clean, out);
         self.disk.record(

@@ -46,6 +46,7 @@ impl Engine {
         // Guests see the loss once they are served (`record_loss_visible`). If this process dies before that, the next
         // activation must be lossy, too (R17): no boot id is recorded until then.
         self.disk.set_lost_volatile(view.lossy);
+        self.disk.set_has_served(true);
         // If it was promoted by force, or is new, its earlier failure does not count any more.
         self.disk.note_whether_failed(false);
         let boot_id = if view.lossy { 0 } else { self.config.boot_id };

@@ -85,12 +85,7 @@ impl Engine {
         self.leave.give_up = self.leave.give_up.filter(|_| self.has_spare_disk());
         if self.leave.give_up == Some(GiveUp::PeerWrites) && self.write_log.ahead_bytes() == 0 {
             self.leave.give_up = None;
-            self.missed.begin(
-                &self.peer,
-                &self.disk,
-                &self.write_log,
-                self.verify.may_differ(),
-            );
+            self.mark_missed_writes();
             self.give_up_local_disk(out);
         }
     }

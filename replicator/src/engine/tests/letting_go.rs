@@ -160,7 +160,7 @@ fn the_only_copy_that_comes_back_may_serve_and_says_what_it_may_lack() {
             only_copy,
             forced: false,
             written: 0,
-            cache_lost: false,
+            cache_lost: None,
         };
         pair.begin_attach_as(A, known);
         pair.run();

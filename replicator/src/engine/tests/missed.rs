@@ -1,4 +1,4 @@
-//! An operator takes a working disk from a Primary (`detach`), and later the same disk comes back
+//! A Primary's disk fails or an operator takes it (`detach`), and later the same disk comes back
 //! (`resync/missed_writes.rs`).
 
 use super::disk::Disk;
@@ -239,15 +239,23 @@ fn what_a_peer_lost_for_which_nothing_vouches_is_copied() {
 
 /// An error may have cost more than the write that it was reported for.
 #[test]
-fn a_disk_that_failed_gets_everything() {
-    let mut pair = Pair::in_sync();
-    pair.written(A, 5, 5);
-    pair.hold_disk(A, true);
-    pair.write(A, 6, 6);
-    pair.admin(A, AdminRequest::Leave);
-    pair.fail_disk(A);
-    pair.release_disk(A);
-    leave_and_detach(&mut pair);
-    pair.heal_disk(A);
-    assert_eq!(copied(&mut pair), ALL);
+fn a_disk_that_failed_gets_all_that_was_not_flushed_and_keeps_the_rest() {
+    for metadata_fail in [false, true] {
+        let mut pair = Pair::in_sync();
+        pair.written(A, 4, 4);
+        pair.flushed(A);
+        pair.written(A, 5, 5);
+        pair.fail_disk(A);
+        pair.state(A).meta_failing = metadata_fail;
+        pair.write(A, 6, 6);
+        pair.run();
+        leave_and_detach(&mut pair);
+        pair.written(A, 7, 7);
+        pair.heal_disk(A);
+        pair.state(A).meta_failing = false;
+        let disk = &mut pair.state(A).disk;
+        disk.completed = disk.durable.clone();
+        pair.state(B).disk.bad.insert(4);
+        assert_eq!(copied(&mut pair), (3, false));
+    }
 }

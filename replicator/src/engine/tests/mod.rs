@@ -41,6 +41,7 @@ mod reattaching;
 mod repairing;
 mod resync_orders;
 mod resyncs;
+mod returning;
 mod samples;
 mod shortening;
 mod sizes;

@@ -47,6 +47,8 @@ pub(super) struct Node {
     pub(super) written: u64,
     /// The boot in which the replica was opened, according to the voter store; `None` after it was closed.
     pub(super) opened_in: Option<u128>,
+    /// What the disk may have lost, if that boot is 0.
+    pub(super) loss: crate::types::CacheLoss,
     /// Guest requests without an answer.
     pub(super) unanswered: BTreeSet<u64>,
 }
@@ -228,6 +230,7 @@ impl Pair {
             devices: vec![DeviceIdentity::new("LV", &format!("of {node:?}"))],
             reverting: false,
             filled: false,
+            loss: crate::types::CacheLoss::Writes,
             configured: None,
             marked_failed: false,
             written: 0,
@@ -308,7 +311,15 @@ impl Pair {
                         let known = &mut self.nodes[at].written;
                         *known = written.max(*known);
                     }
-                    ReplicaMark::LostCache => self.nodes[at].opened_in = Some(0),
+                    ReplicaMark::LostCache(loss) => {
+                        let node = &mut self.nodes[at];
+                        node.loss = if node.opened_in == Some(0) {
+                            node.loss.max(loss)
+                        } else {
+                            loss
+                        };
+                        node.opened_in = Some(0);
+                    }
                     ReplicaMark::Closing => self.nodes[at].opened_in = None,
                 }
                 if let ReplicaMark::Opened(_) = mark {

@@ -259,7 +259,10 @@ fn neither_a_disk_failure_nor_damaged_samples_let_a_stranger_in() {
     let disk = used_disk("");
     let stranger = disk.filled(0..512, 9);
     let mut metadata = Metadata::sampled(&disk);
-    crate::meta::recovery::note_lost_cache(&mut metadata.0);
+    crate::meta::recovery::note_lost_cache(
+        &mut metadata.0,
+        crate::types::CacheLoss::WritesAndMarks,
+    );
     assert_eq!(metadata.attach(&stranger), Verdict::Foreign);
     metadata.1[20] ^= 1;
     assert_eq!(metadata.attach(&stranger), Verdict::Foreign);

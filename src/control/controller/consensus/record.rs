@@ -9,7 +9,7 @@
 //! One record holds everything that must survive a restart, so that one atomic write makes a promise, an acceptance
 //! or a seal durable. The file around it, with checksums and copies, is that of `src/host/voter_store/`.
 
-use replicator::types::{ReplicaId, ReplicaMark, View, ViewNumber};
+use replicator::types::{CacheLoss, ReplicaId, ReplicaMark, View, ViewNumber};
 
 use super::register::Acceptor;
 use crate::controller::wire::codec::{BALLOT_LEN, CodecError, Put, Reader, VIEW_LEN, unknown};
@@ -27,6 +27,16 @@ impl Life {
     /// A sentinel for `boot_id`: the replica's disk has failed since, and may have lost its write cache although the
     /// host kept running.
     const CACHE_LOST: u128 = 0;
+    /// The same, if it can have lost no marks.
+    const WRITES_LOST: u128 = u128::MAX;
+
+    fn loss(self) -> Option<CacheLoss> {
+        match self.boot_id {
+            Self::CACHE_LOST => Some(CacheLoss::WritesAndMarks),
+            Self::WRITES_LOST => Some(CacheLoss::Writes),
+            _ => None,
+        }
+    }
 }
 
 /// The durable state of one resource at one voter.
@@ -53,7 +63,9 @@ pub struct VoterRecord {
 }
 
 /// First byte of an encoded record.
-const RECORD_VERSION: u8 = 3;
+const RECORD_VERSION: u8 = 4;
+/// First byte of a record whose `opened_in` is not [`Life::WRITES_LOST`], which version 3 takes for a boot.
+const WITHOUT_LOST_WRITES: u8 = 3;
 /// First byte of a record that ends before `opened_in`, because that is `None`.
 const WITHOUT_OPENED: u8 = 2;
 /// First byte of a record that ends before `written`, because that is 0 and `opened_in` is `None`.
@@ -74,7 +86,8 @@ impl VoterRecord {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let version = match (self.written, self.opened_in) {
-            (_, Some(_)) => RECORD_VERSION,
+            (_, Some(life)) if life.boot_id == Life::WRITES_LOST => RECORD_VERSION,
+            (_, Some(_)) => WITHOUT_LOST_WRITES,
             (0, None) => WITHOUT_WRITTEN,
             (_, None) => WITHOUT_OPENED,
         };
@@ -135,7 +148,7 @@ impl VoterRecord {
             _ => reader.u64()?,
         };
         let opened_in = match version {
-            RECORD_VERSION => Some(Life {
+            WITHOUT_LOST_WRITES.. => Some(Life {
                 boot_id: reader.u128()?,
                 incarnation: reader.u32()?,
             }),
@@ -178,9 +191,12 @@ impl VoterRecord {
                 self.written = self.written.max(written);
                 self.opened_in = None;
             }
-            ReplicaMark::LostCache => {
+            ReplicaMark::LostCache(loss) => {
                 self.opened_in = Some(Life {
-                    boot_id: Life::CACHE_LOST,
+                    boot_id: match self.cache_lost().max(Some(loss)) {
+                        Some(CacheLoss::Writes) => Life::WRITES_LOST,
+                        _ => Life::CACHE_LOST,
+                    },
                     ..self.opened_in.unwrap_or_default()
                 });
             }
@@ -188,21 +204,18 @@ impl VoterRecord {
         }
     }
 
-    /// Whether the replica's disk failed since it was attached, and may have lost its cache. Its metadata may have been
-    /// unable to record that.
+    /// What the replica's disk may have lost, if it has failed since it was attached. Its metadata may have been unable
+    /// to record that.
     #[must_use]
-    pub fn cache_lost(&self) -> bool {
-        self.opened_in
-            .is_some_and(|last| last.boot_id == Life::CACHE_LOST)
+    pub fn cache_lost(&self) -> Option<CacheLoss> {
+        self.opened_in?.loss()
     }
 
     /// Records that the process `life` starts with a disk that has already lost its write cache. If the power fails
     /// again before the disk is attached, nothing else has been written to it.
     pub(crate) fn begin_without_cache(&mut self, life: Life) {
-        let boot_id = match self.cache_lost() {
-            true => Life::CACHE_LOST,
-            false => life.boot_id,
-        };
+        let failed = self.opened_in.filter(|last| last.loss().is_some());
+        let boot_id = failed.unwrap_or(life).boot_id;
         self.opened_in = Some(Life { boot_id, ..life });
     }
 
@@ -394,14 +407,18 @@ mod tests {
     fn a_cache_lost_in_a_failure_is_remembered_until_the_replica_is_attached() {
         let mut record = VoterRecord::default();
         record.note(ReplicaMark::Attached(ReplicaId(1)));
-        for (next, first) in [(ReplicaMark::Opened(3), 7), (ReplicaMark::Closing, 20)] {
+        for (next, first, loss) in [
+            (ReplicaMark::Opened(3), 7, CacheLoss::WritesAndMarks),
+            (ReplicaMark::Closing, 20, CacheLoss::Writes),
+        ] {
             record.note(next);
-            assert!(!record.cache_lost(), "{next:?}");
-            record.note(ReplicaMark::LostCache);
+            assert_eq!(record.cache_lost(), None, "{next:?}");
+            record.note(ReplicaMark::LostCache(loss));
+            record.note(ReplicaMark::LostCache(CacheLoss::Writes));
             // The host does not boot in between.
             for incarnation in first..first + 3 {
                 let read = VoterRecord::decode(&record.encode()).unwrap();
-                assert!(read.cache_lost(), "{next:?}, {incarnation}");
+                assert_eq!(read.cache_lost(), Some(loss), "{next:?}, {incarnation}");
                 record.begin_without_cache(Life {
                     boot_id: 1,
                     incarnation,
@@ -409,7 +426,7 @@ mod tests {
             }
         }
         record.note(ReplicaMark::Attached(ReplicaId(2)));
-        assert!(!record.cache_lost(), "another disk");
+        assert_eq!(record.cache_lost(), None, "another disk");
     }
 
     #[test]

@@ -55,16 +55,14 @@ impl Activity {
     }
 }
 
-/// The gravest change of the `disks` since the process that last had them has crashed, in this boot.
+/// The gravest change of the `disks` since the process that last had them has crashed; `None` if none has in this boot.
 pub(super) fn change_since_crash<'d>(
     socket: &Path,
     disks: impl Iterator<Item = &'d Disk>,
-) -> Change {
-    let Ok(last_use) = fs::metadata(file_of(socket)).and_then(|file| file.modified()) else {
-        return Change::NotSeen;
-    };
-    let modified = disks.filter_map(modified_by_this_clock).max();
-    modified.map_or(Change::NotSeen, |time| change_between(last_use, time))
+) -> Option<Change> {
+    let last_use = fs::metadata(file_of(socket)).ok()?.modified().ok()?;
+    let modified = disks.filter_map(modified_by_this_clock).max()?;
+    Some(change_between(last_use, modified))
 }
 
 /// A server stamps its files by a clock of its own.

@@ -12,6 +12,7 @@ use replicator::types::{BLOCK_LEN, BlockCount, ByteLen, NodeId, VolumeRow};
 
 use super::outside_writes::may_be_written;
 use super::owner_check::{Expected, is_filled};
+use super::stamp::Change;
 use crate::daemon::shard::api::{AttachSetup, ResourceSetup};
 use twinblk_host::config::MetaPlace;
 use twinblk_host::disk_identity;
@@ -103,15 +104,15 @@ impl Opening {
             .check((disks, meta), &devices, &identified.devices)?;
         // Devices that are too short are closed on this thread.
         row_len(&self.expected.row, disks, &devices.0)?;
-        let mut evidence = None;
+        let (mut evidence, mut found) = (None, None);
         if let Some(own) = &own {
             super::postponed_merge::check(own, disks)?;
             self.expected
                 .note_past_writes(own, (disks, meta), &devices, &self.socket)?;
             self.expected.protect_if_filled(own, meta, &devices)?;
-            let change = self
-                .expected
-                .note_change((disks, meta), &devices, &self.socket)?;
+            found = self.expected.change(own, &devices.0, &self.socket);
+            let change = found.unwrap_or(Change::NotSeen);
+            let change = (self.expected).note_change((disks, meta), &devices.1, change)?;
             evidence = self
                 .expected
                 .examine((disks, meta), &devices, &identified, change)?;
@@ -127,7 +128,12 @@ impl Opening {
         }
         identified.devices = self.expected.row.by_place(identified.devices);
         identified.filled = own.is_some_and(|own| {
-            is_filled(&own, &devices.0) || may_be_written(&self.socket, &own, &devices.0)
+            // The stamp of a file shows every write. That of a device does not.
+            let is_file = |disk: &Disk| matches!(disk.number(), DiskNumber::File { .. });
+            let is_proven = found.is_some() && devices.0.iter().all(is_file);
+            is_filled(&own, &devices.0)
+                || found > Some(Change::NotSeen)
+                || !is_proven && may_be_written(&self.socket, &own, &devices.0)
         });
         Ok((devices, identified, evidence))
     }

@@ -75,8 +75,8 @@ pub(super) fn first_written(socket: &Path, own: &Superblock, disks: &[Disk]) -> 
     first_grown(&text, &head, &counts)
 }
 
-/// Whether others may have written to the disks of a failed replica since it was let go. If an operator took it from a
-/// Primary, it gets only what it has missed. Here a false alarm costs a copy of everything, but no decision:
+/// Whether others may have written to the disks of a failed replica since it was let go. If it was a
+/// Primary's, it gets only what it has missed. Here a false alarm costs a copy of everything, but no decision:
 /// so what is not known counts as written.
 pub(super) fn may_be_written(socket: &Path, own: &Superblock, disks: &[Disk]) -> bool {
     if own.state != ReplicaState::Failed {

@@ -150,31 +150,33 @@ impl Expected {
         }
     }
 
-    /// Records what is known of the time since the replica was last used, and returns that. `socket`: the resource's
-    /// NBD socket.
+    /// What has happened to the disks since the replica with the superblock `own` was last used; `None` if nothing
+    /// could tell. `socket`: the resource's NBD socket.
+    pub(super) fn change(&self, own: &Superblock, disks: &[Disk], socket: &Path) -> Option<Change> {
+        let joined = self.row.disk_places().filter(|at| *at < self.joined(own));
+        let used = || self.row.disk_ids().take(joined.clone().count()).zip(disks);
+        let is_known = |disk: &&Disk| own.devices.contains(&disk_identity::of(disk.file()));
+        let after_crash =
+            || change_since_crash(socket, used().map(|(_, disk)| disk).filter(is_known));
+        self.stamp
+            .change(own, used())
+            .or_else(|| own.open.then(after_crash)?)
+    }
+
+    /// Records the [`Self::change`] of the disks, and returns it if it matters.
     pub(super) fn note_change(
         &self,
         (paths, place): (&[PathBuf], &MetaPlace),
-        (disks, meta): &Devices,
-        socket: &Path,
+        meta: &Disk,
+        change: Change,
     ) -> Result<Change, OpenError> {
-        // A new replica has checks of its own, and everything is copied to one that has failed or was restored.
+        // A new replica has checks of its own, and one that has failed or was restored is no base for a resync.
         let is_concerned = |own: &Superblock| {
             !own.is_new() && own.state != ReplicaState::Failed && !self.is_put_back(own)
         };
-        let Some(own) = own_superblock(&place.path, meta)?.filter(is_concerned) else {
+        if !own_superblock(&place.path, meta)?.is_some_and(|own| is_concerned(&own)) {
             return Ok(Change::NotSeen);
-        };
-        let joined = self.row.disk_places().filter(|at| *at < self.joined(&own));
-        let volumes = self.row.disk_ids().take(joined.count());
-        let used = volumes.zip(disks);
-        let change = match own.open && clock::boot_id().is_ok_and(|boot| boot == own.boot_id) {
-            true => {
-                let found = |disk: &&Disk| own.devices.contains(&disk_identity::of(disk.file()));
-                change_since_crash(socket, used.map(|(_, disk)| disk).filter(found))
-            }
-            false => self.stamp.change(&own, used),
-        };
+        }
         let disk = super::open::first_of(paths);
         let disk = disk.display();
         match change {

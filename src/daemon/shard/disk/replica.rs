@@ -317,10 +317,10 @@ impl Replica {
         let activity = self.activity.take();
         let meta = self.meta.take().map(|it| it.disk().clone());
         let record = self.letting_go.then_some(self.last_record);
-        // A failed disk may hang, and gets a resync anyway.
         let superblock = record
             .and_then(LastRecord::superblock)
-            .filter(|_| self.disk_failure.is_none() && self.refusal.is_none());
+            .filter(|_| self.refusal.is_none())
+            .map(|(replica, sequence)| (replica, self.disk_failure.is_none().then_some(sequence)));
         let (socket, stamp) = (setup.nbd_socket.clone(), self.stamp.clone());
         let volumes = Vec::from_iter(setup.row.disk_ids());
         Some(Box::new(move || {

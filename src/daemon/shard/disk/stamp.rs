@@ -53,10 +53,11 @@ impl StampFile {
         Some(Kind::new(Format::JSON, OnDamage::Replace, OnFull::Fail).at(dir, name))
     }
 
-    /// Stamps the disks of a replica whose superblock has this `sequence`. No operation may land on them any more.
+    /// Stamps the disks of a replica whose superblock has this `sequence`; `None` if they have failed, and may have
+    /// missed its last records. No operation may land on them any more.
     pub(super) fn record<'d>(
         &self,
-        (replica, sequence): (ReplicaId, u64),
+        (replica, sequence): (ReplicaId, Option<u64>),
         disks: impl Iterator<Item = (VolumeId, &'d Disk)>,
     ) {
         let Some(file) = self.file() else {
@@ -64,7 +65,9 @@ impl StampFile {
         };
         let durable = disks.filter_map(|(volume, disk)| {
             // A flush of the data leaves the times in memory, and a power cut would bring back older ones.
-            fsync(disk.file()).ok()?;
+            if sequence.is_some() {
+                fsync(disk.file()).ok()?;
+            }
             Some((volume.0, DiskStamp::of(disk)))
         });
         let stamp = Stamp {
@@ -77,22 +80,27 @@ impl StampFile {
         }
     }
 
-    /// The gravest change of the disks since the replica with the superblock `own` was closed.
+    /// The gravest change of the disks since the replica with the superblock `own` was closed; `None` without a stamp.
     pub(super) fn change<'d>(
         &self,
         own: &Superblock,
         disks: impl Iterator<Item = (VolumeId, &'d Disk)>,
-    ) -> Change {
-        let stamp = self.file().and_then(|file| file.read().ok().flatten());
-        let is_current =
-            |stamp: &Stamp| (stamp.replica, stamp.sequence) == (own.replica.0, own.sequence);
-        let Some(stamp) = stamp.filter(is_current) else {
-            return Change::NotSeen;
-        };
+    ) -> Option<Change> {
+        let stamp = self.file()?.read().ok()??;
+        if stamp.replica != own.replica.0 || stamp.sequence.is_some_and(|then| then != own.sequence)
+        {
+            return None;
+        }
         let changes = disks.filter_map(|(volume, disk)| {
             Some(DiskStamp::of(disk).change_since(stamp.disks.get(&volume.0)?))
         });
-        changes.max().unwrap_or(Change::NotSeen)
+        let change = changes.max().unwrap_or(Change::NotSeen);
+        // The times of a failed disk were not flushed, so a power cut may have changed them.
+        Some(
+            stamp
+                .sequence
+                .map_or(change.min(Change::Touched), |_| change),
+        )
     }
 
     pub(crate) fn remove(&self) -> io::Result<()> {
@@ -103,7 +111,7 @@ impl StampFile {
 #[derive(Debug, Serialize, Deserialize)]
 struct Stamp {
     replica: u128,
-    sequence: u64,
+    sequence: Option<u64>,
     /// By the number of the volume.
     disks: BTreeMap<u16, DiskStamp>,
 }

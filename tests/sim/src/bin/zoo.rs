@@ -119,6 +119,7 @@ fn row_of(name: &str) -> Option<u64> {
         "outage" => Some(97),
         "freeze" => Some(98),
         "reattach" => Some(100),
+        "return" => Some(101),
         _ => None,
     }
 }

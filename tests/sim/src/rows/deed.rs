@@ -63,6 +63,8 @@ pub enum Act {
     HoldAccepts(NodeId),
     /// They arrive.
     DeliverAccepts,
+    /// A block that no client has written cannot be read on this host, until it is written.
+    BadSector(NodeId),
     /// The host gets a new, empty replica.
     NewDisks(NodeId),
     /// The node's file names the disks of another resource.
@@ -205,6 +207,7 @@ fn act(words: &[&str]) -> Result<Option<Act>, String> {
         ["unkillable", at] => Act::Trouble(node(at)?, Trouble::Unkillable),
         ["pause-guardian", at] => Act::Trouble(node(at)?, Trouble::NoGuardian),
         ["deliver-accepts"] => Act::DeliverAccepts,
+        ["bad-sector", at] => Act::BadSector(node(at)?),
         ["new-disks", at] => Act::NewDisks(node(at)?),
         ["foreign-disks", at] => Act::ForeignDisks(node(at)?),
         ["crash-at-each-write"] => Act::CrashAtEachWrite,

@@ -45,7 +45,7 @@ impl World {
 
     /// The voter store is about to record a fact about the replica.
     pub(super) fn note_mark(&mut self, node: NodeId, mark: ReplicaMark) {
-        if matches!(mark, ReplicaMark::Failed | ReplicaMark::LostCache) {
+        if matches!(mark, ReplicaMark::Failed | ReplicaMark::LostCache(_)) {
             self.note_cue(node, Cue::DiskFails);
         }
     }

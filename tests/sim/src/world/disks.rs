@@ -442,6 +442,13 @@ impl World {
         self.watch_power(node);
     }
 
+    /// Makes the first block that no client has written unreadable.
+    pub(super) fn spoil_unused_block(&mut self, node: NodeId) {
+        let used = BTreeSet::from_iter(self.history.touched().map(|cell| cell / CELLS_PER_BLOCK));
+        let unused = (0..=used.len() as u64).find(|block| !used.contains(block));
+        self.node(node).broken.sectors.extend(unused);
+    }
+
     fn disk_fails(&mut self, node: NodeId, command: &DiskCommand, place: usize) -> bool {
         let fails = self.disk_errs(node, command, place);
         if !self.plan.options.bad_sectors {

@@ -90,7 +90,7 @@ impl World {
             let superblock = it.superblock.current();
             superblock.boot_id != target.boot_id
         });
-        is_other_boot || target.record().cache_lost() || self.is_marked_failed(node)
+        is_other_boot || target.record().cache_lost().is_some() || self.is_marked_failed(node)
     }
 
     /// Whether the loss was only a moment ago, or the node's voter store could not keep a record since.

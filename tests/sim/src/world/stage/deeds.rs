@@ -122,6 +122,7 @@ impl World {
                     self.send_to(to, 0, Arrival::Datagram { path, bytes });
                 }
             }
+            Act::BadSector(node) => self.spoil_unused_block(node),
             Act::NewDisks(node) => self.renew(node, true),
             Act::ForeignDisks(node) => self.name_foreign_disks(node),
             Act::BadNet { loss, jitter } => {
