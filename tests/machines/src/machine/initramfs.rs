@@ -48,7 +48,7 @@ const PROGRAMS: [&str; 16] = [
 ];
 
 /// The commands of LVM: links to one program, which checks the name that it was called by.
-const LVM: [&str; 10] = [
+const LVM: [&str; 11] = [
     "pvcreate",
     "pvs",
     "vgcreate",
@@ -58,6 +58,7 @@ const LVM: [&str; 10] = [
     "lvchange",
     "lvextend",
     "lvremove",
+    "lvrename",
     "lvconvert",
 ];
 
