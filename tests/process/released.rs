@@ -14,7 +14,6 @@ use twinblk_control::controller::restart::RESTART_GRANT;
 
 use crate::guests::LIMIT;
 use crate::guests::plain::run_plain;
-use crate::storage::compression::{log_lines, wait_compression};
 use crate::support::cgroups::Hierarchy;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{hold_for, skip, twinadm, wait_for, wait_until};
@@ -210,82 +209,42 @@ fn volumes_work_with(new: &[usize]) {
     cluster.kill_and_compare_disks();
 }
 
-/// The host `new` is upgraded first. Keys that its peer does not know are refused. With a peer before 0.4.0, both send
-/// plain frames, whatever it is configured with.
+/// The host `new` is upgraded first. What its peer cannot read is refused, and changes no file.
 fn new_keys_wait_for_the_peer_of(new: usize) {
     let Some(released) = released_dir() else {
         return;
     };
     let (mut cluster, old) = (released_cluster(&released), A + B - new);
     upgrade(&mut cluster, &[new], A);
-    for key in [
-        "disk.fua=false",
-        "vm-web.unmanaged=true",
-        "cluster.timeout-scale=2",
-    ] {
-        assert_contains!(cluster.adm(new, &["set", key]).stderr, "E0511");
-    }
-    if cluster.adm(old, &["--version"]).ok().contains(" 0.4.") {
-        cluster
-            .adm(new, &["set", "net.compression=lz4", "--yes"])
-            .ok();
-        cluster.attach(A).write(0, &log_lines(4 << 20)).unwrap();
-        wait_compression(&cluster, A, |shown| shown["state"] == "on");
-        cluster.kill_and_compare_disks();
-        return;
-    }
-    let refused = cluster.adm(new, &["set", "net.compression=lz4"]);
-    assert_contains!(refused.stderr, "E0511");
-    let only_here = ["set", "net.compression=lz4", "--no-apply"];
-    cluster.adm(new, &only_here).ok();
-    cluster.adm(new, &["adjust"]).ok();
-    let data = log_lines(4 << 20);
-    let write_on = |cluster: &Cluster, node: usize| {
-        let mut guest = cluster.attach(node);
-        guest.write(0, &data).unwrap();
-        guest.write(1 << 20, &vec![0; 1 << 20]).unwrap();
-        guest.flush().unwrap();
-        drop(guest);
-        cluster.wait_field(node, "/volumes/0/nbd_clients", 0);
-        assert!(cluster.compare_disks()[2 << 20..4 << 20] == data[2 << 20..]);
+    let files = |cluster: &Cluster| {
+        let main = NODES.map(|it| cluster.config_dir(it).join("twinblk.toml"));
+        let paths = main.into_iter().chain([A, B].map(|it| resource_file(cluster, it)));
+        Vec::from_iter(paths.map(|it| fs::read_to_string(it).unwrap()))
     };
-    for (from, to) in [(A, B), (B, A)] {
-        write_on(&cluster, from);
-        wait_compression(&cluster, new, |it| {
-            it["state"] == "old-peer" && it["zero_bytes"] == 0
-        });
-        cluster.adm(from, &["move", RES, NAMES[to]]).ok();
-        cluster.wait_both_up_to_date(to);
-    }
-
-    cluster
-        .adm(new, &["set", "--unset", "net.compression", "--no-apply"])
-        .ok();
-    cluster.adm(new, &["adjust"]).ok();
-    upgrade(&mut cluster, &[A, B], A);
-    let refused = cluster.adm(new, &["set", "net.compression=lz4", "--yes"]);
-    assert_contains!(refused.stderr, "arb runs a version that does not know");
-    for node in [A, B] {
-        let file = fs::read_to_string(cluster.config_dir(node).join("twinblk.toml"));
-        assert!(!file.unwrap().contains("compression"));
+    let before = files(&cluster);
+    let new_value = ["set", "vm-web.verify.schedule=auto"];
+    let new_key = [
+        "set",
+        "vm-web.guest.domain=web",
+        "vm-web.guest.allow-unreplicated=/srv/share",
+    ];
+    for words in [&new_value[..], &new_key] {
+        assert_contains!(cluster.adm(new, words).stderr, "E0511", NAMES[old]);
+        assert_eq!(files(&cluster), before);
     }
     finish_upgrade(&mut cluster, A);
-    cluster
-        .adm(new, &["set", "net.compression=lz4", "--yes"])
-        .ok();
-    write_on(&cluster, A);
-    wait_compression(&cluster, A, |it| {
-        it["state"] == "on" && it["zero_bytes"].as_u64() >= Some(1 << 20)
-    });
+    cluster.adm(new, &new_value).ok();
 
-    // The key alone stands in the way of a downgrade.
-    cluster
-        .adm(new, &["set", "--unset", "net.compression"])
-        .ok();
+    // The value alone stands in the way of a downgrade.
     cluster.install_packages(old, &released).unwrap();
+    assert_ne!(cluster.adm(old, &["reexec"]).code, Some(0));
+    assert_eq!(upgraded(&cluster), NODES);
+    cluster
+        .adm(new, &["set", "--unset", "vm-web.verify.schedule"])
+        .ok();
     cluster.adm(old, &["reexec"]).ok();
     cluster.wait_both_up_to_date(A);
-    write_on(&cluster, A);
+    cluster.attach(A).write(0, &[7; 4096]).unwrap();
     cluster.kill_and_compare_disks();
 }
 

@@ -150,7 +150,7 @@ pub fn zone_of(schedule: Schedule) -> Zone {
     schedule.zone
 }
 
-/// The first key about times that versions before 0.4.0 refuse, with its value. They know one time of the day, in UTC.
+/// The first key with a value about times that an earlier version refuses, and that value.
 pub fn needs_newer_version(file: &str) -> Option<String> {
     fn search(table: &toml::Table) -> Option<String> {
         table
@@ -169,6 +169,8 @@ pub fn needs_newer_version(file: &str) -> Option<String> {
 
 fn is_newer(key: &str, text: &str) -> bool {
     match key {
+        "on-demote" => text.contains("kill-at-host-shutdown"),
+        "schedule" if text == "auto" => true,
         "schedule" => (parse_schedule(text).ok().flatten())
             .is_some_and(|it| it.zone != Zone::UTC || it.times().count() > 1),
         "failback" => {
@@ -461,6 +463,9 @@ mod tests {
         for (key, value, is_newer) in [
             ("verify.schedule", "Sun 03:00 UTC", false),
             ("verify.schedule", "hourly", true),
+            ("verify.schedule", "auto", true),
+            ("guest.on-demote", "shutdown:1m,destroy", false),
+            ("guest.on-demote", "shutdown:1m,kill-at-host-shutdown", true),
             ("resource.r.backup.schedule", "03:00 Asia/Tokyo", true),
             ("resource.r.failback", "Sat 02:00", false),
             ("resource.r.failback", "Sat 02:00 Asia/Tokyo", true),

@@ -346,8 +346,8 @@ fn a_guest_that_an_older_peer_forwards_is_not_interrupted() {
         return;
     };
     let cluster = &site.0;
-    assert_contains!(cluster.adm(A, &["reexec"]).exits(4), "E0623", "its version");
-    site.assert_writes("a refusal");
+    cluster.adm(A, &["reexec"]).ok();
+    site.assert_writes("a restart of the Primary");
     site.virsh(&["destroy", DOMAIN]);
     cluster.wait_status(B, "it has left", |status| {
         status["volumes"][0]["nbd_clients"] == 0
@@ -364,7 +364,7 @@ fn a_guest_that_an_older_peer_forwards_is_not_interrupted() {
 
 #[test]
 #[ignore = "needs the released programs: cargo xtask mixed"]
-fn an_upgrade_pauses_the_guest_for_a_daemon_that_does_not() {
+fn an_upgrade_makes_a_guest_safe_that_was_protected_while_it_ran() {
     let released = std::env::var_os("TWINBLK_TEST_RELEASED").unwrap();
     let Some(mut site) = Site::begin(true, Some(released.as_ref())) else {
         return;
@@ -379,7 +379,6 @@ fn an_upgrade_pauses_the_guest_for_a_daemon_that_does_not() {
     );
     site.0.install(A, &dir).unwrap();
     assert_ne!(site.0.adm(A, &["reexec"]).code, Some(0));
-    assert_eq!(site.state(), "paused");
     site.assert_writes("a refusal");
 
     site.0.install_packages(A, new.parent().unwrap()).unwrap();

@@ -7,14 +7,14 @@ use crate::support::cluster::{A, B, Cluster, PATIENCE, Setup};
 use crate::support::programs::wait_for;
 
 /// Data that LZ4 shrinks, and of which no two blocks are equal.
-pub(crate) fn log_lines(len: usize) -> Vec<u8> {
+fn log_lines(len: usize) -> Vec<u8> {
     let lines = (0..len / 32).map(|nr| format!("{nr:08} nothing has happened..\n"));
     String::from_iter(lines).into_bytes()
 }
 
 /// Waits until `status` on `node` has the resource's entry under `compression` as wanted.
 #[track_caller]
-pub(crate) fn wait_compression(cluster: &Cluster, node: usize, is_wanted: impl Fn(&Value) -> bool) {
+fn wait_compression(cluster: &Cluster, node: usize, is_wanted: impl Fn(&Value) -> bool) {
     wait_for("status shows the compression", PATIENCE, || {
         let status = cluster.ask_status(node)?;
         is_wanted(&status["compression"][0]).then_some(())

@@ -59,7 +59,7 @@ pub(crate) fn mixed(arguments: &[String]) -> Outcome {
         _ => programs()?,
     };
     let mut tests = run::xtask(
-        "test released:: risks::a_guest_that_an_older_peer risks::an_upgrade_pauses --ignored",
+        "test released:: risks::a_guest_that_an_older_peer risks::an_upgrade_makes --ignored",
     );
     run::passes(tests.env("TWINBLK_TEST_RELEASED", dir).env("CI", "true"))
 }

@@ -251,14 +251,14 @@ fn is_wrong_value(report: &ErrorReport) -> bool {
 /// The refusal does not tell the node's version, and may also be about one of its own files. So its words are kept.
 fn unread_schedule(node: &str, schedule: &str, refusal: &ErrorReport) -> ErrorReport {
     let why = format!(
-        "{node} refuses them ({}: {}), and versions before 0.4.0 cannot read `{schedule}`",
+        "{node} refuses them ({}: {}), and earlier versions cannot read `{schedule}`",
         refusal.what, refusal.why
     );
     cannot_receive(why)
     .next(format!(
         "if {node} runs such a version: upgrade twinblk there, restart its daemon, and repeat the command"
     ))
-    .next("or do without: that version knows one time of the day, in UTC")
+    .next("or do without that value until then")
     .next(format!("otherwise correct what {node} names"))
 }
 
