@@ -231,6 +231,12 @@ impl Stopping {
 
     /// Goes through the steps. `is_halted` says that the guest has to be resumed or woken before it can shut down.
     fn next_step(&mut self, now: Instant, steps: &[StopStep], is_halted: bool) -> Option<Action> {
+        // A request that joins an earlier one may bring shorter steps.
+        if let (Some(StopStep::Shutdown(timeout)), Some(deadline)) =
+            (steps.get(self.step), &mut self.step_deadline)
+        {
+            *deadline = now.plus(*timeout).min(*deadline);
+        }
         match (steps.get(self.step), self.step_deadline) {
             // Without an operator's command, a slow guest keeps running. `downtime.rs` handles a shutdown that comes
             // later.

@@ -170,6 +170,16 @@ fn a_guest_is_deaf_once_its_stop_has_given_up() {
 }
 
 #[test]
+fn a_drain_that_joins_a_stop_keeps_to_its_own_steps() {
+    let mut host = Host::running();
+    stop(&mut host, Stop::Wished, Hold::Stopped);
+    orders_within(&mut host, 5);
+    stop(&mut host, Stop::Asked, Hold::None);
+    assert!(!orders_within(&mut host, 55).contains(&Order::Destroy));
+    assert!(orders_within(&mut host, 10).contains(&Order::Destroy));
+}
+
+#[test]
 fn start_resumes_or_wakes_a_guest_once() {
     for status in [HALTED[0].into(), DomainStatus::SUSPENDED] {
         let mut host = host_with(status);
