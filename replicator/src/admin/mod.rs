@@ -95,7 +95,7 @@ pub use operation::{
 };
 pub use path_quality::PathQuality;
 pub use power::{
-    PowerAction, PowerReport, PowerRequest, RunIntent, StopLeftovers, StopPhase, StopReport,
+    PowerAction, PowerReport, PowerRequest, RunIntent, StopBeginning, StopLeftovers, StopPhase, StopReport,
     WorkloadStatus,
 };
 pub use problem::{Problem, Severity};

@@ -127,6 +127,18 @@ pub struct StopReport {
     pub within_ms: u64,
     /// How long the host stays stopped.
     pub resume_after_ms: u64,
+    /// How long ago the host began the stop, and how much time it had then. 0.5.0 does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub began: Option<StopBeginning>,
+}
+
+/// The beginning of a cluster stop on one host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopBeginning {
+    /// How long ago it was.
+    pub ago_ms: u64,
+    /// The time from then until the deadline.
+    pub within_ms: u64,
 }
 
 /// What a cluster stop could not do in order on one host.

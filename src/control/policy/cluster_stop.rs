@@ -8,11 +8,12 @@
 //!
 //! There is no coordinator. Each host merges the other's [`StopReport`], so the command may be given on both at once;
 //! an *epoch* number tells one stop from the next. Nothing is stored, so a daemon starts without a stop. It joins one
-//! that is under way on its peer, and ends one that is complete.
+//! that is under way on its peer. It ends one that is complete only if it has started since that began, as after a boot.
+//! Otherwise it was merely cut off, and joins late.
 
 use core::time::Duration;
 
-use replicator::admin::{StopPhase, StopReport};
+use replicator::admin::{StopBeginning, StopPhase, StopReport};
 use replicator::types::Instant;
 
 /// Bounds of the time before the deadline that is reserved for killing workloads and for the last flushes.
@@ -107,12 +108,23 @@ impl ClusterStop {
         }
     }
 
-    /// Merges the peer's report: joins a stop that is under way there, or ends this one if the peer has ended it.
-    pub fn merge(&mut self, now: Instant, theirs: &StopReport) {
+    /// Merges the peer's report: joins a stop that is under way there or that this daemon has missed, or ends this one if
+    /// the peer has ended it. This daemon has run for `uptime`.
+    pub fn merge(&mut self, now: Instant, uptime: Duration, theirs: &StopReport) {
         let is_new = theirs.epoch > self.epoch;
+        let missed = theirs.began.filter(|began| {
+            is_new
+                && theirs.phase == StopPhase::Stopped
+                && !self.is_on()
+                && uptime > Duration::from_millis(began.ago_ms)
+        });
         if is_under_way(theirs.phase) && (is_new || self.is_under_way()) {
             let [within, resume_after] =
                 [theirs.within_ms, theirs.resume_after_ms].map(Duration::from_millis);
+            self.join(now, within, resume_after);
+        } else if let Some(began) = missed {
+            let [within, resume_after] =
+                [began.within_ms, theirs.resume_after_ms].map(Duration::from_millis);
             self.join(now, within, resume_after);
         } else if self.phase_of(theirs) == Some(StopPhase::Running) && !self.is_host_shutting_down {
             self.end();
@@ -133,6 +145,10 @@ impl ClusterStop {
         // Rounded up, or each exchange would shorten it.
         report.within_ms = millis(self.deadline.since(now)).saturating_add(1);
         report.resume_after_ms = millis(self.resume_after);
+        report.began = self.is_on().then(|| StopBeginning {
+            ago_ms: millis(now.since(self.began)),
+            within_ms: millis(self.deadline.since(self.began)),
+        });
         report
     }
 
@@ -206,9 +222,25 @@ mod tests {
     }
 
     fn exchanged(mut one: ClusterStop, mut other: ClusterStop) -> [ClusterStop; 2] {
-        other.merge(at(11), &one.report(at(11)));
-        one.merge(at(11), &other.report(at(11)));
+        other.merge(at(11), SECOND, &one.report(at(11)));
+        one.merge(at(11), SECOND, &other.report(at(11)));
         [one, other]
+    }
+
+    #[test]
+    fn a_host_that_was_cut_off_joins_a_complete_stop_with_all_of_its_time() {
+        let (mut one, mut other, uptime) = (stopped(), ClusterStop::default(), SECOND * 900);
+        other.merge(at(100), uptime, &one.report(at(100)));
+        one.merge(at(100), uptime, &other.report(at(100)));
+        assert_eq!(one.phase(), StopPhase::Stopped);
+        assert_eq!(
+            (other.phase(), other.deadline()),
+            (StopPhase::Stopping, at(160))
+        );
+
+        other.end();
+        other.merge(at(101), uptime, &one.report(at(101)));
+        assert!(!other.is_on(), "it joins each stop once");
     }
 
     #[test]

@@ -92,6 +92,8 @@ pub(crate) struct PowerState {
     host_shutdown: Guarded<Option<Instant>>,
     /// How many `node evacuate` are moving guests now.
     evacuations: Guarded<usize>,
+    /// When this daemon started.
+    started: Instant,
 }
 
 impl PowerState {
@@ -101,6 +103,7 @@ impl PowerState {
             intent_writer: Guarded::default(),
             host_shutdown: Guarded::default(),
             evacuations: Guarded::default(),
+            started: clock::now(),
         }
     }
 
@@ -191,7 +194,9 @@ impl PowerState {
         self.publisher.publish(|step| {
             let (process, serial) = step.power.peer.version;
             if process != theirs.version.0 || serial <= theirs.version.1 {
-                change_stop(step, |stop| stop.merge(clock::now(), &theirs.stop));
+                let now = clock::now();
+                let uptime = now.since(self.started);
+                change_stop(step, |stop| stop.merge(now, uptime, &theirs.stop));
                 step.peer().clone_from(theirs);
             }
         });
