@@ -7,6 +7,7 @@
 
 pub mod cluster_stop;
 pub mod disk_health;
+pub mod evacuation;
 pub mod evidence;
 pub mod fencing;
 pub mod first_promotion;

@@ -31,6 +31,9 @@ pub const LIBVIRT_HOOK: Duration = seconds(5);
 /// All guests pause for a restart. Most of the unit's `TimeoutStopSec` remains for the stop itself.
 pub const STOP_PAUSE: Duration = seconds(25);
 
+/// A host that shuts down moves its guests away: `TimeoutStopSec` of `twinblk-drain.service`.
+pub const EVACUATION: Duration = seconds(20 * 60);
+
 /// A daemon that stops waits for its hooks.
 pub const STOP_HOOKS: Duration = seconds(15);
 

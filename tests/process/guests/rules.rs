@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::live_move::DIRECT;
 use super::{BOOT, LIMIT, serve_guest};
 use crate::admin::adjust::write_resource;
-use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, pair};
 use crate::support::programs::wait_until;
 
 const SHOP: &str = "shop";
@@ -22,6 +22,23 @@ fn wait_history(hosts: &Cluster, reason: &str) {
         let history = hosts.adm(A, &["history", RES]).stdout;
         history.contains(reason)
     });
+}
+
+#[test]
+fn a_host_that_shuts_down_waits_for_the_resync_of_its_peer() {
+    let Some(hosts) = Setup::default().disk_len(12 << 20).live(DIRECT) else {
+        return;
+    };
+    hosts.adm(A, &["set", "resync.max-rate=1MiB/s"]).ok();
+    hosts.adm(B, &["invalidate", RES, "--from", NAMES[A]]).ok();
+    hosts.wait_status(A, "it resyncs", |status| {
+        pair(status)["resync"].is_object()
+    });
+    assert_contains!(
+        hosts.adm(A, &["node", "evacuate"]).ok(),
+        "1 of 1 guests moved"
+    );
+    hosts.wait_guest(B, "running");
 }
 
 /// Story: a host is rebooted. The other one is told to shut down meanwhile, too, and then stays up.

@@ -8,7 +8,10 @@
 use std::sync::Arc;
 
 use replicator::admin::{ErrorId, ErrorReport, Problem};
+use replicator::io::clock;
+use replicator::types::Instant;
 
+use super::await_resyncs::{await_resyncs, is_peer_behind};
 use super::drain::Drain;
 use crate::daemon::commands::guest::kills::{KillWatch, name_kills};
 use crate::daemon::commands::guest::migrate::migrate_or;
@@ -26,10 +29,11 @@ use twinblk_control::guests::Stop;
 use twinblk_control::policy::reception::{Load, Reason};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::config::service_of;
-use twinblk_host::wait::{self, Timeout, Wait};
+use twinblk_host::wait::{self, Timeout, Wait, fixed};
 
 pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     let (name, peer) = (node.settings.name(), node.settings.peer_name());
+    let began = clock::now();
     let is_cluster_stop = node.settings.power().note_host_shutdown();
     let mut voice = Voice::new(answers);
     // A cluster stop ends the backups itself.
@@ -81,7 +85,7 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
         moved: 0,
         stay: Vec::new(),
     };
-    let moves = || evacuation.run(&guests, &mut voice);
+    let moves = || evacuation.run(&guests, began, &mut voice);
     if let Err(report) = node.settings.power().during_evacuation(moves) {
         evacuation.stay.push(report.why);
     }
@@ -138,9 +142,32 @@ struct Evacuation<'a> {
 }
 
 impl Evacuation<'_> {
+    /// Moves the guests that can move now, and the others after their resyncs. Fails if the peer takes no more.
+    fn run(
+        &mut self,
+        guests: &[Arc<ResourceConfig>],
+        began: Instant,
+        voice: &mut Voice<'_>,
+    ) -> Result<(), ErrorReport> {
+        let node = self.node;
+        let (later, now): (Vec<_>, Vec<_>) = node.board.read(|board| {
+            let guests = guests.iter().cloned();
+            guests.partition(|it| is_peer_behind(board, it))
+        });
+        self.move_all(&now, voice)?;
+        if let Some(slowest) = later.iter().max_by_key(|it| time_to_stop(it)) {
+            // However long a guest may take, the resync gets half of the time: without it, no guest moves at all.
+            let reserve = time_to_stop(slowest).min(fixed::EVACUATION / 2);
+            let deadline = began.plus(fixed::EVACUATION.saturating_sub(reserve));
+            let is_wanted = || check_peer_stays_up(node, slowest).is_ok();
+            await_resyncs(node.settings, node.board, &later, deadline, voice, is_wanted);
+        }
+        self.move_all(&later, voice)
+    }
+
     /// Migrates each guest, or else restarts it on the peer: here it would be shut down anyway. Fails if the peer
     /// takes no more.
-    fn run(
+    fn move_all(
         &mut self,
         guests: &[Arc<ResourceConfig>],
         voice: &mut Voice<'_>,

@@ -1,6 +1,7 @@
 //! Commands about a node as a whole.
 
 pub(crate) mod adjust;
+mod await_resyncs;
 pub(crate) mod bench_net;
 pub(crate) mod bench_stream;
 pub(crate) mod drain;

@@ -1,0 +1,64 @@
+//! Decides whether a host that shuts down waits for resyncs before it moves its guests.
+//!
+//! On patch day the peer has just rebooted, and still lacks some writes. A guest cannot move until it has them, and
+//! would stay down until this host is back. But systemd allows only so much time, and the guests need some of it to shut
+//! down.
+
+use core::time::Duration;
+
+/// What the peer lacks of one resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Backlog {
+    /// Its guest waits to move.
+    pub is_awaited: bool,
+    /// How much the peer lacks.
+    pub blocks: u64,
+    /// The rate of its resync; 0 if that has not begun, waits for another one, or is not measured yet.
+    pub blocks_per_second: u64,
+}
+
+/// Whether the resync of any awaited resource may end within `time`. Without a rate that is not ruled out.
+pub fn may_end_within(backlogs: &[Backlog], time: Duration) -> bool {
+    let moving = || backlogs.iter().filter(|it| it.blocks_per_second > 0);
+    let rate: u64 = moving().map(|it| it.blocks_per_second).sum();
+    // A resync that waits gets its turn when the first of the others has ended.
+    let until_turn = moving().map(|it| it.blocks).min().unwrap_or(0);
+    let mut awaited = backlogs.iter().filter(|it| it.is_awaited);
+    awaited.any(|backlog| {
+        let blocks = match backlog.blocks_per_second {
+            0 => backlog.blocks.saturating_add(until_turn),
+            _ => backlog.blocks,
+        };
+        (blocks.checked_div(rate)).is_none_or(|seconds| seconds <= time.as_secs())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_waits_for_whatever_may_end_in_time() {
+        for (backlogs, is_worth_waiting) in [
+            (&[(true, 600, 10)][..], true),
+            (&[(true, 610, 10)], false),
+            (&[(true, 9000, 0)], true),
+            (&[(false, 10, 10)], false),
+            (&[(true, 9000, 5), (true, 100, 5)], true),
+            (&[(false, 500, 10), (true, 100, 0)], true),
+            (&[(false, 9000, 10), (true, 100, 0)], false),
+        ] {
+            let all = backlogs.iter();
+            let all = Vec::from_iter(all.map(|&(is_awaited, blocks, blocks_per_second)| Backlog {
+                is_awaited,
+                blocks,
+                blocks_per_second,
+            }));
+            assert_eq!(
+                may_end_within(&all, Duration::from_secs(60)),
+                is_worth_waiting,
+                "{backlogs:?}"
+            );
+        }
+    }
+}

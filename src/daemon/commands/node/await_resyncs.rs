@@ -1,0 +1,83 @@
+//! Lets a host that shuts down wait for the resyncs that keep its guests from moving.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::ResyncStatus;
+use replicator::admin::text::resync_line;
+use replicator::io::clock;
+use replicator::types::{BLOCK_LEN, InSync, Instant};
+
+use crate::daemon::operations::reconcile::is_peer_seen;
+use crate::daemon::report::progress::Voice;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::settings::Settings;
+use twinblk_control::policy::evacuation::{Backlog, may_end_within};
+use twinblk_host::config::ResourceConfig;
+use twinblk_host::wait::Wait;
+
+/// How long resyncs may stand still, or seem too slow. A peer that has just booted attaches its disks and may take
+/// snapshots first, and a resync begins slowly.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Whether the peer may not take the resource over, because it lacks writes.
+pub(super) fn is_peer_behind(board: &BoardState, resource: &ResourceConfig) -> bool {
+    let view = board.controller_state(resource.id()).and_then(|it| it.view);
+    view.is_some_and(|it| it.in_sync != InSync::BOTH)
+}
+
+/// Waits until the peer has caught up with each of `awaited` that it can by `deadline`, and while `is_wanted`.
+pub(super) fn await_resyncs(
+    settings: &Settings,
+    board: &Board,
+    awaited: &[Arc<ResourceConfig>],
+    deadline: Instant,
+    voice: &mut Voice<'_>,
+    is_wanted: impl Fn() -> bool,
+) {
+    let mut wait = Wait::new(PATIENCE).slow();
+    let mut most = 0;
+    loop {
+        let (backlogs, can_resync) = board.read(|board| {
+            let can_resync = is_peer_seen(settings, board) && !board.power.stop.is_on();
+            (backlogs(board, awaited), can_resync)
+        });
+        let time_left = deadline.since(clock::now());
+        let is_over = !backlogs.iter().any(|it| it.is_awaited) || time_left.is_zero();
+        if is_over || !can_resync || !is_wanted() {
+            return;
+        }
+        let left: u64 = backlogs.iter().map(|it| it.blocks).sum();
+        let rate: u64 = backlogs.iter().map(|it| it.blocks_per_second).sum();
+        if rate > 0 && may_end_within(&backlogs, time_left) {
+            wait.progress(left);
+        }
+        most = left.max(most);
+        voice.remind(|| {
+            let [done, total, rate] = [most - left, most, rate].map(|it| it * BLOCK_LEN);
+            let status = ResyncStatus::new(done, total, Some(rate), None);
+            let peer = settings.peer_name();
+            format!("waiting for {peer} to catch up: {}", resync_line(&status))
+        });
+        if wait.pause().is_err() {
+            return;
+        }
+    }
+}
+
+/// Those of all resources, since their resyncs take turns.
+fn backlogs(board: &BoardState, awaited: &[Arc<ResourceConfig>]) -> Vec<Backlog> {
+    let all = board.resources.iter().filter_map(|(id, known)| {
+        let engine = &known.shard.as_ref()?.engine;
+        let running = engine.resync.filter(|it| it.ended.is_none());
+        let mut awaited = awaited.iter();
+        Some(Backlog {
+            is_awaited: awaited.any(|it| it.id() == *id && is_peer_behind(board, it)),
+            blocks: running.map_or(engine.out_of_sync_blocks, |it| {
+                it.total_blocks.saturating_sub(it.done_blocks)
+            }),
+            blocks_per_second: running.and(known.rate.blocks_per_second()).unwrap_or(0),
+        })
+    });
+    all.collect()
+}
