@@ -170,6 +170,7 @@ fn name(need: &Need) -> String {
         ),
         Need::Uefi(_) => "UEFI firmware".to_owned(),
         Need::CpuModel { .. } => "its CPU model".to_owned(),
+        Need::HyperV { .. } => "its set of Hyper-V features".to_owned(),
         Need::Memory { bytes } => format!("its memory of {}", size(*bytes)),
         Need::HugePages {
             page_bytes,
@@ -295,6 +296,10 @@ fn manual_step(
         (Need::Secret(_), _) => {
             format!("give {node} the same secret, by virsh secret-define and secret-set-value")
         }
+        (Need::HyperV { .. }, _) => format!(
+            "on {home}, remove those features from <hyperv>: virsh edit {}; they end with the guest's next start",
+            quoted(domain)
+        ),
         (Need::TimeZone, _) => {
             format!(
                 "on {node}: timedatectl set-timezone ZONE, with the zone that `timedatectl` shows on {home}"

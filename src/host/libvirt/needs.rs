@@ -6,7 +6,7 @@ use replicator::types::Platform;
 
 use super::{Libvirt, LibvirtError, Listed, Result, field, words};
 use crate::wait::Timeout;
-use twinblk_control::guests::definition::needs::{Need, cpu, network_needs};
+use twinblk_control::guests::definition::needs::{Need, cpu, hyperv, network_needs};
 use twinblk_control::guests::definition::{pool_path, security_label};
 use twinblk_control::policy::readiness::guest::{Fact, Lack, Remedy, Supply};
 
@@ -40,6 +40,13 @@ impl Libvirt {
                 let has_uefi = xml.contains("<value>efi</value>");
                 expect(has_uefi, "libvirt knows none; Debian's package is ovmf")
             }),
+            Need::HyperV { platform, features } => {
+                self.domain_capabilities(platform).and_then(|xml| {
+                    let lacking = hyperv::lacking(features, &xml);
+                    let why = format!("KVM does not offer {}", lacking.join(", "));
+                    expect(lacking.is_empty(), &why)
+                })
+            }
             Need::CpuModel { platform, element } => self.check_cpu(platform, element),
             _ => return Ok(None),
         };

@@ -21,6 +21,7 @@ use super::{Inventory, Source, VhostUse, build_of, place_in};
 
 mod arguments;
 pub mod cpu;
+pub mod hyperv;
 pub mod migration;
 mod pages;
 pub mod rules;
@@ -58,6 +59,13 @@ pub enum Need {
         platform: Platform,
         /// The definition's `<cpu>` element, as XML.
         element: String,
+    },
+    /// A KVM that offers the guest's Hyper-V features.
+    HyperV {
+        /// The platform on which they have to work.
+        platform: Platform,
+        /// Their names in libvirt.
+        features: BTreeSet<&'static str>,
     },
     /// Enough memory.
     Memory {
@@ -233,6 +241,13 @@ impl Footprint {
                 footprint.need(Some(need));
             }
         }
+        let kvm = footprint.needs.iter().find_map(|need| match need {
+            Need::Machine(it) if it.virt_type.as_deref() == Some("kvm") => Some(it.clone()),
+            _ => None,
+        });
+        let features = hyperv::required(domain);
+        let platform = kvm.filter(|_| !features.is_empty());
+        footprint.need(platform.map(|platform| Need::HyperV { platform, features }));
         let memory_bytes = build_of(domain).memory_bytes.unwrap_or(0);
         read(domain, |tree| {
             footprint.is_active =

@@ -1,0 +1,76 @@
+//! The Hyper-V features of a Windows guest. KVM offers some only on certain processors, such as `evmcs` on Intel's with
+//! nested virtualisation, and QEMU does not start without one that the definition names.
+
+use std::collections::BTreeSet;
+
+use super::super::xml::{child, read};
+
+/// Those that depend on the host, and that every libvirt since 9.0 reports if the host has them.
+const REPORTED: [&str; 12] = [
+    "relaxed",
+    "vapic",
+    "vpindex",
+    "runtime",
+    "synic",
+    "stimer",
+    "reset",
+    "frequencies",
+    "reenlightenment",
+    "tlbflush",
+    "ipi",
+    "evmcs",
+];
+
+/// The features that a definition turns on.
+pub(super) fn required(domain: &str) -> BTreeSet<&'static str> {
+    let features = read(domain, |tree| {
+        let is_on = |name: &&str| {
+            let mut elements = tree.elements("hyperv").filter_map(|it| child(it, name));
+            elements.any(|it| it.attribute("state") == Some("on"))
+        };
+        REPORTED.into_iter().filter(is_on).collect()
+    });
+    features.unwrap_or_default()
+}
+
+/// Those of `features` that a host lacks by its domain capabilities. libvirt before 9.0 does not say.
+#[must_use]
+pub fn lacking(features: &BTreeSet<&'static str>, capabilities: &str) -> Vec<&'static str> {
+    let lacking = read(capabilities, |tree| {
+        let offered = tree.elements("hyperv").next()?.descendants();
+        let offered = BTreeSet::from_iter(offered.filter_map(|it| it.text()));
+        let features = features.iter().copied();
+        Some(features.filter(|it| !offered.contains(it)).collect())
+    });
+    lacking.ok().flatten().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Footprint, Need};
+    use super::*;
+
+    #[test]
+    fn a_kvm_guest_needs_the_features_that_it_turns_on() {
+        let features_under = |kind: &str| {
+            let domain = format!(
+                "<domain type='{kind}'><name>win</name><features><hyperv><vapic state='on'/><ipi state='off'/>\
+                 <spinlocks state='on' retries='8191'/><evmcs state='on'/></hyperv></features></domain>"
+            );
+            let mut needs = Footprint::of(&domain).unwrap().needs.into_iter();
+            needs.find_map(|need| match need {
+                Need::HyperV { features, .. } => Some(features),
+                _ => None,
+            })
+        };
+        assert_eq!(features_under("qemu"), None);
+        let features = features_under("kvm").unwrap();
+        let amd = "<hyperv supported='yes'><enum name='features'><value>vapic</value></enum></hyperv>";
+        assert_eq!(lacking(&features, amd), ["evmcs"]);
+        assert_eq!(
+            lacking(&features, "<hyperv supported='no'/>"),
+            ["evmcs", "vapic"]
+        );
+        assert!(lacking(&features, "<features/>").is_empty());
+    }
+}
