@@ -48,6 +48,9 @@ pub struct GuestStateReport {
     /// The unreplicated disks and directories that the sender has on storage of its own; `None` if that is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local_stores: Option<Vec<String>>,
+    /// Digest of the definition that the sender has last received from its peer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub received_definition: Option<String>,
 }
 
 /// Leaves the secrets out.

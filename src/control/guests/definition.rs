@@ -17,6 +17,7 @@ mod inventory;
 pub mod isolated;
 mod meaning;
 pub mod needs;
+mod portable;
 pub mod queue;
 pub mod run_id;
 mod snapshot;
@@ -36,6 +37,7 @@ pub use self::edit::{
 pub use self::freezing::freeze_obstacle;
 pub use self::inventory::{Inventory, LocalDevice, Mirror, WritableDisk};
 pub use self::meaning::is_same_definition;
+pub use self::portable::for_older_libvirt;
 pub use self::snapshot::omitted_volumes;
 pub use self::state_files::{StateFiles, UnsupportedState, nvram_template, state_files, with_name};
 pub use self::xml::{LEN_MAX, XmlError, escaped};

@@ -1,6 +1,7 @@
 //! `replicate-state`: the definition, OVMF's variables and swtpm's state follow the guest.
 
 mod names;
+mod newer_libvirt;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -18,6 +19,11 @@ const TEMPLATE: &str = "/usr/share/OVMF/OVMF_VARS_4M.fd";
 
 /// Two hosts. `kvm-a` has a guest with UEFI and a TPM, and `kvm-b` another domain of the same name.
 fn hosts() -> Option<Cluster> {
+    hosts_with(|_| {})
+}
+
+/// Like [`hosts`], with a change before the daemons start.
+fn hosts_with(prepare: impl FnOnce(&mut Cluster)) -> Option<Cluster> {
     let programs = ["libvirtd", "qemu-system-x86_64", "swtpm", "swtpm_setup"];
     if !have(&programs) || !am_root() || !Path::new(FIRMWARE).exists() {
         return None;
@@ -41,6 +47,7 @@ fn hosts() -> Option<Cluster> {
     fs::write(&file, definition).unwrap();
     libvirts[A].virsh(&["define", file.to_str().unwrap()]).ok();
     libvirts[B].define(DOMAIN, &other);
+    prepare(&mut cluster);
     cluster.bring_up().unwrap();
     Some(cluster.with_libvirts(libvirts))
 }
@@ -180,6 +187,8 @@ fn definition_uefi_variables_and_tpm_state_follow_the_guest() {
     wait_replicated(&hosts, B);
     assert!(state(&hosts, A) == newer, "older state has won");
     assert_contains!(definition(&hosts, A), "<title>journal<");
+    let blamed = hosts.guest(A).unwrap()["state_copy"]["replaced"].take();
+    assert!(blamed.is_null(), "nobody has edited it on kvm-a: {blamed}");
 }
 
 /// A guest that has run on `kvm-a` and is stopped, with its state, which both hosts have.

@@ -266,7 +266,7 @@ pub(super) fn set_attribute(
 }
 
 /// Removes an element with its indentation.
-fn removal(tree: &Tree<'_>, element: Node<'_, '_>) -> Edit {
+pub(super) fn removal(tree: &Tree<'_>, element: Node<'_, '_>) -> Edit {
     let Range { start, end } = element.range();
     let before = &element.document().input_text()[..start];
     (tree.locate(before.trim_end().len()..end), String::new())

@@ -30,7 +30,7 @@ use crate::daemon::state::newer_there::NewerThere;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::workload_handle::WorkloadRequest;
 pub(crate) use crate::daemon::workloads::hypervisor::guest_state::{GuestState, Stamp};
-use crate::daemon::workloads::hypervisor::guest_state::{Installed, Record, StateError, unit_of};
+use crate::daemon::workloads::hypervisor::guest_state::{Installed, Record, Sender, StateError, digest_of, unit_of};
 use twinblk_control::guests::definition::{check_disk, escaped, state_files, with_name};
 use twinblk_control::guests::{Fault, Stop};
 use twinblk_control::policy::guest_state::{Parts, Plan, Receiver, Step, may_install};
@@ -250,6 +250,7 @@ impl<'a> Transfer<'a> {
         }
         Ok(Response::GuestState(Box::new(GuestStateReport {
             local_stores,
+            received_definition: local.received_definition().filter(|_| is_for_peer),
             ..self.report(view, state, is_unused)
         })))
     }
@@ -270,6 +271,7 @@ impl<'a> Transfer<'a> {
             nbd_socket,
             vhost_socket,
             local_stores: None,
+            received_definition: None,
         }
     }
 
@@ -317,6 +319,8 @@ impl<'a> Transfer<'a> {
         let report = self.ask(rpc::guest_state(&self.resource.name, self.domain))?;
         let (view, is_unused) = (ViewNumber(report.view), report.is_unused);
         let on_peers_disks = report.local_stores.clone();
+        let known_there = report.received_definition.clone();
+        let peers_sockets = [report.nbd_socket.clone(), report.vhost_socket.clone()];
         let incoming = self.parts_of(report);
         self.check_disk(incoming.definition.as_deref().unwrap_or_default())
             .map_err(|_| failure(StateError::Malformed))?;
@@ -350,7 +354,12 @@ impl<'a> Transfer<'a> {
         let definition = incoming.definition.as_deref().unwrap_or_default();
         let noted = (self.own_storage()).note_received(definition, on_peers_disks.as_deref());
         noted.map_err(|error| self.unrecorded(error))?;
-        let installed = local.install(&lock, own, &incoming, is_unused);
+        let as_received = |own: &String| digest_of(&with_sockets(own, &self.sockets(), &peers_sockets));
+        let sender = Sender {
+            is_unused,
+            has_received_definition: known_there.is_some() && own.as_ref().map(as_received) == known_there,
+        };
+        let installed = local.install(&lock, own, &incoming, sender);
         Ok(self.announce(history, copies, installed.map_err(failure)?))
     }
 
@@ -407,7 +416,7 @@ impl<'a> Transfer<'a> {
         let mut state = self.parts_of(report);
         state.definition = state.definition.and_then(|xml| with_name(&xml, domain));
         check(state.definition.as_deref().unwrap_or_default()).map_err(failure)?;
-        local.install(&lock, None, &state, false).map_err(failure)?;
+        local.install(&lock, None, &state, Sender::default()).map_err(failure)?;
         done(true, format!("{domain} is defined on {node}"))
     }
 

@@ -227,6 +227,7 @@ impl Creation<'_> {
             nbd_socket: it.report().nbd_socket,
             vhost_socket: vhost_socket.display().to_string(),
             local_stores: None,
+            received_definition: None,
         };
         it.snapshots
             .keep_guest_state(it.resource.id(), self.new.name.clone(), Box::new(state));

@@ -65,5 +65,6 @@ pub(super) fn load(dir: &Directory, number: u32, record: &GuestRecord) -> Result
         nbd_socket: record.nbd_socket.clone(),
         vhost_socket: record.vhost_socket.clone(),
         local_stores: None,
+        received_definition: None,
     })
 }

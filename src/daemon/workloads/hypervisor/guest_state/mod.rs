@@ -33,7 +33,7 @@ use self::store::{Receipt, Store};
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::definition::{
-    StateFiles, UnsupportedState, is_same_definition, state_files,
+    StateFiles, UnsupportedState, is_same_definition, nvram_template, state_files,
 };
 use twinblk_control::guests::{DomainState, Fault};
 use twinblk_control::policy::evidence::Fact;
@@ -103,6 +103,15 @@ pub(crate) struct Installed {
     pub(crate) plan: Plan,
     /// Directory with the state that was replaced, if only this host had it or its generation has ended.
     pub(crate) backup: Option<PathBuf>,
+}
+
+/// What is known about the host from which state comes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Sender {
+    /// See [`Versions`].
+    pub(crate) is_unused: bool,
+    /// It got this host's present definition while this host was Primary. So that has no edit of which it is unaware.
+    pub(crate) has_received_definition: bool,
 }
 
 /// While this value lives, nobody else installs the guest's state.
@@ -265,6 +274,11 @@ impl GuestState {
         (self.store.receipt()).is_some_and(|it| it.received.has_files_of(&digests(state)))
     }
 
+    /// Digest of the definition that was received last.
+    pub(crate) fn received_definition(&self) -> Option<String> {
+        self.store.receipt()?.received.definition
+    }
+
     /// When state was last received, in milliseconds since 1970-01-01 UTC.
     pub(crate) fn received_at(&self) -> Option<u64> {
         Some(self.store.receipt()?.unix_millis)
@@ -303,13 +317,13 @@ impl GuestState {
         }
     }
 
-    /// Makes `incoming` the state here. `definition` is the present one; for `is_unused` see [`Versions`].
+    /// Makes `incoming` the state here. `definition` is the present one.
     pub(crate) fn install(
         &self,
         _lock: &InstallLock,
         definition: Option<String>,
         incoming: &Parts,
-        is_unused: bool,
+        sender: Sender,
     ) -> Result<Installed, StateError> {
         let files = self.files_of(incoming)?;
         self.check_own(&files, definition.as_deref())?;
@@ -323,7 +337,7 @@ impl GuestState {
         };
         let recorder = self.recorder();
         // A damaged or foreign file is not newer than the sender's.
-        let is_unused = is_unused
+        let is_unused = sender.is_unused
             && recorder
                 .completed(old.clone())
                 .is_ok_and(|record| record.state == old);
@@ -337,7 +351,8 @@ impl GuestState {
         // Another order is no edit. It is installed all the same, so that the digests match from then on.
         let both = local.definition.as_ref().zip(incoming.definition.as_ref());
         if plan.definition == Step::BackUpAndInstall
-            && both.is_some_and(|(own, new)| is_same_definition(own, new))
+            && (sender.has_received_definition
+                || both.is_some_and(|(own, new)| is_same_definition(own, new)))
         {
             plan.definition = Step::Install;
         }
@@ -364,7 +379,10 @@ impl GuestState {
                 .or(of_record);
             self.store.set_pending(Some(&pending))?;
             let is_defined = plan.definition == Step::Keep;
-            self.apply(&pending, is_defined)?;
+            if let Err(error) = self.apply(&pending, is_defined) {
+                self.install_files_alone(local.definition, pending, before)?;
+                return Err(error);
+            }
             let definition = match is_defined {
                 true => local.definition,
                 false => self.definition()?,
@@ -385,6 +403,37 @@ impl GuestState {
         Ok(Installed { plan, backup })
     }
 
+    /// If libvirt has refused the definition of `refused`, installs its files for the `own` one. A failover would start
+    /// that, and must find the TPM and the variables that match the disk.
+    fn install_files_alone(
+        &self,
+        own: Option<String>,
+        refused: Parts,
+        mut receipt: Receipt,
+    ) -> Result<(), StateError> {
+        let layout = |it: &str| Some((state_files(it).ok()?, nvram_template(it)));
+        let fits = own.as_deref().and_then(layout) == refused.definition.as_deref().and_then(layout);
+        let has_files = refused.nvram.is_some() || refused.tpm.is_some();
+        if !fits || !has_files || self.store.pending()?.is_some() {
+            return Ok(());
+        }
+        let pending = Parts {
+            definition: own,
+            ..refused
+        };
+        self.store.set_pending(Some(&pending))?;
+        self.apply(&pending, true)?;
+        let mut new = digests(&pending);
+        for part in StatePart::ALL {
+            if let Some(digest) = new.file_mut(part).take() {
+                *receipt.received.file_mut(part) = Some(digest.clone());
+                *receipt.installed.file_mut(part) = Some(digest);
+            }
+        }
+        receipt.unix_millis = clock::unix_millis();
+        self.store.set_receipt(Some(&receipt))
+    }
+
     /// On the Primary: makes `state` the guest's, even if the present `definition` has another UUID.
     pub(crate) fn replace(
         &self,
@@ -398,7 +447,7 @@ impl GuestState {
             definition = None;
         }
         self.store.set_receipt(None)?;
-        self.install(lock, definition, state, false)?;
+        self.install(lock, definition, state, Sender::default())?;
         // With a receipt the peer would take these files for its own older ones, and keep what it has.
         self.store.set_receipt(None)
     }
@@ -502,9 +551,12 @@ pub(crate) fn root_of_test(settings: &Settings) -> Option<PathBuf> {
     Some(format!("{stem}{}", settings.node().index()).into())
 }
 
+pub(crate) fn digest_of(part: &str) -> String {
+    BASE64.encode(digest(&SHA256, part.as_bytes()))
+}
+
 fn digests(state: &Parts) -> Parts {
-    let of =
-        |part: &Option<String>| Some(BASE64.encode(digest(&SHA256, part.as_ref()?.as_bytes())));
+    let of = |part: &Option<String>| part.as_deref().map(digest_of);
     Parts {
         definition: of(&state.definition),
         nvram: of(&state.nvram),
