@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::stat::{major, minor};
 
+use super::lvm_filter::lvm_filter_step;
+
 /// Lengths of the parts of a UUID as LVM prints it.
 const UUID_PARTS: [usize; 7] = [6, 4, 4, 4, 4, 4, 6];
 
@@ -97,29 +99,6 @@ impl Group {
     }
 }
 
-/// The step that hides `disk` and its partitions from the host's LVM.
-#[must_use]
-pub fn lvm_filter_step(disk: &Path) -> String {
-    let path = disk.to_string_lossy();
-    let literal = path.chars().map(|it| match ".+*?()$".contains(it) {
-        true => format!("[{it}]"),
-        false => it.to_string(),
-    });
-    // sdb1, but nvme0n1p1 and by-id/NAME-part1.
-    let is_lettered =
-        disk.parent() == Some(Path::new("/dev")) && path.ends_with(char::is_alphabetic);
-    let partitions = if is_lettered {
-        "[0-9]*"
-    } else {
-        "(-?p(art)?[0-9]+)?"
-    };
-    format!(
-        "to hide a guest's disk from LVM, write global_filter = [ \"r|^{}{partitions}$|\" ] into the section devices of \
-         /etc/lvm/lvm.conf (or put that pattern first in the list that is there), then: update-initramfs -u",
-        literal.collect::<String>()
-    )
-}
-
 /// Whether `disk` is a block device that LVM may scan: by default it does not look into logical volumes.
 #[must_use]
 pub fn may_be_scanned_by_lvm(disk: &Path) -> bool {
@@ -162,7 +141,7 @@ mod tests {
             fs::create_dir_all(dir.join(path).parent().unwrap()).unwrap();
             fs::write(dir.join(path), format!("{text}\n")).unwrap();
         };
-        let explain = || Holders::below(&dir).explain(Path::new("/dev/sdb"));
+        let explain = || Holders::below(&dir).explain(Path::new("/dev/disk/by-id/wwn-1"));
         put("sdb3/partition", "3");
         assert_eq!(explain(), None);
         put("holders/md127/size", "1");
@@ -177,22 +156,6 @@ mod tests {
         );
         let select = "vgchange -an --select vg_uuid=aaaaaa-bbbb-cccc-dddd-eeee-ffff-gggggg";
         assert!(steps[0].ends_with(select), "{steps:?}");
-        assert!(
-            steps[1].contains(r#"global_filter = [ "r|^/dev/sdb[0-9]*$|" ]"#),
-            "{steps:?}"
-        );
-    }
-
-    #[test]
-    fn the_filter_takes_no_disk_whose_name_only_begins_the_same() {
-        for (disk, pattern) in [
-            ("/dev/md1", "^/dev/md1(-?p(art)?[0-9]+)?$"),
-            (
-                "/dev/disk/by-id/nvme-eui.1a",
-                "^/dev/disk/by-id/nvme-eui[.]1a(-?p(art)?[0-9]+)?$",
-            ),
-        ] {
-            assert!(lvm_filter_step(Path::new(disk)).contains(pattern), "{disk}");
-        }
+        assert!(steps[1].contains("global_filter"), "{steps:?}");
     }
 }

@@ -3,6 +3,7 @@
 //! are searched, as far as this user may see them, and the files of all loop devices.
 
 mod holders;
+mod lvm_filter;
 
 use std::ffi::OsString;
 use std::fs::{self, DirEntry, Metadata};
@@ -11,7 +12,8 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
 
-pub use self::holders::{Holders, is_partition_of, lvm_filter_step, may_be_scanned_by_lvm};
+pub use self::holders::{Holders, is_partition_of, may_be_scanned_by_lvm};
+pub use self::lvm_filter::lvm_filter_step;
 use crate::mounts::{self, MountEntry};
 
 /// The bits of a descriptor's flags that are set if it can write.
