@@ -12,6 +12,8 @@ use nix::sys::socket::{
     setsockopt, socket, sockopt,
 };
 
+use super::scopes::bind_freely;
+
 /// How one address is bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum How {
@@ -60,7 +62,7 @@ pub(crate) fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     };
     one.port() == other.port()
         && one.port() != 0
-        && (one == other || covers(one, other) || covers(other, one))
+        && (one.ip() == other.ip() || covers(one, other) || covers(other, one))
 }
 
 /// A socket for [`listen_at`]. The machine need not have the address yet.
@@ -88,7 +90,7 @@ pub(crate) fn tcp(address: SocketAddr, how: How) -> io::Result<TcpListener> {
     }
     let socket = unbound(address, SockType::Stream, how)?;
     setsockopt(&socket, sockopt::ReuseAddr, &true)?;
-    bind(socket.as_raw_fd(), &SockaddrStorage::from(address))?;
+    bind_freely(&socket, address)?;
     listen(&socket, Backlog::MAXCONN)?;
     Ok(TcpListener::from(socket))
 }
@@ -98,7 +100,7 @@ pub(crate) fn udp(address: SocketAddr, how: How) -> io::Result<UdpSocket> {
         return UdpSocket::bind(address);
     }
     let socket = unbound(address, SockType::Datagram, how)?;
-    bind(socket.as_raw_fd(), &SockaddrStorage::from(address))?;
+    bind_freely(&socket, address)?;
     Ok(UdpSocket::from(socket))
 }
 

@@ -21,6 +21,7 @@ use replicator::types::{Instant, NodeId};
 use rustls::Connection;
 
 use super::origin::PRIVILEGED_PORTS_END;
+use super::scopes;
 use super::security::Security;
 use super::wire::Wire;
 
@@ -154,7 +155,8 @@ pub(crate) fn dial(
         SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
         SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
     };
-    let mut from = from.unwrap_or(SocketAddr::new(any, 0));
+    let mut from = from.map_or(SocketAddr::new(any, 0), scopes::current);
+    let to = scopes::current(to);
     if !(privileged && bind_privileged(&stream, from)?) {
         from.set_port(0);
         bind(stream.as_raw_fd(), &SockaddrStorage::from(from))?;

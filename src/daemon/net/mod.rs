@@ -13,6 +13,7 @@ pub(crate) mod path_probe;
 pub(crate) mod prober;
 pub(crate) mod request;
 pub(crate) mod route;
+pub(crate) mod scopes;
 pub(crate) mod security;
 mod traffic;
 pub(crate) mod udp;

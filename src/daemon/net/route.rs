@@ -9,6 +9,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use nix::sys::socket::{getsockopt, sockopt};
 use replicator::types::NodeId;
 
+use super::scopes;
+
 /// What the kernel would use for a destination.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Route {
@@ -21,7 +23,7 @@ impl Route {
     pub(super) fn to(destination: SocketAddr) -> Option<Self> {
         let socket = connected(destination).ok()?;
         Some(Self {
-            source: socket.local_addr().ok()?,
+            source: scopes::configured(socket.local_addr().ok()?),
             mtu: getsockopt(&socket, sockopt::IpMtu)
                 .ok()
                 .and_then(|mtu| mtu.try_into().ok()),
@@ -61,7 +63,7 @@ pub(super) fn connected(destination: SocketAddr) -> io::Result<UdpSocket> {
         SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
     };
     let socket = UdpSocket::bind((any, 0))?;
-    socket.connect(destination)?;
+    socket.connect(scopes::current(destination))?;
     Ok(socket)
 }
 

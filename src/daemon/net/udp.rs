@@ -14,6 +14,7 @@ use std::sync::Arc;
 use replicator::types::NodeId;
 
 use super::route::{Route, connected, paired_address};
+use super::scopes;
 
 /// Longest datagram taken, in bytes. Controller messages have at most 1200, and a seal adds 32; a longer datagram is
 /// cut by the kernel and then fails its checksum, unless it is a probe, which only loses padding.
@@ -69,7 +70,7 @@ impl Carrier {
         let mut own = Vec::with_capacity(sockets.len());
         for socket in &sockets {
             socket.set_nonblocking(true)?;
-            own.push(socket.local_addr()?);
+            own.push(scopes::configured(socket.local_addr()?));
         }
         let path = |(index, to): (usize, &SocketAddr)| Path {
             to: *to,
@@ -88,10 +89,11 @@ impl Carrier {
 
     /// Looks up the source and the MTU of each path.
     pub(super) fn follow_routes(&mut self) {
+        scopes::follow();
         let own: io::Result<Vec<_>> = self
             .sockets
             .iter()
-            .map(|socket| socket.local_addr())
+            .map(|socket| socket.local_addr().map(scopes::configured))
             .collect();
         let Ok(own) = own else { return };
         for (index, path) in self
@@ -141,7 +143,7 @@ impl Carrier {
             .routed
             .or(path.paired)
             .map(|socket| &self.sockets[usize::from(socket)]);
-        let is_sent = socket.is_some_and(|socket| socket.send_to(bytes, path.to).is_ok());
+        let is_sent = socket.is_some_and(|socket| socket.send_to(bytes, scopes::current(path.to)).is_ok());
         let spare = path.spare.as_ref().filter(|_| port == Port::Both);
         spare.is_some_and(|spare| spare.send(bytes).is_ok()) || is_sent
     }

@@ -6,7 +6,7 @@ use nix::net::if_::if_nametoindex;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
 
-use crate::daemon::net::binding;
+use crate::daemon::net::{binding, scopes};
 use twinblk_host::config::Config;
 
 /// Resolves interface names, and lets an arbitrator behind NAT listen. Returns what the operator should be told.
@@ -24,13 +24,19 @@ pub(super) fn resolve(config: &mut Config, node: NodeId) -> Result<Vec<String>, 
         let next = "correct [node.*] address; the interfaces are listed by: ip link";
         return Err(ErrorReport::new(ErrorId::AddressTaken, what, why).next(next));
     }
+    if node.is_data() {
+        config.resolve_interfaces(node, |name| Some(scopes::scope_of(name)));
+        let note = |address| format!("{address} is not used yet: {why}");
+        return Ok(missing.iter().map(note).collect());
+    }
+    // An arbitrator lacks the privilege to move a socket to another interface.
     let unused = missing.iter().map(|address| {
         format!("{address} is not used: {why}; once it has, restart the daemon: twinadm reexec")
     });
     let mut notes: Vec<_> = unused.collect();
     // Behind NAT the files name the address at which the hosts reach it. A data node is not given this liberty: its
     // own addresses choose the paths to its peer.
-    if !node.is_data() && own.addresses.iter().all(|it| binding::is_elsewhere(*it)) {
+    if own.addresses.iter().all(|it| binding::is_elsewhere(*it)) {
         let written = texts(&own.addresses);
         own.addresses = wildcards(&own.addresses);
         notes.push(format!(

@@ -17,6 +17,7 @@ use replicator::types::{NodeId, VoterId};
 
 use super::restart_changes::of_place;
 use crate::daemon::net::binding::{self, How};
+use crate::daemon::net::scopes;
 use crate::daemon::os::listeners::InheritedSockets;
 use crate::daemon::os::{log, socket_group};
 use crate::daemon::report::errors::directory_refusal;
@@ -41,6 +42,8 @@ pub(crate) fn bind(address: SocketAddr, how: How) -> Result<(TcpListener, UdpSoc
     listener.set_nonblocking(true).map_err(refuse("TCP"))?;
     let datagrams =
         patiently(Timeout::Brief.get(), || binding::udp(address, how)).map_err(refuse("UDP"))?;
+    scopes::keep_attached(&listener, address).map_err(refuse("TCP"))?;
+    scopes::keep_attached(&datagrams, address).map_err(refuse("UDP"))?;
     Ok((listener, datagrams))
 }
 

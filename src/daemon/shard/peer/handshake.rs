@@ -27,6 +27,7 @@ use super::tls::{LinkTls, TELL_INTERVAL};
 use super::{LinkHandover, PeerLinks};
 use crate::daemon::net::incoming::{Call, IncomingCall};
 use crate::daemon::net::path_probe::{PROBE_LEN, PROBED_RESOURCE};
+use crate::daemon::net::scopes;
 use crate::daemon::net::security::LogRateLimiter;
 use crate::daemon::shard::api::ShardEvent;
 use crate::daemon::shard::net::{ACCEPT_PAUSE, UnbufferedTls, peer_address, send_at_once};
@@ -164,7 +165,7 @@ impl PeerLinks {
         link.path = path;
         link.is_probe = matches!(attempt, Attempt::Probe(_));
         let key = self.links.insert(link);
-        let address = Box::new(SockaddrStorage::from(address));
+        let address = Box::new(SockaddrStorage::from(scopes::current(address)));
         let connect = Op::Connect { socket, address };
         let operation = io.submit(LinkOp::Connect(key), connect);
         if let Some(link) = self.links.get_mut(key) {

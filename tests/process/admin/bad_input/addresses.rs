@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, Setup};
 use crate::support::programs::{am_root, have, program, run};
 
 /// Two network namespaces with a cable between the interface `left` of the first and `right` of the second.
@@ -15,23 +15,27 @@ impl Link {
         for name in &link.0 {
             program("ip", &["netns", "add", name]).ok();
         }
-        link.run(
+        link.plug(["left", "right"], addresses);
+        link
+    }
+
+    /// Adds a cable between two new interfaces.
+    fn plug(&self, interfaces: [&str; 2], addresses: [&str; 2]) {
+        let [left, right] = interfaces;
+        let other = &self.0[1];
+        self.run(
             0,
-            &format!(
-                "ip link add left type veth peer name right netns {}",
-                link.0[1]
-            ),
+            &format!("ip link add {left} type veth peer name {right} netns {other}"),
         );
-        for (side, interface) in ["left", "right"].into_iter().enumerate() {
-            link.run(
+        for (side, interface) in interfaces.into_iter().enumerate() {
+            self.run(
                 side,
                 &format!("ip address add {} dev {interface}", addresses[side])
                     .replace("/64", "/64 nodad"),
             );
-            link.run(side, &format!("ip link set {interface} up"));
-            link.run(side, "ip link set lo up");
+            self.run(side, &format!("ip link set {interface} up"));
+            self.run(side, "ip link set lo up");
         }
-        link
     }
 
     fn prefix(&self, side: usize) -> Vec<String> {
@@ -80,7 +84,7 @@ fn assert_same_files(cluster: &Cluster, asked: usize) {
     for node in [A, B, ARBITRATOR] {
         crate::support::programs::wait_for(
             "the node answers",
-            crate::support::cluster::PATIENCE,
+            PATIENCE,
             || (cluster.passed_on(asked, node, &["status"]).code == Some(0)).then_some(()),
         );
         assert_eq!(cluster.adm(node, &["adjust", "--dry-run"]).ok(), "");
@@ -116,6 +120,34 @@ fn nodes_join_and_replicate_over_link_local_addresses() {
         [[true, false, false], [false, true, false]]
     );
     assert_eq!(cluster.kill_and_compare_disks()[..4096], [3; 4096]);
+}
+
+#[test]
+fn an_interface_that_comes_late_or_is_made_anew_is_used_without_a_restart() {
+    require!(am_root() && have(&["ip"]));
+    let mut cluster = with_tls();
+    let link = Link::new(&cluster, ["10.77.0.1/24", "10.77.0.2/24"]);
+    cluster.wrappers = [0, 1, 0].map(|side| link.prefix(side));
+    set_address(&cluster, A, r#"["[fe80::a%back]:7001", "10.77.0.1:7001"]"#);
+    set_address(&cluster, B, r#"["[fe80::b%back]:7002", "10.77.0.2:7002"]"#);
+    set_address(&cluster, ARBITRATOR, "\"10.77.0.1:7003\"");
+    cluster.bring_up().unwrap();
+    for fill in [1, 2] {
+        link.plug(["back"; 2], ["fe80::a/64", "fe80::b/64"]);
+        link.run(1, "ip link set right down");
+        cluster.wait_status_within(4 * PATIENCE, B, "the direct link is used", |status| {
+            let path = &status["peers"][0]["paths"][0];
+            path["up"] == true && path["used"] == true
+        });
+        cluster.wait_both_up_to_date(A);
+        cluster.attach(A).write(0, &[fill; 4096]).unwrap();
+        link.run(1, "ip link set right up");
+        link.run(0, "ip link del back");
+        cluster.wait_status_within(4 * PATIENCE, B, "its loss is noticed", |status| {
+            status["peers"][0]["paths"][0]["up"] == false
+        });
+    }
+    assert_eq!(cluster.kill_and_compare_disks()[..4096], [2; 4096]);
 }
 
 #[test]
