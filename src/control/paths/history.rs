@@ -2,8 +2,8 @@
 //!
 //! Consecutive losses form a *gap*, and a long gap is an *outage*. Gaps are counted rather than packets, so a switch that
 //! reboots once is no defect. A full queue drops packets too, but it also delays those that pass. So a gap beside a
-//! delayed echo is put down to congestion, unless far more is lost than TCP causes by filling a link. A host that
-//! is quiet fills no queue: then a delay excuses nothing, and is itself a defect if it is long and lasts.
+//! delayed echo is put down to congestion, unless far more is lost than TCP causes by filling a link. Two hosts that
+//! are quiet fill no queue: then a delay excuses nothing, and is itself a defect if it is long and lasts.
 
 use core::time::Duration;
 use std::collections::VecDeque;

@@ -36,6 +36,8 @@ pub struct Meter {
     due: Instant,
     /// [`Probe::epoch`] of the newest echo.
     epoch: Option<u64>,
+    /// [`Probe::is_busy`] of the newest echo.
+    is_other_busy: bool,
     rounds: VecDeque<Round>,
     paths: Vec<Path>,
 }
@@ -82,6 +84,7 @@ impl Meter {
             interval,
             due: Instant::ZERO,
             epoch: None,
+            is_other_busy: false,
             rounds: VecDeque::new(),
             paths: (0..count).map(path).collect(),
         }
@@ -151,6 +154,7 @@ impl Meter {
         let path = &mut self.paths[index];
         (path.rounds_since_echo, path.len_max) = (0, echo.len_max);
         path.remote_grade = (echo.grade, now);
+        self.is_other_busy = echo.is_busy;
         if self.epoch.replace(echo.epoch) != Some(echo.epoch) {
             self.excuse_silence();
         }
@@ -198,6 +202,7 @@ impl Meter {
             .iter()
             .rposition(is_over)
             .map_or(0, |last| last + 1);
+        let mut is_quiet = || !self.is_other_busy && is_quiet();
         for round in self.rounds.drain(..count) {
             for probe in round.probes {
                 let (history, is_large) = (

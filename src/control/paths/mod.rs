@@ -50,7 +50,7 @@ pub enum Defect {
     LargeLoss(Count),
     /// It has had this many outages within [`HOLD_DOWN`].
     Flapping(usize),
-    /// It delays all packets, although this host sends and receives little.
+    /// It delays all packets, although both hosts send and receive little.
     Slow {
         /// The newest round-trip time.
         round_trip: Duration,

@@ -11,6 +11,7 @@ use crate::controller::wire::codec::{CodecError, Put, Reader};
 const MAGIC: &[u8] = b"TBKP";
 const ECHO: u8 = 1;
 const UNANSWERED: u8 = 2;
+const BUSY: u8 = 4;
 const ALL_PATHS: u8 = u8::MAX;
 
 /// A probe or its echo, without seal and padding.
@@ -20,6 +21,8 @@ pub struct Probe {
     pub is_echo: bool,
     /// The prober gets no answers to its beacons.
     pub is_unanswered: bool,
+    /// The host that echoes may have enough traffic to fill a queue.
+    pub is_busy: bool,
     /// The sender.
     pub from: NodeId,
     /// The receiver.
@@ -58,7 +61,7 @@ impl Probe {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
-        out.put_u8(u8::from(self.is_echo) * ECHO + u8::from(self.is_unanswered) * UNANSWERED);
+        out.put_u8(u8::from(self.is_echo) * ECHO + u8::from(self.is_unanswered) * UNANSWERED + u8::from(self.is_busy) * BUSY);
         out.put_u8(self.from.raw());
         out.put_u8(self.to.raw());
         out.put_u8(self.path);
@@ -83,6 +86,7 @@ impl Probe {
         Ok(Self {
             is_echo: flags & ECHO != 0,
             is_unanswered: flags & UNANSWERED != 0,
+            is_busy: flags & BUSY != 0,
             from: reader.node("from")?,
             to: reader.node("to")?,
             path: reader.u8()?,

@@ -7,6 +7,7 @@ use super::*;
 const PROBE: Probe = Probe {
     is_echo: true,
     is_unanswered: false,
+    is_busy: false,
     from: NodeId::B,
     to: NodeId::A,
     path: 1,
@@ -253,6 +254,17 @@ fn only_a_long_and_lasting_delay_of_a_quiet_host_is_a_defect() {
     let mut rig = Rig::new(NodeId::B, 1, 0);
     rig.run(40, |packet| Some(40_000 - packet.millis));
     assert_eq!(rig.run(5, healthy), Grade::Good, "one stall of the peer");
+}
+
+#[test]
+fn a_download_of_the_other_host_excuses_delay_and_some_loss() {
+    let mut rig = Rig::new(NodeId::B, 2, 0);
+    rig.echo.is_busy = true;
+    assert_eq!(Probe::decode(&rig.echo.encode()), Ok(rig.echo));
+    let full_queue = |packet: Packet| (packet.dice >= 30).then_some(40);
+    assert_eq!(rig.run(600, full_queue), Grade::Good);
+    rig.echo.is_busy = false;
+    assert_eq!(rig.run(60, full_queue), Grade::Bad);
 }
 
 #[test]

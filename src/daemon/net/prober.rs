@@ -157,10 +157,12 @@ impl Prober {
         let grade = meter
             .zip(only)
             .map_or(Grade::Good, |(meter, index)| meter.own_grade(index, now));
+        let is_busy = self.node.is_data() && !self.traffic.is_quiet(now);
         for (index, path) in carrier.paths(other).iter().enumerate() {
             if only.is_none_or(|only| only == index) {
                 let echo = Probe {
                     is_echo: true,
+                    is_busy,
                     from: self.node,
                     to: other,
                     epoch: self.epoch,
@@ -207,6 +209,7 @@ impl Prober {
             for (index, len) in meter.begin_round(now, |index| paths[index].len_max, is_quiet) {
                 let probe = Probe {
                     is_echo: false,
+                    is_busy: false,
                     is_unanswered,
                     from: self.node,
                     to: *other,

@@ -1,15 +1,17 @@
-//! Tells whether this host's own traffic can explain a delay on the network.
+//! Tells whether the traffic of this host and its guests can explain a delay on the network.
 //!
-//! A resync or a migration fills the queue of a switch, and the probes of that path come late. On a host that sends next
-//! to nothing, the same delay is a fault of the path.
+//! A resync, a migration or a download fills the queue of a switch, and the probes of that path come late. Between hosts
+//! that send next to nothing, the same delay is a fault of the path.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
 use replicator::types::Instant;
 
-/// Fewer TCP segments a second, in both directions together, fill no link of 5 Mbit/s.
-const QUIET_SEGMENTS_MAX: u128 = 500;
+/// Fewer bytes a second, in both directions together, fill no link of 5 Mbit/s.
+const QUIET_BYTES_MAX: u128 = 625_000;
+
 /// A rate is taken over at least the first time, and says nothing of the present beyond the second.
 const SPAN_MIN: Duration = Duration::from_secs(1);
 const SPAN_MAX: Duration = Duration::from_secs(3);
@@ -18,7 +20,8 @@ const SPAN_MAX: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(super) struct Traffic {
     at: Instant,
-    segments: Option<u64>,
+    /// By interface, what it has received and sent.
+    bytes: BTreeMap<String, u64>,
     is_quiet: bool,
 }
 
@@ -26,34 +29,33 @@ impl Traffic {
     /// False as long as the rate is unknown.
     pub(super) fn is_quiet(&mut self, now: Instant) -> bool {
         if now.since(self.at) >= SPAN_MIN {
-            self.note(now, read_segments());
+            // Unlike rtnetlink, this file waits for no lock.
+            self.note(now, &fs::read_to_string("/proc/net/dev").unwrap_or_default());
         }
         self.is_quiet
     }
 
-    fn note(&mut self, now: Instant, segments: Option<u64>) {
-        let span = now.since(self.at);
-        let count = segments.and_then(|new| new.checked_sub(self.segments?));
-        let is_low = |count| u128::from(count) * 1000 < QUIET_SEGMENTS_MAX * span.as_millis();
-        self.is_quiet = span <= SPAN_MAX && count.is_some_and(is_low);
-        (self.at, self.segments) = (now, segments);
+    fn note(&mut self, now: Instant, table: &str) {
+        let (span, bytes) = (now.since(self.at), bytes_in(table));
+        let is_low = |(name, new): (&String, &u64)| {
+            let count = self.bytes.get(name).and_then(|old| new.checked_sub(*old));
+            count.is_some_and(|it| u128::from(it) * 1000 < QUIET_BYTES_MAX * span.as_millis())
+        };
+        let mut links = bytes.iter().filter(|(name, _)| *name != "lo");
+        self.is_quiet = span <= SPAN_MAX && !bytes.is_empty() && links.all(is_low);
+        (self.at, self.bytes) = (now, bytes);
     }
 }
 
-/// The counters include IPv6, and reading them waits for no lock.
-fn read_segments() -> Option<u64> {
-    let text = fs::read_to_string("/proc/net/snmp").ok()?;
-    let mut lines = text.lines().filter(|line| line.starts_with("Tcp:"));
-    let columns = lines.next()?.split(' ').zip(lines.next()?.split(' '));
-    let value = |wanted| {
-        columns
-            .clone()
-            .find(|(name, _)| *name == wanted)?
-            .1
-            .parse::<u64>()
-            .ok()
-    };
-    value("InSegs")?.checked_add(value("OutSegs")?)
+/// Each line has a name, eight counters of what was received, and eight of what was sent. Each eight begin with bytes.
+fn bytes_in(table: &str) -> BTreeMap<String, u64> {
+    let interfaces = table.lines().filter_map(|line| {
+        let (name, counters) = line.split_once(':')?;
+        let bytes = counters.split_whitespace().step_by(8);
+        let sum = bytes.flat_map(str::parse).fold(0, u64::wrapping_add);
+        Some((name.trim().to_owned(), sum))
+    });
+    interfaces.collect()
 }
 
 #[cfg(test)]
@@ -61,27 +63,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_recent_low_rate_is_quiet() {
+    fn only_a_recent_low_rate_on_every_link_is_quiet() {
         let mut traffic = Traffic::default();
-        for (second, segments, is_quiet) in [
-            (1, Some(0), false),
-            (2, Some(499), true),
-            (3, Some(999), false),
-            (60, Some(1000), false),
-            (62, Some(1900), true),
-            (63, Some(7), false),
-            (64, None, false),
+        for (second, [received, sent], is_quiet) in [
+            (1, [0, 0], false),
+            (2, [300_000, 300_000], true),
+            (3, [300_000, 925_000], false),
+            (4, [925_000, 925_000], false),
+            (60, [925_000, 925_000], false),
+            (62, [2_000_000, 925_000], true),
+            (63, [7, 7], false),
         ] {
-            traffic.note(Instant::ZERO.plus(Duration::from_secs(second)), segments);
+            let local = second << 30;
+            let table = format!(
+                "    lo: {local} 0 0 0 0 0 0 0 {local} 0 0 0 0 0 0 0\n  eth0: 1 0 0 0 0 0 0 0 1 0 0 0 0 0 0 0\n \
+                 vnet0: {received} 9 0 0 0 0 0 0 {sent} 9 0 0 0 0 0 0\n"
+            );
+            traffic.note(Instant::ZERO.plus(Duration::from_secs(second)), &table);
             assert_eq!(traffic.is_quiet, is_quiet, "{second}");
         }
     }
 
     #[test]
     fn the_kernel_counts_a_connection() {
-        let before = read_segments().unwrap();
+        let read = || bytes_in(&fs::read_to_string("/proc/net/dev").unwrap())["lo"];
+        let before = read();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        assert!(read_segments().unwrap() > before);
+        assert!(read() > before);
     }
 }
