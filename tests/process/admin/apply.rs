@@ -446,6 +446,51 @@ fn a_file_with_which_a_replica_would_not_attach_reaches_no_node() {
 }
 
 #[test]
+#[ignore = "restarts each daemon five times: cargo xtask test other_addresses --ignored"]
+fn one_command_gives_the_hosts_other_addresses_or_changes_nothing() {
+    let mut cluster = with_own_directories(&Setup::default().timing("default").tls("required"));
+    cluster.bring_up().unwrap();
+    let workload = Writer::start(cluster.workload(&[A, B])).unwrap();
+    let files = || [A, B, ARBITRATOR].map(|node| text(&cluster, node, CLUSTER).unwrap());
+    let set = |ips: [&[&str]; 2]| {
+        let pairs = [A, B].map(|node| {
+            let port = cluster.ports[node];
+            let all = Vec::from_iter(ips[node].iter().map(|ip| format!("{ip}:{port}")));
+            format!("node.{}.address={}", NAMES[node], all.join(","))
+        });
+        cluster.adm(A, &["set", &pairs[0], &pairs[1], "--restart"])
+    };
+
+    set([&["127.0.1.1", "127.0.0.1"], &["127.0.1.2", "127.0.0.1"]]).ok();
+    set([&["127.0.2.1"], &["127.0.2.2"]]).ok();
+    for file in files() {
+        assert_contains!(file, "127.0.2.1", "127.0.2.2");
+        assert!(!file.contains("127.0.1."), "{file}");
+    }
+    cluster.wait_both_up_to_date(A);
+    cluster.adm(A, &["status", "--check"]).ok();
+    workload.finish().unwrap();
+    cluster.assert_acknowledged(RES, cluster.attach(A));
+}
+
+#[test]
+fn a_change_whose_restart_is_refused_stays_in_no_file() {
+    let mut cluster = with_own_directories(&Setup::default().tls("required"));
+    cluster.bring_up().unwrap();
+    let files = || [A, B, ARBITRATOR].map(|node| text(&cluster, node, CLUSTER));
+    let before = files();
+    let refused = cluster.adm(A, &["set", "net.tls=off", "--restart"]);
+    assert_contains!(refused.exits(4), "no key is changed", "one by one");
+    assert_eq!(files(), before);
+
+    edit(&path(&cluster, A, CLUSTER), |text| {
+        text.replace("tls = \"required\"", "tls = \"off\"")
+    });
+    assert_contains!(cluster.adm(A, &["apply", "--restart"]).exits(4), "one by one");
+    assert_eq!(files()[1..], before[1..]);
+}
+
+#[test]
 fn init_and_join_name_an_address_that_the_machine_lacks() {
     require!(am_root() && have(&["ip", "nft"]));
     let mut cluster = Setup::default().firewalled().tls("off").prepare();

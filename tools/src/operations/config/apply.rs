@@ -25,6 +25,12 @@ pub(crate) fn apply(context: &Context, arguments: &ApplyArgs) -> Result<u8, Fail
     if resource.is_none() && context.node.is_none() && context.config_dir.is_dir() {
         load(&context.config_dir, Scope::All).map_err(|found| context.refuse(&found))?;
     }
+    if arguments.restart {
+        let preview = ask(context, resource, true, arguments.force)?;
+        if preview.nodes.iter().any(waits_for_restart) {
+            rolling::check_may_begin(context)?;
+        }
+    }
     let report = ask(context, resource, context.dry_run, arguments.force)?;
     Outcome::new(report, Vec::new()).finish(context, arguments.restart)
 }
@@ -69,11 +75,7 @@ impl Outcome {
         let (nodes, dry_run) = (&self.report.nodes, self.report.dry_run);
         let changes = |it: &NodeApplied| !it.files.is_empty() || !it.changes.is_empty();
         let is_done = |it: &NodeApplied| it.delivery == Delivery::Reached && it.kept.is_empty();
-        let waits = |it: &NodeApplied| {
-            it.changes
-                .iter()
-                .any(|it| it.effect == ChangeEffect::WaitsForRestart)
-        };
+        let waits = waits_for_restart;
         // A dry run does not know the changes of a node that lacks the files.
         let is_wanted = |name: &str| {
             nodes
@@ -211,6 +213,11 @@ fn changed_lines(file: &FileChange) -> String {
     let removed = from.map(|line| format!("  -{line}\n"));
     let added = to.map(|line| format!("  +{line}\n"));
     removed.chain(added).collect()
+}
+
+pub(super) fn waits_for_restart(node: &NodeApplied) -> bool {
+    let mut changes = node.changes.iter();
+    changes.any(|it| it.effect == ChangeEffect::WaitsForRestart)
 }
 
 /// Whether `apply` puts the change in force at once.

@@ -47,6 +47,9 @@ const OF_SETUP: [Code; 9] = [
 /// Warnings about how a guest was started. No restart causes them, but the peer may learn of them during one.
 const OF_GUESTS: [Code; 2] = [Code::GuestGetsErrors, Code::GuestUnprotected];
 
+/// Warnings about a path, which has only one end until the last node has been restarted with its new addresses.
+const OF_PATHS: [Code; 2] = [Code::PathAway, Code::PathUnreliable];
+
 /// Why the next daemon must not be restarted.
 #[derive(Debug, PartialEq, Eq)]
 enum Trouble {
@@ -159,14 +162,17 @@ pub(crate) fn restart(
             let checked = Deadline::after(watch_time(&before, &order[nr..]));
             settle(context, &before, Timeout::Storage.get(), trouble).map_err(stopped)?;
             sleep(checked.left());
+            let of_setup = OF_SETUP.into_iter().filter(|_| is_upgrade);
+            let of_paths = OF_PATHS.into_iter().filter(|_| nr + 1 < order.len());
+            let excused = Vec::from_iter(of_setup.chain(of_paths));
             let any = |before: &[Status], now: &[Status]| {
-                trouble(before, now).or_else(|| new_problem(before, now, is_upgrade))
+                trouble(before, now).or_else(|| new_problem(before, now, &excused))
             };
             settle(context, &before, Timeout::Query + Timeout::Query, any).map_err(stopped)?;
         }
         if is_upgrade
             && let Ok(now) = statuses(context, &before)
-            && let Some(Trouble::NewProblem { node, problem }) = new_problem(&before, &now, false)
+            && let Some(Trouble::NewProblem { node, problem }) = new_problem(&before, &now, &[])
         {
             context.tell(&format!(
                 "{node} now warns that {} ({}); see: twinadm status --node {node}",
@@ -187,6 +193,11 @@ fn watch_time(all: &[Status], left: &[&str]) -> Duration {
         1 => WATCH_TIME,
         _ => WATCH_TIME_FIRST,
     }
+}
+
+/// Refuses what [`restart`] would refuse before its first restart, with the files that each node has now.
+pub(super) fn check_may_begin(context: &Context) -> Result<(), ErrorReport> {
+    survey(context).map(drop)
 }
 
 /// The status of each node, in the order of their restarts. Refuses unless the first one may begin.
@@ -238,14 +249,13 @@ pub(super) fn check_rollable(changes: &[ConfigChange]) -> Result<(), ErrorReport
     let why = format!(
         "a node that starts with the new {key}, also by a reboot, is cut off from the others"
     );
-    Err(ErrorReport::new(
-        ErrorId::RestartRefused,
-        "the daemons cannot be restarted one by one",
-        why,
-    )
-    .next(
-        "stop the guests and the daemons of all nodes, then start them; or set the old value again",
-    ))
+    let what = "the daemons cannot be restarted one by one";
+    let while_running = key
+        .ends_with(".address")
+        .then(|| format!("with the old value in the files: twinadm set {key} ADDRESS --restart"));
+    Err(ErrorReport::new(ErrorId::RestartRefused, what, why)
+        .steps(while_running)
+        .next("apply it without --restart, stop the guests and the daemons of all nodes, and then start them"))
 }
 
 /// Whether a node that starts with the change loses the nodes that run without it.
@@ -333,7 +343,7 @@ fn trouble(before: &[Status], now: &[Status]) -> Option<Trouble> {
 }
 
 /// The first problem that a node did not have `before`, or not as badly. Both list the nodes in the same order.
-fn new_problem(before: &[Status], now: &[Status], is_upgrade: bool) -> Option<Trouble> {
+fn new_problem(before: &[Status], now: &[Status], excused: &[Code]) -> Option<Trouble> {
     before.iter().zip(now).find_map(|(before, now)| {
         // Their words may differ without a change, as in a count of seconds.
         let mut known = before.problems();
@@ -346,15 +356,13 @@ fn new_problem(before: &[Status], now: &[Status], is_upgrade: bool) -> Option<Tr
             let found = known.iter().position(is_same);
             found.map(|at| known.remove(at)).is_some()
         };
-        let is_older = |it: &Problem| is_upgrade && OF_SETUP.iter().any(|id| it.is(*id));
         // Timing profiles differ until the last restart.
         let counts = |it: &Problem| {
             it.is_alarm()
                 && !it.is(ErrorId::OtherTiming)
                 // The original counts on its own node.
                 && !it.is(Code::PeerProblem)
-                && !is_older(it)
-                && !OF_GUESTS.iter().any(|id| it.is(*id))
+                && !excused.iter().chain(&OF_GUESTS).any(|id| it.is(*id))
         };
         let problem = now
             .problems()
@@ -407,7 +415,7 @@ mod tests {
             [status]
         };
         let is_new = |before: &[&Problem], now: &[&Problem]| {
-            new_problem(&with(before), &with(now), false).is_some()
+            new_problem(&with(before), &with(now), &[]).is_some()
         };
         let warning = Problem::new(Code::ListenerClosed, "for 1 s");
         let reworded = Problem::new(Code::ListenerClosed, "for 2 s");
@@ -433,7 +441,8 @@ mod tests {
         let stops = |id: Code, is_upgrade| {
             let mut now = healthy();
             now.cluster.self_check = vec![Problem::new(id, "it is so")];
-            new_problem(&[healthy()], &[now], is_upgrade).is_some()
+            let excused: &[Code] = if is_upgrade { &OF_SETUP } else { &[] };
+            new_problem(&[healthy()], &[now], excused).is_some()
         };
         for id in [Code::MigrationBlocked, Code::CacheNotFlushed] {
             assert!(stops(id, false) && !stops(id, true));

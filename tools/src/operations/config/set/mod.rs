@@ -6,11 +6,12 @@
 mod error;
 mod files;
 mod next_run;
+mod renumber;
 mod schema;
 
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport, FileChange, OperationKind};
+use replicator::admin::{ApplyReport, ErrorId, ErrorReport, FileChange, OperationKind};
 use twinblk_host::config::{
     Config, Diagnostic, Extensions, FileKind, SourceFile, parse, read_source, read_sources,
 };
@@ -19,9 +20,11 @@ use twinblk_host::config_editor::ConfigEditor;
 use self::error::KeyError;
 use self::files::Files;
 use self::next_run::{keeps_one_a_day, tell_catch_up, tell_next_runs};
+use self::renumber::Renumbering;
 pub(crate) use self::schema::is_key;
 use super::apply::{self, Outcome};
 use super::reexec::version;
+use super::rolling;
 use crate::cli::Set;
 use crate::compat;
 use crate::context::{Context, Failure};
@@ -89,9 +92,29 @@ fn carry_out(
             check_unused(context, &planned.after, old)?;
         }
     }
+    let change = |planned: &Plan| match edit_and_apply(context, arguments.restart, assignments, planned)? {
+        (edited, Some(report)) => Outcome::new(report, edited).finish(context, arguments.restart),
+        (edited, None) => Outcome::show_unapplied(context, edited),
+    };
+    let before = planned.before.as_ref();
+    let before = before.filter(|_| arguments.restart && !context.dry_run);
+    match before.and_then(|it| Renumbering::of(it, &planned.after)) {
+        Some(renumbering) => renumbering.around(context, || change(&plan(context, assignments)?)),
+        None => change(planned),
+    }
+}
+
+/// Writes the edits, and has all nodes take them unless it is a dry run. If the caller `will_restart` the daemons for
+/// them, whatever refuses that refuses the edits.
+fn edit_and_apply(
+    context: &Context,
+    will_restart: bool,
+    assignments: &[Assignment<'_>],
+    planned: &Plan,
+) -> Result<(Vec<FileChange>, Option<ApplyReport>), Failure> {
     let resource = planned.resource.as_deref();
     let intent = Intent::new(OperationKind::Set, resource.unwrap_or_default());
-    let (edited, report) = task::run(context, intent, |_| {
+    task::run(context, intent, |_| {
         if !planned.edits.is_empty() {
             check_no_other_edits(context, resource, &planned.edits)?;
         }
@@ -99,16 +122,20 @@ fn carry_out(
         if context.dry_run && !edited.is_empty() {
             return Ok((edited, None));
         }
-        if let Err(refusal) = apply::ask(context, resource, true, false) {
+        let checked = apply::ask(context, resource, true, false).and_then(|preview| {
+            // The preview does not know what a key of another node needs there.
+            let is_of_node = assignments.iter().any(|(key, _)| key.starts_with("node."));
+            match will_restart && (is_of_node || preview.nodes.iter().any(apply::waits_for_restart)) {
+                true => rolling::check_may_begin(context),
+                false => Ok(()),
+            }
+        });
+        if let Err(refusal) = checked {
             return Err(take_back(context, &edited, refusal).into());
         }
         let report = apply::ask(context, resource, context.dry_run, false).map_err(left_edited)?;
         Ok((edited, Some(report)))
-    })?;
-    match report {
-        Some(report) => Outcome::new(report, edited).finish(context, arguments.restart),
-        None => Outcome::show_unapplied(context, edited),
-    }
+    })
 }
 
 /// Keys are unset first, so that a table can be replaced.

@@ -1,0 +1,117 @@
+//! Moves nodes to other addresses while guests run.
+//!
+//! A node that started with only new addresses would be cut off from those that know only its old ones. So all nodes first
+//! get both, and the old ones go once the new ones answer.
+//!
+//! Invariant: after a failure, the files have addresses that are known to work.
+
+use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_host::config::{Config, NodeConfig};
+use twinblk_host::wait::{Timeout, Wait};
+
+use super::super::apply::waits_for_restart;
+use super::super::rolling;
+use super::{edit_and_apply, plan};
+use crate::client::orders::status_report;
+use crate::context::{Context, Failure};
+
+/// The nodes whose addresses change, each before and after.
+pub(super) struct Renumbering<'a> {
+    nodes: Vec<[&'a NodeConfig; 2]>,
+    after: &'a Config,
+}
+
+/// Which addresses the nodes get.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Addresses {
+    Old,
+    Both,
+}
+
+impl<'a> Renumbering<'a> {
+    /// `None` unless a node loses all of its addresses.
+    pub(super) fn of(before: &'a Config, after: &'a Config) -> Option<Self> {
+        let pairs = before.nodes.iter().zip(&after.nodes);
+        let changed = pairs.filter(|(old, new)| old.written_addresses != new.written_addresses);
+        let nodes = Vec::from_iter(changed.map(<[_; 2]>::from));
+        let loses_all = |[old, new]: &[&NodeConfig; 2]| {
+            let mut addresses = old.written_addresses.iter();
+            addresses.all(|it| !new.written_addresses.contains(it))
+        };
+        nodes.iter().any(loses_all).then_some(Self { nodes, after })
+    }
+
+    /// Gives the nodes both sets of addresses, and then calls `finish`, which removes the old ones.
+    pub(super) fn around(
+        &self,
+        context: &Context,
+        finish: impl FnOnce() -> Result<u8, Failure>,
+    ) -> Result<u8, Failure> {
+        context.tell("adding the new addresses beside the old ones");
+        let restarts = self.assign(context, Addresses::Both, true)?;
+        let added = rolling::restart(context, |node| restarts.iter().any(|it| it == node));
+        if let Err(failure) = added.and_then(|_| Ok(self.await_new_paths(context)?)) {
+            context.tell("the new addresses do not work; going back to the old ones");
+            let restarts = self.assign(context, Addresses::Old, false)?;
+            rolling::restart(context, |node| restarts.iter().any(|it| it == node))?;
+            return Err(failure);
+        }
+        context.tell("removing the old addresses");
+        finish().or_else(|failure| {
+            for node in self.assign(context, Addresses::Both, false)? {
+                context.tell(&format!(
+                    "the files keep the old addresses, too; to use them again: twinadm reexec --node {node}"
+                ));
+            }
+            Err(failure)
+        })
+    }
+
+    /// Writes and applies these addresses, and returns the nodes that need a restart for them.
+    fn assign(
+        &self,
+        context: &Context,
+        which: Addresses,
+        will_restart: bool,
+    ) -> Result<Vec<String>, Failure> {
+        let pairs = Vec::from_iter(self.nodes.iter().map(|[old, new]| {
+            let (old_ones, new_ones) = (&old.written_addresses, new.written_addresses.iter());
+            let added = new_ones.filter(|it| which == Addresses::Both && !old_ones.contains(it));
+            let all = Vec::from_iter(old_ones.iter().chain(added).map(ToString::to_string));
+            (format!("node.{:?}.address", old.name), format!("{all:?}"))
+        }));
+        let assignments = Vec::from_iter(pairs.iter().map(|(key, it)| (&key[..], Some(&it[..]))));
+        let planned = plan(context, &assignments)?;
+        let (_, report) = edit_and_apply(context, will_restart, &assignments, &planned)?;
+        let nodes = report.into_iter().flat_map(|it| it.nodes);
+        Ok(nodes.filter(waits_for_restart).map(|it| it.node).collect())
+    }
+
+    /// Waits until each host gets echoes from a new address of each other node.
+    fn await_new_paths(&self, context: &Context) -> Result<(), ErrorReport> {
+        let check = || {
+            for host in self.after.nodes.iter().take(2) {
+                let paths = status_report(&context.at(&host.name), None)?.paths;
+                for [_, new] in self.nodes.iter().filter(|[it, _]| it.name != host.name) {
+                    let answers = paths.iter().any(|path| {
+                        let address = path.address.parse::<std::net::SocketAddr>();
+                        let is_new = address.is_ok_and(|at| {
+                            let mut written = new.written_addresses.iter().map(|it| it.socket);
+                            written.any(|it| (it.ip(), it.port()) == (at.ip(), at.port()))
+                        });
+                        is_new && path.round_trip_seconds.is_some()
+                    });
+                    if !answers {
+                        let why = format!("{} does not reach {} at a new one", host.name, new.name);
+                        let what = "the addresses are not changed";
+                        return Err(ErrorReport::new(ErrorId::RestartRefused, what, why).next(
+                            "check the new addresses, routes and firewalls; then run the command again",
+                        ));
+                    }
+                }
+            }
+            Ok(())
+        };
+        Wait::new(Timeout::Query).slow().retry(|_| true, check)
+    }
+}
