@@ -63,6 +63,22 @@ fn a_token_outlives_a_refusal_by_a_daemon_that_does_not_know_its_node_yet() {
     cluster.with_state(ARBITRATOR, &join).ok();
 }
 
+#[test]
+fn a_reinstalled_first_host_is_told_to_be_replaced_and_founds_no_second_cluster() {
+    let mut cluster = setup().prepare();
+    cluster.bring_up().unwrap();
+    cluster.kill(A);
+    std::fs::remove_dir_all(cluster.state_dir(A).join("keys")).unwrap();
+    let refused = cluster.daemon(A).stderr(Stdio::piped()).output().unwrap();
+    let start = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let init = cluster.with_state(A, &["init", "lab"]).exits(4);
+    for text in [start, init] {
+        assert_contains!(text, "twinadm node replace kvm-a");
+        assert!(!text.contains("twinadm init"), "{text}");
+    }
+    assert!(!cluster.state_dir(A).join("keys").exists());
+}
+
 /// The whole life of a cluster with the default `tls = "required"`: no start without keys, tokens that work
 /// once, a mirrored write, a failover after SIGKILL, requests of one node about another, no secret in a log
 /// or a readable file, and no key removed while a daemon uses it.

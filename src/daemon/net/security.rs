@@ -18,6 +18,7 @@ use replicator::types::{Instant, NodeId};
 use twinblk_control::controller::{Header, Versions};
 use twinblk_host::config::{Config, Tls};
 use twinblk_host::identity::files::{self, KeysError, KeysStamp, NodeKeys};
+use twinblk_host::identity::living::{living_node, steps_to_join};
 use twinblk_host::identity::peers::PeerTls;
 use twinblk_host::identity::sealing::{DatagramKeys, Seals, split};
 
@@ -69,7 +70,13 @@ impl Security {
             return Ok(None);
         }
         let names = NodeId::ALL.map(|id| config.node_name(id).to_owned());
-        let (cluster_id, in_force) = read(&config.cluster, node, &names, state_dir)?;
+        let keys = read(&config.cluster, node, &names, state_dir);
+        let (cluster_id, in_force) = keys.map_err(|mut report| {
+            if report.id == ErrorId::TlsKeysMissing.code() && living_node(config, node).is_some() {
+                report.next = steps_to_join(config.node_name(node)).into();
+            }
+            report
+        })?;
         let is_other = |id: &NodeId| *id != node && config.node(*id).is_some();
         Ok(Some(Arc::new(Self {
             mode: config.net.tls,
@@ -202,6 +209,7 @@ fn refusal(cluster: &str, error: &KeysError) -> ErrorReport {
                     "on the cluster's first node: twinadm init {cluster}"
                 ))
                 .next("on each other node, with a token that it prints: twinadm join TOKEN")
+                .next("but if the cluster exists, on a remaining host: twinadm node replace NODE")
         }
         KeysError::System { error: system, .. }
             if system.kind() == std::io::ErrorKind::PermissionDenied =>

@@ -17,6 +17,7 @@ use twinblk_host::identity::files::{self, KEYS_DIR, KeysError, NodeKeys};
 use twinblk_host::identity::joining::{
     JoinError, Joiner, fetch_configuration, join as join_cluster,
 };
+use twinblk_host::identity::living::{living_node, steps_to_join};
 use twinblk_host::identity::message::JoinRefusal;
 use twinblk_host::identity::token::{NAME_LEN_MAX, TOKEN_LEN_MAX, Token};
 use twinblk_host::identity::tokens::{self, TOKEN_LIFE};
@@ -137,6 +138,15 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
             .into());
     }
     refuse_existing(state_dir)?;
+    if let Some(other) = living_node(&place.config, place.node) {
+        let what = format!("{cluster} exists already");
+        let why = format!("{} runs with its keys", place.config.node_name(other));
+        let report = ErrorReport::new(ErrorId::KeysExist, what, why);
+        return Err(report
+            .steps(steps_to_join(&place.name))
+            .next("to form the cluster anew, first stop the daemons of all its nodes")
+            .into());
+    }
     match new_file {
         Some(_) => addresses::check(context, &place, "correct it in this command")?,
         None => addresses::warn(context, &place),

@@ -1,0 +1,59 @@
+//! Finds out whether a cluster lives already, for a node that has no keys.
+//!
+//! A reinstalled host looks like a new one. If its operator ran `init` there, it would found a second cluster of the same
+//! name, and tell the host that serves to join that.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream, UdpSocket};
+
+use nix::net::if_::if_nametoindex;
+use replicator::protocol::{
+    PREAMBLE_REPLY_LEN, PreambleReply, PreambleStatus, Purpose, SecurePreamble, VersionRange,
+};
+use replicator::types::{NodeId, ResourceId};
+
+use crate::config::Config;
+use crate::wait::Timeout;
+
+/// Another node whose daemon runs with keys of this cluster. A machine that has none of `node`'s addresses asks nobody.
+#[must_use]
+pub fn living_node(config: &Config, node: NodeId) -> Option<NodeId> {
+    let mut config = config.clone();
+    config.resolve_interfaces(node, |name| if_nametoindex(name).ok());
+    let addresses = |id| config.node(id).into_iter().flat_map(|it| &it.addresses);
+    addresses(node).find(|address| {
+        let mut any_port = **address;
+        any_port.set_port(0);
+        UdpSocket::bind(any_port).is_ok()
+    })?;
+    let mut others = NodeId::ALL.into_iter().filter(|other| *other != node);
+    others.find(|other| {
+        let preamble = SecurePreamble {
+            versions: VersionRange::SECURE,
+            cluster: ResourceId::of_name(&config.cluster).0,
+            from: node,
+            to: *other,
+            purpose: Purpose::Call,
+        };
+        addresses(*other).any(|it| answer(it, &preamble) == Some(PreambleStatus::Accepted))
+    })
+}
+
+fn answer(address: &SocketAddr, preamble: &SecurePreamble) -> Option<PreambleStatus> {
+    let time = Timeout::Brief.get();
+    let mut socket = TcpStream::connect_timeout(address, time).ok()?;
+    socket.set_read_timeout(Some(time)).ok()?;
+    socket.write_all(&preamble.encode()).ok()?;
+    let mut reply = [0; PREAMBLE_REPLY_LEN];
+    socket.read_exact(&mut reply).ok()?;
+    Some(PreambleReply::parse(&reply).ok()?.status)
+}
+
+/// How the node `name` gets its keys in a cluster that lives.
+#[must_use]
+pub fn steps_to_join(name: &str) -> [String; 2] {
+    [
+        format!("if this machine was reinstalled, or replaces another, on a remaining host: twinadm node replace {name}"),
+        "here, with the token that it prints, or with the one from the forming of the cluster: twinadm join TOKEN".to_owned(),
+    ]
+}
