@@ -56,7 +56,7 @@ for name in thin thick; do
   backup b $name
   write a $name 100 10 7
 done
-[ "$(snapshots vg-a thin)$(snapshots vg-b thin)$(snapshots vg-a thick)$(snapshots vg-b thick)" = 1100 ] || fail "other snapshots: $(lvs)"
+[ "$(snapshots vg-a thin)$(snapshots vg-b thin)$(snapshots vg-a thick)$(snapshots vg-b thick)" = 0100 ] || fail "other snapshots: $(lvs)"
 
 chapter the Primary dies, another half changes, and the survivor backs up
 kill -9 "$(cat /run/kvm-a/pid)"
@@ -69,7 +69,7 @@ for name in thin thick; do
   whole $name
 done
 
-chapter the host that returns goes on with the chain, and both hosts have a base
+chapter the host that returns goes on with the chain, and each change of host reads the volume once
 start kvm-a
 for name in thin thick; do
   await "kvm-a answers" a status
@@ -78,6 +78,7 @@ for name in thin thick; do
   backup a $name --keep 2
   at_most written_bytes 15
 done
+backup b thin
 write b thin 60 20
 sectors() { awk '{ print $3 }' /sys/block/vdb/stat; }
 before=$(sectors)
@@ -111,7 +112,7 @@ write b thin 70 20
 backup b thin
 at_most read_bytes 30
 is_released || fail "the metadata snapshot is still held"
-[ "$(snapshots vg-a thin)$(snapshots vg-b thin)" = 11 ] || fail "other snapshots: $(lvs)"
+[ "$(snapshots vg-a thin)$(snapshots vg-b thin)" = 01 ] || fail "other snapshots: $(lvs)"
 
 chapter the metadata snapshot of another program is left alone
 try dmsetup message vg--b-pool-tpool 0 reserve_metadata_snap

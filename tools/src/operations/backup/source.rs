@@ -9,7 +9,7 @@ use replicator::admin::{
 use replicator::types::{DiskState, Role};
 use twinblk_control::guests::condition::Action;
 use twinblk_host::files::try_reflink;
-use twinblk_host::lvm::{self, thin::ThinVolume};
+use twinblk_host::lvm;
 use twinblk_host::rpc;
 
 use super::content::Export;
@@ -252,24 +252,14 @@ impl<'a> Snapshots<'a> {
         freeze: bool,
     ) -> Result<Source> {
         let name = format!("{}{}", self.prefix, unix_millis());
-        // The other host keeps a thin copy as the base of its own next backup. Any other would only slow its writes.
-        let hosts = match disks(&status.resources[0]).all(|it| ThinVolume::of(it).is_some()) {
-            true => SnapshotHosts::UpToDate,
-            false => SnapshotHosts::Only(status.node.clone()),
-        };
         let new = NewSnapshot {
             name: name.clone(),
-            hosts,
+            hosts: SnapshotHosts::Only(status.node.clone()),
             room: self.arguments.snapshot_size,
             freeze,
             will_be_checked: false,
         };
         let taken = snapshot::create(self.context, self.resource, new)?;
-        for (node, copy) in &taken.copies {
-            if *node != taken.here && !is_thin(copy) {
-                self.remove(&name, node);
-            }
-        }
         let copy = taken.local(&name).ok_or_else(|| {
             refused(self.resource, "only the other host could take a snapshot")
                 .next("check that this host's replica is in sync, and that its thin pool is not nearly full")
