@@ -9,6 +9,7 @@ pub(crate) mod disks;
 pub(crate) mod drift;
 pub(crate) mod guest_clock;
 pub(crate) mod guest_state;
+pub(crate) mod guest_watchdog;
 pub(crate) mod held_io;
 pub(crate) mod hooks;
 pub(crate) mod key_rotation;

@@ -1,4 +1,4 @@
-//! Resumes the guests that were paused for a planned interruption or for held I/O, once their disks are connected again.
+//! Resumes the guests that were paused for a planned interruption, for held I/O or at a thaw, once their disks are connected again.
 //!
 //! Being served is not enough: without a reconnect delay, QEMU fails the first two requests after any interruption.
 
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use replicator::admin::{Code, Command, Problem, Severity};
 use replicator::io::clock;
-use replicator::types::{ConnectionState, Instant, ResourceId, Role, VolumeId};
+use replicator::types::{ConnectionState, GuestPhase, Instant, ResourceId, Role, VolumeId};
 
 use super::guest_clock::ClockChecks;
 use super::reconnect::may_reconnect;
@@ -43,7 +43,15 @@ pub(crate) struct ResumeMonitor {
     forwarded_count: usize,
     /// [`paused_for_io`] at the last pass.
     paused_for_io: Vec<ResourceId>,
+    /// [`frozen_count`] at the last pass.
+    frozen_count: usize,
     clocks: ClockChecks,
+}
+
+/// It drops with each thaw, which may end in a pause.
+fn frozen_count(board: &BoardState) -> usize {
+    let shown = board.resources.values().filter_map(|it| it.guest.shown.as_ref());
+    shown.filter(|it| it.phase() == GuestPhase::Frozen).count()
 }
 
 /// The resources whose guests `HeldIoMonitor` keeps paused.
@@ -95,6 +103,7 @@ impl ResumeMonitor {
             overdue_at: BTreeMap::new(),
             forwarded_count: 0,
             paused_for_io: Vec::new(),
+            frozen_count: 0,
             clocks,
         };
         // The first status has them, so that `reexec` can wait for their end.
@@ -307,11 +316,12 @@ impl Monitor for ResumeMonitor {
     }
 
     fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
-        forwarded_count(board) != self.forwarded_count || paused_for_io(board) != self.paused_for_io
+        forwarded_count(board) != self.forwarded_count || paused_for_io(board) != self.paused_for_io || frozen_count(board) != self.frozen_count
     }
 
     fn run(&mut self, node: &Node) {
         self.forwarded_count = node.board.read(forwarded_count);
+        self.frozen_count = node.board.read(frozen_count);
         let (mut all, mut left) = (self.pauses.all(), Vec::new());
         let held = node.board.read(paused_for_io);
         all.retain(|pause| {

@@ -37,6 +37,7 @@ use crate::daemon::monitors::drift::DriftMonitor;
 use crate::daemon::monitors::drift::probe::ProbeMonitor;
 use crate::daemon::monitors::guest_clock::{ClockChecks, ClockMonitor};
 use crate::daemon::monitors::guest_state::GuestStateMonitor;
+use crate::daemon::monitors::guest_watchdog::GuestWatchdogMonitor;
 use crate::daemon::monitors::held_io::HeldIoMonitor;
 use crate::daemon::monitors::hooks::{self, HooksThread};
 use crate::daemon::monitors::key_rotation::KeyMonitor;
@@ -572,6 +573,7 @@ fn monitors(
     all.add("reconnect", ReconnectMonitor::new(own.reconnect));
     let clocks = ClockChecks::default();
     all.add("guest-clock", ClockMonitor::new(clocks.clone()));
+    all.add("guest-watchdog", GuestWatchdogMonitor::default());
     all.add("held-io", HeldIoMonitor::new(own.held_io, clocks.clone()));
     all.add("resume", ResumeMonitor::new(settings, own.resume, clocks));
     all.add(

@@ -4,6 +4,8 @@
 //! The daemon may miss a whole freeze, for example while it is stopped. So it permits every lease that the machine has
 //! seen, whether or not it knows of one.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use replicator::io::clock;
@@ -19,6 +21,19 @@ use twinblk_control::guests::{Guest, GuestInputs, ProcessId, ResourceRole, State
 const LONG_FREEZE: Duration = Duration::from_secs(10);
 /// So its thaw waits for the replies to its requests, at most for this long.
 const REPLY_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// A freeze of this length ends with a [pause](super::thaw_pause). Linux suspects a lockup after twice as long.
+const PAUSED_AFTER: Duration = Duration::from_secs(5);
+
+/// How far the pause at the end of a freeze is.
+#[derive(Default)]
+enum ThawPause {
+    #[default]
+    NotDue,
+    Due,
+    /// It is being asked for, until the flag is set.
+    Asked(Arc<AtomicBool>),
+}
 
 /// What `history` tells of a freeze.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +55,7 @@ pub(super) struct FreezeWatch {
     frozen_since: Option<Instant>,
     /// When a frozen guest last lacked its lease or its disk.
     unserved_at: Option<Instant>,
+    pause: ThawPause,
     /// The supervisor takes them in each round.
     pub(super) events: Vec<FreezeEvent>,
 }
@@ -58,19 +74,33 @@ impl FreezeWatch {
     ) -> ResourceRole {
         (self.until, self.runs_until) = (until, self.runs_until.min(until));
         let now = clock::now();
-        let is_long = self
-            .frozen_since
-            .is_some_and(|at| now.since(at) >= LONG_FREEZE);
+        let frozen_for = self.frozen_since.map_or(Duration::ZERO, |at| now.since(at));
         match &mut role {
             ResourceRole::Primary(activation) if activation.serves && until > Some(now) => {
                 let is_early = self
                     .unserved_at
                     .is_some_and(|at| now.since(at) < REPLY_WAIT_MAX);
-                activation.serves = !(is_long && is_early && has_requests);
+                let awaits_pause = match &self.pause {
+                    _ if !is_early || frozen_for < PAUSED_AFTER => false,
+                    ThawPause::Asked(is_asked) => !is_asked.load(Ordering::Acquire),
+                    ThawPause::NotDue | ThawPause::Due => {
+                        self.pause = ThawPause::Due;
+                        true
+                    }
+                };
+                let awaits_replies = is_early && frozen_for >= LONG_FREEZE && has_requests;
+                activation.serves = !awaits_pause && !awaits_replies;
             }
-            _ => self.unserved_at = Some(now),
+            _ => (self.unserved_at, self.pause) = (Some(now), ThawPause::NotDue),
         }
         role
+    }
+
+    /// If the pause at the end of the freeze has to be asked for now, returns the flag that then lets the thaw go on.
+    pub(super) fn begin_pause(&mut self) -> Option<Arc<AtomicBool>> {
+        let is_asked = matches!(self.pause, ThawPause::Due).then(Arc::<AtomicBool>::default)?;
+        self.pause = ThawPause::Asked(Arc::clone(&is_asked));
+        Some(is_asked)
     }
 
     /// Tells the machine whether `process` is frozen, as of `now` or later.

@@ -4,12 +4,14 @@
 mod freeze;
 mod memory;
 mod memory_meter;
+mod thaw_pause;
 mod watched;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -21,6 +23,7 @@ use replicator::types::{Instant, NodeId, ResourceId, Role};
 
 use self::freeze::FreezeEvent;
 use self::memory::{Measurement, tenants};
+use self::thaw_pause::pause_at_thaw;
 use self::watched::Watched;
 use super::GUARDIANS;
 use super::exit_log::{ExitLog, restart_of};
@@ -28,12 +31,14 @@ use super::freezer::Freezer;
 use super::hypervisor::guest_state::{StartGuard, root_of_test};
 use super::hypervisor::machine_settings::settings_of;
 use super::hypervisor::overview::Overview;
+use super::hypervisor::running_guest::Control;
 use super::hypervisor::virsh::Virsh;
 use super::memory::{SharedRoom, guest_memory};
 use super::service::{self, Failure, RecordFile};
 use super::unconfirmed_restart::{kill_superseded, may_thaw, thaw_guests};
 use super::watchdog::Warden;
 use crate::daemon::mapping::Mapper;
+use crate::daemon::operations::guest_pause::record::{Pause, Pauses};
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::polling::poll_until;
@@ -482,6 +487,33 @@ impl Guests {
         if !one.freeze.tell_guardians(&one.links, &one.guest, role) {
             self.mailbox.wake();
         }
+        self.ask_for_thaw_pause(resource);
+    }
+
+    fn ask_for_thaw_pause(&mut self, resource: ResourceId) {
+        let Some((is_asked, one)) = (self.watched.get_mut(&resource))
+            .and_then(|one| Some((one.freeze.begin_pause()?, one)))
+        else {
+            return;
+        };
+        let mailbox = Arc::clone(&self.mailbox);
+        let may_thaw = move || {
+            is_asked.store(true, Ordering::Release);
+            mailbox.wake();
+        };
+        // A migration would take the pause for the administrator's, and a stop would end it.
+        let is_steady = one.service.is_none() && one.guest.runs_here() && one.stop == Stop::No;
+        let pause = one.guest.process().filter(|_| is_steady).and_then(|process| {
+            let control = Control::of(&one.config, &self.settings.libvirt());
+            let (domain, names) = (one.config.domain.clone(), vec![one.name.clone()]);
+            Pause::new(process.pid, domain, control, names, true).ok()
+        });
+        let Some(pause) = pause else {
+            return may_thaw();
+        };
+        let pauses = Pauses::of(self.settings.run_dir());
+        let ask = move || pause_at_thaw(&pauses, &pause, may_thaw);
+        spawn_named("thaw-pause", STACK_LEN, ask).ok();
     }
 
     /// Records a guest's freezes in `history`. Returns whether the board lacks something about them.

@@ -1,0 +1,156 @@
+//! Keeps a guest's `ib700` watchdog from resetting it at the end of a freeze.
+//!
+//! QEMU's clock runs during a freeze, and its timers fire before it reads any command. Other watchdogs need two expiries,
+//! and the guest feeds them in between. This one needs only one. So it is disarmed as soon as the lease is no longer
+//! renewed, and armed again once the guest runs under a steady one.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::Duration;
+
+use replicator::io::clock;
+use replicator::types::{GuestPhase, Instant, ResourceId};
+use serde_json::json;
+
+use super::scheduler::{IDLE, Monitor, Node};
+use crate::daemon::os::threads::in_parallel;
+use crate::daemon::state::board::BoardState;
+use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::hypervisor::running_guest::Control;
+use twinblk_host::qemu_disks::QemuMonitor;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Several renewals of the lease are missing after this time.
+const LAPSING_AFTER: Duration = Duration::from_millis(700);
+
+/// The guest has fed its watchdog, or that has expired without effect, after running for this long.
+const STEADY_AFTER: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(crate) struct GuestWatchdogMonitor {
+    /// The guests' processes at the last pass.
+    pids: BTreeMap<ResourceId, i32>,
+    watchdogs: BTreeMap<ResourceId, Watchdog>,
+}
+
+struct Watchdog {
+    /// What the guest's definition wants at an expiry.
+    action: String,
+    /// `None` if that is unknown: a request has failed, or an earlier daemon may have disarmed it.
+    is_armed: Option<bool>,
+    /// The end of the lease, and when that has last changed.
+    lease: (Option<Instant>, Instant),
+    steady_since: Instant,
+}
+
+impl Watchdog {
+    /// `None` unless this command line of QEMU has an `ib700`.
+    fn of(line: &str, now: Instant) -> Option<Self> {
+        let words = Vec::from_iter(line.split('\0'));
+        let mut options = words.windows(2);
+        options.find(|pair| pair[0] == "-device" && pair[1].contains("ib700"))?;
+        let action = words.windows(2).rev().find_map(|pair| match pair[0] {
+            "-watchdog-action" => Some(pair[1]),
+            "-action" => (pair[1].split(',')).find_map(|it| it.strip_prefix("watchdog=")),
+            _ => None,
+        });
+        Some(Self {
+            action: action.unwrap_or("reset").to_owned(),
+            is_armed: None,
+            lease: (None, now),
+            steady_since: now,
+        })
+    }
+
+    /// Whether it has to be armed or disarmed now; `None` if it stays as it is.
+    fn change(&mut self, now: Instant, until: Option<Instant>, is_frozen: bool) -> Option<bool> {
+        if self.lease.0 != until {
+            self.lease = (until, now);
+        }
+        let is_lapsing = until.is_some() && now.since(self.lease.1) >= LAPSING_AFTER;
+        if is_lapsing || is_frozen {
+            self.steady_since = now;
+        }
+        let wanted = match now.since(self.steady_since) >= STEADY_AFTER {
+            true => Some(true),
+            false => (is_lapsing && !is_frozen).then_some(false),
+        };
+        wanted.filter(|it| self.is_armed != Some(*it))
+    }
+}
+
+fn pids(board: &BoardState) -> BTreeMap<ResourceId, i32> {
+    let all = board.resources.iter();
+    all.filter_map(|(id, known)| Some((*id, known.guest.shown.as_ref()?.pid?)))
+        .collect()
+}
+
+impl Monitor for GuestWatchdogMonitor {
+    fn interval(&self) -> Duration {
+        match self.watchdogs.is_empty() {
+            true => IDLE,
+            false => CHECK_INTERVAL,
+        }
+    }
+
+    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+        pids(board) != self.pids
+    }
+
+    fn run(&mut self, node: &Node) {
+        let (now, resources) = (clock::now(), node.settings.resources());
+        let before = std::mem::replace(&mut self.pids, node.board.read(pids));
+        (self.watchdogs).retain(|id, _| before.get(id) == self.pids.get(id));
+        for (id, pid) in self.pids.iter().filter(|(id, pid)| before.get(id) != Some(pid)) {
+            let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            let watchdog = Watchdog::of(&String::from_utf8_lossy(&line), now);
+            self.watchdogs.extend(watchdog.map(|it| (*id, it)));
+        }
+        let changes = Vec::from_iter(self.watchdogs.iter_mut().filter_map(|(id, watchdog)| {
+            let shown = node.board.read(|board| Some(board.known(*id).guest.shown.as_ref()?.phase()));
+            let until = resources.guards_of(*id)?.until();
+            let arms = watchdog.change(now, until, shown == Some(GuestPhase::Frozen))?;
+            let control = Control::of(resources.with_id(*id)?.guest.as_ref()?, &node.settings.libvirt());
+            let action = if arms { &watchdog.action } else { "none" };
+            Some((*id, arms, control, json!({ "watchdog": action })))
+        }));
+        let results = in_parallel("guest-watchdog", &changes, |(_, _, control, arguments)| {
+            control.execute("set-action", arguments).is_ok()
+        });
+        for ((id, arms, ..), result) in changes.iter().zip(results) {
+            if let Some(watchdog) = self.watchdogs.get_mut(id) {
+                watchdog.is_armed = matches!(result, Some(true)).then_some(*arms);
+                watchdog.steady_since = clock::now();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_watchdog_is_disarmed_from_before_a_freeze_until_after_the_thaw() {
+        let at = |millis| Instant::ZERO.plus(Duration::from_millis(millis));
+        assert!(Watchdog::of("qemu\0-name\0ib700\0-device\0i6300esb", at(0)).is_none());
+        let line = "qemu\0-device\0{\"driver\":\"ib700\"}\0-watchdog-action\0poweroff";
+        let mut watchdog = Watchdog::of(line, at(0)).unwrap();
+        assert_eq!(watchdog.action, "poweroff");
+        for (now, until, is_frozen, wanted) in [
+            (0, 3000, false, None),
+            (2000, 5000, false, Some(true)),
+            (2600, 5000, false, None),
+            (2700, 5000, false, Some(false)),
+            (9000, 5000, true, None),
+            (30_000, 33_000, true, None),
+            (31_000, 34_000, false, None),
+            (32_000, 35_000, false, Some(true)),
+        ] {
+            let change = watchdog.change(at(now), Some(at(until)), is_frozen);
+            assert_eq!(change, wanted, "{now}");
+            watchdog.is_armed = change.or(watchdog.is_armed);
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Ends a long freeze with a pause by the hypervisor, so that the guest's kernel learns that it was stopped.
+//!
+//! KVM tells it that only at the end of such a pause. Without it, Linux reports a soft lockup or an RCU stall, and may be
+//! set to panic for one. The request waits in the monitor of the frozen QEMU, which reads it before the processors are
+//! thawed. `ResumeMonitor` ends the pause. Whatever fails here leaves a plain thaw.
+
+use std::fs::File;
+use std::io;
+use std::sync::{Arc, Weak};
+use std::thread;
+
+use crate::daemon::operations::guest_pause::record::{Pause, Pauses};
+use crate::daemon::os::guarded::Guarded;
+use crate::daemon::workloads::hypervisor::late_reply;
+use crate::daemon::workloads::hypervisor::running_guest::Control;
+use twinblk_host::wait::{Timeout, Wait};
+
+/// All guests of a host are thawed together, so they share the lock that keeps their pauses from ending too early.
+static LOCK: Guarded<Weak<File>> = Guarded::new(Weak::new());
+
+/// Asks for the pause, calls `may_thaw` as soon as nothing more can be done for it before the thaw, and waits for it.
+pub(super) fn pause_at_thaw(pauses: &Pauses, pause: &Pause, may_thaw: impl FnOnce()) {
+    let control = &pause.control;
+    // A frozen QEMU itself answers no question. libvirt knows whether the administrator has asked for something.
+    let is_libvirt = matches!(control, Control::Libvirt { .. });
+    let is_undisturbed = || is_libvirt && control.is_running_undisturbed() == Ok(true);
+    let lock = shared_lock(pauses);
+    if lock.is_err() || is_libvirt && !is_undisturbed() || pauses.add(pause).is_err() {
+        return may_thaw();
+    }
+    late_reply::intercept(control, pause.pid);
+    thread::scope(|scope| {
+        let asked = thread::Builder::new().spawn_scoped(scope, || control.pause().ok());
+        if let Ok(asked) = asked {
+            Wait::new(Timeout::Brief).until(|| asked.is_finished() || !is_undisturbed());
+        }
+        may_thaw();
+    });
+}
+
+fn shared_lock(pauses: &Pauses) -> io::Result<Arc<File>> {
+    let mut shared = LOCK.lock();
+    if let Some(lock) = shared.upgrade() {
+        return Ok(lock);
+    }
+    let lock = Arc::new(pauses.lock_to_pause(Wait::new(Timeout::Brief))?);
+    *shared = Arc::downgrade(&lock);
+    Ok(lock)
+}
