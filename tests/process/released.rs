@@ -218,7 +218,9 @@ fn new_keys_wait_for_the_peer_of(new: usize) {
     upgrade(&mut cluster, &[new], A);
     let files = |cluster: &Cluster| {
         let main = NODES.map(|it| cluster.config_dir(it).join("twinblk.toml"));
-        let paths = main.into_iter().chain([A, B].map(|it| resource_file(cluster, it)));
+        let paths = main
+            .into_iter()
+            .chain([A, B].map(|it| resource_file(cluster, it)));
         Vec::from_iter(paths.map(|it| fs::read_to_string(it).unwrap()))
     };
     let before = files(&cluster);

@@ -95,8 +95,8 @@ pub use operation::{
 };
 pub use path_quality::PathQuality;
 pub use power::{
-    PowerAction, PowerReport, PowerRequest, RunIntent, StopBeginning, StopLeftovers, StopPhase, StopReport,
-    WorkloadStatus,
+    PowerAction, PowerReport, PowerRequest, RunIntent, StopBeginning, StopLeftovers, StopPhase,
+    StopReport, WorkloadStatus,
 };
 pub use problem::{Problem, Severity};
 pub use provision::{

@@ -22,6 +22,7 @@ pub mod queue;
 pub mod run_id;
 mod snapshot;
 mod state_files;
+mod stored;
 mod xml;
 
 use roxmltree::Node;
@@ -40,6 +41,7 @@ pub use self::meaning::is_same_definition;
 pub use self::portable::for_older_libvirt;
 pub use self::snapshot::omitted_volumes;
 pub use self::state_files::{StateFiles, UnsupportedState, nvram_template, state_files, with_name};
+pub use self::stored::as_printed;
 pub use self::xml::{LEN_MAX, XmlError, escaped};
 use self::xml::{Tree, child, is, read, target_of};
 use super::facts::Fault;

@@ -61,7 +61,11 @@ impl Probe {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
-        out.put_u8(u8::from(self.is_echo) * ECHO + u8::from(self.is_unanswered) * UNANSWERED + u8::from(self.is_busy) * BUSY);
+        out.put_u8(
+            u8::from(self.is_echo) * ECHO
+                + u8::from(self.is_unanswered) * UNANSWERED
+                + u8::from(self.is_busy) * BUSY,
+        );
         out.put_u8(self.from.raw());
         out.put_u8(self.to.raw());
         out.put_u8(self.path);

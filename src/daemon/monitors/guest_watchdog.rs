@@ -102,16 +102,25 @@ impl Monitor for GuestWatchdogMonitor {
         let (now, resources) = (clock::now(), node.settings.resources());
         let before = std::mem::replace(&mut self.pids, node.board.read(pids));
         (self.watchdogs).retain(|id, _| before.get(id) == self.pids.get(id));
-        for (id, pid) in self.pids.iter().filter(|(id, pid)| before.get(id) != Some(pid)) {
+        for (id, pid) in self
+            .pids
+            .iter()
+            .filter(|(id, pid)| before.get(id) != Some(pid))
+        {
             let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             let watchdog = Watchdog::of(&String::from_utf8_lossy(&line), now);
             self.watchdogs.extend(watchdog.map(|it| (*id, it)));
         }
         let changes = Vec::from_iter(self.watchdogs.iter_mut().filter_map(|(id, watchdog)| {
-            let shown = node.board.read(|board| Some(board.known(*id).guest.shown.as_ref()?.phase()));
+            let shown = node
+                .board
+                .read(|board| Some(board.known(*id).guest.shown.as_ref()?.phase()));
             let until = resources.guards_of(*id)?.until();
             let arms = watchdog.change(now, until, shown == Some(GuestPhase::Frozen))?;
-            let control = Control::of(resources.with_id(*id)?.guest.as_ref()?, &node.settings.libvirt());
+            let control = Control::of(
+                resources.with_id(*id)?.guest.as_ref()?,
+                &node.settings.libvirt(),
+            );
             let action = if arms { &watchdog.action } else { "none" };
             Some((*id, arms, control, json!({ "watchdog": action })))
         }));
@@ -120,7 +129,7 @@ impl Monitor for GuestWatchdogMonitor {
         });
         for ((id, arms, ..), result) in changes.iter().zip(results) {
             if let Some(watchdog) = self.watchdogs.get_mut(id) {
-                watchdog.is_armed = matches!(result, Some(true)).then_some(*arms);
+                watchdog.is_armed = matches!(result, Ok(true)).then_some(*arms);
                 watchdog.steady_since = clock::now();
             }
         }

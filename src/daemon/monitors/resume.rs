@@ -50,7 +50,10 @@ pub(crate) struct ResumeMonitor {
 
 /// It drops with each thaw, which may end in a pause.
 fn frozen_count(board: &BoardState) -> usize {
-    let shown = board.resources.values().filter_map(|it| it.guest.shown.as_ref());
+    let shown = board
+        .resources
+        .values()
+        .filter_map(|it| it.guest.shown.as_ref());
     shown.filter(|it| it.phase() == GuestPhase::Frozen).count()
 }
 
@@ -316,7 +319,9 @@ impl Monitor for ResumeMonitor {
     }
 
     fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
-        forwarded_count(board) != self.forwarded_count || paused_for_io(board) != self.paused_for_io || frozen_count(board) != self.frozen_count
+        forwarded_count(board) != self.forwarded_count
+            || paused_for_io(board) != self.paused_for_io
+            || frozen_count(board) != self.frozen_count
     }
 
     fn run(&mut self, node: &Node) {

@@ -30,7 +30,10 @@ impl Traffic {
     pub(super) fn is_quiet(&mut self, now: Instant) -> bool {
         if now.since(self.at) >= SPAN_MIN {
             // Unlike rtnetlink, this file waits for no lock.
-            self.note(now, &fs::read_to_string("/proc/net/dev").unwrap_or_default());
+            self.note(
+                now,
+                &fs::read_to_string("/proc/net/dev").unwrap_or_default(),
+            );
         }
         self.is_quiet
     }

@@ -143,7 +143,8 @@ impl Carrier {
             .routed
             .or(path.paired)
             .map(|socket| &self.sockets[usize::from(socket)]);
-        let is_sent = socket.is_some_and(|socket| socket.send_to(bytes, scopes::current(path.to)).is_ok());
+        let is_sent =
+            socket.is_some_and(|socket| socket.send_to(bytes, scopes::current(path.to)).is_ok());
         let spare = path.spare.as_ref().filter(|_| port == Port::Both);
         spare.is_some_and(|spare| spare.send(bytes).is_ok()) || is_sent
     }

@@ -12,8 +12,8 @@ use super::{Domain, Libvirt, LibvirtError, Result, field, reply, script, words};
 use crate::program::Program;
 use crate::qemu_disks::Invitation;
 use crate::wait::{Timeout, Unknown, Wait};
-use twinblk_control::guests::definition::for_older_libvirt;
 use twinblk_control::guests::condition::Condition;
+use twinblk_control::guests::definition::for_older_libvirt;
 use twinblk_control::guests::definition::without_address;
 
 /// Runs the commands `$2` with the libvirt at `$1`, then `$3` whatever became of them. libvirt replaces a definition by a
@@ -38,7 +38,8 @@ pub enum Scope {
 impl Libvirt {
     /// Defines the domain as in `definition`, which a newer libvirt may have printed.
     pub fn define(&self, definition: &str) -> Result<()> {
-        let define = |text: &str| self.execute(&["define", "/dev/stdin"], Some(text), Timeout::Change);
+        let define =
+            |text: &str| self.execute(&["define", "/dev/stdin"], Some(text), Timeout::Change);
         match (define(definition), for_older_libvirt(definition)) {
             (Err(LibvirtError::Failed { .. }), Some(older)) => define(&older),
             (result, _) => result,

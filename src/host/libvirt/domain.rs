@@ -131,7 +131,10 @@ impl Domain {
 
     /// One of its definitions.
     pub fn xml(&self, which: Xml) -> Result<String> {
-        self.query(which.verb(), &[])
+        let known = self
+            .libvirt
+            .reply_from_files(&self.words(which.verb(), &[]));
+        known.map_or_else(|| self.query(which.verb(), &[]), Ok)
     }
 
     /// Its status, settings and definitions, from one process.

@@ -124,7 +124,10 @@ impl Libvirt {
         domains: &[impl AsRef<str>],
         verbs: [&str; N],
     ) -> Result<BTreeMap<String, [String; N]>> {
-        let names = domains.iter().map(AsRef::as_ref);
+        let mut names = Vec::from_iter(domains.iter().map(AsRef::as_ref));
+        // What is asked of a halted domain comes first, and so does not follow any `dumpxml`.
+        names.sort_by_cached_key(|name| !self.is_halted(name));
+        let names = names.into_iter();
         let replies = self.batch(
             names
                 .clone()

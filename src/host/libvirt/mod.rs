@@ -10,6 +10,7 @@ pub mod defined;
 mod disks;
 mod domain;
 mod error;
+mod halted;
 mod host;
 mod job;
 mod log;
@@ -179,7 +180,15 @@ impl Libvirt {
     /// One reply for each command. Only a refusal of the last one is an error.
     fn run_script(&self, commands: &[Vec<&str>]) -> Result<Vec<String>> {
         let verb = commands.last().map_or("", |words| verb_of(words));
-        let script = script(commands, &format!("; echo '{SEPARATOR}'; "));
+        let known = Vec::from_iter(commands.iter().map(|words| self.reply_from_files(words)));
+        let asked = commands
+            .iter()
+            .zip(&known)
+            .map(|(words, known)| match known {
+                Some(_) => vec!["echo"],
+                None => words.clone(),
+            });
+        let script = script(&Vec::from_iter(asked), &format!("; echo '{SEPARATOR}'; "));
         let timeout = capped(self.limit(Timeout::Query + Timeout::Query));
         let output = batch_reply(verb, self.program(&[&script]).run(timeout))?;
         let replies = Vec::from_iter(
@@ -188,7 +197,10 @@ impl Libvirt {
                 .map(|reply| reply.trim_start().to_owned()),
         );
         match replies.len() == commands.len() {
-            true => Ok(replies),
+            true => {
+                let both = known.into_iter().zip(replies);
+                Ok(both.map(|(known, reply)| known.unwrap_or(reply)).collect())
+            }
             false => Err(LibvirtError::Incomplete),
         }
     }

@@ -486,7 +486,10 @@ fn a_change_whose_restart_is_refused_stays_in_no_file() {
     edit(&path(&cluster, A, CLUSTER), |text| {
         text.replace("tls = \"required\"", "tls = \"off\"")
     });
-    assert_contains!(cluster.adm(A, &["apply", "--restart"]).exits(4), "one by one");
+    assert_contains!(
+        cluster.adm(A, &["apply", "--restart"]).exits(4),
+        "one by one"
+    );
     assert_eq!(files()[1..], before[1..]);
 }
 

@@ -11,12 +11,14 @@ use super::plain::run_plain;
 use super::{BOOT, DOMAIN, LIMIT, add_guest, booted, configure, libvirts_of, write_boot_sector};
 use crate::support::cgroups::Hierarchy;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup};
-use crate::support::programs::{am_root, have, wait_until};
+use crate::support::programs::{am_root, have, hold_for, wait_until};
 
 /// A boot sector has no agent. This `virsh` answers for one whose clock is behind while the file `behind` exists.
 const VIRSH: &str = r#"#!/bin/sh
 behind=$(dirname "$0")/behind
 PATH=${PATH#*:}
+# From libvirt 11 on, the definition of a domain waits for its job, as this query does.
+[ -e "$behind.newer" ] && case "$*" in *dumpxml*web*) virsh "$1" "$2" "$3" domblkerror web > /dev/null 2>&1 ;; esac
 case "$4 $5" in
 "domtime --now") rm "$behind" ;;
 "domtime --") [ -e "$behind" ] && echo "Time: 1000" || date "+Time: %s" ;;
@@ -218,8 +220,14 @@ fn a_paused_guest_blocks_no_other_and_outlives_its_libvirt() {
 
     add_guest(&hosts, "mail", "on-demote = \"destroy\"\n");
     hold(&hosts);
+    let newer_libvirt = hosts.dir.join("bin/behind.newer");
+    fs::write(&newer_libvirt, "").unwrap();
     assert_commands_answer(&hosts);
     hosts.adm(A, &["restart", "mail"]).ok();
+    let listed = hosts.adm(A, &["guest", "list"]);
+    assert_eq!(listed.stderr, "");
+    assert_contains!(listed.ok(), DOMAIN, "mail");
+    fs::remove_file(newer_libvirt).unwrap();
     // On a busy machine, the guest may only have got the signal.
     let pid = hosts.process(A).unwrap().cast_unsigned();
     let control = hosts.libvirt(A).virsh(&["domcontrol", DOMAIN]).ok();
@@ -239,6 +247,53 @@ fn a_paused_guest_blocks_no_other_and_outlives_its_libvirt() {
     hosts.adm(A, &["stop", DOMAIN, "--force"]).ok();
     assert_eq!(hosts.process(A), None);
     hosts.wait_no_problem(A, "W0343");
+}
+
+/// Feeds an ib700 with a timeout of 4 s, and then does what [`BOOT`] does.
+fn feeding_boot() -> Vec<u8> {
+    let feed = [0xba, 0x43, 0x04, 0xb0, 0x0d, 0xee, 0xb2, 0x80]; // out 0x443, 13; mov dl, 0x80
+    let mut code = BOOT.to_vec();
+    let (jump, again) = (code.len() - 16 - 2, code.len());
+    code.extend(feed);
+    let back = i8::try_from(jump + 2 - 16).unwrap() - i8::try_from(code.len() + 2).unwrap();
+    code.extend([0xeb, back.cast_unsigned()]);
+    code[jump + 1] = u8::try_from(again - (jump + 2)).unwrap();
+    code
+}
+
+#[test]
+fn a_long_freeze_is_a_pause_to_the_guest_and_its_watchdog() {
+    require!(have(&["libvirtd", "qemu-system-x86_64"]) && am_root());
+    let mut cluster = Setup::default().timing("relaxed").prepare();
+    let libvirts = libvirts_of(&mut cluster);
+    configure(&cluster, "on-demote = \"destroy\"\n");
+    for node in [A, B] {
+        write_boot_sector(&cluster.disk(node), &feeding_boot());
+        let disk = cluster.adm(node, &["guest", "xml", RES]).ok();
+        libvirts[node].define(DOMAIN, &(disk + "<watchdog model='ib700' action='reset'/>"));
+    }
+    cluster.bring_up().unwrap();
+    let mut hosts = booted(cluster.with_libvirts(libvirts));
+    hosts.wait_both_up_to_date(A);
+    hosts.kill(ARBITRATOR);
+    hosts.kill(B);
+    hosts.wait_guest(A, "frozen");
+    hold_for(Duration::from_secs(6), || {
+        assert_eq!(hosts.guest(A).unwrap()["state"], "frozen");
+    });
+    hosts.start_all(&[ARBITRATOR]);
+    wait_until("its pause has ended", 2 * LIMIT, || {
+        hosts.log_text(A).contains("web has its disks again")
+    });
+    wait_resumed(&hosts, 1);
+
+    // The watchdog is armed again: it resets the guest if that waits for its disk.
+    hosts.adm(A, &["suspend-io", RES]).ok();
+    hold_for(Duration::from_secs(8), || {
+        assert!(hosts.process(A).is_some())
+    });
+    hosts.adm(A, &["resume-io", RES]).ok();
+    hosts.wait_boots(A, 2);
 }
 
 #[test]

@@ -31,9 +31,7 @@ fn a_host_that_shuts_down_waits_for_the_resync_of_its_peer() {
     };
     hosts.adm(A, &["set", "resync.max-rate=1MiB/s"]).ok();
     hosts.adm(B, &["invalidate", RES, "--from", NAMES[A]]).ok();
-    hosts.wait_status(A, "it resyncs", |status| {
-        pair(status)["resync"].is_object()
-    });
+    hosts.wait_status(A, "it resyncs", |status| pair(status)["resync"].is_object());
     assert_contains!(
         hosts.adm(A, &["node", "evacuate"]).ok(),
         "1 of 1 guests moved"

@@ -61,7 +61,7 @@ fn a_disk_that_returns_keeps_the_block_that_the_other_one_cannot_read() {
     let mut nbd = cluster.attach(A);
     nbd.write(1 << 20, &[7; 4096]).unwrap();
     nbd.flush().unwrap();
-    cluster.disks[A][0].break_bytes(Fault::Fail, (1 << 20)..(1 << 20) + 512);
+    cluster.fault_disks(A)[0].break_bytes(Fault::Fail, (1 << 20)..(1 << 20) + 512);
     cluster.set_disk(B, Some(Fault::Fail));
     nbd.write(0, &[8; 4096]).unwrap();
     cluster.wait_in_sync(A, 1);

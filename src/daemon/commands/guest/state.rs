@@ -30,7 +30,9 @@ use crate::daemon::state::newer_there::NewerThere;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::workload_handle::WorkloadRequest;
 pub(crate) use crate::daemon::workloads::hypervisor::guest_state::{GuestState, Stamp};
-use crate::daemon::workloads::hypervisor::guest_state::{Installed, Record, Sender, StateError, digest_of, unit_of};
+use crate::daemon::workloads::hypervisor::guest_state::{
+    Installed, Record, Sender, StateError, digest_of, unit_of,
+};
 use twinblk_control::guests::definition::{check_disk, escaped, state_files, with_name};
 use twinblk_control::guests::{Fault, Stop};
 use twinblk_control::policy::guest_state::{Parts, Plan, Receiver, Step, may_install};
@@ -354,10 +356,12 @@ impl<'a> Transfer<'a> {
         let definition = incoming.definition.as_deref().unwrap_or_default();
         let noted = (self.own_storage()).note_received(definition, on_peers_disks.as_deref());
         noted.map_err(|error| self.unrecorded(error))?;
-        let as_received = |own: &String| digest_of(&with_sockets(own, &self.sockets(), &peers_sockets));
+        let as_received =
+            |own: &String| digest_of(&with_sockets(own, &self.sockets(), &peers_sockets));
         let sender = Sender {
             is_unused,
-            has_received_definition: known_there.is_some() && own.as_ref().map(as_received) == known_there,
+            has_received_definition: known_there.is_some()
+                && own.as_ref().map(as_received) == known_there,
         };
         let installed = local.install(&lock, own, &incoming, sender);
         Ok(self.announce(history, copies, installed.map_err(failure)?))
@@ -416,7 +420,9 @@ impl<'a> Transfer<'a> {
         let mut state = self.parts_of(report);
         state.definition = state.definition.and_then(|xml| with_name(&xml, domain));
         check(state.definition.as_deref().unwrap_or_default()).map_err(failure)?;
-        local.install(&lock, None, &state, Sender::default()).map_err(failure)?;
+        local
+            .install(&lock, None, &state, Sender::default())
+            .map_err(failure)?;
         done(true, format!("{domain} is defined on {node}"))
     }
 

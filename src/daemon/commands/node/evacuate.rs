@@ -160,7 +160,14 @@ impl Evacuation<'_> {
             let reserve = time_to_stop(slowest).min(fixed::EVACUATION / 2);
             let deadline = began.plus(fixed::EVACUATION.saturating_sub(reserve));
             let is_wanted = || check_peer_stays_up(node, slowest).is_ok();
-            await_resyncs(node.settings, node.board, &later, deadline, voice, is_wanted);
+            await_resyncs(
+                node.settings,
+                node.board,
+                &later,
+                deadline,
+                voice,
+                is_wanted,
+            );
         }
         self.move_all(&later, voice)
     }

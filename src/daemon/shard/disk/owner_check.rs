@@ -153,8 +153,12 @@ impl Expected {
     /// What has happened to the disks since the replica with the superblock `own` was last used; `None` if nothing
     /// could tell. `socket`: the resource's NBD socket.
     pub(super) fn change(&self, own: &Superblock, disks: &[Disk], socket: &Path) -> Option<Change> {
-        let joined = self.row.disk_places().filter(|at| *at < self.joined(own));
-        let used = || self.row.disk_ids().take(joined.clone().count()).zip(disks);
+        let joined = self
+            .row
+            .disk_places()
+            .filter(|at| *at < self.joined(own))
+            .count();
+        let used = || self.row.disk_ids().take(joined).zip(disks);
         let is_known = |disk: &&Disk| own.devices.contains(&disk_identity::of(disk.file()));
         let after_crash =
             || change_since_crash(socket, used().map(|(_, disk)| disk).filter(is_known));

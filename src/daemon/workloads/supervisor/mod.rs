@@ -61,7 +61,7 @@ use twinblk_control::guests::exit::Exit;
 use twinblk_control::guests::freeze::FreezeObstacle;
 use twinblk_control::guests::{
     ActivationFacts, Arrival, Blocked, Fault, GuestTiming, OrderId, PrimaryChange, ProcessId,
-    ResourceRole, Room, Seen, State,
+    ResourceRole, Room, Seen, State, Stop,
 };
 use twinblk_control::guests::{GuestExits, GuestInputs, set_memory_limit};
 use twinblk_host::config::is_same_guest;
@@ -503,11 +503,15 @@ impl Guests {
         };
         // A migration would take the pause for the administrator's, and a stop would end it.
         let is_steady = one.service.is_none() && one.guest.runs_here() && one.stop == Stop::No;
-        let pause = one.guest.process().filter(|_| is_steady).and_then(|process| {
-            let control = Control::of(&one.config, &self.settings.libvirt());
-            let (domain, names) = (one.config.domain.clone(), vec![one.name.clone()]);
-            Pause::new(process.pid, domain, control, names, true).ok()
-        });
+        let pause = one
+            .guest
+            .process()
+            .filter(|_| is_steady)
+            .and_then(|process| {
+                let control = Control::of(&one.config, &self.settings.libvirt());
+                let (domain, names) = (one.config.domain.clone(), vec![one.name.clone()]);
+                Pause::new(process.pid, domain, control, names, true).ok()
+            });
         let Some(pause) = pause else {
             return may_thaw();
         };

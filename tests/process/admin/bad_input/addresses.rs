@@ -82,11 +82,9 @@ fn set_address(cluster: &Cluster, node: usize, address: &str) {
 /// Each node is asked through `asked`, and must report the same digest of the cluster's tables.
 fn assert_same_files(cluster: &Cluster, asked: usize) {
     for node in [A, B, ARBITRATOR] {
-        crate::support::programs::wait_for(
-            "the node answers",
-            PATIENCE,
-            || (cluster.passed_on(asked, node, &["status"]).code == Some(0)).then_some(()),
-        );
+        crate::support::programs::wait_for("the node answers", PATIENCE, || {
+            (cluster.passed_on(asked, node, &["status"]).code == Some(0)).then_some(())
+        });
         assert_eq!(cluster.adm(node, &["adjust", "--dry-run"]).ok(), "");
     }
     let doctor = cluster.adm(asked, &["doctor"]);

@@ -65,7 +65,8 @@ mod tests {
         };
         assert_eq!(features_under("qemu"), None);
         let features = features_under("kvm").unwrap();
-        let amd = "<hyperv supported='yes'><enum name='features'><value>vapic</value></enum></hyperv>";
+        let amd =
+            "<hyperv supported='yes'><enum name='features'><value>vapic</value></enum></hyperv>";
         assert_eq!(lacking(&features, amd), ["evmcs"]);
         assert_eq!(
             lacking(&features, "<hyperv supported='no'/>"),

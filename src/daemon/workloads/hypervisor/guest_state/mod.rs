@@ -412,7 +412,8 @@ impl GuestState {
         mut receipt: Receipt,
     ) -> Result<(), StateError> {
         let layout = |it: &str| Some((state_files(it).ok()?, nvram_template(it)));
-        let fits = own.as_deref().and_then(layout) == refused.definition.as_deref().and_then(layout);
+        let fits =
+            own.as_deref().and_then(layout) == refused.definition.as_deref().and_then(layout);
         let has_files = refused.nvram.is_some() || refused.tpm.is_some();
         if !fits || !has_files || self.store.pending()?.is_some() {
             return Ok(());

@@ -92,10 +92,13 @@ fn carry_out(
             check_unused(context, &planned.after, old)?;
         }
     }
-    let change = |planned: &Plan| match edit_and_apply(context, arguments.restart, assignments, planned)? {
-        (edited, Some(report)) => Outcome::new(report, edited).finish(context, arguments.restart),
-        (edited, None) => Outcome::show_unapplied(context, edited),
-    };
+    let change =
+        |planned: &Plan| match edit_and_apply(context, arguments.restart, assignments, planned)? {
+            (edited, Some(report)) => {
+                Outcome::new(report, edited).finish(context, arguments.restart)
+            }
+            (edited, None) => Outcome::show_unapplied(context, edited),
+        };
     let before = planned.before.as_ref();
     let before = before.filter(|_| arguments.restart && !context.dry_run);
     match before.and_then(|it| Renumbering::of(it, &planned.after)) {
@@ -125,7 +128,8 @@ fn edit_and_apply(
         let checked = apply::ask(context, resource, true, false).and_then(|preview| {
             // The preview does not know what a key of another node needs there.
             let is_of_node = assignments.iter().any(|(key, _)| key.starts_with("node."));
-            match will_restart && (is_of_node || preview.nodes.iter().any(apply::waits_for_restart)) {
+            match will_restart && (is_of_node || preview.nodes.iter().any(apply::waits_for_restart))
+            {
                 true => rolling::check_may_begin(context),
                 false => Ok(()),
             }

@@ -1,0 +1,49 @@
+//! Turns a file in which libvirt keeps a domain into the definition that libvirt would print.
+
+use super::edit::{edited, removal};
+use super::xml::{child, is, read};
+
+/// `file` is a persistent definition, or the status of a running domain. `None` if it is neither.
+#[must_use]
+pub fn as_printed(file: &str, with_secrets: bool) -> Option<String> {
+    let range = read(file, |tree| {
+        let parent = child(tree.top, "domstatus").unwrap_or(tree.top);
+        Some(tree.locate(child(parent, "domain")?.range()))
+    });
+    let printed = edited(file.get(range.ok()??)?, |tree| {
+        let mut edits = Vec::new();
+        for element in tree.all_elements() {
+            let is_private = |it| is(it, "privateData") || !with_secrets && is(it, "cookies");
+            if element.ancestors().skip(1).any(is_private) {
+                continue;
+            }
+            edits.extend(is_private(element).then(|| removal(tree, element)));
+            let password = element.attribute_node("passwd").filter(|_| !with_secrets);
+            edits.extend(password.map(|it| (tree.locate(it.range()), String::new())));
+        }
+        Some(edits)
+    });
+    Some(printed? + "\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_definition_loses_what_libvirt_does_not_print() {
+        let graphics = "<graphics type='vnc' passwd='hush'/>";
+        let status = format!(
+            "<!-- WARNING -->\n<domstatus pid='7'><monitor/><domain id='1'><source file='/a'>\
+             <privateData><cookies/></privateData></source>{graphics}</domain></domstatus>\n"
+        );
+        assert_eq!(
+            as_printed(&status, false).unwrap(),
+            "<domain id='1'><source file='/a'></source><graphics type='vnc' /></domain>\n"
+        );
+        let definition = format!("<domain>{graphics}</domain>\n");
+        let file = format!("<!-- WARNING -->\n\n{definition}");
+        assert_eq!(as_printed(&file, true), Some(definition));
+        assert_eq!(as_printed("<domstatus>", true), None);
+    }
+}
