@@ -36,6 +36,7 @@ pub mod image;
 pub mod input_file;
 pub mod interfaces;
 pub mod libvirt;
+pub mod living_cluster;
 pub mod lock;
 pub mod lvm;
 pub mod meta_area;

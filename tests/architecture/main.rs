@@ -279,6 +279,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "rustls-webpki",
             "serde",
             "serde_json",
+            "socket2",
             "thiserror",
             "toml",
             "tracing",

@@ -152,6 +152,7 @@ steps! {
     }
     report_facts {
         waits: !it.reports.knows_of_marks(&it.disk),
+        busy: it.reports.has_told_doubt(),
     }
     report_lost_peer {
         busy: it.strict() && !it.peer.is_equal(),

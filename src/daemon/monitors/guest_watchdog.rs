@@ -1,8 +1,8 @@
 //! Keeps a guest's `ib700` watchdog from resetting it at the end of a freeze.
 //!
 //! QEMU's clock runs during a freeze, and its timers fire before it reads any command. Other watchdogs need two expiries,
-//! and the guest feeds them in between. This one needs only one. So it is disarmed as soon as the lease is no longer
-//! renewed, and armed again once the guest runs under a steady one.
+//! and the guest feeds them in between. This one needs only one. So it is disarmed when half of a lease has passed without
+//! a renewal, and armed again once the guest runs under a steady one.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,9 +20,6 @@ use crate::daemon::workloads::hypervisor::running_guest::Control;
 use twinblk_host::qemu_disks::QemuMonitor;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Several renewals of the lease are missing after this time.
-const LAPSING_AFTER: Duration = Duration::from_millis(700);
 
 /// The guest has fed its watchdog, or that has expired without effect, after running for this long.
 const STEADY_AFTER: Duration = Duration::from_secs(2);
@@ -68,7 +65,7 @@ impl Watchdog {
         if self.lease.0 != until {
             self.lease = (until, now);
         }
-        let is_lapsing = until.is_some() && now.since(self.lease.1) >= LAPSING_AFTER;
+        let is_lapsing = until.is_some_and(|end| end.since(now) <= now.since(self.lease.1));
         if is_lapsing || is_frozen {
             self.steady_since = now;
         }
@@ -150,8 +147,8 @@ mod tests {
         for (now, until, is_frozen, wanted) in [
             (0, 3000, false, None),
             (2000, 5000, false, Some(true)),
-            (2600, 5000, false, None),
-            (2700, 5000, false, Some(false)),
+            (3400, 5000, false, None),
+            (3500, 5000, false, Some(false)),
             (9000, 5000, true, None),
             (30_000, 33_000, true, None),
             (31_000, 34_000, false, None),

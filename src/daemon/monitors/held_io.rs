@@ -20,7 +20,7 @@ use replicator::types::{GuestPhase, Instant, ResourceId, Role};
 
 use super::guest_clock::ClockChecks;
 use super::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::operations::guest_pause::record::{Pause, Pauses};
+use crate::daemon::workloads::pause_record::{Pause, Pauses};
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::threads::{STACK_LEN, in_parallel, spawn_named};
 use crate::daemon::report::decisions::note_local;

@@ -13,7 +13,7 @@ use super::guest_clock::ClockChecks;
 use super::reconnect::may_reconnect;
 use super::scheduler::{Monitor, Node};
 use crate::daemon::operations::guest_pause::PARALLEL_MAX;
-use crate::daemon::operations::guest_pause::record::{Pause, Pauses};
+use crate::daemon::workloads::pause_record::{Pause, Pauses};
 use crate::daemon::os::threads::in_parallel;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::board::{BoardState, Publisher, subject};

@@ -29,6 +29,7 @@ pub(crate) mod hypervisor;
 mod kill_note;
 mod memo;
 pub(crate) mod memory;
+pub(crate) mod pause_record;
 mod process;
 pub(super) mod service;
 mod stopped;

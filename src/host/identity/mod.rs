@@ -16,7 +16,6 @@
 pub mod authority;
 pub mod files;
 pub mod joining;
-pub mod living;
 pub mod message;
 pub mod peers;
 pub mod sealing;

@@ -446,7 +446,6 @@ fn a_file_with_which_a_replica_would_not_attach_reaches_no_node() {
 }
 
 #[test]
-#[ignore = "restarts each daemon five times: cargo xtask test other_addresses --ignored"]
 fn one_command_gives_the_hosts_other_addresses_or_changes_nothing() {
     let mut cluster = with_own_directories(&Setup::default().timing("default").tls("required"));
     cluster.bring_up().unwrap();

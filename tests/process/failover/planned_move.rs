@@ -98,7 +98,8 @@ fn a_move_that_has_nothing_to_do_or_cannot_be_done_says_so_at_once() {
 /// Primary out for a moment, and the next order waits for it.
 #[test]
 fn a_primary_goes_there_and_back_without_a_pause() {
-    let cluster = Setup::default().serving();
+    // A stall of a busy machine must not make a host seem away.
+    let cluster = Setup::default().timing("default").serving();
     let mut took = Vec::new();
     for nr in 1..=20 {
         let began = now();

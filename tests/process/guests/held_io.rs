@@ -290,7 +290,7 @@ fn a_long_freeze_is_a_pause_to_the_guest_and_its_watchdog() {
     // The watchdog is armed again: it resets the guest if that waits for its disk.
     hosts.adm(A, &["suspend-io", RES]).ok();
     hold_for(Duration::from_secs(8), || {
-        assert!(hosts.process(A).is_some())
+        assert!(hosts.process(A).is_some());
     });
     hosts.adm(A, &["resume-io", RES]).ok();
     hosts.wait_boots(A, 2);

@@ -26,14 +26,15 @@ fn wait_history(hosts: &Cluster, reason: &str) {
 
 #[test]
 fn a_host_that_shuts_down_waits_for_the_resync_of_its_peer() {
-    let Some(hosts) = Setup::default().disk_len(12 << 20).live(DIRECT) else {
+    let Some(hosts) = Setup::default().disk_len(16 << 20).live(DIRECT) else {
         return;
     };
     hosts.adm(A, &["set", "resync.max-rate=1MiB/s"]).ok();
     hosts.adm(B, &["invalidate", RES, "--from", NAMES[A]]).ok();
     hosts.wait_status(A, "it resyncs", |status| pair(status)["resync"].is_object());
     assert_contains!(
-        hosts.adm(A, &["node", "evacuate"]).ok(),
+        hosts.adm(A, &["node", "evacuate"]).exits(0),
+        "waiting for kvm-b to catch up",
         "1 of 1 guests moved"
     );
     hosts.wait_guest(B, "running");

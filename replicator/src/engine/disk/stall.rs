@@ -189,6 +189,8 @@ pub(crate) struct Stall {
     /// An operation is still late after its grace time, and nothing can be done but wait.
     silent: bool,
     signs: Option<SignsOfLife>,
+    /// When the peer's disk has last failed. The same cause may hit what was under way here.
+    peer_failed_at: Option<Instant>,
 }
 
 impl Stall {
@@ -200,6 +202,7 @@ impl Stall {
             late_since: None,
             silent: false,
             signs: None,
+            peer_failed_at: None,
         }
     }
 
@@ -350,11 +353,18 @@ impl LocalDisk {
             earliest(device.data.silent_at(patience), slow)
         });
         let at = earliest(of_data, stall.meta.silent_at(patience));
-        at.filter(|_| self.is_attached())
+        let with_peer = (stall.peer_failed_at)
+            .filter(|at| stall.oldest_op_began().is_some_and(|began| began <= *at));
+        earliest(at, with_peer).filter(|_| self.is_attached())
     }
 
-    /// Whether the disk has been silent for so long that its operations may soon be late. The peer must not be
-    /// removed now, since it may have to serve.
+    /// Puts the disk in doubt until it has completed what is under way now (D3).
+    pub(crate) fn note_peer_failure(&mut self, now: Instant) {
+        self.stall.peer_failed_at = Some(now);
+    }
+
+    /// Whether the disk has been silent for so long that its operations may soon be late, or has not shown yet that it
+    /// has survived the failure of the peer's. The peer must not be removed now, since it may have to serve.
     pub(crate) fn is_doubtful(&self, now: Instant, config: &EngineConfig) -> bool {
         self.doubtful_at(config).is_some_and(|at| at <= now)
     }

@@ -710,6 +710,9 @@ impl Engine {
 
     /// The peer reported that its disk failed, so it acknowledges nothing any more.
     pub(crate) fn on_peer_disk_failed(&mut self, out: &mut Outbox) {
+        // The controller must hear of the doubt first.
+        self.disk.note_peer_failure(self.now);
+        self.report_facts(out);
         out.push(Action::Event(Event::PeerDiskFailed));
         self.end_verify(VerifyEnd::DiskFailed, out);
         self.end_session(CloseReason::DiskChanged, out);

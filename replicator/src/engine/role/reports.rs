@@ -29,6 +29,11 @@ impl Reports {
         self.facts.map(|facts| facts.unclean) == disk.replica().map(|it| !it.bitmap.is_empty())
     }
 
+    /// Whether the controller waits for the end of a doubt about the disk.
+    pub(crate) fn has_told_doubt(&self) -> bool {
+        self.facts.is_some_and(|facts| facts.doubtful)
+    }
+
     /// Reports when the peer is `lost`, and when a lost one `is_equal` again.
     pub(super) fn tell_peer(&mut self, lost: bool, is_equal: bool, out: &mut Outbox) {
         if lost && !self.peer_lost {

@@ -180,7 +180,7 @@ fn a_write_that_fails_there_ends_the_ones_behind_it() {
     pair.end_disk_op(B, 0);
     pair.run();
     assert!(pair.disk_ops(B).is_empty(), "nothing passes the hole");
-    assert!(pair.nodes[1].marked_failed);
+    assert!(pair.has_recorded_failure(B));
     pair.crash(A);
     let seal = pair.view.unwrap().number;
     pair.input(B, Input::Drain { seal });

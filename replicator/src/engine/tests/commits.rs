@@ -120,7 +120,7 @@ fn a_commit_whose_flush_fails_takes_its_replica_out() {
         let flush = pair.flush(A);
         pair.run();
         assert_eq!([write, flush].map(|it| pair.answer(it)), [None, None]);
-        assert!(pair.state(node).marked_failed);
+        assert!(pair.has_recorded_failure(node));
     }
 }
 

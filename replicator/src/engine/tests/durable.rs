@@ -96,7 +96,7 @@ fn a_secondary_whose_flush_fails_acknowledges_none_of_the_writes_that_waited_for
     hold_flushes(&mut pair, B, false);
     pair.run();
     assert!(asked.iter().all(|request| pair.answer(*request).is_none()));
-    assert!(pair.nodes[1].marked_failed);
+    assert!(pair.has_recorded_failure(B));
     pair.remove_peer(A);
     pair.run();
     assert!(asked.iter().all(|request| pair.answer(*request) == OK));

@@ -308,3 +308,14 @@ impl Pair {
         self.nodes[node.index()].disk.failing = false;
     }
 }
+
+impl Pair {
+    /// Whether the voter store knows that the disk has failed: A's as a Primary's, and B's as a lost cache (D2).
+    pub(super) fn has_recorded_failure(&self, node: NodeId) -> bool {
+        let state = &self.nodes[node.index()];
+        match node {
+            A => state.marked_failed,
+            _ => state.opened_in == Some(0) && !state.marked_failed,
+        }
+    }
+}

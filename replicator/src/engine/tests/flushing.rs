@@ -307,7 +307,7 @@ fn a_metadata_write_that_fails_is_a_failed_replica() {
 }
 
 #[test]
-fn a_secondary_whose_metadata_fails_is_failed_after_a_restart_too() {
+fn a_secondary_whose_metadata_fails_knows_of_its_loss_after_a_restart_too() {
     // interleavings F10: the mark on the failed device is lost, but the one in the voter store is not.
     let mut pair = Pair::in_sync();
     pair.written(A, 1, 1);
@@ -320,7 +320,7 @@ fn a_secondary_whose_metadata_fails_is_failed_after_a_restart_too() {
     pair.state(B).meta_failing = false;
     pair.crash(B);
     pair.restart(B);
-    assert!(!pair.facts(B).unwrap().eligible);
+    assert!(pair.facts(B).unwrap().lost_volatile);
 }
 
 /// A Primary that was refused steps down and recovers in the same process (F18). The activity log must still pin

@@ -532,7 +532,7 @@ fn a_full_disk_that_misses_what_guests_were_told_of_is_written_off() {
     pair.state(B).disk.full = true;
     pair.release_disk(B);
     assert_eq!(pair.snapshot(B).disk, DiskState::Failed);
-    assert!(pair.state(B).marked_failed);
+    assert!(pair.has_recorded_failure(B));
 }
 
 /// The view counts on the Secondary alone, and its disk fails to write a block: the guest gets the error, as from
@@ -551,7 +551,7 @@ fn a_diskless_primarys_guests_hear_what_the_last_copy_says() {
     pair.state(B).disk.lost.clear();
     pair.written(A, 7, 9);
     assert_eq!(pair.read_back(A, 7), block(9));
-    assert!(!pair.nodes[1].marked_failed);
+    assert!(!pair.nodes[1].marked_failed && !pair.has_recorded_failure(B));
     assert!(pair.facts(B).unwrap().eligible);
 }
 
@@ -590,7 +590,7 @@ fn the_last_copy_of_a_diskless_primary_is_not_written_off_by_a_failed_flush() {
         // The Leave may have been decided just before.
         pair.input(B, Input::Learned(Box::new(view)));
         pair.detach(B);
-        assert!(!pair.nodes[1].marked_failed, "told: {told}");
+        assert!(!pair.nodes[1].marked_failed && !pair.has_recorded_failure(B), "told: {told}");
         pair.attach(B);
         let facts = pair.facts(B).unwrap();
         assert!(facts.eligible && facts.lost_volatile, "told: {told}");
@@ -673,6 +673,8 @@ fn no_leave_hands_over_to_a_peer_that_says_that_it_is_not_whole() {
     let write = pair.write(A, 6, 6);
     pair.run();
     pair.heal_disk(B);
+    // As after a truncation.
+    pair.state(B).marked_failed = true;
     pair.attach(B);
     pair.connect();
     assert!(pair.saw(A, |event| *event == Event::PeerUnprepared));

@@ -258,7 +258,7 @@ fn a_disk_that_fails_after_the_step_down_still_has_what_the_peer_lacks() {
 
 /// Once the peer has served, the same replica is an ordinary Secondary, which may miss what is written next.
 #[test]
-fn a_former_primary_that_was_made_equal_is_recorded_as_failed() {
+fn a_former_primary_that_was_made_equal_fails_like_any_secondary() {
     let mut pair = Pair::in_sync_shaped(Shape::under(ReplicationProtocol::A));
     pair.hold_inbox(B, true);
     pair.written(A, 7, 0x77);
@@ -273,7 +273,8 @@ fn a_former_primary_that_was_made_equal_is_recorded_as_failed() {
     pair.fail_disk(A);
     pair.write(B, 1, 0x11);
     pair.run();
-    assert!(pair.nodes[0].marked_failed);
+    let node = pair.state(A);
+    assert_eq!((node.opened_in, node.loss), (Some(0), crate::types::CacheLoss::Writes));
 }
 
 /// Story: a Secondary is taken down, and hears of its Remove while it records its end. The last mark did not count that

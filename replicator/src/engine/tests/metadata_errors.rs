@@ -178,9 +178,9 @@ fn a_failure_counts_before_anything_has_recorded_it() {
     pair.crash(A);
     pair.detach(B);
     pair.state(B).meta_failing = false;
-    pair.state(B).marked_failed = false;
+    pair.state(B).opened_in = None;
     pair.attach(B);
-    assert!(!pair.facts(B).unwrap().eligible);
+    assert!(pair.facts(B).unwrap().lost_volatile);
 }
 
 /// A's disk failed, and a Remove that was on its way made it the last copy. The voter store is slow, and still says

@@ -57,6 +57,26 @@ fn it_may_serve_but_only_in_a_lossy_view() {
 }
 
 #[test]
+fn the_primary_doubts_its_own_disk_until_that_has_done_what_the_peers_could_not() {
+    let mut pair = Pair::in_sync();
+    pair.written(A, 3, 1);
+    pair.fail_disk(B);
+    pair.hold_disk(A, true);
+    pair.write(A, 3, 3);
+    pair.run();
+    assert_eq!(pair.snapshot(B).disk, DiskState::Failed);
+    assert!(pair.facts(A).unwrap().doubtful);
+    pair.live(Duration::from_millis(1));
+    pair.release_disk(A);
+    pair.run();
+    assert!(pair.saw(
+        A,
+        |it| matches!(it, Event::Replica(facts) if facts.doubtful)
+    ));
+    assert!(!pair.facts(A).unwrap().doubtful);
+}
+
+#[test]
 fn it_has_lost_nothing_if_all_was_flushed() {
     let mut pair = Pair::in_sync();
     pair.written(A, 1, 1);

@@ -80,7 +80,7 @@ fn a_flush_that_failed_after_its_session_ended_takes_the_replica_out() {
     pair.input(B, Input::Drain { seal });
     pair.run();
     assert!(pair.saw(B, |event| *event == Event::Drained { seal, ok: false }));
-    assert!(pair.nodes[1].marked_failed, "in a second place too (R23)");
+    assert!(pair.has_recorded_failure(B), "in a second place too (R23)");
 }
 
 #[test]

@@ -92,7 +92,7 @@ fn a_flush_is_not_believed_before_the_durable_write_beside_it() {
             pair.state(node).disk.fail_next_flush = fails;
             pair.release_disk(node);
             assert_eq!(pair.answer(flush) == DONE, !fails);
-            assert_eq!(pair.state(node).marked_failed, fails);
+            assert_eq!(pair.has_recorded_failure(node), fails);
         }
     }
 }

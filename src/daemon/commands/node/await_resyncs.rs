@@ -1,7 +1,6 @@
 //! Lets a host that shuts down wait for the resyncs that keep its guests from moving.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use replicator::admin::ResyncStatus;
 use replicator::admin::text::resync_line;
@@ -14,11 +13,7 @@ use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::evacuation::{Backlog, may_end_within};
 use twinblk_host::config::ResourceConfig;
-use twinblk_host::wait::Wait;
-
-/// How long resyncs may stand still, or seem too slow. A peer that has just booted attaches its disks and may take
-/// snapshots first, and a resync begins slowly.
-const PATIENCE: Duration = Duration::from_secs(20);
+use twinblk_host::wait::{Timeout, Wait};
 
 /// Whether the peer may not take the resource over, because it lacks writes.
 pub(super) fn is_peer_behind(board: &BoardState, resource: &ResourceConfig) -> bool {
@@ -35,7 +30,9 @@ pub(super) fn await_resyncs(
     voice: &mut Voice<'_>,
     is_wanted: impl Fn() -> bool,
 ) {
-    let mut wait = Wait::new(PATIENCE).slow();
+    // So long may resyncs stand still, or seem too slow. A peer that has just booted attaches its disks and may take
+    // snapshots first, and a resync begins slowly.
+    let mut wait = Wait::new(Timeout::Cluster).slow();
     let mut most = 0;
     loop {
         let (backlogs, can_resync) = board.read(|board| {

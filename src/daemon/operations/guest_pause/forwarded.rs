@@ -9,7 +9,7 @@ use std::io;
 use replicator::admin::{Code, Command, ErrorReport, Response};
 use replicator::types::{ConnectionState, ResourceId, Role};
 
-use super::record::Pauses;
+use crate::daemon::workloads::pause_record::Pauses;
 use super::{Cause, NotPaused, Scope, VolumeUse, pause_all};
 use crate::daemon::net::request::Answers;
 use crate::daemon::net::wire::Wire;

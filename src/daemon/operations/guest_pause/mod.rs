@@ -4,7 +4,6 @@
 //! Invariant: from before such a pause until after the resume, a [`Pause`] names the guest.
 
 pub(crate) mod forwarded;
-pub(crate) mod record;
 pub(crate) mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +14,7 @@ use std::{fs, io};
 
 use replicator::admin::{Code, ErrorReport};
 
-use self::record::{Pause, Pauses};
+use crate::daemon::workloads::pause_record::{Pause, Pauses};
 use crate::daemon::os::threads::in_pool;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::shard;

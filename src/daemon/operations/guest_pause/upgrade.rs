@@ -15,7 +15,7 @@ use std::{fs, io};
 use replicator::admin::exit;
 use replicator::types::NodeId;
 
-use super::record::Pauses;
+use crate::daemon::workloads::pause_record::Pauses;
 use super::{Cause, NotPaused, Scope, VolumeUse, pause_all};
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::Libvirt;

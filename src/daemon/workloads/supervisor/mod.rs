@@ -38,7 +38,7 @@ use super::service::{self, Failure, RecordFile};
 use super::unconfirmed_restart::{kill_superseded, may_thaw, thaw_guests};
 use super::watchdog::Warden;
 use crate::daemon::mapping::Mapper;
-use crate::daemon::operations::guest_pause::record::{Pause, Pauses};
+use crate::daemon::workloads::pause_record::{Pause, Pauses};
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::polling::poll_until;

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::thread;
 
-use crate::daemon::operations::guest_pause::record::{Pause, Pauses};
+use crate::daemon::workloads::pause_record::{Pause, Pauses};
 use crate::daemon::os::guarded::Guarded;
 use crate::daemon::workloads::hypervisor::late_reply;
 use crate::daemon::workloads::hypervisor::running_guest::Control;

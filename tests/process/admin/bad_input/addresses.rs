@@ -126,8 +126,8 @@ fn an_interface_that_comes_late_or_is_made_anew_is_used_without_a_restart() {
     let mut cluster = with_tls();
     let link = Link::new(&cluster, ["10.77.0.1/24", "10.77.0.2/24"]);
     cluster.wrappers = [0, 1, 0].map(|side| link.prefix(side));
-    set_address(&cluster, A, r#"["[fe80::a%back]:7001", "10.77.0.1:7001"]"#);
-    set_address(&cluster, B, r#"["[fe80::b%back]:7002", "10.77.0.2:7002"]"#);
+    set_address(&cluster, A, r#""[fe80::a%back]:7001", "10.77.0.1:7001""#);
+    set_address(&cluster, B, r#""[fe80::b%back]:7002", "10.77.0.2:7002""#);
     set_address(&cluster, ARBITRATOR, "\"10.77.0.1:7003\"");
     cluster.bring_up().unwrap();
     for fill in [1, 2] {

@@ -116,7 +116,7 @@ impl Pauses {
     }
 
     /// Announces an interruption of the forwarded guests of `resource`, until the file is closed.
-    pub(super) fn hold(&self, resource: &str) -> io::Result<File> {
+    pub(crate) fn hold(&self, resource: &str) -> io::Result<File> {
         self.create()?;
         let hold = File::create(self.hold_file(resource))?;
         flock(&hold, FlockOperation::LockShared)?;
