@@ -20,7 +20,6 @@ use replicator::types::{GuestPhase, Instant, ResourceId, Role};
 
 use super::guest_clock::ClockChecks;
 use super::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::workloads::pause_record::{Pause, Pauses};
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::threads::{STACK_LEN, in_parallel, spawn_named};
 use crate::daemon::report::decisions::note_local;
@@ -29,6 +28,7 @@ use crate::daemon::state::guest_disks::{Unconnected, waiting_since};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::late_reply;
 use crate::daemon::workloads::hypervisor::running_guest::Control;
+use crate::daemon::workloads::pause_record::{Pause, Pauses};
 use twinblk_control::guests::condition::Condition;
 use twinblk_control::policy::held_io::{Facts, PAUSE_AFTER, PAUSE_TIME_MAX, Step, next_step};
 use twinblk_host::config::GuestConfig;

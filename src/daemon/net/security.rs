@@ -18,9 +18,9 @@ use replicator::types::{Instant, NodeId};
 use twinblk_control::controller::{Header, Versions};
 use twinblk_host::config::{Config, Tls};
 use twinblk_host::identity::files::{self, KeysError, KeysStamp, NodeKeys};
-use twinblk_host::living_cluster::{living_node, steps_to_join};
 use twinblk_host::identity::peers::PeerTls;
 use twinblk_host::identity::sealing::{DatagramKeys, Seals, split};
+use twinblk_host::living_cluster::{living_node, steps_to_join};
 
 use crate::daemon::os::guarded::Guarded;
 

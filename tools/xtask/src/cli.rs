@@ -166,7 +166,7 @@ const RIGS: &[Verb] = &[
     },
     Verb {
         name: "transients",
-        synopsis: "[FILTER...] [--programs DIR] [--jobs N] [--resume] [--votes] [--patience SECONDS] [--keep]",
+        synopsis: "[FILTER...] [--pairs COUNT] [--seed S] [--programs DIR] [--jobs N] [--resume] [--votes] [--patience SECONDS] [--keep]",
         summary: "each part gone, slow, lossy or flapping for 1 to 120 s, under a real guest; FILTER: such as data/slow/5,30",
         run: transients::transients,
     },

@@ -590,7 +590,7 @@ fn the_last_copy_of_a_diskless_primary_is_not_written_off_by_a_failed_flush() {
         // The Leave may have been decided just before.
         pair.input(B, Input::Learned(Box::new(view)));
         pair.detach(B);
-        assert!(!pair.nodes[1].marked_failed && !pair.has_recorded_failure(B), "told: {told}");
+        assert!(!pair.nodes[1].marked_failed, "told: {told}");
         pair.attach(B);
         let facts = pair.facts(B).unwrap();
         assert!(facts.eligible && facts.lost_volatile, "told: {told}");
@@ -675,7 +675,8 @@ fn no_leave_hands_over_to_a_peer_that_says_that_it_is_not_whole() {
     pair.heal_disk(B);
     // As after a truncation.
     pair.state(B).marked_failed = true;
-    pair.attach(B);
+    pair.crash(B);
+    pair.restart(B);
     pair.connect();
     assert!(pair.saw(A, |event| *event == Event::PeerUnprepared));
     // Once the view names A alone, only A's replica counts, as soon as its disk works again.

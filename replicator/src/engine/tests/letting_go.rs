@@ -274,7 +274,10 @@ fn a_former_primary_that_was_made_equal_fails_like_any_secondary() {
     pair.write(B, 1, 0x11);
     pair.run();
     let node = pair.state(A);
-    assert_eq!((node.opened_in, node.loss), (Some(0), crate::types::CacheLoss::Writes));
+    assert_eq!(
+        (node.opened_in, node.loss),
+        (Some(0), crate::types::CacheLoss::Writes)
+    );
 }
 
 /// Story: a Secondary is taken down, and hears of its Remove while it records its end. The last mark did not count that

@@ -9,7 +9,6 @@ use std::io;
 use replicator::admin::{Code, Command, ErrorReport, Response};
 use replicator::types::{ConnectionState, ResourceId, Role};
 
-use crate::daemon::workloads::pause_record::Pauses;
 use super::{Cause, NotPaused, Scope, VolumeUse, pause_all};
 use crate::daemon::net::request::Answers;
 use crate::daemon::net::wire::Wire;
@@ -18,6 +17,7 @@ use crate::daemon::report::outcome::{Outcome, done};
 use crate::daemon::report::progress::{Voice, WORTH_TELLING};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::pause_record::Pauses;
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::wait::{FOREVER, Wait, fixed};
 

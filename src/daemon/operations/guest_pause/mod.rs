@@ -14,7 +14,6 @@ use std::{fs, io};
 
 use replicator::admin::{Code, ErrorReport};
 
-use crate::daemon::workloads::pause_record::{Pause, Pauses};
 use crate::daemon::os::threads::in_pool;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::shard;
@@ -22,6 +21,7 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
+use crate::daemon::workloads::pause_record::{Pause, Pauses};
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::risk::Management;
 use twinblk_host::config::ResourceConfig;

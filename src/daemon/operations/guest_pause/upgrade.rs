@@ -15,8 +15,8 @@ use std::{fs, io};
 use replicator::admin::exit;
 use replicator::types::NodeId;
 
-use crate::daemon::workloads::pause_record::Pauses;
 use super::{Cause, NotPaused, Scope, VolumeUse, pause_all};
+use crate::daemon::workloads::pause_record::Pauses;
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::wait::{fixed, sleep};

@@ -9,10 +9,10 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::thread;
 
-use crate::daemon::workloads::pause_record::{Pause, Pauses};
 use crate::daemon::os::guarded::Guarded;
 use crate::daemon::workloads::hypervisor::late_reply;
 use crate::daemon::workloads::hypervisor::running_guest::Control;
+use crate::daemon::workloads::pause_record::{Pause, Pauses};
 use twinblk_host::wait::{Timeout, Wait};
 
 /// All guests of a host are thawed together, so they share the lock that keeps their pauses from ending too early.

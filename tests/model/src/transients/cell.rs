@@ -6,6 +6,8 @@ use std::time::Duration;
 use testkit::cluster::{A, ARBITRATOR, B};
 use testkit::network::Net;
 
+use super::pair::{Event, Second};
+
 /// The guest starts on `kvm-a`.
 const PARTS: [(&str, Part); 14] = [
     ("switch", Part::Ports(Net::Lan, &[A, B, ARBITRATOR])),
@@ -62,6 +64,8 @@ pub(super) struct Cell {
     pub(super) length: Duration,
     /// The names of these three.
     pub(super) names: [String; 3],
+    /// What makes a pair of it.
+    pub(super) second: Option<Second>,
 }
 
 impl Cell {
@@ -73,6 +77,7 @@ impl Cell {
                     fault,
                     length: Duration::from_secs(seconds),
                     names: [part_name.into(), fault_name.into(), seconds.to_string()],
+                    second: None,
                 })
             })
         })
@@ -93,6 +98,15 @@ impl Cell {
                 .any(|name| name == word || name.split('-').next() == Some(word))
         };
         filter.split('/').all(|words| words.split(',').any(has))
+    }
+
+    /// Its own fault, and that of its second half.
+    pub(super) fn faults(&self) -> impl Iterator<Item = &Self> {
+        let second = self.second.as_ref().and_then(|it| match &it.event {
+            Event::Fault(cell) => Some(&**cell),
+            Event::Reflex(_) => None,
+        });
+        [self].into_iter().chain(second)
     }
 
     /// For how many milliseconds the fault is on and off in turn. Empty if it stays on.
@@ -120,7 +134,10 @@ impl Cell {
 
 impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.names.join("/"))
+        match &self.second {
+            Some(second) => f.write_str(&second.name),
+            None => f.write_str(&self.names.join("/")),
+        }
     }
 }
 

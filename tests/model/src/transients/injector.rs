@@ -105,11 +105,9 @@ impl Injector {
             (Part::Daemon(node), _) if is_on => cluster.kill(node),
             (Part::Daemon(node), _) => site.start(node)?,
             (Part::Libvirt, _) if is_on => cluster.libvirts = [None, None],
-            (Part::Libvirt, _) => {
-                for host in HOSTS {
-                    cluster.libvirts[host] = Some(Libvirt::of_node(cluster, host)?);
-                }
-            }
+            (Part::Libvirt, _) => HOSTS
+                .into_iter()
+                .try_for_each(|it| site.start_libvirt(it))?,
         }
         Ok(())
     }
@@ -140,7 +138,8 @@ impl Injector {
     fn disks<'a>(&self, site: &'a Site) -> &'a [FaultDisk] {
         match self.part {
             Part::DataDisk(host) => site.cluster.fault_disks(host),
-            _ => site.system_disk.as_slice(),
+            Part::SystemDisk(node) => site.system_disks[node].as_slice(),
+            _ => &[],
         }
     }
 

@@ -5,16 +5,20 @@
 //! | module | job |
 //! |---|---|
 //! | `cell` | pure: parts, faults and lengths |
+//! | `pair` | pure: a second fault or a reflex beside the first |
 //! | `outcome` | pure: the figures and the verdict of a cell |
 //! | `site` | the cluster of one cell, and its service manager |
 //! | `guest`, `watch` | the guest's acknowledged writes; its pauses |
 //! | `injector` | the faults, and the evidence of their effect |
+//! | `second` | the steps of that second half |
 //! | `trial` | the steps of one cell |
 
 mod cell;
 mod guest;
 mod injector;
 mod outcome;
+mod pair;
+mod second;
 mod site;
 mod trial;
 mod watch;
@@ -40,6 +44,12 @@ pub struct Options {
     /// Only these cells, such as `switch`, `data/slow` or `link-a/gone,lossy/5`
     #[arg(value_name = "FILTER")]
     filters: Vec<String>,
+    /// Run this many pairs instead, each with a second fault or an administrator's reflex; a filter selects by the first
+    #[arg(long, value_name = "COUNT")]
+    pairs: Option<u64>,
+    /// The seed of the first pair; each further one has the next
+    #[arg(long, default_value_t = 0, requires = "pairs")]
+    seed: u64,
     /// The directory with twinblkd, twinblk-arbitrator and twinadm
     #[arg(long, value_name = "DIR")]
     programs: PathBuf,
@@ -65,8 +75,24 @@ pub struct Options {
 
 impl Options {
     fn logs(&self, cell: &Cell) -> PathBuf {
-        self.reports
-            .join(cell.names.join("-") + if self.votes { "-votes" } else { "" })
+        let name = match cell.to_string().split_once(':') {
+            Some((seed, _)) => format!("pair-{seed}"),
+            None => cell.names.join("-"),
+        };
+        (self.reports).join(name + if self.votes { "-votes" } else { "" })
+    }
+
+    fn cells(&self) -> Vec<Cell> {
+        let singles = Cell::select(&self.filters);
+        let Some(count) = self.pairs else {
+            return singles;
+        };
+        let pairs = (self.seed..)
+            .take(usize::try_from(count).unwrap_or(usize::MAX))
+            .map(pair::draw);
+        pairs
+            .filter(|pair| singles.iter().any(|it| it.names == pair.names))
+            .collect()
     }
 
     fn result_file(&self, cell: &Cell) -> PathBuf {
@@ -104,7 +130,7 @@ pub fn run(options: &Options) -> Result<bool> {
         );
         ensure(!Cell::select(filter).is_empty(), unknown)?;
     }
-    let cells = Cell::select(&options.filters);
+    let cells = options.cells();
     let due = cells
         .iter()
         .filter(|cell| !(options.resume && options.has_passed(cell)));
@@ -171,6 +197,15 @@ mod tests {
 
     #[test]
     fn a_sample_of_the_transient_faults_costs_no_reboot_and_no_command() {
+        passes(&SAMPLE);
+    }
+
+    #[test]
+    fn a_sample_of_pairs_loses_nothing() {
+        passes(&["--pairs", "2", "--seed", "0"]);
+    }
+
+    fn passes(arguments: &[&str]) {
         let Ok(programs) = std::env::var("TWINBLK_TEST_PROGRAMS") else {
             test_common::skip("needs the programs that `cargo xtask test` builds");
             return;
@@ -184,7 +219,7 @@ mod tests {
                 "--reports",
                 dir.to_str().unwrap(),
             ];
-            assert!(run(&Options::parse_from(words.into_iter().chain(SAMPLE))).unwrap());
+            assert!(run(&Options::parse_from(words.iter().chain(arguments))).unwrap());
         }
     }
 }

@@ -31,6 +31,8 @@ pub(super) struct Outcome {
     pub(super) lost_writes: usize,
     pub(super) io_errors: usize,
     pub(super) has_run_twice: bool,
+    /// It has booted on its host although its administrator had destroyed it there.
+    pub(super) has_come_back: bool,
     /// Why the trial ended early.
     pub(super) error: Option<String>,
 }
@@ -47,8 +49,16 @@ impl Outcome {
             (self.lost_writes > 0, "LOST WRITES"),
             (self.has_run_twice, "RAN TWICE"),
             (self.io_errors > 0, "I/O errors"),
-            (self.reboots > excused, "needless reboot"),
-            (self.commands > 0, "needed a command"),
+            (self.has_come_back, "booted after `virsh destroy`"),
+            // Two things at once may cost a reboot, or a command that `status` names.
+            (
+                self.reboots > excused && cell.second.is_none(),
+                "needless reboot",
+            ),
+            (
+                self.commands > 0 && cell.second.is_none(),
+                "needed a command",
+            ),
         ];
         let broken = rules
             .into_iter()

@@ -8,10 +8,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use testkit::cgroup;
 use testkit::clock::now;
 use testkit::cluster::{A, Cluster, DOMAIN, HOSTS, NAMES, NODES, RESOURCE, Setup, Topology};
 use testkit::error::Result;
 use testkit::fault_disk::FaultDisk;
+use testkit::libvirt::{Libvirt, process_in};
 use testkit::network::{Net, tethered};
 use testkit::scratch::{Scratch, system};
 
@@ -26,12 +28,14 @@ const UNIT: &str =
     r#"exec 3<&0 < /dev/null; export LISTEN_PID=$$ LISTEN_FDS=1; exec nice -n -10 "$@""#;
 
 pub(super) struct Site {
-    /// It is dropped first, since no process ends while it waits for this disk.
-    pub(super) system_disk: Option<FaultDisk>,
+    /// They are dropped first, since no process ends while it waits for such a disk.
+    pub(super) system_disks: [Option<FaultDisk>; NODES],
     pub(super) cluster: Cluster,
     /// The NBD socket of each host, in which the guest waits while the daemon is away.
     sockets: Vec<UnixListener>,
     restarts: [Option<Instant>; NODES],
+    /// A host that reboots starts nothing, even if a fault of its daemon or its libvirt ends.
+    is_off: [bool; NODES],
 }
 
 impl Site {
@@ -45,28 +49,33 @@ impl Site {
             programs: std::path::absolute(programs)?,
             dir: Some(scratch.dir().join("xfs")),
             topology: Topology::Hosts,
-            has_backplane: matches!(cell.part, Part::Ports(Net::Backplane, _)),
+            has_backplane: (cell.faults())
+                .any(|it| matches!(it.part, Part::Ports(Net::Backplane, _))),
             timing: "default",
             tls: "required",
-            resource: "guest = { domain = \"web\", replicate-state = true }\n",
+            // This guest has no power button.
+            resource: "guest = { domain = \"web\", replicate-state = true, on-demote = \"shutdown:1s,destroy\" }\n",
             prefers_a: false,
             disk_len: guest::DISK_LEN,
-            volatile: matches!(cell.part, Part::DataDisk(_)),
+            volatile: cell.faults().any(|it| matches!(it.part, Part::DataDisk(_))),
             ..Setup::default()
         })?;
         cluster.guards.push(Box::new(scratch));
         Ok(Self {
-            system_disk: None,
+            system_disks: Default::default(),
             cluster,
             sockets: Vec::new(),
             restarts: [None; NODES],
+            is_off: [false; NODES],
         })
     }
 
     /// Returns when the guest writes on `kvm-a`, and `kvm-b` could take it over.
     pub(super) fn bring_up(&mut self, cell: &Cell) -> Result<()> {
-        if let Part::SystemDisk(node) = cell.part {
-            self.mount_system_disk(node, cell.fault)?;
+        for cell in cell.faults() {
+            if let Part::SystemDisk(node) = cell.part {
+                self.mount_system_disk(node, cell.fault)?;
+            }
         }
         self.cluster.wait("the disks are mounted", |cluster| {
             cluster.has_disks().then_some(())
@@ -111,12 +120,15 @@ impl Site {
 
     /// Puts the state directory of a node on ext4, on a disk that can fail.
     fn mount_system_disk(&mut self, node: usize, fault: Fault) -> Result<()> {
-        let image = self.cluster.dir.with_file_name("system.img");
+        let image = self
+            .cluster
+            .dir
+            .with_file_name(format!("system-{node}.img"));
         let disk = FaultDisk::start_by(tethered("nbdfuse"), image.clone(), SYSTEM_DISK_LEN)?;
         self.cluster.wait("the system disk is there", |_| {
             disk.is_mounted().then_some(())
         })?;
-        self.system_disk = Some(disk);
+        self.system_disks[node] = Some(disk);
         // An error in the journal makes ext4 read-only for good, which is no transient fault.
         let journal = if fault == Fault::Lossy {
             "^has_journal"
@@ -132,8 +144,36 @@ impl Site {
         Ok(system("chmod 700", &[&dir])?)
     }
 
+    /// Ends the host's libvirt and its guest. Its daemon has stopped, and its disks keep what they have.
+    pub(super) fn power_off(&mut self, host: usize) {
+        self.is_off[host] = true;
+        self.cluster.kill(host);
+        self.cluster.libvirts[host] = None;
+        if let Some(guest) = process_in(&self.cluster.libvirt_dir(host), DOMAIN) {
+            cgroup::kill(guest.cast_unsigned());
+        }
+    }
+
+    pub(super) fn power_on(&mut self, host: usize) -> Result<()> {
+        self.is_off[host] = false;
+        self.start_libvirt(host)?;
+        self.start(host)
+    }
+
+    /// Does nothing if it runs.
+    pub(super) fn start_libvirt(&mut self, host: usize) -> Result<()> {
+        if self.cluster.libvirts[host].is_none() && !self.is_off[host] {
+            self.cluster.libvirts[host] = Some(Libvirt::of_node(&self.cluster, host)?);
+        }
+        Ok(())
+    }
+
+    /// Does nothing if the daemon runs.
     pub(super) fn start(&mut self, node: usize) -> Result<()> {
         self.restarts[node] = None;
+        if self.is_off[node] || self.cluster.process_id(node).is_some() {
+            return Ok(());
+        }
         let Some(socket) = self.sockets.get(node) else {
             return self.cluster.start(node);
         };

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use testkit::advice::steps;
 use testkit::clock::now;
-use testkit::cluster::{B, HOSTS, NAMES, both_up_to_date};
+use testkit::cluster::{A, B, HOSTS, NAMES, RESOURCE, both_up_to_date};
 use testkit::error::{Result, ensure};
 use testkit::parallel::lock;
 use testkit::process::Background;
@@ -18,6 +18,8 @@ use super::cell::{Cell, Part};
 use super::guest::{DISK_LEN, Journal};
 use super::injector::Injector;
 use super::outcome::Outcome;
+use super::pair::{Event, Reflex};
+use super::second::Player;
 use super::site::Site;
 use super::watch::Watch;
 
@@ -51,6 +53,7 @@ pub(super) fn run(cell: &Cell, options: &Options, logs: &Path) -> Outcome {
             Trial {
                 cell,
                 options,
+                second: (cell.second.as_ref()).map(|second| Player::new(second, &site)),
                 site: &mut site,
                 watch,
                 outcome: &mut outcome,
@@ -70,13 +73,20 @@ struct Trial<'a> {
     cell: &'a Cell,
     options: &'a Options,
     site: &'a mut Site,
+    second: Option<Player>,
     watch: Watch,
     outcome: &'a mut Outcome,
 }
 
 impl Trial<'_> {
     fn play(mut self) -> Result<()> {
-        let ended = self.inject()?;
+        let injected = self.inject().and_then(|()| self.finish_second());
+        if let Some(second) = &mut self.second {
+            second.abort(self.site);
+        }
+        injected?;
+        let ended = now();
+        self.start_destroyed_guest()?;
         let mut has_recovered =
             self.await_recovery(ended, Duration::from_secs(self.options.patience))?;
         if !has_recovered {
@@ -96,8 +106,33 @@ impl Trial<'_> {
         ensure(has_recovered, "no recovery")
     }
 
+    fn finish_second(&mut self) -> Result<()> {
+        while self.second.as_ref().is_some_and(|it| !it.is_over()) {
+            self.rest(now() + TICK)?;
+        }
+        Ok(())
+    }
+
+    /// A guest that its administrator has destroyed stays off until he starts it, unless the other host, which may not
+    /// have heard of that, has taken over.
+    fn start_destroyed_guest(&mut self) -> Result<()> {
+        let event = self.cell.second.as_ref().map(|it| &it.event);
+        if !matches!(event, Some(Event::Reflex(Reflex::Destroy))) {
+            return Ok(());
+        }
+        let is_destroyed = self.second.as_ref().is_some_and(|it| it.has_succeeded);
+        self.rest(now() + ADVICE_TIMEOUT)?;
+        let cluster = &self.site.cluster;
+        let runs = self.watch.seen().last_write.elapsed() < SETTLE_TIME;
+        let is_excused = cluster.takeovers() + cluster.reported_losses() > 0;
+        self.outcome.has_come_back = is_destroyed && runs && !is_excused;
+        let started = cluster.verb(A, &["start", RESOURCE]);
+        cluster.note(format!("twinadm start: {started:?}"));
+        Ok(())
+    }
+
     /// Returns when the fault has ended.
-    fn inject(&mut self) -> Result<Instant> {
+    fn inject(&mut self) -> Result<()> {
         let mut injector = Injector::new(self.cell, self.site);
         let end = now() + self.cell.length;
         let mut phases = self.cell.rhythm_ms().iter().cycle();
@@ -118,7 +153,7 @@ impl Trial<'_> {
                 self.note_warnings(end);
             }
             if now() >= end {
-                return Ok(now());
+                return Ok(());
             }
         }
     }
@@ -130,7 +165,8 @@ impl Trial<'_> {
             self.hold(injector, now() + CUT_TIME, false)?;
             self.site.cluster.set_unplugged(&[B], false)?;
         }
-        while now() < end || !injector.has_struck {
+        // The second half of a pair may have left nothing for the fault to strike.
+        while now() < end || !injector.has_struck && self.second.is_none() {
             injector.sustain(self.site)?;
             ensure(now() < end + STRIKE_TIMEOUT, "the fault had no effect")?;
             self.rest(now() + TICK)?;
@@ -141,6 +177,9 @@ impl Trial<'_> {
     fn rest(&mut self, end: Instant) -> Result<()> {
         while now() < end {
             self.site.supervise()?;
+            if let Some(second) = &mut self.second {
+                second.advance(self.site)?;
+            }
             sleep(TICK.min(end - now()))?;
         }
         Ok(())
@@ -148,7 +187,7 @@ impl Trial<'_> {
 
     /// Does nothing before the `end` of the fault.
     fn note_warnings(&mut self, end: Instant) {
-        if now() < end || self.cell.length < LINGERING {
+        if now() < end || self.cell.length < LINGERING || self.second.is_some() {
             return;
         }
         let cluster = &self.site.cluster;

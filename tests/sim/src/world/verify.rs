@@ -103,7 +103,9 @@ impl World {
             && told.iter().all(|block| expected.contains(block));
         let found =
             (*expected == told || is_cut) && report.differing_blocks == expected.len() as u64;
-        let mended = report.repaired_blocks == report.differing_blocks;
+        // A block that one disk cannot read is repaired from the other, unless that cannot either.
+        let mended = (report.repaired_blocks.checked_sub(report.differing_blocks))
+            .is_some_and(|further| further <= report.unreadable_blocks);
         if done && !(found && mended) {
             let detail = format!("{expected:?} differ, and {node:?} finds {report:?}");
             self.fail(Violation::new("verify is complete", detail));

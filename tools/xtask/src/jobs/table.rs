@@ -117,6 +117,7 @@ pub(super) const JOBS: &[Job] = &[
     job("conditions-trixie",   "soak clusters", "tests",               20, Main,   Command("conditions --suite trixie --seed {tree}")),
     job("transients-short",    "gate clusters", "tests",                5, Alone,  Command("transients 5")),
     job("transients",          "soak clusters", "tests",               20, Alone,  Command("transients 1,30,120")),
+    job("transients-pairs",    "soak clusters", "tests",               25, Alone,  Command("transients --pairs 300 --seed {tree}")),
     job("transients-votes",    "soak clusters", "tests",                3, Alone,  Command("transients system/30 --votes")),
     // For its comparison of the replicas: no figure decides.
     job("link",                "soak clusters", "tests packages",       5, Alone,  Command("bench-peers --link 1,10 --passes 1")),

@@ -17,10 +17,10 @@ use twinblk_host::identity::files::{self, KEYS_DIR, KeysError, NodeKeys};
 use twinblk_host::identity::joining::{
     JoinError, Joiner, fetch_configuration, join as join_cluster,
 };
-use twinblk_host::living_cluster::{living_node, steps_to_join};
 use twinblk_host::identity::message::JoinRefusal;
 use twinblk_host::identity::token::{NAME_LEN_MAX, TOKEN_LEN_MAX, Token};
 use twinblk_host::identity::tokens::{self, TOKEN_LIFE};
+use twinblk_host::living_cluster::{living_node, steps_to_join};
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{input_file, rpc};
 
