@@ -48,9 +48,20 @@ fn is_system_stopping() -> Fact {
         return Fact::No;
     }
     let query = Program::new("systemctl").arg("is-system-running");
-    query
-        .run(Timeout::Brief)
-        .map_or(Fact::Unknown, |output| is_stopping(&output.stdout))
+    let state = query.run(Timeout::Brief);
+    match state.map_or(Fact::Unknown, |output| is_stopping(&output.stdout)) {
+        Fact::No => is_shutdown_announced().into(),
+        fact => fact,
+    }
+}
+
+/// Whether logind lets programs prepare for a shutdown, before any unit stops. With `auto_shutdown_*` in its
+/// `qemu.conf`, libvirt ends its guests then. Without logind there is no such time.
+fn is_shutdown_announced() -> bool {
+    let words = "get-property org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager \
+                 PreparingForShutdown";
+    let query = Program::new("busctl").args(words.split(' '));
+    (query.run(Timeout::Brief)).is_ok_and(|output| output.stdout.trim_ascii() == b"b true")
 }
 
 /// The exit code is no help: it also reports a failure if any unit has failed.
