@@ -59,10 +59,25 @@ impl Backing {
         let (Self::Disks(disks) | Self::Among(disks)) = self else {
             return 0;
         };
-        let stats = disks
-            .iter()
-            .flat_map(|disk| fs::read_to_string(format!("/sys/block/{disk}/stat")));
-        stats.map(|stat| work_in(&stat)).sum()
+        let all = disks.iter();
+        all.map(|disk| work_of(Path::new("/sys/block"), disk)).sum()
+    }
+}
+
+/// Before Linux 6.2, the requests of a multipath `nvme0n1` are counted only for its paths, such as `nvme0c1n1`.
+fn work_of(block: &Path, disk: &str) -> u64 {
+    let counted = |place: &Path| work_in(&fs::read_to_string(place.join("stat")).unwrap_or_default());
+    let numbers = disk.strip_prefix("nvme").and_then(|it| it.split_once('n'));
+    match (counted(&block.join(disk)), numbers) {
+        (0, Some((subsystem, namespace))) => {
+            let (begin, end) = (format!("nvme{subsystem}c"), format!("n{namespace}"));
+            let is_path = |place: &&PathBuf| {
+                let name = place.file_name().unwrap_or_default().to_string_lossy();
+                name.starts_with(&begin) && name.ends_with(&end)
+            };
+            entries(block).iter().filter(is_path).map(|it| counted(it)).sum()
+        }
+        (work, _) => work,
     }
 }
 
@@ -93,6 +108,22 @@ fn work_in(stat: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_multipath_nvme_disk_that_counts_nothing_has_the_work_of_its_paths() {
+        let block = test_common::TestDir::new("block");
+        for (disk, reads) in [
+            ("nvme0n1", 0),
+            ("nvme0c0n1", 1),
+            ("nvme0c1n1", 2),
+            ("nvme0n11", 8),
+            ("nvme0c0n11", 8),
+        ] {
+            fs::create_dir(block.join(disk)).unwrap();
+            fs::write(block.join(disk).join("stat"), format!("{reads} 0 0")).unwrap();
+        }
+        assert_eq!(["nvme0n1", "nvme0n11"].map(|it| work_of(&block, it)), [3, 8]);
+    }
 
     #[test]
     fn work_is_requests_and_their_bytes() {
