@@ -19,6 +19,7 @@ use crate::daemon::state::board::{BoardState, Publisher, subject};
 use crate::daemon::state::guest_disks::waiting_since;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::pause_record::{Pause, Pauses};
+use crate::daemon::workloads::hypervisor::late_reply;
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::Condition;
 use twinblk_host::config::ResourceConfig;
@@ -111,6 +112,10 @@ impl ResumeMonitor {
         };
         // The first status has them, so that `reexec` can wait for their end.
         let all = monitor.pauses.all();
+        // libvirt may restart together with the daemon, before QEMU has confirmed such a pause.
+        for pause in all.iter().filter(|it| it.was_running) {
+            late_reply::intercept(&pause.control, pause.pid);
+        }
         monitor.publish(
             settings,
             &Vec::from_iter(all.iter().map(|pause| (pause, Obstacle::NotServed))),
