@@ -66,7 +66,8 @@ impl Backing {
 
 /// Before Linux 6.2, the requests of a multipath `nvme0n1` are counted only for its paths, such as `nvme0c1n1`.
 fn work_of(block: &Path, disk: &str) -> u64 {
-    let counted = |place: &Path| work_in(&fs::read_to_string(place.join("stat")).unwrap_or_default());
+    let counted =
+        |place: &Path| work_in(&fs::read_to_string(place.join("stat")).unwrap_or_default());
     let numbers = disk.strip_prefix("nvme").and_then(|it| it.split_once('n'));
     match (counted(&block.join(disk)), numbers) {
         (0, Some((subsystem, namespace))) => {
@@ -75,7 +76,11 @@ fn work_of(block: &Path, disk: &str) -> u64 {
                 let name = place.file_name().unwrap_or_default().to_string_lossy();
                 name.starts_with(&begin) && name.ends_with(&end)
             };
-            entries(block).iter().filter(is_path).map(|it| counted(it)).sum()
+            entries(block)
+                .iter()
+                .filter(is_path)
+                .map(|it| counted(it))
+                .sum()
         }
         (work, _) => work,
     }
@@ -122,7 +127,10 @@ mod tests {
             fs::create_dir(block.join(disk)).unwrap();
             fs::write(block.join(disk).join("stat"), format!("{reads} 0 0")).unwrap();
         }
-        assert_eq!(["nvme0n1", "nvme0n11"].map(|it| work_of(&block, it)), [3, 8]);
+        assert_eq!(
+            ["nvme0n1", "nvme0n11"].map(|it| work_of(&block, it)),
+            [3, 8]
+        );
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! `replicate-state`: the definition, OVMF's variables and swtpm's state follow the guest.
 
+mod debian_upgrade;
 mod names;
 mod newer_libvirt;
 
@@ -30,6 +31,7 @@ fn hosts_with(prepare: impl FnOnce(&mut Cluster)) -> Option<Cluster> {
     }
     // A stall of a busy machine must not move anything.
     let mut cluster = Setup::default().timing("default").prepare();
+    prepare(&mut cluster);
     let libvirts = libvirts_of(&mut cluster);
     let table = "replicate-state = true\non-demote = \"destroy\"\n";
     configure(&cluster, table);
@@ -47,7 +49,6 @@ fn hosts_with(prepare: impl FnOnce(&mut Cluster)) -> Option<Cluster> {
     fs::write(&file, definition).unwrap();
     libvirts[A].virsh(&["define", file.to_str().unwrap()]).ok();
     libvirts[B].define(DOMAIN, &other);
-    prepare(&mut cluster);
     cluster.bring_up().unwrap();
     Some(cluster.with_libvirts(libvirts))
 }

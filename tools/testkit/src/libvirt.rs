@@ -26,6 +26,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Binds private directories over the five that are compiled into Debian's libvirt, and two of swtpm. The user that its
 /// QEMU driver needs comes with a package that starts system services, so it is made up here.
 ///
+/// `TWINBLK_TEST_SYSTEM` may name another release of Debian, whose libvirt and QEMU then run.
+///
 /// libvirtd speaks Russian if its translations are installed, so that nothing comes to depend on its sentences. gettext
 /// goes by the name of the locale, so the built-in one serves under that name.
 const START: &str = r#"
@@ -46,6 +48,7 @@ getent group libvirt-qemu > /dev/null || echo 'libvirt-qemu:x:64055:' >> "$0/gro
 getent group kvm > /dev/null || echo 'kvm:x:64056:' >> "$0/group"
 for file in passwd group; do mount --bind "$0/$file" "/etc/$file"; done
 if [ -e "$0/no-kvm" ] && [ -e /dev/kvm ]; then mount --bind "$0/no-kvm" /dev/kvm; fi
+if [ -n "$TWINBLK_TEST_SYSTEM" ]; then mount --bind "$TWINBLK_TEST_SYSTEM/usr" /usr; fi
 mkdir -p "$0/locales"
 ln -sfn /usr/lib/locale/C.utf8 "$0/locales/ru_RU.UTF-8"
 unset LANGUAGE

@@ -165,6 +165,18 @@ const RIGS: &[Verb] = &[
         run: conditions::conditions,
     },
     Verb {
+        name: "debian upgrade",
+        synopsis: "",
+        summary: "both hosts go from Debian 12's libvirt and QEMU to Debian 13's, under a guest with UEFI and a TPM",
+        run: conditions::upgrade_debian,
+    },
+    Verb {
+        name: "debian test",
+        synopsis: "SUITE [FILTER...] [--slow]",
+        summary: "`test`, with guests under the libvirt and QEMU of bookworm or trixie",
+        run: conditions::test_under_debian,
+    },
+    Verb {
         name: "transients",
         synopsis: "[FILTER...] [--pairs COUNT] [--seed S] [--programs DIR] [--jobs N] [--resume] [--votes] [--patience SECONDS] [--keep]",
         summary: "each part gone, slow, lossy or flapping for 1 to 120 s, under a real guest; FILTER: such as data/slow/5,30",

@@ -19,6 +19,6 @@ cp /etc/hosts /etc/resolv.conf "$tree/etc/"
 DEBIAN_FRONTEND=noninteractive LC_ALL=C unshare --mount sh -c 'mount -t proc proc "$0/proc" && exec chroot "$0" "$@"' \
     "$tree" sh -ec 'apt-get -q -o Acquire::Languages=none update
         apt-get -qy --no-install-recommends install libvirt-daemon libvirt-daemon-driver-qemu libvirt-clients \
-            qemu-system-x86 qemu-utils ipxe-qemu xfsprogs procps iproute2
+            qemu-system-x86 qemu-utils ipxe-qemu xfsprogs procps iproute2 ovmf swtpm swtpm-tools perl
         apt-get clean'
 rm "$tree/etc/apt/apt.conf.d/bootstrap"

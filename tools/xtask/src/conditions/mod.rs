@@ -11,15 +11,39 @@ use crate::{Outcome, debian, files, run, targets};
 const BOOTSTRAP: &str = include_str!("bootstrap.sh");
 const ENTER: &str = include_str!("enter.sh");
 
+/// The directory with libvirt and QEMU of a Debian release, which are installed if need be.
+fn system(suite: &str) -> crate::Result<PathBuf> {
+    choose(suite, &debian::SUITES, |known| known)?;
+    let tree = run::target_dir().join("conditions").join(suite);
+    debian::bootstrap(BOOTSTRAP, suite, &tree)?;
+    Ok(tree)
+}
+
+/// `cargo xtask debian upgrade`
+pub(crate) fn upgrade_debian(_: &[String]) -> Outcome {
+    ensure!(run::is_root(), "needs root");
+    for suite in debian::SUITES {
+        system(suite)?;
+    }
+    let mut test = run::xtask("test debian_upgrade:: --ignored");
+    run::passes(test.env("TWINBLK_TEST_SYSTEMS", run::target_dir().join("conditions")))
+}
+
+/// `cargo xtask debian test`
+pub(crate) fn test_under_debian(arguments: &[String]) -> Outcome {
+    ensure!(run::is_root(), "needs root");
+    let mut test = run::xtask("test");
+    test.env("TWINBLK_TEST_SYSTEM", system(&arguments[0])?);
+    run::passes(test.args(&arguments[1..]))
+}
+
 pub(crate) fn conditions(arguments: &[String]) -> Outcome {
     let mut words = arguments.to_vec();
     let suite = take(&mut words, "--suite");
     ensure!(run::is_root(), "needs root");
     let mut tree = PathBuf::from("/");
     if let Some(suite) = &suite {
-        choose(suite, &debian::SUITES, |known| known)?;
-        tree = run::target_dir().join("conditions").join(suite);
-        debian::bootstrap(BOOTSTRAP, suite, &tree)?;
+        tree = system(suite)?;
     }
     let packages = [&targets::PRODUCT[..], &["model-tests"]].concat();
     run::succeed(&mut targets::cargo("build", &packages, "--bins"))?;
