@@ -145,7 +145,11 @@ impl ClusterStop {
         // Rounded up, or each exchange would shorten it.
         report.within_ms = millis(self.deadline.since(now)).saturating_add(1);
         report.resume_after_ms = millis(self.resume_after);
-        report.began = self.is_on().then(|| StopBeginning {
+        // A host that joined just before this one resumes would only reboot its guests.
+        let resumes_soon = self.phase == StopPhase::Stopped
+            && !self.is_host_shutting_down
+            && now.since(self.phase_since) + self.deadline.since(self.began) >= self.resume_after;
+        report.began = (self.is_on() && !resumes_soon).then(|| StopBeginning {
             ago_ms: millis(now.since(self.began)),
             within_ms: millis(self.deadline.since(self.began)),
         });
@@ -241,6 +245,10 @@ mod tests {
         other.end();
         other.merge(at(101), uptime, &one.report(at(101)));
         assert!(!other.is_on(), "it joins each stop once");
+
+        let mut late = ClusterStop::default();
+        late.merge(at(560), uptime, &stopped().report(at(560)));
+        assert!(!late.is_on(), "the stop ends before its guests are off");
     }
 
     #[test]

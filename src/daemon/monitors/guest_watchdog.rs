@@ -62,10 +62,14 @@ impl Watchdog {
 
     /// Whether it has to be armed or disarmed now; `None` if it stays as it is.
     fn change(&mut self, now: Instant, until: Option<Instant>, is_frozen: bool) -> Option<bool> {
-        if self.lease.0 != until {
+        if until.is_some() && self.lease.0 != until {
             self.lease = (until, now);
         }
-        let is_lapsing = until.is_some_and(|end| end.since(now) <= now.since(self.lease.1));
+        // After a step down, the guardian freezes by the last lease. A guest that outlives that needs none.
+        let is_lapsing = self.lease.0.is_some_and(|end| {
+            let is_unguarded = until.is_none() && now.since(end) >= STEADY_AFTER;
+            end.since(now) <= now.since(self.lease.1) && !is_unguarded
+        });
         if is_lapsing || is_frozen {
             self.steady_since = now;
         }
@@ -156,6 +160,11 @@ mod tests {
         ] {
             let change = watchdog.change(at(now), Some(at(until)), is_frozen);
             assert_eq!(change, wanted, "{now}");
+            watchdog.is_armed = change.or(watchdog.is_armed);
+        }
+        for (now, wanted) in [(33_600, Some(false)), (36_900, None), (39_000, Some(true))] {
+            let change = watchdog.change(at(now), None, false);
+            assert_eq!(change, wanted, "{now}, after a step down");
             watchdog.is_armed = change.or(watchdog.is_armed);
         }
     }

@@ -131,9 +131,7 @@ impl Domain {
 
     /// One of its definitions.
     pub fn xml(&self, which: Xml) -> Result<String> {
-        let known = self
-            .libvirt
-            .reply_from_files(&self.words(which.verb(), &[]));
+        let known = super::Halted::of(&self.libvirt).reply_to(&self.words(which.verb(), &[]));
         known.map_or_else(|| self.query(which.verb(), &[]), Ok)
     }
 

@@ -4,44 +4,71 @@
 //! may keep that for hours, and every command that looks at all domains would fail for it.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::{Libvirt, SYSTEM_URI, Xml};
-use twinblk_control::guests::definition::as_printed;
+use twinblk_control::guests::definition::{as_printed, uuid_of};
 
-impl Libvirt {
-    /// Whether the process of this domain is stopped or traced. A libvirt on another host is never known to have one.
-    pub(super) fn is_halted(&self, domain: &str) -> bool {
-        let state = || {
-            let pid: u32 = self
-                .read("run", &format!("{domain}.pid"))?
-                .trim()
-                .parse()
-                .ok()?;
-            let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-            stat.rsplit_once(") ")?.1.chars().next()
+/// The domains whose processes are stopped or traced. A libvirt on another host is never known to have one.
+#[derive(Default)]
+pub(super) struct Halted(Vec<HaltedDomain>);
+
+struct HaltedDomain {
+    name: String,
+    live: String,
+    persistent: PathBuf,
+}
+
+impl Halted {
+    pub(super) fn of(libvirt: &Libvirt) -> Self {
+        // An instance with a socket of its own may have its directories beside that.
+        let root = match libvirt.uri.strip_prefix("qemu+unix:///system?socket=") {
+            Some(socket) => Path::new(socket).parent(),
+            None => (libvirt.uri == SYSTEM_URI).then_some(Path::new("/")),
         };
-        matches!(state(), Some('T' | 't'))
+        let Some(root) = root else {
+            return Self::default();
+        };
+        let files = fs::read_dir(root.join("run/libvirt/qemu")).into_iter();
+        let domains = files.flatten().flatten().filter_map(|file| {
+            let name = file.file_name().to_str()?.strip_suffix(".pid")?.to_owned();
+            let pid: u32 = fs::read_to_string(file.path()).ok()?.trim().parse().ok()?;
+            let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+            stat.rsplit_once(") ")?.1.strip_prefix(['T', 't'])?;
+            let status = fs::read_to_string(file.path().with_extension("xml")).ok()?;
+            Some(HaltedDomain {
+                live: as_printed(&status, false)?,
+                persistent: root.join(format!("etc/libvirt/qemu/{name}.xml")),
+                name,
+            })
+        });
+        Self(domains.collect())
+    }
+
+    /// `domain` is a name or a UUID.
+    pub(super) fn contains(&self, domain: &str) -> bool {
+        self.find(domain).is_some()
+    }
+
+    fn find(&self, domain: &str) -> Option<&HaltedDomain> {
+        let mut all = self.0.iter();
+        all.find(|it| it.name == domain || uuid_of(&it.live).is_some_and(|uuid| uuid == domain))
     }
 
     /// The reply to the command `words`, if that asks for the definition of a halted domain.
-    pub(super) fn reply_from_files(&self, words: &[&str]) -> Option<String> {
+    pub(super) fn reply_to(&self, words: &[&str]) -> Option<String> {
         let [verb @ .., "--", domain] = words else {
             return None;
         };
         let mut kinds = [Xml::Live, Xml::Next, Xml::Editable].into_iter();
         let kind = kinds.find(|kind| kind.verb().split(' ').eq(verb.iter().copied()))?;
-        let dir = if kind == Xml::Live { "run" } else { "etc" };
-        let text = (self.is_halted(domain)).then(|| self.read(dir, &format!("{domain}.xml")))??;
-        as_printed(&text, kind == Xml::Editable)
-    }
-
-    /// A file in `TOP/libvirt/qemu`. An instance with a socket of its own may have these directories beside that.
-    fn read(&self, top: &str, name: &str) -> Option<String> {
-        let root = match self.uri.strip_prefix("qemu+unix:///system?socket=") {
-            Some(socket) => Path::new(socket).parent()?,
-            None => (self.uri == SYSTEM_URI).then_some(Path::new("/"))?,
-        };
-        fs::read_to_string(root.join(top).join("libvirt/qemu").join(name)).ok()
+        let domain = self.find(domain)?;
+        match kind {
+            Xml::Live => Some(domain.live.clone()),
+            _ => as_printed(
+                &fs::read_to_string(&domain.persistent).ok()?,
+                kind == Xml::Editable,
+            ),
+        }
     }
 }

@@ -126,7 +126,8 @@ impl Libvirt {
     ) -> Result<BTreeMap<String, [String; N]>> {
         let mut names = Vec::from_iter(domains.iter().map(AsRef::as_ref));
         // What is asked of a halted domain comes first, and so does not follow any `dumpxml`.
-        names.sort_by_cached_key(|name| !self.is_halted(name));
+        let halted = super::Halted::of(self);
+        names.sort_by_key(|name| !halted.contains(name));
         let names = names.into_iter();
         let replies = self.batch(
             names

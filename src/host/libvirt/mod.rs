@@ -29,6 +29,7 @@ pub use self::disks::Scope;
 pub use self::domain::{Description, Domain, Start, Xml};
 pub use self::error::{LibvirtError, if_defined};
 use self::error::{batch_reply, reply};
+use self::halted::Halted;
 pub use self::host::{Listed, Versions, release};
 pub use self::job::{BACKUP_PREFIX, MigrationProgress, Pending};
 pub use self::log::LOG_DIR;
@@ -180,7 +181,8 @@ impl Libvirt {
     /// One reply for each command. Only a refusal of the last one is an error.
     fn run_script(&self, commands: &[Vec<&str>]) -> Result<Vec<String>> {
         let verb = commands.last().map_or("", |words| verb_of(words));
-        let known = Vec::from_iter(commands.iter().map(|words| self.reply_from_files(words)));
+        let halted = Halted::of(self);
+        let known = Vec::from_iter(commands.iter().map(|words| halted.reply_to(words)));
         let asked = commands
             .iter()
             .zip(&known)

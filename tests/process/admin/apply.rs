@@ -466,8 +466,14 @@ fn one_command_gives_the_hosts_other_addresses_or_changes_nothing() {
         assert_contains!(file, "127.0.2.1", "127.0.2.2");
         assert!(!file.contains("127.0.1."), "{file}");
     }
+    // No machine has these.
+    let unusable = set([&["[2001:db8::1]"], &["[2001:db8::2]"]]);
+    assert_contains!(unusable.exits(4), "going back to the old addresses");
+    assert!(files().iter().all(|file| !file.contains("2001:db8")));
     cluster.wait_both_up_to_date(A);
-    cluster.adm(A, &["status", "--check"]).ok();
+    wait_until("no problem is left", PATIENCE, || {
+        cluster.adm(A, &["status", "--check"]).code == Some(0)
+    });
     workload.finish().unwrap();
     cluster.assert_acknowledged(RES, cluster.attach(A));
 }

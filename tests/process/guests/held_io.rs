@@ -249,9 +249,10 @@ fn a_paused_guest_blocks_no_other_and_outlives_its_libvirt() {
     hosts.wait_no_problem(A, "W0343");
 }
 
-/// Feeds an ib700 with a timeout of 4 s, and then does what [`BOOT`] does.
+/// Feeds an ib700, and then does what [`BOOT`] does. The timeout is 8 s: the guest waits for its disk for half a lease
+/// before the watchdog is disarmed.
 fn feeding_boot() -> Vec<u8> {
-    let feed = [0xba, 0x43, 0x04, 0xb0, 0x0d, 0xee, 0xb2, 0x80]; // out 0x443, 13; mov dl, 0x80
+    let feed = [0xba, 0x43, 0x04, 0xb0, 0x0b, 0xee, 0xb2, 0x80]; // out 0x443, 11; mov dl, 0x80
     let mut code = BOOT.to_vec();
     let (jump, again) = (code.len() - 16 - 2, code.len());
     code.extend(feed);
@@ -289,7 +290,7 @@ fn a_long_freeze_is_a_pause_to_the_guest_and_its_watchdog() {
 
     // The watchdog is armed again: it resets the guest if that waits for its disk.
     hosts.adm(A, &["suspend-io", RES]).ok();
-    hold_for(Duration::from_secs(8), || {
+    hold_for(Duration::from_secs(11), || {
         assert!(hosts.process(A).is_some());
     });
     hosts.adm(A, &["resume-io", RES]).ok();

@@ -165,13 +165,13 @@ const RIGS: &[Verb] = &[
         run: conditions::conditions,
     },
     Verb {
-        name: "debian upgrade",
+        name: "debian-upgrade",
         synopsis: "",
         summary: "both hosts go from Debian 12's libvirt and QEMU to Debian 13's, under a guest with UEFI and a TPM",
         run: conditions::upgrade_debian,
     },
     Verb {
-        name: "debian test",
+        name: "debian-test",
         synopsis: "SUITE [FILTER...] [--slow]",
         summary: "`test`, with guests under the libvirt and QEMU of bookworm or trixie",
         run: conditions::test_under_debian,

@@ -21,15 +21,16 @@ pub(super) fn is_peer_behind(board: &BoardState, resource: &ResourceConfig) -> b
     view.is_some_and(|it| it.in_sync != InSync::BOTH)
 }
 
-/// Waits until the peer has caught up with each of `awaited` that it can by `deadline`, and while `is_wanted`.
-pub(super) fn await_resyncs(
+/// Waits until the peer has caught up with any of `awaited`, while that may happen by `deadline` and `is_wanted`.
+/// Returns whether it has.
+pub(super) fn await_resync(
     settings: &Settings,
     board: &Board,
     awaited: &[Arc<ResourceConfig>],
     deadline: Instant,
     voice: &mut Voice<'_>,
     is_wanted: impl Fn() -> bool,
-) {
+) -> bool {
     // So long may resyncs stand still, or seem too slow. A peer that has just booted attaches its disks and may take
     // snapshots first, and a resync begins slowly.
     let mut wait = Wait::new(Timeout::Cluster).slow();
@@ -39,10 +40,12 @@ pub(super) fn await_resyncs(
             let can_resync = is_peer_seen(settings, board) && !board.power.stop.is_on();
             (backlogs(board, awaited), can_resync)
         });
+        if board.read(|board| awaited.iter().any(|it| !is_peer_behind(board, it))) {
+            return true;
+        }
         let time_left = deadline.since(clock::now());
-        let is_over = !backlogs.iter().any(|it| it.is_awaited) || time_left.is_zero();
-        if is_over || !can_resync || !is_wanted() {
-            return;
+        if time_left.is_zero() || !can_resync || !is_wanted() {
+            return false;
         }
         let left: u64 = backlogs.iter().map(|it| it.blocks).sum();
         let rate: u64 = backlogs.iter().map(|it| it.blocks_per_second).sum();
@@ -57,7 +60,7 @@ pub(super) fn await_resyncs(
             format!("waiting for {peer} to catch up: {}", resync_line(&status))
         });
         if wait.pause().is_err() {
-            return;
+            return false;
         }
     }
 }
@@ -69,7 +72,7 @@ fn backlogs(board: &BoardState, awaited: &[Arc<ResourceConfig>]) -> Vec<Backlog>
         let running = engine.resync.filter(|it| it.ended.is_none());
         let mut awaited = awaited.iter();
         Some(Backlog {
-            is_awaited: awaited.any(|it| it.id() == *id && is_peer_behind(board, it)),
+            is_awaited: awaited.any(|it| it.id() == *id),
             blocks: running.map_or(engine.out_of_sync_blocks, |it| {
                 it.total_blocks.saturating_sub(it.done_blocks)
             }),

@@ -11,7 +11,7 @@ use replicator::admin::{ErrorId, ErrorReport, Problem};
 use replicator::io::clock;
 use replicator::types::Instant;
 
-use super::await_resyncs::{await_resyncs, is_peer_behind};
+use super::await_resyncs::{await_resync, is_peer_behind};
 use super::drain::Drain;
 use crate::daemon::commands::guest::kills::{KillWatch, name_kills};
 use crate::daemon::commands::guest::migrate::migrate_or;
@@ -150,26 +150,23 @@ impl Evacuation<'_> {
         voice: &mut Voice<'_>,
     ) -> Result<(), ErrorReport> {
         let node = self.node;
-        let (later, now): (Vec<_>, Vec<_>) = node.board.read(|board| {
-            let guests = guests.iter().cloned();
-            guests.partition(|it| is_peer_behind(board, it))
-        });
-        self.move_all(&now, voice)?;
-        if let Some(slowest) = later.iter().max_by_key(|it| time_to_stop(it)) {
+        let mut left = guests.to_vec();
+        loop {
+            let has_caught_up =
+                |it: &mut Arc<_>| !node.board.read(|board| is_peer_behind(board, it));
+            self.move_all(&Vec::from_iter(left.extract_if(.., has_caught_up)), voice)?;
+            let Some(slowest) = left.iter().max_by_key(|it| time_to_stop(it)) else {
+                return Ok(());
+            };
             // However long a guest may take, the resync gets half of the time: without it, no guest moves at all.
             let reserve = time_to_stop(slowest).min(fixed::EVACUATION / 2);
             let deadline = began.plus(fixed::EVACUATION.saturating_sub(reserve));
             let is_wanted = || check_peer_stays_up(node, slowest).is_ok();
-            await_resyncs(
-                node.settings,
-                node.board,
-                &later,
-                deadline,
-                voice,
-                is_wanted,
-            );
+            if !await_resync(node.settings, node.board, &left, deadline, voice, is_wanted) {
+                // The refusals say why these stay.
+                return self.move_all(&left, voice);
+            }
         }
-        self.move_all(&later, voice)
     }
 
     /// Migrates each guest, or else restarts it on the peer: here it would be shut down anyway. Fails if the peer

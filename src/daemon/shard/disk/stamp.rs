@@ -92,10 +92,16 @@ impl StampFile {
             return None;
         }
         let changes = disks.filter_map(|(volume, disk)| {
-            Some(DiskStamp::of(disk).change_since(stamp.disks.get(&volume.0)?))
+            let (mut now, then) = (DiskStamp::of(disk), stamp.disks.get(&volume.0)?);
+            // The times of a failed disk were not flushed, so its repair may have brought back older ones.
+            let is_not_later =
+                |now: &mut Times| then.times.is_some_and(|it| now.modified <= it.modified);
+            now.times
+                .take_if(|now| stamp.sequence.is_none() && is_not_later(now));
+            Some(now.change_since(then))
         });
         let change = changes.max().unwrap_or(Change::NotSeen);
-        // The times of a failed disk were not flushed, so a power cut may have changed them.
+        // A later time may be that of a write which twinblk had given up.
         Some(
             stamp
                 .sequence

@@ -21,11 +21,11 @@ static LOCK: Guarded<Weak<File>> = Guarded::new(Weak::new());
 /// Asks for the pause, calls `may_thaw` as soon as nothing more can be done for it before the thaw, and waits for it.
 pub(super) fn pause_at_thaw(pauses: &Pauses, pause: &Pause, may_thaw: impl FnOnce()) {
     let control = &pause.control;
-    // A frozen QEMU itself answers no question. libvirt knows whether the administrator has asked for something.
+    // A frozen QEMU itself answers no question. Only libvirt knows whether the administrator has asked for a pause.
     let is_libvirt = matches!(control, Control::Libvirt { .. });
     let is_undisturbed = || is_libvirt && control.is_running_undisturbed() == Ok(true);
     let lock = shared_lock(pauses);
-    if lock.is_err() || is_libvirt && !is_undisturbed() || pauses.add(pause).is_err() {
+    if lock.is_err() || !is_undisturbed() || pauses.add(pause).is_err() {
         return may_thaw();
     }
     late_reply::intercept(control, pause.pid);

@@ -60,10 +60,10 @@ fn fails_over_to(hosts: &mut Cluster, node: usize) {
 }
 
 #[test]
-#[ignore = "needs both releases: cargo xtask debian upgrade"]
+#[ignore = "needs both releases: cargo xtask debian-upgrade"]
 fn a_uefi_guest_moves_and_fails_over_both_ways_during_an_upgrade_of_debian() {
     let Some(systems) = std::env::var_os("TWINBLK_TEST_SYSTEMS") else {
-        skip("needs both releases: cargo xtask debian upgrade");
+        skip("needs both releases: cargo xtask debian-upgrade");
         return;
     };
     let [old, new] = ["bookworm", "trixie"].map(|suite| Path::new(&systems).join(suite));

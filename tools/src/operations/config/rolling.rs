@@ -252,7 +252,7 @@ pub(super) fn check_rollable(changes: &[ConfigChange]) -> Result<(), ErrorReport
     let what = "the daemons cannot be restarted one by one";
     let while_running = key
         .ends_with(".address")
-        .then(|| format!("with the old value in the files: twinadm set {key} ADDRESS --restart"));
+        .then(|| format!("with the old value in the files, and no other keys: twinadm set {key} ADDRESS --restart"));
     Err(ErrorReport::new(ErrorId::RestartRefused, what, why)
         .steps(while_running)
         .next("apply it without --restart, stop the guests and the daemons of all nodes, and then start them"))

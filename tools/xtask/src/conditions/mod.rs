@@ -19,7 +19,7 @@ fn system(suite: &str) -> crate::Result<PathBuf> {
     Ok(tree)
 }
 
-/// `cargo xtask debian upgrade`
+/// `cargo xtask debian-upgrade`
 pub(crate) fn upgrade_debian(_: &[String]) -> Outcome {
     ensure!(run::is_root(), "needs root");
     for suite in debian::SUITES {
@@ -29,7 +29,7 @@ pub(crate) fn upgrade_debian(_: &[String]) -> Outcome {
     run::passes(test.env("TWINBLK_TEST_SYSTEMS", run::target_dir().join("conditions")))
 }
 
-/// `cargo xtask debian test`
+/// `cargo xtask debian-test`
 pub(crate) fn test_under_debian(arguments: &[String]) -> Outcome {
     ensure!(run::is_root(), "needs root");
     let mut test = run::xtask("test");

@@ -100,7 +100,11 @@ fn carry_out(
             (edited, None) => Outcome::show_unapplied(context, edited),
         };
     let before = planned.before.as_ref();
-    let before = before.filter(|_| arguments.restart && !context.dry_run);
+    // Another key might be refused only when the daemons have both sets of addresses.
+    let is_address =
+        |(key, _): &Assignment<'_>| key.starts_with("node.") && key.ends_with(".address");
+    let before = before
+        .filter(|_| arguments.restart && !context.dry_run && assignments.iter().all(is_address));
     match before.and_then(|it| Renumbering::of(it, &planned.after)) {
         Some(renumbering) => renumbering.around(context, || change(&plan(context, assignments)?)),
         None => change(planned),

@@ -10,7 +10,7 @@ use twinblk_host::config::{Config, NodeConfig};
 use twinblk_host::wait::{Timeout, Wait};
 
 use super::super::apply::waits_for_restart;
-use super::super::rolling;
+use super::super::{reexec, rolling};
 use super::{edit_and_apply, plan};
 use crate::client::orders::status_report;
 use crate::context::{Context, Failure};
@@ -51,20 +51,29 @@ impl<'a> Renumbering<'a> {
         let restarts = self.assign(context, Addresses::Both, true)?;
         let added = rolling::restart(context, |node| restarts.iter().any(|it| it == node));
         if let Err(failure) = added.and_then(|_| Ok(self.await_new_paths(context)?)) {
-            context.tell("the new addresses do not work; going back to the old ones");
-            let restarts = self.assign(context, Addresses::Old, false)?;
-            rolling::restart(context, |node| restarts.iter().any(|it| it == node))?;
+            context.tell("going back to the old addresses");
+            self.go_back(context, Addresses::Old);
             return Err(failure);
         }
         context.tell("removing the old addresses");
-        finish().or_else(|failure| {
-            for node in self.assign(context, Addresses::Both, false)? {
-                context.tell(&format!(
-                    "the files keep the old addresses, too; to use them again: twinadm reexec --node {node}"
-                ));
-            }
-            Err(failure)
+        finish().inspect_err(|_| {
+            context.tell("going back to both the old and the new addresses");
+            self.go_back(context, Addresses::Both);
         })
+    }
+
+    /// Restarts no more than it must, and without the checks of a rolling restart: the trouble may be that a node lacks
+    /// these addresses.
+    fn go_back(&self, context: &Context, which: Addresses) {
+        let Ok(restarts) = self.assign(context, which, false) else {
+            context.tell("that has failed: compare the addresses in twinblk.toml with `twinadm status` before any reboot");
+            return;
+        };
+        for node in restarts {
+            if let Err(report) = reexec::restart(&context.at(&node)) {
+                context.tell_warning(&report.next(format!("later: twinadm reexec --node {node}")));
+            }
+        }
     }
 
     /// Writes and applies these addresses, and returns the nodes that need a restart for them.
