@@ -30,7 +30,9 @@ fn step_below(dev: &Path, disk: &Path) -> String {
     });
     format!(
         "to hide a guest's disk from LVM, write global_filter = [ \"r|^{}(-?p(art)?[0-9]+)?$|\" ] into the section \
-         devices of /etc/lvm/lvm.conf (or put that pattern first in the list that is there), then: update-initramfs -u",
+         devices of /etc/lvm/lvm.conf (or put that pattern first in the list that is there). Debian 12's LVM ignores that \
+         name at boot: there, also list all of the host's own volume groups in the section activation, as in \
+         auto_activation_volume_list = [ \"vg0\" ]. Then: update-initramfs -u",
         literal.collect::<String>()
     )
 }

@@ -48,6 +48,20 @@ pub fn is_filtered(device: &Path) -> bool {
     rows.is_err_and(|error| HIDDEN.iter().any(|it| error.mentions(it)))
 }
 
+/// Whether LVM may activate any volume group at boot, whichever lasting names its filter rejects.
+#[must_use]
+pub fn ignores_filter_at_boot() -> bool {
+    let ask = |words: &[&str]| run("lvm", words, Duration::from_secs(10));
+    ask(&["version"]).is_ok_and(|it| filters_by_kernel_name(&it))
+        && ask(&["config", "activation/auto_activation_volume_list"]).is_err()
+}
+
+/// From 2.03.14 to 2.03.18, the scan that udev starts does not know the links to the device.
+fn filters_by_kernel_name(version: &str) -> bool {
+    let first = version.lines().next().unwrap_or_default();
+    (14..=18).any(|patch| first.contains(&format!(" 2.03.{patch}(")))
+}
+
 /// Refuses if the group has no room for new volumes of these sizes.
 pub fn check_room(group: &str, sizes: &[u64]) -> Result<(), LvmError> {
     let row = query("vgs", "vg_free,vg_extent_size", &["--", group])?.pop();
@@ -81,4 +95,18 @@ fn run(program: &'static str, arguments: &[&str], timeout: Duration) -> Result<S
 /// Without the variable, LVM first warns about files that its caller has open.
 fn with_environment(program: Program) -> Program {
     program.c_locale().env("LVM_SUPPRESS_FD_WARNINGS", "1")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_debian_12s_lvm_ignores_lasting_names_at_boot() {
+        let of = |it| filters_by_kernel_name(&format!("  LVM version:     {it}(2) (2022-05-18)\n"));
+        assert_eq!(
+            ["2.03.11", "2.03.16", "2.03.31"].map(of),
+            [false, true, false]
+        );
+    }
 }

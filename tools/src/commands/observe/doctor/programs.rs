@@ -79,7 +79,7 @@ fn scanned_disks(config: &Config, node: NodeId) -> Vec<ErrorReport> {
             Some((_, group)) => Some(report(format!(
                 "it activates the guest's volume group {group} at the next boot, and then the replica cannot be attached"
             ))),
-            None if lvm::is_filtered(disk) => None,
+            None if lvm::is_filtered(disk) && !lvm::ignores_filter_at_boot() => None,
             // Only a note: the guest may never use LVM.
             None => Some(note(report(
                 "if the guest has a volume group, the host activates it at boot, and the replica cannot be attached".to_owned(),
