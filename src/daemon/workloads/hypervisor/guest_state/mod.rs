@@ -328,8 +328,13 @@ impl GuestState {
         let files = self.files_of(incoming)?;
         self.check_own(&files, definition.as_deref())?;
         let local = self.with_files(&files, definition)?;
-        let (before, received) = (self.store.receipt().unwrap_or_default(), digests(incoming));
-        let mut installed = digests(&local);
+        let mut before = self.store.receipt().unwrap_or_default();
+        let (received, mut installed) = (digests(incoming), digests(&local));
+        let stored_digest = || self.stored_definition().as_deref().map(digest_of);
+        let mut stored_definition = stored_digest();
+        if stored_definition.is_some() && stored_definition == before.stored_definition {
+            before.installed.definition = installed.definition.clone();
+        }
         // Files that have outlived their definition are judged and kept with the incoming one.
         let old = Parts {
             definition: local.definition.clone().or(incoming.definition.clone()),
@@ -383,6 +388,9 @@ impl GuestState {
                 self.install_files_alone(local.definition, pending, before)?;
                 return Err(error);
             }
+            if !is_defined {
+                stored_definition = stored_digest();
+            }
             let definition = match is_defined {
                 true => local.definition,
                 false => self.definition()?,
@@ -398,6 +406,7 @@ impl GuestState {
         self.store.set_receipt(Some(&Receipt {
             received,
             installed,
+            stored_definition,
             unix_millis: clock::unix_millis(),
         }))?;
         Ok(Installed { plan, backup })
