@@ -131,8 +131,10 @@ impl Domain {
 
     /// One of its definitions.
     pub fn xml(&self, which: Xml) -> Result<String> {
-        let known = super::Halted::of(&self.libvirt).reply_to(&self.words(which.verb(), &[]));
-        known.map_or_else(|| self.query(which.verb(), &[]), Ok)
+        super::Halted::around(&self.libvirt, |halted| {
+            let known = halted.reply_to(&self.words(which.verb(), &[]));
+            known.map_or_else(|| self.query(which.verb(), &[]), Ok)
+        })
     }
 
     /// Its status, settings and definitions, from one process.

@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{Libvirt, SYSTEM_URI, Xml};
+use super::{Libvirt, LibvirtError, Result, SYSTEM_URI, Xml};
 use twinblk_control::guests::definition::{as_printed, uuid_of};
 
 /// The domains whose processes are stopped or traced. A libvirt on another host is never known to have one.
@@ -45,6 +45,20 @@ impl Halted {
         Self(domains.collect())
     }
 
+    /// Runs `ask`, and once more if it has timed out while another domain was halted: a pause takes the job some seconds
+    /// before that.
+    pub(super) fn around<T>(libvirt: &Libvirt, ask: impl Fn(&Self) -> Result<T>) -> Result<T> {
+        let before = Self::of(libvirt);
+        let answer = ask(&before);
+        if matches!(answer, Err(LibvirtError::TimedOut { .. })) {
+            let now = Self::of(libvirt);
+            if now.0.iter().any(|it| !before.contains(&it.name)) {
+                return ask(&now);
+            }
+        }
+        answer
+    }
+
     /// `domain` is a name or a UUID.
     pub(super) fn contains(&self, domain: &str) -> bool {
         self.find(domain).is_some()
@@ -70,5 +84,44 @@ impl Halted {
                 kind == Xml::Editable,
             ),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+    use std::time::Duration;
+
+    use nix::sys::signal::{Signal, kill};
+    use nix::sys::wait::{WaitPidFlag, waitpid};
+    use nix::unistd::Pid;
+    use test_common::TestDir;
+
+    use super::*;
+
+    #[test]
+    fn a_domain_that_is_halted_during_a_query_is_answered_for() {
+        let root = TestDir::new("halted");
+        let mut qemu = Command::new("sleep").arg("60").spawn().unwrap();
+        let (pid, run) = (qemu.id(), root.join("run/libvirt/qemu"));
+        fs::create_dir_all(&run).unwrap();
+        fs::write(run.join("web.pid"), pid.to_string()).unwrap();
+        fs::write(run.join("web.xml"), "<domstatus><domain/></domstatus>").unwrap();
+        let socket = root.join("socket");
+        let libvirt = Libvirt::new(&format!("qemu+unix:///system?socket={}", socket.display()));
+        let answer = Halted::around(&libvirt, |halted| {
+            halted.reply_to(&["dumpxml", "--", "web"]).ok_or_else(|| {
+                let pid = Pid::from_raw(pid.cast_signed());
+                kill(pid, Signal::SIGSTOP).unwrap();
+                waitpid(pid, Some(WaitPidFlag::WUNTRACED)).unwrap();
+                LibvirtError::TimedOut {
+                    verb: "dumpxml".to_owned(),
+                    timeout: Duration::ZERO,
+                }
+            })
+        });
+        qemu.kill().unwrap();
+        qemu.wait().unwrap();
+        assert_eq!(answer.unwrap(), "<domain/>\n");
     }
 }

@@ -180,8 +180,11 @@ impl Libvirt {
 
     /// One reply for each command. Only a refusal of the last one is an error.
     fn run_script(&self, commands: &[Vec<&str>]) -> Result<Vec<String>> {
+        Halted::around(self, |halted| self.run_script_beside(halted, commands))
+    }
+
+    fn run_script_beside(&self, halted: &Halted, commands: &[Vec<&str>]) -> Result<Vec<String>> {
         let verb = commands.last().map_or("", |words| verb_of(words));
-        let halted = Halted::of(self);
         let known = Vec::from_iter(commands.iter().map(|words| halted.reply_to(words)));
         let asked = commands
             .iter()
