@@ -468,8 +468,10 @@ fn one_command_gives_the_hosts_other_addresses_or_changes_nothing() {
     }
     // No machine has these.
     let unusable = set([&["[2001:db8::1]"], &["[2001:db8::2]"]]);
-    assert_contains!(unusable.exits(4), "going back to the old addresses");
-    assert!(files().iter().all(|file| !file.contains("2001:db8")));
+    let said = unusable.exits(4);
+    assert_contains!(said, "going back to the old addresses");
+    let is_back = files().iter().all(|file| !file.contains("2001:db8"));
+    assert!(is_back, "{said}");
     cluster.wait_both_up_to_date(A);
     wait_until("no problem is left", PATIENCE, || {
         cluster.adm(A, &["status", "--check"]).code == Some(0)

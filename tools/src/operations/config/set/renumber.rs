@@ -65,9 +65,15 @@ impl<'a> Renumbering<'a> {
     /// Restarts no more than it must, and without the checks of a rolling restart: the trouble may be that a node lacks
     /// these addresses.
     fn go_back(&self, context: &Context, which: Addresses) {
-        let Ok(restarts) = self.assign(context, which, false) else {
-            context.tell("that has failed: compare the addresses in twinblk.toml with `twinadm status` before any reboot");
-            return;
+        let restarts = match self.assign(context, which, false) {
+            Ok(restarts) => restarts,
+            Err(failure) => {
+                if let Failure::Report(report) = failure {
+                    context.tell_warning(&report);
+                }
+                context.tell("that has failed: compare the addresses in twinblk.toml with `twinadm status` before any reboot");
+                return;
+            }
         };
         for node in restarts {
             if let Err(report) = reexec::restart(&context.at(&node)) {
