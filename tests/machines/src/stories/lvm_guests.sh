@@ -38,7 +38,11 @@ install_guest() { # NAME DEVICE
   try virsh start "$1"
 }
 protect() { a guest protect "$@" --pool kvm-a:vg-a --pool kvm-b:vg-b; }
-holds() { qemu-io -r -U -t none -f "${4:-raw}" -c "read -P $2 $3 64k" "$1" > /dev/null; } # DISK BYTE OFFSET [FORMAT]
+holds() { # DISK BYTE OFFSET
+  # A device's cache may be stale, and /tmp has no direct I/O.
+  if [ -b "$1" ]; then cache=none; else cache=writeback; fi
+  qemu-io -r -U -t $cache -f raw -c "read -P $2 $3 64k" "$1" > /dev/null
+}
 # Writes the number of the row at 2 MiB, through the guest's own device.
 stamp() { # GUEST
   for command in "write -P $rows 2M 64k" flush; do
@@ -148,8 +152,12 @@ try a wait-sync vm-vault
 holds /dev/vg-b/vm-vault 7 1M || fail "kvm-b lacks the data"
 
 chapter the protected guest is released
-try a guest release web --to /tmp/released
-for disk in /tmp/released/*; do
+try lvcreate -q -y -L 32M -n images vg-a
+try mke2fs -q -t ext4 /dev/vg-a/images
+mkdir /images
+try mount -t ext4 /dev/vg-a/images /images
+try a guest release web --to /images/released
+for disk in /images/released/*; do
   holds "$disk" "$rows" 2M || fail "$disk lacks the last write"
 done
 
