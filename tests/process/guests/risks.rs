@@ -195,6 +195,8 @@ fn a_linux_guest_that_was_protected_while_it_ran_writes_through_every_restart() 
     };
     let process = site.0.libvirt(A).process(DOMAIN).unwrap();
     site.protect();
+    let advice = site.0.adm(A, &["doctor"]).stdout;
+    assert!(!advice.contains("W0222"), "{advice}");
     site.0.restart(A);
     site.assert_writes("a crash");
     site.0.wait_both_up_to_date(A);

@@ -30,7 +30,8 @@ pub(super) fn guests(context: &Context, status: &Status) -> Option<Guests> {
     let mut can_reconnect = None;
     let mut look = |name: &str, resource: &str| {
         let domain = libvirt.domain(name);
-        let Some(disks) = disk_settings(&domain.xml(Xml::Live)?, resource) else {
+        // The daemon answers for the running process, whose disks it may have changed (W0333).
+        let Some(disks) = disk_settings(&domain.xml(Xml::Next)?, resource) else {
             return Ok(None);
         };
         Ok(Some(Guest {
