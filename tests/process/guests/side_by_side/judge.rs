@@ -186,7 +186,12 @@ pub(super) fn play(site: &mut Site, row: &Row, left: Option<Twins>) -> Option<Tw
         (Ok(output), true) => panic!("{name}: it is not refused:\n{output}"),
         (Ok(_), false) | (Err(_), true) => {}
         (Err(refusal), false) => {
-            assert_no_worse(&tolerated, protected.state(site), "by the refusal");
+            let (state, mut meanwhile) = (protected.state(site), tolerated.clone());
+            // A guest that waits on `kvm-b` may have its newest data on `kvm-a`. They are judged after the way back.
+            if state == State::Off && protected.host(site) != A {
+                meanwhile.insert(Harm::DataLost);
+            }
+            assert_no_worse(&meanwhile, state, "by the refusal");
             match row.way {
                 Some(Way::Manual(line)) => drop(protected.must(site, A, line)),
                 Some(Way::Printed(start)) => site.cluster.follow(A, refusal, start),
