@@ -250,7 +250,10 @@ impl Mover {
         let hurried = let_peer_catch_up(local, &self.shards, &command, timeout)?;
         let timeout = timeout.saturating_sub(clock::now().since(begun));
         check_nothing_stays_behind(local, reason)?;
-        let transfer = Transfer::of(settings, board, peers, resource);
+        // A guest that is blocked here for a file on the peer goes back to the definition that has that file.
+        let is_newer_there = self.placement_file.newer_there().place(name).is_some()
+            && local.guest_shown().is_none_or(|it| !it.here);
+        let transfer = Transfer::of(settings, board, peers, resource).filter(|_| !is_newer_there);
         destination.confirm(load, voice, |voice| {
             send_state(transfer.as_ref(), stop, voice)
         })?;

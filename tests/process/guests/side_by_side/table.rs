@@ -62,7 +62,7 @@ fn failures() -> Vec<Row> {
             .then("virsh start $GUEST").or_else("twinadm move $RES kvm-a; twinadm start $GUEST"),
         suffers("the host loses power before a backup script has committed its external snapshot", Site::host_with_an_overlay_loses_power)
             .given("take_external_snapshot; press KEY_6; sleep 1; peer_soon_knows_of_the_snapshot")
-            .then("revive").or_as_advised("twinadm move").for_good(),
+            .then("revive").or_else("twinadm move $RES kvm-a; virsh start $GUEST").for_good(),
         suffers("the other machines fail in turn", Site::other_machines_fail_in_turn),
         suffers("the daemon is killed while the guest is paused", Site::daemon_is_killed)
             .given("virsh suspend $GUEST"),
