@@ -5,7 +5,7 @@ use std::time::Duration;
 use testkit::Random;
 use testkit::cluster::{A, ARBITRATOR, B};
 
-use super::cell::Cell;
+use super::cell::{Cell, Fault, Part};
 
 /// The first seconds after the end of a fault, in which disks are attached again, guests thawed and replicas resynced.
 const HEALING_MS: u64 = 4000;
@@ -50,6 +50,14 @@ pub(super) struct Second {
     pub(super) name: String,
 }
 
+/// A process that waits for a disk cannot end, and the thread that kills it is the one that would end the disk's fault.
+fn blocks_kill(disk: &Cell, daemon: &Cell) -> bool {
+    let is_away = |cell: &Cell| matches!(cell.fault, Fault::Gone | Fault::Flapping);
+    matches!((disk.part, daemon.part), (Part::SystemDisk(one), Part::Daemon(other)) if one == other)
+        && disk.fault != Fault::Slow
+        && is_away(daemon)
+}
+
 /// The pair of this seed.
 pub(super) fn draw(seed: u64) -> Cell {
     let mut random = Random::new(seed);
@@ -57,6 +65,7 @@ pub(super) fn draw(seed: u64) -> Cell {
     let mut cells = Cell::select(&["1,5,30".to_owned()]);
     let mut first = cells.swap_remove(below(cells.len()));
     cells.retain(|cell| cell.part != first.part && cell.length.as_secs() < 30);
+    cells.retain(|cell| !blocks_kill(&first, cell) && !blocks_kill(cell, &first));
     let (name, event) = match below(2) {
         0 => {
             let cell = cells.swap_remove(below(cells.len()));

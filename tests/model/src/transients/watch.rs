@@ -23,6 +23,18 @@ pub(super) struct Watch {
     _thread: Workers<()>,
 }
 
+/// Whether the processors of this QEMU have used less than 50 ms. A guest is started paused, and one whose host loses
+/// the resource meanwhile never runs.
+fn has_hardly_run(process: i32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter();
+    let ticks = threads.flatten().flatten().filter_map(|thread| {
+        let stat = fs::read_to_string(thread.path().join("stat")).ok()?;
+        let (_, fields) = stat.split_once(" (CPU ")?.1.split_once(") ")?;
+        fields.split(' ').nth(11)?.parse::<u64>().ok()
+    });
+    ticks.sum::<u64>() < 5
+}
+
 impl Watch {
     pub(super) fn start(cluster: &Cluster) -> Self {
         let seen = Arc::new(Mutex::new(Seen {
@@ -41,7 +53,7 @@ impl Watch {
                     .and_then(|text| text.rfind('.'));
                 let processes = dirs.each_ref().map(|dir| process_in(dir, DOMAIN));
                 let mut seen = lock(&shared);
-                seen.has_run_twice |= runs_twice(&dirs, DOMAIN, processes, |_| false);
+                seen.has_run_twice |= runs_twice(&dirs, DOMAIN, processes, has_hardly_run);
                 seen.longest_pause = seen.longest_pause.max(seen.last_write.elapsed());
                 if last_write > known {
                     (known, seen.last_write) = (last_write, now());
