@@ -96,12 +96,17 @@ printf '%s\n' root:x:0:0::/:/bin/sh libvirt-qemu:x:64055:64055::/:/bin/false > /
 printf '%s\n' root:x:0: libvirt-qemu:x:64055: kvm:x:64056: > /etc/group
 configure
 sed -i '/^tls = /d' /etc/twinblk/twinblk.toml
+try vgcreate -q vg-a /dev/vda
+try vgcreate -q vg-b /dev/vdb
+# Each libvirt sees only the mounts that were made before its start.
+try lvcreate -q -y -L 32M -n images vg-a
+try mke2fs -q -t ext4 /dev/vg-a/images
+mkdir /images
+try mount -t ext4 /dev/vg-a/images /images
 start_libvirt 0 kvm-a
 start_libvirt 1 kvm-b
 LIBVIRT_DEFAULT_URI=$(uri 0)
 export LIBVIRT_DEFAULT_URI
-try vgcreate -q vg-a /dev/vda
-try vgcreate -q vg-b /dev/vdb
 a init lab --state-dir /var/lib/kvm-a > /tmp/tokens || fail init
 start kvm-a
 await "kvm-a answers" a status
@@ -152,10 +157,6 @@ try a wait-sync vm-vault
 holds /dev/vg-b/vm-vault 7 1M || fail "kvm-b lacks the data"
 
 chapter the protected guest is released
-try lvcreate -q -y -L 32M -n images vg-a
-try mke2fs -q -t ext4 /dev/vg-a/images
-mkdir /images
-try mount -t ext4 /dev/vg-a/images /images
 try a guest release web --to /images/released
 for disk in /images/released/*; do
   holds "$disk" "$rows" 2M || fail "$disk lacks the last write"
