@@ -224,7 +224,7 @@ fn new_keys_wait_for_the_peer_of(new: usize) {
         Vec::from_iter(paths.map(|it| fs::read_to_string(it).unwrap()))
     };
     let before = files(&cluster);
-    let new_value = ["set", "vm-web.verify.schedule=auto"];
+    let new_value = ["set", "verify.schedule=auto"];
     let new_key = [
         "set",
         "vm-web.guest.domain=web",
@@ -242,7 +242,7 @@ fn new_keys_wait_for_the_peer_of(new: usize) {
     assert_ne!(cluster.adm(old, &["reexec"]).code, Some(0));
     assert_eq!(upgraded(&cluster), NODES);
     cluster
-        .adm(new, &["set", "--unset", "vm-web.verify.schedule"])
+        .adm(new, &["set", "--unset", "verify.schedule"])
         .ok();
     cluster.adm(old, &["reexec"]).ok();
     cluster.wait_both_up_to_date(A);
