@@ -288,10 +288,10 @@ impl Guest {
         self.drive(out);
     }
 
-    /// Makes the next probe due now, if the guest is configured to start but the last probe found that it cannot. Takes
-    /// effect with the next [`Self::handle_role`].
+    /// Makes the next probe due now, if the guest runs, or is configured to start but the last probe found that it
+    /// cannot. Takes effect with the next [`Self::handle_role`].
     pub fn recheck(&mut self) {
-        if self.settings.starts && !self.can_start() {
+        if self.process.is_some() || self.settings.starts && !self.can_start() {
             self.probe.schedule_by(self.now);
         }
     }

@@ -17,6 +17,7 @@ use std::path::Path;
 
 use replicator::admin::GuestStatus;
 
+use crate::daemon::os::guarded::Guarded;
 use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
 use crate::daemon::os::stored::Stored;
 
@@ -34,14 +35,36 @@ const KIND: Kind<BTreeMap<String, String>> =
 
 /// Where the newest data are, by resource.
 #[derive(Debug, Default)]
-pub(crate) struct NewerThere(Stored<BTreeMap<String, String>>);
+pub(crate) struct NewerThere(Stored<BTreeMap<String, String>>, Guarded<Tellings>);
+
+/// How often the peer has told of newer data unasked.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Tellings(u64);
 
 impl NewerThere {
     /// Reads the file. An unreadable one may have named any of the resources in `with_guest`.
     pub(crate) fn open<'a>(dir: &Path, with_guest: impl IntoIterator<Item = &'a str>) -> Self {
         let unknown = |name: &str| (name.to_owned(), UNKNOWN_PLACE.to_owned());
         let assume = || with_guest.into_iter().map(unknown).collect();
-        Self(Stored::open(KIND.at(dir, NAME), assume))
+        Self(Stored::open(KIND.at(dir, NAME), assume), Guarded::default())
+    }
+
+    pub(crate) fn tellings(&self) -> Tellings {
+        *self.1.lock()
+    }
+
+    /// Like [`Self::note`], for what the peer tells unasked.
+    pub(crate) fn note_told(&self, resource: &str, place: String) -> bool {
+        let mut tellings = self.1.lock();
+        tellings.0 += 1;
+        self.note(resource, Some(place))
+    }
+
+    /// Ends a note for the peer's answer to a question, unless the peer has told something since that was `asked`: the
+    /// answer may be the older of the two. Returns whether a note has ended.
+    pub(crate) fn end(&self, resource: &str, asked: Tellings) -> bool {
+        let tellings = self.1.lock();
+        *tellings == asked && self.note(resource, None)
     }
 
     /// Where the newest data of the resource's guest are, if that is not the volume.
@@ -115,6 +138,16 @@ mod tests {
     const PLACE: &str = "kvm-a, where vda is /images/web.b";
 
     /// Story: the other host dies after it was heard, and this one restarts before it takes over.
+    #[test]
+    fn an_answer_does_not_end_a_note_that_is_newer_than_its_question() {
+        let dir = TestDir::new("newer-there-told");
+        let notes = NewerThere::open(&dir, []);
+        let asked = notes.tellings();
+        notes.note_told("vm-web", "kvm-a".to_owned());
+        assert!(!notes.end("vm-web", asked) && notes.place("vm-web").is_some());
+        assert!(notes.end("vm-web", notes.tellings()));
+    }
+
     #[test]
     fn what_was_heard_outlasts_both_hosts_until_it_is_over() {
         let dir = TestDir::new("newer-there");

@@ -13,7 +13,7 @@ use replicator::types::{Instant, ResourceId};
 
 use super::backend::{Answer, Backend};
 use super::guardian::{self, Charge};
-use super::hypervisor::guest_state::{GuestState, StartGuard};
+use super::hypervisor::guest_state::{GuestState, Stamp, StartGuard};
 use super::hypervisor::saved_memory::SavedMemory;
 use super::memory::SharedRoom;
 use super::process::{Mark, hold};
@@ -77,6 +77,8 @@ pub(super) struct Driver {
     pub(super) state: Option<GuestState>,
     /// `None` for a guest without libvirt.
     pub(super) saved_memory: Option<SavedMemory>,
+    /// libvirt's file with the definition, before the last inspection that its change has caused.
+    pub(super) definition_stamp: Option<Stamp>,
     pub(super) start_guard: StartGuard,
 }
 
@@ -263,6 +265,14 @@ impl Driver {
     /// Like [`Self::inspect`], but uses a result of the last minute if nothing was wrong then, or else what the
     /// hypervisor has said about all guests since.
     fn astray(&mut self, process: Option<ProcessId>, answer: Option<Answer>) -> Option<Fault> {
+        // An external snapshot changes the definition, and must be known at once.
+        let stamp = self.state.as_ref().and_then(GuestState::definition_stamp);
+        if stamp != self.definition_stamp
+            && let Ok(astray) = self.inspect(process)
+        {
+            self.definition_stamp = stamp;
+            return astray;
+        }
         let known = self.inspection.as_ref().filter(|it| it.of == process);
         let was_fine = known.is_some_and(|it| it.astray.is_none());
         let is_new = known.is_some_and(|it| clock::now().since(it.at) < INSPECT_EVERY);
@@ -551,6 +561,7 @@ mod tests {
             room: SharedRoom::default(),
             state: None,
             start_guard: Arc::new(|_, _| Ok(())),
+            definition_stamp: None,
         }
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use replicator::admin::{
     ErrorId, ErrorReport, GuestStateReport, GuestStateStep, Response, StatePart,
 };
-use replicator::types::ViewNumber;
+use replicator::types::{GuestPhase, ViewNumber};
 
 use super::renamed::{Renamed, take_name};
 use super::stop::has_guest;
@@ -39,6 +39,7 @@ use twinblk_control::policy::guest_state::{Parts, Plan, Receiver, Step, may_inst
 use twinblk_host::config::vhost_path;
 use twinblk_host::config::{ResourceConfig, is_no_domain_name};
 use twinblk_host::rpc::{self, Rpc, RpcError};
+use twinblk_host::wait::Timeout;
 
 /// The transfer of one guest's state.
 pub(crate) struct Transfer<'a> {
@@ -98,7 +99,7 @@ impl GuestStateSteps<'_> {
             GuestStateStep::Pull { .. } => transfer.pull(history, copies),
             GuestStateStep::Unmirrored { target, file, .. } => {
                 let place = format!("{}, where {target} is {file}", settings.peer_name());
-                let is_news = newer_there.note(&resource.name, Some(place.replace('\n', " ")));
+                let is_news = newer_there.note_told(&resource.name, place.replace('\n', " "));
                 done(
                     is_news,
                     format!("{domain} is not started on {}", settings.name()),
@@ -165,8 +166,14 @@ impl<'a> Transfer<'a> {
         let definition = self.local().definition().ok().flatten();
         let checked = definition.map(|definition| self.check_disk(&definition));
         if let Some(Err(Fault::PastMirror { target, file })) = checked {
-            // The peer drops its note when it hears that the guest runs from its volume.
+            // The peer drops its note when it hears that the guest runs from its volume, so `status` has to know first.
             self.settings.workloads().send(id, WorkloadRequest::Recheck);
+            self.board.wait(Timeout::Query, |board| {
+                let phase = board.known(id).guest.shown.as_ref().map(|it| it.phase());
+                let seems_mirrored =
+                    matches!(phase, Some(GuestPhase::Running | GuestPhase::Unguarded));
+                (!seems_mirrored).then_some(())
+            });
             let step = GuestStateStep::Unmirrored {
                 domain,
                 target,

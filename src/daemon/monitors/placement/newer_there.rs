@@ -6,6 +6,7 @@ use replicator::types::Role;
 
 use crate::daemon::commands::role::move_resource::peer_claim;
 use crate::daemon::monitors::scheduler::Node;
+use crate::daemon::state::newer_there::Tellings;
 use crate::daemon::state::placement::PlacementFile;
 use twinblk_control::guests::Trial;
 use twinblk_control::policy::evidence::Fact;
@@ -39,6 +40,7 @@ pub(crate) fn look_for_newer_data(node: &Node) {
     if !is_noted && node.peers.view(Some(&first.name)).fact(is_quiet) != Fact::No {
         return;
     }
+    let asked = node.placement_file.newer_there().tellings();
     let view = node.peers.view(None);
     let peer = node.settings.peer_name();
     for resource in theirs {
@@ -58,15 +60,15 @@ pub(crate) fn look_for_newer_data(node: &Node) {
                     tracing::warn!(resource = name, "{text}");
                 }
             }
-            Some(NewestData::Mirrored) => end_note(&node.placement_file, name),
+            Some(NewestData::Mirrored) => end_note(&node.placement_file, name, asked),
             None => {}
         }
     }
 }
 
 /// Also forgets that the guest was not started here because of newer data: that says nothing about this host.
-fn end_note(placement_file: &PlacementFile, name: &str) {
-    if placement_file.newer_there().note(name, None) {
+fn end_note(placement_file: &PlacementFile, name: &str, asked: Tellings) {
+    if placement_file.newer_there().end(name, asked) {
         tracing::info!(resource = name, "its guest may be started here again");
     }
     let trial = placement_file.trial(name);

@@ -144,6 +144,7 @@ impl Watched {
             state: (guest.qemu.is_none() && service.is_none())
                 .then(|| GuestState::new(&all.settings, &resource.name, &guest.domain)),
             start_guard: Arc::clone(&all.start_guard),
+            definition_stamp: None,
             inspection: None,
             was_reset: None,
             status: None,

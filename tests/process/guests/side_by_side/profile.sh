@@ -72,7 +72,7 @@ peer_knows_it_is_off() {
 peer_soon_knows_of_the_snapshot() {
   [ "$PROTECTED" = true ] || return 0
   for _ in 1 2 3 4 5; do
-    grep -qs "^$RES " "$SITE/kvm-b/state/newer-there" && return
+    grep -qs "^$RES " "$SITE/kvm-b/state/newer-there" && { says running-unmirrored twinadm status "$RES" -o json; return; }
     sleep 1
   done
   return 1
