@@ -116,7 +116,7 @@ pub(super) const JOBS: &[Job] = &[
     job("conditions-bookworm", "soak clusters", "tests",               20, Main,   Command("conditions --suite bookworm --seed {tree}")),
     job("conditions-trixie",   "soak clusters", "tests",               20, Main,   Command("conditions --suite trixie --seed {tree}")),
     job("debian-upgrade",      "soak clusters", "tests",               10, Main,   Command("debian-upgrade")),
-    job("guests-trixie",       "soak clusters", "tests",               15, Main,   Command("debian-test trixie guests:: --slow")),
+    job("guests-trixie",       "soak clusters", "tests",               25, Main,   Command("debian-test trixie --slow")),
     job("transients-short",    "gate clusters", "tests",                5, Alone,  Command("transients 5")),
     job("transients",          "soak clusters", "tests",               20, Alone,  Command("transients 1,30,120")),
     job("transients-pairs",    "soak clusters", "tests",               25, Alone,  Command("transients --pairs 300 --seed {tree}")),
