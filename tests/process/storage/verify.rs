@@ -12,14 +12,21 @@ use crate::support::records::reboot;
 
 const MIB: u64 = 1 << 20;
 
+/// Changes bytes of B's backing file as a disk would, which leaves the file's time as it is.
+fn rot(cluster: &Cluster, offsets: &[u64]) {
+    let file = open_for_writing(cluster.disk(B));
+    let modified = file.metadata().unwrap().modified().unwrap();
+    for &at in offsets {
+        file.write_all_at(b"rot", at).unwrap();
+    }
+    file.set_modified(modified).unwrap();
+}
+
 /// Changes bytes in four blocks of B's backing file while its daemon is down, so that no node knows of it.
 fn spoil(cluster: &mut Cluster) {
     cluster.kill(B);
     cluster.wait_in_sync(A, 1);
-    let file = open_for_writing(cluster.disk(B));
-    for at in [3 * MIB - 1, 9 * MIB, 64 * MIB - 4096] {
-        file.write_all_at(b"rot", at).unwrap();
-    }
+    rot(cluster, &[3 * MIB - 1, 9 * MIB, 64 * MIB - 4096]);
     cluster.rejoin(B);
 }
 
@@ -83,8 +90,7 @@ fn replicas_are_compared_after_an_unclean_boot_and_an_overdue_verify_is_a_proble
     cluster.kill(B);
     cluster.wait_in_sync(A, 1);
     assert!(!reboot(&cluster, B));
-    let disk = open_for_writing(cluster.disk(B));
-    disk.write_all_at(b"rot", 9 * MIB).unwrap();
+    rot(&cluster, &[9 * MIB]);
     let five_weeks_ago = replicator::io::clock::unix_millis() / 1000 - 36 * 24 * 3600;
     let records = serde_json::json!({RES: {"since": five_weeks_ago, "requested": 0, "served": 0}});
     std::fs::write(cluster.state_dir(B).join("verifies"), records.to_string()).unwrap();
