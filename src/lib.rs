@@ -1,9 +1,5 @@
-//! The daemon and the arbitrator of twinblk, with the default feature `daemon`: threads, sockets and disks around the
-//! pure decisions of `twinblk-control`. The other modules re-export the stable parts of that crate and of `twinblk-host`.
+//! The daemon and the arbitrator of twinblk: threads, sockets and disks around the pure decisions of `twinblk-control`.
 
-mod compat;
-#[cfg(feature = "daemon")]
+// SPDX-License-Identifier: MIT OR Apache-2.0
+
 pub mod daemon;
-
-pub use compat::from_control::*;
-pub use compat::from_host::*;

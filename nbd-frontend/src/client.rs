@@ -92,7 +92,6 @@ const COMPACT_STATUS_LEN_MAX: u64 = 1 << 31;
 
 /// Why the client cannot go on. `NotAttached` and `TooLong` concern one request; the others end the connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ClientError {
     /// The server does not speak fixed newstyle NBD.
     #[error("not a fixed newstyle NBD server")]

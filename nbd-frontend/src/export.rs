@@ -141,7 +141,6 @@ pub struct ExportList {
 
 /// Why a list of exports cannot be offered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ExportError {
     /// A name is empty, too long, or contains a NUL.
     #[error("export name {name:?} must have 1 to 4096 bytes and no NUL")]

@@ -81,7 +81,6 @@ pub enum Completion<R> {
 
 /// Why a connection ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum CloseReason {
     /// The client aborted the handshake.
     #[error("client aborted the handshake")]

@@ -13,8 +13,6 @@
 //! | [`bridge`] | nothing: it translates between NBD requests and the engine |
 //! | [`engine_adapter`] | nothing: it translates between the engine and the controller |
 //! | [`explorer`] | whether the controller is safe: a model checker |
-//!
-//! Outside programs use the paths that the crate `twinblk` re-exports. Only those are stable.
 
 pub mod bridge;
 pub mod controller;

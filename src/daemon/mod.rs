@@ -36,11 +36,9 @@
 //! | `state` | settings, snapshots, history |
 //! | `net` | UDP, TCP, TLS |
 //! | `os` | threads, child processes, small files, the log |
-//! | `compat` | the released paths |
 
 mod arbitrator;
 mod commands;
-mod compat;
 mod hooks;
 mod mapping;
 mod migration;
@@ -56,7 +54,7 @@ mod readiness;
 mod report;
 mod rpc;
 mod runtime;
-pub mod shard;
+mod shard;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -68,7 +66,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use commands::node::reexec;
-pub use compat::*;
 use os::{emergency_log, subprocess};
 use replicator::admin::exit;
 use runtime::args::{Command, Flags};

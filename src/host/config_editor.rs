@@ -18,7 +18,6 @@ use crate::wait::Timeout;
 
 /// Why a file was not changed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum EditError {
     /// Another process does not release the lock.
     #[error("the files in {} cannot be edited", .directory.display())]

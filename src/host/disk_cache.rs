@@ -28,7 +28,6 @@ const DEPTH_MAX: usize = 16;
 
 /// A disk with a write cache that flushes do not reach.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct UnflushedCache {
     /// The kernel's name of the disk, such as `sdb`.
     pub disk: String,

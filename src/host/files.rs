@@ -16,7 +16,6 @@ const SPARE_GROWTH_LEN: u64 = 1024;
 
 /// What a replacement survives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Durability {
     /// A power cut.
     Durable,

@@ -15,8 +15,6 @@
 //! | `mounts` | parses the mount table and `/etc/fstab` |
 //! | `files` | replaces a file atomically, and creates a directory durably |
 //! | `lock` | locks what other users can open, too |
-//!
-//! Outside programs use the paths that the crate `twinblk` re-exports. Only those are stable.
 
 pub mod bad_sectors;
 pub mod config;

@@ -24,7 +24,6 @@ const GUARD: &str = ".guard";
 
 /// Why a lock was not taken.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum LockError {
     /// Another process has not released it in time.
     #[error("another process holds its lock")]

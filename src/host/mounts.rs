@@ -23,7 +23,6 @@ const DELETED_SUFFIX: &[u8] = b"//deleted";
 
 /// A line of the mount table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MountEntry {
     /// The number that `/proc/PID/fdinfo` shows as `mnt_id`.
     pub id: u64,
@@ -43,7 +42,6 @@ pub struct MountEntry {
 
 /// A line of `/etc/fstab`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct FstabEntry {
     /// The mount point, or a word such as `none` for swap.
     pub mount_point: PathBuf,

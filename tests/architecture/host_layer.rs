@@ -48,8 +48,6 @@ fn one_runner_collects_the_output_of_programs() {
 #[test]
 fn one_client_runs_virsh() {
     assert_only_in(&["src/host/libvirt/"], &["(\"virsh\")", "virsh --quiet"]);
-    // Only the released client takes raw arguments.
-    assert_only_in(&["src/compat/"], &["libvirt::compat"]);
 }
 
 #[test]

@@ -373,7 +373,6 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "nbd-frontend",
             "base64",
             "blake3",
-            "campaigns",
             "clap",
             "clap_complete",
             "clap_mangen",
@@ -779,29 +778,6 @@ fn every_cited_rule_is_in_the_list() {
         }
     }
     assert_none(&found, "docs/dev/rules.md says what each rule is");
-}
-
-/// `cargo xtask pure` chooses the tests of engine and controller by their names, in every package.
-#[test]
-fn no_other_test_is_named_like_those_of_engine_and_controller() {
-    let mut found = Vec::new();
-    for source in sources() {
-        if source.is_under("replicator/src/engine/") || source.is_under("src/control/controller/") {
-            continue;
-        }
-        let module = source.path.trim_end_matches(".rs").trim_end_matches("/mod");
-        let module = format!("/{module}/");
-        let of_engine = module.contains("/engine/tests/")
-            || module.ends_with("/engine/") && source.code.contains("\nmod tests {");
-        let of_controller = module.contains("/controller/") && source.code.contains("#[test]");
-        if of_engine || of_controller {
-            found.push(source.path.clone());
-        }
-    }
-    assert_none(
-        &found,
-        "`cargo xtask pure` would build and run these tests: give their module another name",
-    );
 }
 
 #[test]

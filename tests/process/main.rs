@@ -3,7 +3,6 @@
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
-#![cfg(feature = "daemon")]
 #![allow(
     clippy::unwrap_used,
     reason = "a step that fails is the test that fails"

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use test_common::files::edit;
-use twinblk::identity::files::NodeKeys;
+use twinblk_host::identity::files::NodeKeys;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{Ran, twinadm, wait_for};

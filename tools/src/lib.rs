@@ -5,7 +5,7 @@
 //! | [`run`] | from the command line to the exit code |
 //! | `commands` | short verbs, by subject |
 //! | `operations` | long verbs, each as survey, plan and steps |
-//! | [`client`] | the control socket, NBD |
+//! | `client` | the control socket, NBD |
 //! | `context` | options, terminal, clock and signals of this process |
 //! | [`cli`] | words to values |
 //! | [`render`] | values to text |
@@ -13,7 +13,7 @@
 //! | `compat` | values that released messages carry as sentences |
 
 pub mod cli;
-pub mod client;
+mod client;
 mod commands;
 mod compat;
 mod context;
@@ -22,11 +22,6 @@ mod operations;
 pub mod render;
 pub mod run;
 
-pub use cli::selector::Selector;
-pub use commands::demo;
 pub use commands::drbd::import as import_drbd;
-pub use context::{Context, Failure, Output};
 #[doc(hidden)]
 pub use operations::backup::fuzzing as backup_fuzzing;
-pub use render as show;
-pub use render::dry_run as plan;

@@ -90,7 +90,7 @@ fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
         return orders::put_plan(context, &[step]);
     }
     match command {
-        Command::Demo(args) => Ok(demo::show(args, context.output == Output::Json)),
+        Command::Demo(args) => Ok(demo::run(args, context.output == Output::Json)),
         Command::Init(args) => identity::init(context, args),
         Command::Join(args) => identity::join(context, args),
         Command::Leave(args) => identity::leave(context, args),

@@ -16,7 +16,6 @@ use super::snapshot::SnapshotStep;
 
 /// Who makes a request, as the node that carries it out sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Caller {
     /// A user of any node who is neither root nor the daemon's user.
     Reader,
@@ -30,7 +29,6 @@ pub enum Caller {
 
 /// A class of requests that have the same callers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Access {
     /// Shows the state.
     Read,

@@ -13,7 +13,6 @@ pub const TASK_RESULT_VARIABLE: &str = "TWINBLK_TASK_RESULT";
 /// A request about the background tasks of a data node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the requests explain their fields")]
 pub enum BackgroundRequest {
     /// List them, each as an operation.
@@ -30,7 +29,6 @@ pub enum BackgroundRequest {
 
 /// How a command has ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TaskResult {
     /// When, in milliseconds since 1970-01-01 UTC.
     pub unix_millis: u64,
@@ -42,7 +40,6 @@ pub struct TaskResult {
 
 /// What a command has printed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct CommandOutput {
     /// Standard output; for a task, the end of both streams.
     pub stdout: String,

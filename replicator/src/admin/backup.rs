@@ -14,7 +14,6 @@ const ERROR_LEN_MAX: usize = 500;
 /// Something that happened to the backups of a resource.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "kebab-case")]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "each variant explains its fields")]
 pub enum BackupEvent {
     /// A timer runs `command`, which makes a backup once the last one is `age_seconds` old.
@@ -56,7 +55,6 @@ impl BackupEvent {
 /// How the `[backup]` tables have a resource backed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the arguments of `twinadm backup`")]
 pub struct BackupPlan {
     pub resource: String,

@@ -21,7 +21,6 @@ use super::request::{Request, Response, Verb};
 
 /// One request: one line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Call {
     /// What to do.
     #[serde(flatten)]
@@ -40,7 +39,6 @@ pub struct Call {
 /// What a client can ask for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "verb", rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Command {
     /// Records an event of the backups of a resource. The peer sends the stamp that orders it among the others.
     #[allow(missing_docs, reason = "explained above")]
@@ -136,7 +134,6 @@ pub enum Command {
 /// What a connection of a live migration carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum TunnelStream {
     /// Calls to the target's libvirt.
     Libvirt,
@@ -147,7 +144,6 @@ pub enum TunnelStream {
 /// One line of an answer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "reply", rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Reply {
     /// The answer to [`Command::Operation`].
     Operations(Box<OperationList>),

@@ -64,7 +64,6 @@ macro_rules! catalogue {
         }
         entries! {
             /// One kind of error or warning.
-            #[non_exhaustive]
             Code { $($(#[doc = $doc])+ $variant = $code, $exit, $next;)+ $($later)+ }
         }
 

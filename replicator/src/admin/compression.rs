@@ -8,7 +8,6 @@ use crate::types::{CompressionState, Savings};
 /// How this node sends the data of one resource to its peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
 pub struct CompressionStatus {
     /// The resource.
     pub resource: String,

@@ -11,7 +11,6 @@ use crate::types::View;
 /// What [`Command::Content`](super::Command::Content) asks of a node. `snapshot: None` means its replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the queries explain their fields")]
 pub enum ContentQuery {
     /// Where a volume may have data.
@@ -63,7 +62,6 @@ impl ContentQuery {
 /// The answer to a [`ContentQuery`], which fills the field of its name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ContentReport {
     /// Ascending byte ranges. Everything else reads as zeroes.
     pub extents: Vec<Range<u64>>,
@@ -153,7 +151,6 @@ impl From<&View> for ResourceIdentity {
 
 /// The filesystem or thin pool of a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct PoolSpace {
     /// The mount point, or `VG/THINPOOL`.
     pub pool: String,

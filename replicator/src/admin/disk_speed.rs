@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 /// The recent requests of one kind on one disk.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
 pub struct DiskSpeed {
     /// Name of the resource; `null` for the system disk.
     pub resource: Option<String>,

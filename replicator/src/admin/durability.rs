@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 /// How a node makes a single write to one of its disks durable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
 pub struct DurabilityStatus {
     /// Name of the resource.
     pub resource: String,

@@ -78,7 +78,6 @@ pub struct GuestStateStatus {
 /// A file of a guest's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum StatePart {
     /// The UEFI variables.
     Nvram,
@@ -111,7 +110,6 @@ impl fmt::Display for StatePart {
 
 /// What a definition says about the guest's state files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct StateLayout {
     /// UUID of the domain.
     pub uuid: String,
@@ -137,7 +135,6 @@ impl StateLayout {
 /// What [`Command::GuestPart`](super::Command::GuestPart) asks for. A [`PartReport`](super::PartReport) answers each.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the steps explain their fields")]
 pub enum GuestPart {
     /// Refuse unless the resource's guest has this UUID here, and can get this name.
@@ -149,7 +146,6 @@ pub enum GuestPart {
 /// What [`Command::GuestGeneration`](super::Command::GuestGeneration) asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[allow(
     missing_docs,
     reason = "`copy` names a kept state; `None` is the last recorded one"
@@ -169,7 +165,6 @@ pub enum GenerationStep {
 
 /// A replaced state of a guest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct KeptState {
     /// Its name, which begins with the time of its replacement.
     pub copy: String,

@@ -13,7 +13,6 @@ use super::snapshot::StorageOrder;
 /// Work that may hang in LVM, libvirt or a filesystem, and so gets a process of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the jobs explain their fields")]
 pub enum Job {
     /// Create this node's part of a resource.
@@ -93,7 +92,6 @@ pub enum ServedVolume {
 /// A step of [`Job::ResyncSnapshot`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum ResyncSnapshotStep {
     /// Take the snapshots.
     Take {

@@ -7,7 +7,6 @@ use super::guest_state::StateLayout;
 /// What libvirt does with a domain on this host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum LibvirtOperation {
     /// It is about to start QEMU; also after `Restore` and `Migrate`.
     Prepare,
@@ -21,7 +20,6 @@ pub enum LibvirtOperation {
 
 /// One call of the hook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LibvirtAction {
     /// What libvirt does.
     pub operation: LibvirtOperation,

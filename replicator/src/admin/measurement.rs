@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 /// What to measure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "subject", rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Measurement {
     /// Whether small and large packets reach each address of the other nodes. Answered by [`super::Reply::Paths`].
     Paths,
@@ -19,7 +18,6 @@ pub enum Measurement {
 
 /// One path from the node that answers to another.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct PathProbe {
     /// The other node.
     pub to: String,
@@ -41,7 +39,6 @@ impl PathProbe {
 /// What gets through a path, in one direction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Passage {
     /// Packets of all sizes.
     #[allow(missing_docs, reason = "explained above")]
@@ -56,7 +53,6 @@ pub enum Passage {
 
 /// Durable writes of a voter store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct VoteTimes {
     /// The time of each write. One that was given up counts with the time until then.
     pub seconds: Vec<f64>,

@@ -7,7 +7,6 @@ use crate::types::NodeId;
 /// What a notification is about. Both hosts derive the same topic from one fault.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Topic {
     /// The arbitrator hears neither host.
     Hosts,
@@ -24,7 +23,6 @@ pub enum Topic {
 /// When a finding is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Urgency {
     /// Never, but a reported topic is not resolved while it lasts. A resync is an example.
     Transient,
@@ -39,7 +37,6 @@ pub enum Urgency {
 /// Whether a node is about to go offline on purpose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum NodeIntent {
     /// It is not.
     #[default]
@@ -52,7 +49,6 @@ pub enum NodeIntent {
 
 /// What a host sees, and what it has reported.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct NotifyDigest {
     /// Its current findings.
     pub findings: Vec<(Topic, Urgency)>,
@@ -66,7 +62,6 @@ pub struct NotifyDigest {
 
 /// The result of one test message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TestDelivery {
     /// The sender.
     pub node: String,

@@ -17,7 +17,6 @@ pub const QUALIFY_RESOURCE: &str = "twinblk-qualify";
 /// What an operation does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "named after their verbs")]
 pub enum OperationKind {
     Create,
@@ -53,7 +52,6 @@ pub enum OperationKind {
 /// Whether an operation runs, or how it has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum OperationState {
     /// Its process lives.
     Running,
@@ -77,7 +75,6 @@ pub enum OperationState {
 /// A long change to a resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
 pub struct Operation {
     /// Random hex digits.
     pub id: String,
@@ -153,7 +150,6 @@ impl Eq for Unknown {}
 /// How far a copy is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
 pub struct OperationProgress {
     /// Bytes so far.
     pub done_bytes: u64,
@@ -166,7 +162,6 @@ pub struct OperationProgress {
 /// A change to a guest that must not outlast its operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
 pub struct Undo {
     /// `thaw`, `resume` or `recover`.
     #[cfg_attr(feature = "schema", schemars(with = "String"))]
@@ -181,7 +176,6 @@ pub struct Undo {
 /// How a change to a guest is undone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum UndoAction {
     /// Thaw its filesystems.
     Thaw,
@@ -197,7 +191,6 @@ pub enum UndoAction {
 /// A request about operations. [`OperationList`] answers each.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the requests explain their fields")]
 pub enum OperationRequest {
     /// List the records of this node.
@@ -225,7 +218,6 @@ pub enum OperationRequest {
 /// A change to the record of a running operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum OperationChange {
     /// Close the interrupted operations that it resumes, and inherit their [`UndoAction::Recover`].
     TakeOver,
@@ -247,7 +239,6 @@ pub enum OperationChange {
 
 /// The operations that one node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct OperationList {
     /// That node.
     pub node: String,

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 /// The probes of the last minute from this host to one address of another node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
 pub struct PathQuality {
     /// The other node.
     pub node: String,

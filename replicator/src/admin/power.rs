@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 /// A request about what runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the fields are the arguments of the verbs")]
 pub enum PowerRequest {
     /// `start`, `stop` or `restart`. A dry run answers with the step that it would take.
@@ -36,7 +35,6 @@ pub enum PowerRequest {
 /// What is done with a guest or service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "named after their verbs")]
 pub enum PowerAction {
     Start,
@@ -47,7 +45,6 @@ pub enum PowerAction {
 /// The state of a guest or service, on whichever host has it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
 pub struct WorkloadStatus {
     /// Its resource.
     pub resource: String,
@@ -69,7 +66,6 @@ pub struct WorkloadStatus {
 
 /// An operator's last `start` or `stop` of a workload. Of two, the greater one counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RunIntent {
     stamp: u64,
     /// The workload stays off.
@@ -102,7 +98,6 @@ impl RunIntent {
 /// How far a host is in a cluster stop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum StopPhase {
     /// There is none.
     #[default]
@@ -117,7 +112,6 @@ pub enum StopPhase {
 
 /// A host's part in the newest cluster stop that it knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct StopReport {
     /// Grows with each stop.
     pub epoch: u64,
@@ -143,7 +137,6 @@ pub struct StopBeginning {
 
 /// What a cluster stop could not do in order on one host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct StopLeftovers {
     /// Workloads that did not shut down in time.
     pub killed: Vec<String>,
@@ -158,7 +151,6 @@ pub struct StopLeftovers {
 /// What one host tells the other.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct PowerReport {
     /// Identifies the daemon's process, and orders its reports.
     pub version: (u64, u64),

@@ -9,7 +9,6 @@ use super::problem::Problem;
 /// A request about readiness.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "each variant explains its fields")]
 pub enum ReadinessStep {
     /// Could this node run the guest or service of `resource` now? Answered by a [`ReadinessReport`].
@@ -45,7 +44,6 @@ pub enum ReadinessStep {
 /// Whether a host could run a guest or service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ReadinessReport {
     /// Why a start would fail now.
     pub obstacles: Vec<Problem>,
@@ -66,7 +64,6 @@ pub struct ReadinessReport {
 /// A host and its guests, for the host to which they may migrate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct MigrationSource {
     /// The host.
     pub host: HostProfile,
@@ -77,7 +74,6 @@ pub struct MigrationSource {
 /// What two hosts compare about themselves. A field that is not known is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct HostProfile {
     /// The UUID by which libvirt tells hosts apart.
     pub uuid: String,
@@ -98,7 +94,6 @@ pub struct HostProfile {
 /// A processor, as `/proc/cpuinfo` describes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Processor {
     /// Such as `GenuineIntel`.
     pub vendor: String,
@@ -115,7 +110,6 @@ pub struct Processor {
 /// A guest as it is now, running or not.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct PresentGuest {
     /// Its present definition, without secrets.
     pub definition: String,
@@ -128,7 +122,6 @@ pub struct PresentGuest {
 /// A guest, for the other host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct GuestDescription {
     /// Its definition for the next start, without secrets.
     pub definition: String,
@@ -141,7 +134,6 @@ pub struct GuestDescription {
 /// A file that can be copied to the other host, or a directory that can be created there.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct GuestFile {
     /// Its length in bytes.
     pub len: u64,

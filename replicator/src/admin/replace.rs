@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 /// A request of `node replace`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum ReplaceStep {
     /// Succeeds if this node has the CA key; E0443 otherwise.
     FindAuthority,
@@ -33,7 +32,6 @@ pub enum ReplaceStep {
 /// An order to create the configured disks and metadata of a replica, as far as they are missing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ReplicaOrder {
     /// Name of the resource.
     pub resource: String,

@@ -18,7 +18,6 @@ use crate::types::GuestPhase;
     derive(schemars::JsonSchema),
     schemars(title = "Status")
 )]
-#[non_exhaustive]
 pub struct StatusReport {
     /// The fields of version 0.2.0.
     #[serde(flatten)]

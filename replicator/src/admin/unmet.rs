@@ -5,7 +5,6 @@ use crate::types::DiskState;
 
 /// Work that the Primary does on both replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum PairWork {
     /// `verify`.
     Verify,
@@ -15,7 +14,6 @@ pub enum PairWork {
 
 /// Why a node refuses a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Unmet<'a> {
     /// The resource is down.
     NotUp,

@@ -85,12 +85,6 @@ pub use resync::control::{ResyncOrder, ResyncPolicy};
 pub use verify::assume_clean::Equality;
 pub use verify::primary::VerifyOrder;
 
-/// A released path of these types.
-#[doc(hidden)]
-pub mod resync_orders {
-    pub use super::{ResyncOrder, ResyncPolicy};
-}
-
 /// What an engine is created with. Volumes, protocol, its limits and the policy for resyncs may change later, by an
 /// [`AdminRequest`].
 #[derive(Clone, Debug)]

@@ -305,7 +305,6 @@ pub enum Event {
 
 /// Why a backing device cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AttachError {
     /// Reading or writing the metadata failed.
     Disk(DiskError),

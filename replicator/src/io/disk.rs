@@ -36,7 +36,6 @@ const RAMFS_MAGIC: i64 = 0x8584_58f6;
 
 /// Why a device cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum OpenError {
     /// Another process, a mount, or operations of an earlier process use it. Worth trying again.
     #[error(

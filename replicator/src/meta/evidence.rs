@@ -168,7 +168,6 @@ fn could_be(
 
 /// The result for one disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Verdict {
     /// It is the replica's disk.
     Trusted,

@@ -120,7 +120,6 @@ pub fn is_one_lost(first: &PageBytes, second: &PageBytes) -> bool {
 
 /// Why a metadata area cannot be opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum MetaError {
     /// `create-md` was never run on it, or did not finish.
     #[error("no metadata")]

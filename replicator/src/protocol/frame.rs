@@ -27,7 +27,6 @@ const MAGIC: u32 = u32::from_le_bytes(*b"tbLK");
 
 /// Why bytes are not a valid frame. The connection cannot be used afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum FrameError {
     /// The magic is wrong: the stream is out of step, or the sender is not twinblk.
     #[error("no frame begins here (magic {found:08x})")]

@@ -97,7 +97,6 @@ pub struct ReplicaClaim {
 /// Why a session is refused. `BothActive` and `Sealed` pass as soon as both nodes know the newest view; the
 /// others do not pass by waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Refusal {
     /// The hello names another resource, volume or the receiver itself.
     Foreign,

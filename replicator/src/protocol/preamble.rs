@@ -95,7 +95,6 @@ pub struct PreambleReply {
 
 /// Why bytes are not a valid preamble or answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum PreambleError {
     /// The bytes do not come from twinblk.
     #[error("the connection does not begin like one of ours")]

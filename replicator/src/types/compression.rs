@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 /// How a node compresses large payloads for its peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Compression {
     /// Not at all.
     #[default]
@@ -25,7 +24,6 @@ impl Compression {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum CompressionState {
     /// `[net] compression` is off.
     Off,
@@ -66,7 +64,6 @@ impl CompressionState {
 /// Payload that has been sent in fewer bytes than it has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
 pub struct Savings {
     /// Zeroes of which only the length was sent.
     pub zero_bytes: u64,

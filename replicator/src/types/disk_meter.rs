@@ -18,7 +18,6 @@ const ZEROES_WORK_MIN: u64 = 64;
 
 /// The requests whose times are kept apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RequestKind {
     /// A read of one block at a random place.
     Probe,
@@ -43,7 +42,6 @@ impl RequestKind {
 
 /// Means of the requests of one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Speed {
     /// From submission to completion.
     pub latency: Duration,

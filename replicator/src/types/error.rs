@@ -5,7 +5,6 @@ use thiserror::Error;
 /// A failed disk operation. Operations are never retried (promise 6), so the kind of error matters only to
 /// people and counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
-#[non_exhaustive]
 pub enum DiskError {
     /// EIO: the device says the operation failed.
     #[error("I/O error")]
@@ -66,7 +65,6 @@ impl core::fmt::Display for Ailment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum PathFault {
     /// No TCP connection can be made.
     NoConnection,

@@ -23,7 +23,6 @@ pub struct Done {
 /// Why a command has not succeeded. Unless it is [`Self::Undecided`], it has no effect: any steps that it had begun were
 /// undone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum OrderRefusal {
     /// The resource is not configured on this node.
     UnknownResource,

@@ -140,7 +140,6 @@ pub enum StepDownReason {
 
 /// An event for the operator. One without a resource concerns the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ControllerEvent {
     /// This node became Primary.
     Activated {
@@ -356,7 +355,6 @@ pub struct VotersSnapshot {
 
 /// One reason why an order cannot be carried out, or why this node does not take over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Blocker {
     /// The resource is not `up` here.
     NotUp,

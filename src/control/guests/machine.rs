@@ -49,10 +49,8 @@ use super::facts::{
 use super::timing::GuestTiming;
 use authority::Authority;
 use downtime::{Downtime, Exit};
-pub use exit_facts::GuestExits;
 pub use exits::ExitMemo;
 use exits::Exits;
-pub use inputs::GuestInputs;
 pub use memo::Memo;
 use migration::Migration;
 use orders::Orders;

@@ -51,9 +51,7 @@ pub use facts::{
     StopStep,
 };
 pub use failed_start::{Attempt, Obstacle, PeerSays, SETTLED, Trial, WayBack};
-pub use machine::{
-    CRASHES_MAX, ExitMemo, Guest, GuestExits, GuestInputs, GuestSettings, Memo, STARTS_MAX,
-};
+pub use machine::{CRASHES_MAX, ExitMemo, Guest, GuestSettings, Memo, STARTS_MAX};
 pub use room::{Room, Tenant, set_memory_limit};
 pub use timing::GuestTiming;
 pub use watchdog::{Bound, Feeder, Step, Stillness, watchdog_timeout};

@@ -5,7 +5,6 @@
 
 /// What a guest's disk does when its connection ends, from the worst to the best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum OnDisconnect {
     /// Its settings could not be read.
     Unknown,

@@ -57,15 +57,15 @@ impl ClientKind {
 
 /// Connects to the peer for NBD clients.
 #[derive(Debug, Default)]
-pub struct Caller {
+pub(crate) struct Caller {
     /// This node's addresses.
-    pub own: Vec<SocketAddr>,
+    pub(crate) own: Vec<SocketAddr>,
     /// The peer's addresses, in order of preference.
-    pub peer: Vec<SocketAddr>,
+    pub(crate) peer: Vec<SocketAddr>,
     /// How fit each of them is.
     pub(crate) grades: Arc<PathGrades>,
     /// Keys by which the peer is known; `None`: it is known by its address.
-    pub security: Option<Arc<Security>>,
+    pub(crate) security: Option<Arc<Security>>,
 }
 
 impl Caller {

@@ -6,20 +6,20 @@ use replicator::protocol::{ForwardPreamble, RelayPreamble, SecurePreamble};
 
 /// How many calls from the shard may wait for the control thread, which takes them at once. More are closed, and
 /// the calling node reports that.
-pub const INCOMING_CALLS_MAX: usize = 64;
+pub(crate) const INCOMING_CALLS_MAX: usize = 64;
 
 /// A connection that the shard hands over. Only its preamble was read, and nothing was answered.
 #[derive(Debug)]
-pub struct IncomingCall {
+pub(crate) struct IncomingCall {
     /// The connection.
-    pub stream: OwnedFd,
+    pub(crate) stream: OwnedFd,
     /// The preamble.
-    pub call: Call,
+    pub(crate) call: Call,
 }
 
 /// What a connection of another node is for, if it is not a data link.
 #[derive(Clone, Copy, Debug)]
-pub enum Call {
+pub(crate) enum Call {
     /// A request of a control socket.
     Relay(RelayPreamble),
     /// An NBD client.

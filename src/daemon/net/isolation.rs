@@ -17,7 +17,7 @@ use crate::daemon::os::guarded::Guarded;
 
 /// From when until when this node is cut off from the others.
 #[derive(Debug, Default)]
-pub struct Isolation {
+pub(crate) struct Isolation {
     /// Both are read by several threads at every turn, and written only while `other` is locked.
     node: Span,
     scratch: Span,
@@ -55,7 +55,7 @@ impl Span {
 impl Isolation {
     /// Whether the whole node is cut off at `now`.
     #[must_use]
-    pub fn holds(&self, now: Instant) -> bool {
+    pub(crate) fn holds(&self, now: Instant) -> bool {
         self.node.holds(now)
     }
 

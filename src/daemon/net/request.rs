@@ -13,23 +13,23 @@ use super::wire::Wire;
 
 /// The client that sent a request.
 #[derive(Clone, Copy, Debug)]
-pub struct Asker {
+pub(crate) struct Asker {
     /// Whether it may change anything: root or the daemon's own user.
-    pub may_change: bool,
+    pub(crate) may_change: bool,
     /// The node that passed the request on says that the client may change things, but that was not believed: the
     /// caller need not be that node's daemon.
-    pub doubted: bool,
+    pub(crate) doubted: bool,
     /// Its user id, named in refusals.
-    pub uid: u32,
+    pub(crate) uid: u32,
     /// Its process id, if it runs on this machine.
-    pub pid: Option<i32>,
+    pub(crate) pid: Option<i32>,
     /// The node that passed the request on; `None`: the client is on this machine.
-    pub relayed_by: Option<NodeId>,
+    pub(crate) relayed_by: Option<NodeId>,
 }
 
 impl Asker {
     /// This daemon itself, when it gives another node an order that no client has given.
-    pub const DAEMON: Self = Self {
+    pub(crate) const DAEMON: Self = Self {
         may_change: true,
         doubted: false,
         uid: 0,
@@ -39,7 +39,7 @@ impl Asker {
 }
 
 /// Sends a handler's answers to the client.
-pub trait Answers {
+pub(crate) trait Answers {
     /// Sends one answer as a line.
     ///
     /// # Errors

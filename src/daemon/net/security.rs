@@ -25,7 +25,7 @@ use twinblk_host::living_cluster::{living_node, steps_to_join};
 use crate::daemon::os::guarded::Guarded;
 
 /// TLS mode and keys of this node. There is none with `tls = "off"`.
-pub struct Security {
+pub(crate) struct Security {
     mode: Tls,
     node: NodeId,
     names: [String; 3],
@@ -61,7 +61,7 @@ impl Security {
     ///
     /// # Errors
     /// If there are no usable keys: then the daemon must not start.
-    pub fn open(
+    pub(crate) fn open(
         config: &Config,
         node: NodeId,
         state_dir: &Path,
@@ -92,14 +92,14 @@ impl Security {
 
     /// Whether data links are within TLS too.
     #[must_use]
-    pub fn covers_links(&self) -> bool {
+    pub(crate) fn covers_links(&self) -> bool {
         self.mode == Tls::Required
     }
 
     /// The keys for a new TLS connection with `other`. That node is shown the next certificate once it has the next
     /// keys, since it may have deleted the old ones.
     #[must_use]
-    pub fn peers(&self, other: NodeId) -> Arc<PeerTls> {
+    pub(crate) fn peers(&self, other: NodeId) -> Arc<PeerTls> {
         let keys = self.in_force.lock();
         match &keys.next_peers {
             Some(next) if keys.datagrams.has_next(other, clock::now()) => Arc::clone(next),
@@ -109,7 +109,7 @@ impl Security {
 
     /// The keys that seal datagrams.
     #[must_use]
-    pub fn datagrams(&self) -> Arc<Seals> {
+    pub(crate) fn datagrams(&self) -> Arc<Seals> {
         Arc::clone(&self.in_force.lock().datagrams)
     }
 
@@ -135,7 +135,7 @@ impl Security {
     ///
     /// # Errors
     /// If they cannot be used, or are of another cluster: the earlier ones stay in use.
-    pub fn reload(&self, cluster: &str) -> Result<(), ErrorReport> {
+    pub(crate) fn reload(&self, cluster: &str) -> Result<(), ErrorReport> {
         let _reading = self.reading.lock();
         let (cluster_id, in_force) = read(cluster, self.node, &self.names, &self.state_dir)?;
         if cluster_id != self.cluster_id {
@@ -281,7 +281,7 @@ impl Mismatches {
 
 /// Why a datagram that may come from another node has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mismatch {
+pub(crate) enum Mismatch {
     /// It is sealed, but `tls = "off"` here.
     Sealed,
     /// It is not sealed, but must be.

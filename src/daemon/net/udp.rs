@@ -18,7 +18,7 @@ use super::scopes;
 
 /// Longest datagram taken, in bytes. Controller messages have at most 1200, and a seal adds 32; a longer datagram is
 /// cut by the kernel and then fails its checksum, unless it is a probe, which only loses padding.
-pub const DATAGRAM_LEN_MAX: usize = 2048;
+pub(crate) const DATAGRAM_LEN_MAX: usize = 2048;
 
 /// Datagrams taken from one socket in one turn, so that a flood on one path delays neither the
 /// other paths nor the timers.
@@ -50,7 +50,7 @@ pub(super) enum Port {
 
 /// The sockets of this node and the paths to the other voters, by node index.
 #[derive(Debug)]
-pub struct Carrier {
+pub(crate) struct Carrier {
     /// The clusters of an arbitrator share them.
     sockets: Vec<Arc<UdpSocket>>,
     paths: [Vec<Path>; 3],
@@ -62,7 +62,7 @@ impl Carrier {
     ///
     /// # Errors
     /// If a socket cannot be made nonblocking.
-    pub fn new(
+    pub(crate) fn new(
         sockets: Vec<impl Into<Arc<UdpSocket>>>,
         others: &[Vec<SocketAddr>; 3],
     ) -> io::Result<Self> {
@@ -151,7 +151,7 @@ impl Carrier {
 
     /// Sends `bytes` to the node with this index on every path to it. Returns on how many paths
     /// the kernel took it.
-    pub fn send(&self, node: usize, bytes: &[u8]) -> usize {
+    pub(crate) fn send(&self, node: usize, bytes: &[u8]) -> usize {
         let paths = self.paths.get(node).map_or(&[][..], Vec::as_slice);
         paths
             .iter()
@@ -161,7 +161,7 @@ impl Carrier {
 
     /// Hands over what arrived, with the index of the local socket; returns whether more may be
     /// waiting.
-    pub fn receive(&self, buffer: &mut [u8], mut handle: impl FnMut(usize, &[u8])) -> bool {
+    pub(crate) fn receive(&self, buffer: &mut [u8], mut handle: impl FnMut(usize, &[u8])) -> bool {
         let mut more = false;
         for (index, socket) in self.sockets.iter().enumerate() {
             let mut taken = 0;
@@ -180,7 +180,7 @@ impl Carrier {
     }
 
     /// The descriptors to wait on.
-    pub fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+    pub(crate) fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.sockets.iter().map(AsFd::as_fd)
     }
 }

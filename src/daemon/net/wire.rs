@@ -19,7 +19,7 @@ const FIRST_ANSWER_LEN_MAX: usize = 16 * 1024;
 
 /// A blocking connection to another node.
 #[derive(Debug)]
-pub enum Wire {
+pub(crate) enum Wire {
     /// In clear text.
     Clear(TcpStream),
     /// Within TLS: the other end has shown its certificate.

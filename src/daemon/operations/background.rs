@@ -102,7 +102,6 @@ pub(super) fn answer(
             let voice = &mut Voice::new(answers);
             cancel(settings, it.board, &id, Cause::Operator, voice)?;
         }
-        _ => return Err(failed(io::ErrorKind::Unsupported.into())),
     }
     Ok(Reply::Operations(Box::new(list)))
 }

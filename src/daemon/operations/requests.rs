@@ -65,10 +65,6 @@ pub(crate) fn answer(
             abandon(it, &id, dry_run)?;
             OperationList::default()
         }
-        _ => {
-            let (what, why) = ("the request is not understood", "it is of a later version");
-            return Err(ErrorReport::new(ErrorId::BadRequest, what, why));
-        }
     };
     Ok(Reply::Operations(Box::new(list)))
 }

@@ -69,7 +69,7 @@ pub(crate) fn is_reexecuted() -> bool {
 
 /// Where a socket listens.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ListenAddress {
+pub(crate) enum ListenAddress {
     /// A Unix socket at this path.
     Unix(PathBuf),
     /// A TCP socket at this address.
@@ -87,16 +87,16 @@ impl std::fmt::Display for ListenAddress {
 
 /// A listening socket that this process was started with.
 #[derive(Debug)]
-pub struct Inherited {
+pub(crate) struct Inherited {
     /// The socket.
-    pub fd: OwnedFd,
+    pub(crate) fd: OwnedFd,
     /// Whether an earlier run of this daemon made it, and not a socket unit. Only then may its path be removed.
-    pub own: bool,
+    pub(crate) own: bool,
 }
 
 /// All listening sockets that this process was started with.
 #[derive(Debug, Default)]
-pub struct InheritedSockets {
+pub(crate) struct InheritedSockets {
     sockets: BTreeMap<ListenAddress, Inherited>,
     /// Whether the service manager returned a socket that it had been given to keep.
     kept_by_manager: bool,
@@ -106,7 +106,7 @@ pub struct InheritedSockets {
 impl InheritedSockets {
     /// Takes the descriptors that the environment names, and closes those that are not listening sockets.
     #[must_use]
-    pub fn take() -> Self {
+    pub(crate) fn take() -> Self {
         let mut sockets = Self::default();
         let own = std::env::var(VARIABLE).unwrap_or_default();
         let variable = |name| std::env::var(name).unwrap_or_default();
@@ -166,13 +166,13 @@ impl InheritedSockets {
 
     /// Whether the service manager has returned sockets that it was given to keep.
     #[must_use]
-    pub fn were_kept_by_manager(&self) -> bool {
+    pub(crate) fn were_kept_by_manager(&self) -> bool {
         self.kept_by_manager
     }
 
     /// Closes TCP sockets that listen at any address but `wanted`. Call it before anything is bound: a socket of
     /// the previous run would block its own successor.
-    pub fn close_addresses_but(&mut self, wanted: Option<SocketAddr>) {
+    pub(crate) fn close_addresses_but(&mut self, wanted: Option<SocketAddr>) {
         let manager = std::env::var_os(sd_notify::VARIABLE);
         self.sockets.retain(|address, it| {
             let ListenAddress::Tcp(bound) = address else {
@@ -190,7 +190,7 @@ impl InheritedSockets {
     }
 
     /// Takes the Unix sockets in `directory` that we did not create, with their paths.
-    pub fn take_given(&mut self, directory: &Path) -> Vec<(PathBuf, Inherited)> {
+    pub(crate) fn take_given(&mut self, directory: &Path) -> Vec<(PathBuf, Inherited)> {
         let is_there = |address: &ListenAddress| match address {
             ListenAddress::Unix(path) => path
                 .file_name()
@@ -212,7 +212,7 @@ impl InheritedSockets {
 
     /// The socket that listens at `path`. It stays in the list.
     #[must_use]
-    pub fn at_path(&self, path: &Path) -> Option<&Inherited> {
+    pub(crate) fn at_path(&self, path: &Path) -> Option<&Inherited> {
         let mut all = self.sockets.iter();
         let found = all.find(|(address, _)| match address {
             ListenAddress::Unix(bound) => is_same(bound, path),
@@ -222,7 +222,7 @@ impl InheritedSockets {
     }
 
     /// Takes the socket that listens at `path`, if `wanted` accepts it.
-    pub fn take_path(
+    pub(crate) fn take_path(
         &mut self,
         path: &Path,
         wanted: impl Fn(&Inherited) -> bool,
@@ -236,14 +236,14 @@ impl InheritedSockets {
     }
 
     /// Takes the socket that listens at `address`.
-    pub fn take_address(&mut self, address: SocketAddr) -> Option<TcpListener> {
+    pub(crate) fn take_address(&mut self, address: SocketAddr) -> Option<TcpListener> {
         let inherited = self.sockets.remove(&ListenAddress::Tcp(address))?;
         Some(TcpListener::from(inherited.fd))
     }
 
     /// Closes the sockets that nobody took. For those of our own it also deletes the file and has the service
     /// manager forget them.
-    pub fn close(self, kept_listeners: &KeptListeners) {
+    pub(crate) fn close(self, kept_listeners: &KeptListeners) {
         for (address, Inherited { own, .. }) in self.sockets {
             tracing::info!(place = %address, "a socket that is no longer needed is closed");
             match address {
@@ -349,7 +349,7 @@ fn parse_managers(pid: &str, count: &str, names: &str, me: u32) -> Vec<(RawFd, S
 
 /// Keeps a second handle of each listening socket, in this process and with the service manager.
 #[derive(Debug)]
-pub struct KeptListeners {
+pub(crate) struct KeptListeners {
     manager: Option<OsString>,
     /// Whether the service manager keeps what it is sent, as far as is known.
     manager_keeps: bool,
@@ -370,7 +370,7 @@ impl KeptListeners {
     /// Holds no socket yet. Sockets are also sent to the service manager, if there is one. `kept_some`: the manager
     /// has returned kept sockets at this start.
     #[must_use]
-    pub fn of_this_process(kept_some: bool) -> Self {
+    pub(crate) fn of_this_process(kept_some: bool) -> Self {
         let places = std::env::var(MANAGER_STORE).unwrap_or_default();
         Self {
             manager: std::env::var_os(sd_notify::VARIABLE),
@@ -380,7 +380,7 @@ impl KeptListeners {
     }
 
     /// Keeps the NBD socket of a resource.
-    pub fn keep_unix(&self, resource: &str, path: &Path, fd: OwnedFd, own: bool) {
+    pub(crate) fn keep_unix(&self, resource: &str, path: &Path, fd: OwnedFd, own: bool) {
         let name = match own {
             true => own_name(path),
             false => Ok(GIVEN.to_owned()),
@@ -394,7 +394,7 @@ impl KeptListeners {
     }
 
     /// Keeps the TCP listener of NBD.
-    pub fn keep_tcp(&self, listener: &TcpListener) {
+    pub(crate) fn keep_tcp(&self, listener: &TcpListener) {
         match listener.as_fd().try_clone_to_owned() {
             Ok(fd) => self.keep("tcp".to_owned(), OWN_TCP.to_owned(), fd),
             Err(error) => {
@@ -416,7 +416,7 @@ impl KeptListeners {
     }
 
     /// Stops keeping the NBD socket of a resource. One that we did not create is still kept.
-    pub fn forget(&self, resource: &str) {
+    pub(crate) fn forget(&self, resource: &str) {
         let mut kept = self.kept.lock();
         if kept.closed {
             return;
@@ -443,18 +443,18 @@ impl KeptListeners {
 
     /// Whether the next run will receive the sockets from the service manager.
     #[must_use]
-    pub fn manager_has_some(&self) -> bool {
+    pub(crate) fn manager_has_some(&self) -> bool {
         self.manager_keeps && self.kept.lock().sent
     }
 
     /// Makes [`Self::forget`] do nothing from now on: all sockets kept now are for the next run.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.kept.lock().closed = true;
     }
 
     /// Takes all sockets that are kept, with their names.
     #[must_use]
-    pub fn take(&self) -> Vec<(String, OwnedFd)> {
+    pub(crate) fn take(&self) -> Vec<(String, OwnedFd)> {
         std::mem::take(&mut self.kept.lock().sockets)
             .into_values()
             .collect()
@@ -464,7 +464,7 @@ impl KeptListeners {
 /// Replaces this process with `program`, which gets the same arguments and the sockets. If that fails, reports the
 /// error to `complain` and starts the present program again. Returns only if both fail.
 #[must_use]
-pub fn become_again(
+pub(crate) fn become_again(
     program: &Path,
     sockets: &[(String, OwnedFd)],
     complain: impl Fn(&io::Error),

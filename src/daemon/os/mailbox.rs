@@ -9,7 +9,7 @@ use crate::daemon::os::guarded::Guarded;
 
 /// Many writers, one reader.
 #[derive(Debug)]
-pub struct Mailbox<T> {
+pub(crate) struct Mailbox<T> {
     queue: Guarded<VecDeque<T>>,
     capacity: usize,
     ready: EventFd,
@@ -20,7 +20,7 @@ impl<T> Mailbox<T> {
     ///
     /// # Errors
     /// If the system gives no eventfd.
-    pub fn new(capacity: usize) -> std::io::Result<Self> {
+    pub(crate) fn new(capacity: usize) -> std::io::Result<Self> {
         let ready = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
         Ok(Self {
             queue: Guarded::new(VecDeque::new()),
@@ -33,7 +33,7 @@ impl<T> Mailbox<T> {
     ///
     /// # Errors
     /// Gives the item back when the mailbox is full.
-    pub fn push(&self, item: T) -> Result<(), T> {
+    pub(crate) fn push(&self, item: T) -> Result<(), T> {
         let mut queue = self.queue.lock();
         if queue.len() >= self.capacity {
             return Err(item);
@@ -49,7 +49,7 @@ impl<T> Mailbox<T> {
     }
 
     /// Moves items from the front of `items`, as many as fit, so that the reader gets them all at once.
-    pub fn push_all(&self, items: &mut Vec<T>) {
+    pub(crate) fn push_all(&self, items: &mut Vec<T>) {
         if items.is_empty() {
             return;
         }
@@ -61,19 +61,19 @@ impl<T> Mailbox<T> {
     }
 
     /// Wakes the reader without an item.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         // Fails only when the counter is at its maximum: then the reader is awake anyway.
         self.ready.write(1).ok();
     }
 
     /// Whether no item waits.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queue.lock().is_empty()
     }
 
     /// Takes everything, in order, and rearms the wake-up.
-    pub fn drain(&self) -> VecDeque<T> {
+    pub(crate) fn drain(&self) -> VecDeque<T> {
         // Rearmed before the queue is emptied: an item added in between wakes once too often
         // rather than never. Fails with EAGAIN when nothing woke us.
         self.ready.read().ok();

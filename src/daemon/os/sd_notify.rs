@@ -11,13 +11,13 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use nix::sys::socket::{ControlMessage, MsgFlags, UnixAddr, sendmsg};
 
 /// Environment variable with the address of the service manager's socket. Unset without a service manager.
-pub const VARIABLE: &str = "NOTIFY_SOCKET";
+pub(crate) const VARIABLE: &str = "NOTIFY_SOCKET";
 
 /// Sends `state` to the service manager. Does nothing without one.
 ///
 /// # Errors
 /// As [`notify`].
-pub fn tell_manager(state: &str) -> io::Result<()> {
+pub(crate) fn tell_manager(state: &str) -> io::Result<()> {
     match std::env::var_os(VARIABLE) {
         Some(socket) => notify(&socket, state),
         None => Ok(()),
@@ -29,7 +29,7 @@ pub fn tell_manager(state: &str) -> io::Result<()> {
 ///
 /// # Errors
 /// When the socket is not there or does not take it.
-pub fn notify(socket: &OsStr, state: &str) -> io::Result<()> {
+pub(crate) fn notify(socket: &OsStr, state: &str) -> io::Result<()> {
     send(&UnixDatagram::unbound()?, socket, state)
 }
 
@@ -47,7 +47,7 @@ fn send(from: &UnixDatagram, socket: &OsStr, state: &str) -> io::Result<()> {
 ///
 /// # Errors
 /// When the socket is not there or does not take it at once.
-pub fn keep(socket: &OsStr, name: &str, fd: BorrowedFd<'_>) -> io::Result<()> {
+pub(crate) fn keep(socket: &OsStr, name: &str, fd: BorrowedFd<'_>) -> io::Result<()> {
     let address = match socket.as_bytes().strip_prefix(b"@") {
         Some(name) => UnixAddr::new_abstract(name)?,
         None => UnixAddr::new(socket)?,
@@ -67,7 +67,7 @@ pub fn keep(socket: &OsStr, name: &str, fd: BorrowedFd<'_>) -> io::Result<()> {
 ///
 /// # Errors
 /// As [`keep`].
-pub fn forget(socket: &OsStr, name: &str) -> io::Result<()> {
+pub(crate) fn forget(socket: &OsStr, name: &str) -> io::Result<()> {
     let from = UnixDatagram::unbound()?;
     from.set_nonblocking(true)?;
     send(&from, socket, &format!("FDSTOREREMOVE=1\nFDNAME={name}"))

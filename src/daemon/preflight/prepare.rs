@@ -285,7 +285,6 @@ fn store_refusal(dir: &Path, error: &OpenStoreError) -> ErrorReport {
                 quoted(&path.to_string_lossy())
             ))
         }
-        _ => ErrorReport::new(ErrorId::DirectoryUnusable, what, why),
     }
 }
 

@@ -23,7 +23,7 @@ use twinblk_host::voter_store::VoterStore;
 
 /// How many requests may wait. The controller has one outstanding per resource: if there are more, the root disk
 /// hangs, and then a voter must refuse.
-pub const STORE_REQUESTS_MAX: usize = 16 * 1024;
+pub(crate) const STORE_REQUESTS_MAX: usize = 16 * 1024;
 
 /// How often the store is tested while nothing has to be recorded. Records are written when views
 /// change, which may be weeks apart: a card that went read-only meanwhile would otherwise be noticed only when its
@@ -42,7 +42,7 @@ pub(crate) const STACK_LEN: usize = 128 * 1024;
 
 /// A request to the store's thread.
 #[derive(Clone, Debug)]
-pub enum StoreRequest {
+pub(crate) enum StoreRequest {
     /// The controller's record of a resource.
     Persist {
         /// Echoed by the answer.
@@ -68,19 +68,19 @@ pub enum StoreRequest {
 
 /// Answer to [`StoreRequest::Persist`].
 #[derive(Clone, Debug)]
-pub struct Persisted {
+pub(crate) struct Persisted {
     /// That of the request.
-    pub op: OpId,
+    pub(crate) op: OpId,
     /// The resource that the record is about.
-    pub resource: ResourceId,
+    pub(crate) resource: ResourceId,
     /// The record.
-    pub record: Box<VoterRecord>,
+    pub(crate) record: Box<VoterRecord>,
     /// Whether it is durable.
-    pub ok: bool,
+    pub(crate) ok: bool,
 }
 
 /// Receives the answers. Never blocks.
-pub trait StoreSink: Send + 'static {
+pub(crate) trait StoreSink: Send + 'static {
     /// The answers to all records of one write, at least one. They come together so that their votes leave together.
     fn persisted(&self, answers: &[Persisted]);
 
@@ -105,7 +105,7 @@ pub trait StoreSink: Send + 'static {
 ///
 /// # Errors
 /// If there is no thread to be had.
-pub fn start(
+pub(crate) fn start(
     store: VoterStore,
     requests: Arc<Mailbox<StoreRequest>>,
     sink: impl StoreSink,

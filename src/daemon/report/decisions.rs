@@ -93,7 +93,6 @@ pub(crate) fn note_event(settings: &Settings, history: &History, event: &Control
             (resource, Level::ERROR, "alarm", None, text.to_owned())
         }
         ControllerEvent::PeerRestart { .. } | ControllerEvent::ConsentWanted { .. } => return,
-        _ => return,
     };
     let (resource, message_id) = (settings.resource_name(*id), message_id(kind));
     let view = view.map(|view| view.0);

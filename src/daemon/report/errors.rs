@@ -57,7 +57,6 @@ fn id_of(refusal: &OrderRefusal) -> ErrorId {
         OrderRefusal::Blocked { blockers, .. } | OrderRefusal::Undecided { blockers, .. } => {
             blockers
         }
-        _ => return ErrorId::NoQuorum,
     };
     let Some(blocker) = Blocker::first_of(blockers.iter().copied()) else {
         return ErrorId::NoQuorum;
@@ -104,7 +103,6 @@ fn id_of(refusal: &OrderRefusal) -> ErrorId {
         | Blocker::Frozen
         | Blocker::AfterOutage { .. }
         | Blocker::HeadStart { .. } => ErrorId::NoQuorum,
-        _ => ErrorId::NoQuorum,
     }
 }
 
@@ -252,7 +250,6 @@ pub(crate) fn attach_failure_words(failure: &AttachFailure) -> String {
                 "this node serves guests from the peer's disk, and this one may hold other data, or the old one is still recorded as in sync: it can be attached once this node is Secondary"
                     .to_owned()
             }
-            _ => "the metadata was refused".to_owned(),
         },
     }
 }

@@ -112,7 +112,6 @@ impl Names<'_> {
                 explanation.why.insert(0, MAY_TAKE_EFFECT.to_owned());
                 explanation
             }
-            _ => explain_blocked(order, self, &[], Duration::ZERO),
         }
     }
 
@@ -508,8 +507,6 @@ impl Names<'_> {
                         .to_owned(),
                 ],
             ),
-            // The enum is non-exhaustive. Clippy notices a new variant in `errors::id_of`.
-            _ => (format!("{blocker:?}"), look()),
         }
     }
 

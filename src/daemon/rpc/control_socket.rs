@@ -37,7 +37,7 @@ use twinblk_host::wait::within;
 
 /// Clients served at once. Scripts ask one question at a time, but `events2` and orders that wait keep their permit
 /// for long. Further clients are refused as busy.
-pub const CLIENTS_MAX: usize = 64;
+pub(crate) const CLIENTS_MAX: usize = 64;
 
 /// How long a client may take to send its request line.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,13 +46,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Name of the socket in the run directory.
-pub const CONTROL_SOCKET: &str = "control.sock";
+pub(crate) const CONTROL_SOCKET: &str = "control.sock";
 
 /// Its name until it is served.
 const CONTROL_SOCKET_NEW: &str = "control.sock.new";
 
 /// Carries out requests. Called on the client's thread, and may wait.
-pub trait ControlHandler: Send + Sync + 'static {
+pub(crate) trait ControlHandler: Send + Sync + 'static {
     /// Answers `request` with any number of lines, the last one final.
     ///
     /// # Errors
@@ -78,7 +78,7 @@ pub trait ControlHandler: Send + Sync + 'static {
 
 /// The listening socket. Its path is removed when this is dropped.
 #[derive(Debug)]
-pub struct ControlServer {
+pub(crate) struct ControlServer {
     path: PathBuf,
     stop: Arc<Mailbox<()>>,
     stopping: Arc<AtomicBool>,
@@ -90,7 +90,7 @@ impl ControlServer {
     ///
     /// # Errors
     /// If the socket or the thread cannot be made.
-    pub fn start(
+    pub(crate) fn start(
         run_dir: &Path,
         handler: Arc<dyn ControlHandler>,
         calls: IncomingCalls,

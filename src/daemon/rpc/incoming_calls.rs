@@ -46,19 +46,19 @@ const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Decides which nodes may pass something on to this one.
 #[derive(Clone, Debug)]
-pub struct CallPolicy {
+pub(crate) struct CallPolicy {
     /// This node.
-    pub node: NodeId,
+    pub(crate) node: NodeId,
     /// Hash of the cluster's name.
-    pub cluster: u64,
+    pub(crate) cluster: u64,
     /// The configured addresses of each node, by [`NodeId`].
-    pub addresses: [Vec<IpAddr>; 3],
+    pub(crate) addresses: [Vec<IpAddr>; 3],
     /// The names of the nodes, by [`NodeId`].
-    pub names: [String; 3],
+    pub(crate) names: [String; 3],
     /// Keys by which nodes identify themselves. `None` with `tls = "off"`: then `addresses` must do.
-    pub security: Option<Arc<Security>>,
+    pub(crate) security: Option<Arc<Security>>,
     /// Admits nodes that want to join.
-    pub issuer: Issuer,
+    pub(crate) issuer: Issuer,
 }
 
 impl CallPolicy {
@@ -113,11 +113,11 @@ impl CallPolicy {
 
 /// Connections of other nodes: where they arrive, and which ones are accepted.
 #[derive(Debug)]
-pub struct IncomingCalls {
+pub(crate) struct IncomingCalls {
     /// Connections that the shard hands over.
-    pub from_shard: Arc<Mailbox<IncomingCall>>,
+    pub(crate) from_shard: Arc<Mailbox<IncomingCall>>,
     /// Decides which calls are accepted.
-    pub policy: Arc<CallPolicy>,
+    pub(crate) policy: Arc<CallPolicy>,
     /// Connections that are not judged yet, from other addresses than those of the nodes.
     unjudged_unknown: Arc<AtomicUsize>,
     /// Connections that are not judged yet, from an address of one of the nodes.
@@ -129,7 +129,7 @@ pub struct IncomingCalls {
 impl IncomingCalls {
     /// Calls from these sources, without any connection yet.
     #[must_use]
-    pub fn new(from_shard: Arc<Mailbox<IncomingCall>>, policy: CallPolicy) -> Self {
+    pub(crate) fn new(from_shard: Arc<Mailbox<IncomingCall>>, policy: CallPolicy) -> Self {
         Self {
             from_shard,
             policy: Arc::new(policy),

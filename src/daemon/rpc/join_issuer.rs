@@ -39,9 +39,9 @@ const TELL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Issues certificates to nodes that join, if this node has the cluster's authority.
 #[derive(Clone, Debug, Default)]
-pub struct Issuer {
+pub(crate) struct Issuer {
     /// The state directory, which may have the keys.
-    pub state_dir: PathBuf,
+    pub(crate) state_dir: PathBuf,
     /// The `twinblk.toml` for nodes that have none.
     cluster_file: PathBuf,
     joins: Arc<AtomicUsize>,
@@ -50,7 +50,7 @@ pub struct Issuer {
 impl Issuer {
     /// An issuer with the keys of this state directory.
     #[must_use]
-    pub fn new(state_dir: PathBuf) -> Self {
+    pub(crate) fn new(state_dir: PathBuf) -> Self {
         Self {
             state_dir,
             ..Self::default()

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 /// What the command line says.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
+pub(crate) enum Command {
     /// Run until a signal ends the daemon.
     Run(Flags),
     /// `--help`
@@ -17,22 +17,22 @@ pub enum Command {
 
 /// The daemon's directories and the name of its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Flags {
+pub(crate) struct Flags {
     /// Directory of the configuration.
-    pub config: PathBuf,
+    pub(crate) config: PathBuf,
     /// Name of this node.
-    pub node: String,
+    pub(crate) node: String,
     /// Directory of the voter store, on the root disk.
-    pub state_dir: PathBuf,
+    pub(crate) state_dir: PathBuf,
     /// Directory of the sockets.
-    pub run_dir: PathBuf,
+    pub(crate) run_dir: PathBuf,
 }
 
 /// Parses the arguments (without the program's name). What they do not set is taken from `defaults`.
 ///
 /// # Errors
 /// A message for the user that says which argument is wrong.
-pub fn parse(
+pub(crate) fn parse(
     arguments: impl IntoIterator<Item = OsString>,
     defaults: Flags,
 ) -> Result<Command, String> {
@@ -71,7 +71,7 @@ pub fn parse(
 
 /// The text of `--help`.
 #[must_use]
-pub fn help(program: &str, what: &str) -> String {
+pub(crate) fn help(program: &str, what: &str) -> String {
     let text = include_str!("help.txt");
     text.replace("{what}", what).replace("{program}", program)
 }

@@ -52,48 +52,48 @@ pub(crate) use crate::daemon::state::shard_snapshot::{
 /// Commands a shard may have waiting. The controller sends a few per view change and none while
 /// nothing changes, so this many means that the shard is stuck: the sender then stops the process
 /// rather than act on a belief the shard does not share.
-pub const SHARD_COMMANDS_MAX: usize = 65_536;
+pub(crate) const SHARD_COMMANDS_MAX: usize = 65_536;
 
 /// What a shard gets once, when its thread starts.
 #[derive(Debug)]
-pub struct ShardSetup {
+pub(crate) struct ShardSetup {
     /// This node.
-    pub node: NodeId,
+    pub(crate) node: NodeId,
     /// Hash of the cluster's name; part of the link preamble.
-    pub cluster: u64,
+    pub(crate) cluster: u64,
     /// Listening sockets, one per configured address of this node, bound and listening already
     /// (a taken address is found before anything starts). Nonblocking.
-    pub listeners: Vec<TcpListener>,
+    pub(crate) listeners: Vec<TcpListener>,
     /// The peer's addresses, in order of preference. Node B dials, node A listens.
-    pub peer_addresses: Vec<SocketAddr>,
+    pub(crate) peer_addresses: Vec<SocketAddr>,
     /// Bit n is set while the peer's beacons no longer reach this node's address number n, although they reach
     /// others. Written by the controller thread, which then wakes the shard.
-    pub silent_paths: Arc<AtomicU8>,
+    pub(crate) silent_paths: Arc<AtomicU8>,
     /// Incremented after each change of any [`ResourceSetup::lease`]; the shard reads the leases again only then.
-    pub lease_changes: Arc<AtomicU64>,
+    pub(crate) lease_changes: Arc<AtomicU64>,
     /// While this holds, a drill cuts this node off, and the shard has no connection with the peer. The controller
     /// thread wakes the shard when it begins or ends.
-    pub isolation: Arc<Isolation>,
+    pub(crate) isolation: Arc<Isolation>,
     /// Random id of this boot of the machine.
-    pub boot_id: u128,
+    pub(crate) boot_id: u128,
     /// Random id of this process.
-    pub incarnation: u128,
+    pub(crate) incarnation: u128,
     /// Most NBD connections per resource.
-    pub nbd_connections_max: usize,
+    pub(crate) nbd_connections_max: usize,
     /// Makes the connection to the Primary for NBD clients that come to a Secondary.
-    pub caller: Arc<Caller>,
+    pub(crate) caller: Arc<Caller>,
     /// The TCP listener of NBD, if there is one.
-    pub nbd_tcp: Option<NbdTcp>,
+    pub(crate) nbd_tcp: Option<NbdTcp>,
     /// Unix sockets for NBD that this process inherited at its start.
-    pub inherited_sockets: Vec<InheritedSocket<OwnedFd>>,
+    pub(crate) inherited_sockets: Vec<InheritedSocket<OwnedFd>>,
     /// Keys and certificates by which the nodes know each other; `None`: `tls = "off"`.
-    pub security: Option<Arc<Security>>,
+    pub(crate) security: Option<Arc<Security>>,
 }
 
 impl ShardSetup {
     /// The setup of a further shard: only the first one gets the listening sockets.
     #[must_use]
-    pub fn without_sockets(&self) -> Self {
+    pub(crate) fn without_sockets(&self) -> Self {
         Self {
             node: self.node,
             cluster: self.cluster,
@@ -115,98 +115,98 @@ impl ShardSetup {
 
 /// The TCP listener for NBD clients on other machines.
 #[derive(Debug)]
-pub struct NbdTcp {
+pub(crate) struct NbdTcp {
     /// Bound and listening. Nonblocking.
-    pub listener: TcpListener,
+    pub(crate) listener: TcpListener,
     /// Certificates for TLS; `None`: clear text, on a loopback address.
-    pub certificates: Option<Arc<Certificates>>,
+    pub(crate) certificates: Option<Arc<Certificates>>,
     /// Whether an empty export name means the only resource that is configured.
-    pub has_default: bool,
+    pub(crate) has_default: bool,
     /// The socket was inherited. Clients that wait in it are accepted once the resources that were up serve again,
     /// or after about a second.
-    pub inherited: bool,
+    pub(crate) inherited: bool,
 }
 
 /// A Unix socket for NBD that existed before this process: made by a socket unit, or by an earlier process of this
 /// daemon.
 #[derive(Debug)]
-pub struct InheritedSocket<S> {
+pub(crate) struct InheritedSocket<S> {
     /// Path of the socket, as it is configured for the resource.
-    pub path: PathBuf,
+    pub(crate) path: PathBuf,
     /// The socket itself.
-    pub socket: S,
+    pub(crate) socket: S,
     /// Made by this daemon and not by a socket unit, so its path is removed together with its resource.
-    pub own: bool,
+    pub(crate) own: bool,
     /// Its resource was up and is about to come up again, so clients that wait in the socket are not turned away.
-    pub awaited: bool,
+    pub(crate) awaited: bool,
 }
 
 /// One resource as the shard runs it, from `up` to `down`.
 #[derive(Debug)]
-pub struct ResourceSetup {
+pub(crate) struct ResourceSetup {
     /// Id of the resource.
-    pub resource: ResourceId,
+    pub(crate) resource: ResourceId,
     /// Name of the resource; also the NBD export name.
-    pub name: String,
+    pub(crate) name: String,
     /// Its volumes, laid end to end.
-    pub row: VolumeRow,
+    pub(crate) row: VolumeRow,
     /// Path of its NBD socket.
-    pub nbd_socket: PathBuf,
+    pub(crate) nbd_socket: PathBuf,
     /// Path of the vhost-user socket of its first volume, if it has such sockets.
-    pub vhost_socket: Option<PathBuf>,
+    pub(crate) vhost_socket: Option<PathBuf>,
     /// The clients that may open it over TCP; `None`: any with a certificate of the authority, and clients without
     /// TLS.
-    pub nbd_allow: Option<NbdAllow>,
+    pub(crate) nbd_allow: Option<NbdAllow>,
     /// End of the lease on this node's clock, in nanoseconds ([`Instant`]); 0 before the first
     /// grant. Written by the controller thread, read by the shard in the turn after it changed.
-    pub lease: Arc<AtomicU64>,
+    pub(crate) lease: Arc<AtomicU64>,
     /// Hears of each write to the replica, and of each client that leaves.
     pub(crate) save_watch: Arc<SaveWatch>,
     /// How long the peer may leave a request or ping unanswered.
-    pub peer_timeout: core::time::Duration,
+    pub(crate) peer_timeout: core::time::Duration,
     /// How long the disk may leave an operation unanswered; `None`: for ever.
-    pub disk_timeout: Option<core::time::Duration>,
+    pub(crate) disk_timeout: Option<core::time::Duration>,
     /// When a write is acknowledged.
-    pub protocol: ReplicationProtocol,
+    pub(crate) protocol: ReplicationProtocol,
     /// How far guests' acknowledged writes may be ahead of the peer.
-    pub ahead: AheadTerms,
+    pub(crate) ahead: AheadTerms,
     /// How fast resyncs may go.
-    pub resync_rate: ResyncRate,
+    pub(crate) resync_rate: ResyncRate,
     /// The 99th percentile of guests' write latency that a resync must leave them.
-    pub guest_latency_target: core::time::Duration,
+    pub(crate) guest_latency_target: core::time::Duration,
     /// Resyncs compare digests before they copy.
-    pub checksum_first: bool,
+    pub(crate) checksum_first: bool,
     /// Guests get errors while there is no quorum.
-    pub error_without_quorum: bool,
+    pub(crate) error_without_quorum: bool,
     /// A Secondary passes NBD clients on to the Primary.
-    pub forward: bool,
+    pub(crate) forward: bool,
     /// The resource also has a read-only export.
-    pub read_only_export: bool,
+    pub(crate) read_only_export: bool,
     /// Several guests of one host may write to it.
-    pub shareable: bool,
+    pub(crate) shareable: bool,
 }
 
 /// Backing devices to open for a resource. The shard opens and locks them (R14), then offers them
 /// to the engine.
 #[derive(Clone, Debug)]
-pub struct AttachSetup {
+pub(crate) struct AttachSetup {
     /// The data devices or files, one for each volume.
-    pub disks: Vec<PathBuf>,
+    pub(crate) disks: Vec<PathBuf>,
     /// The metadata area.
-    pub meta: MetaPlace,
+    pub(crate) meta: MetaPlace,
     /// The configured options of the metadata.
-    pub options: MetaOptions,
+    pub(crate) options: MetaOptions,
     /// What the voter store remembers of the replica.
-    pub stored: StoredMarks,
+    pub(crate) stored: StoredMarks,
     /// The other resources on this node, whose disks these might be if device names were exchanged.
-    pub neighbours: Vec<Neighbour>,
+    pub(crate) neighbours: Vec<Neighbour>,
     /// Shows whether the disks have changed since the replica was closed.
-    pub stamp: StampFile,
+    pub(crate) stamp: StampFile,
 }
 
 /// One end of a guest's live migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MigrationSide {
+pub(crate) enum MigrationSide {
     /// The guest leaves this node. No other guest may attach, not even when this one has ended.
     Source {
         /// Its process.
@@ -218,7 +218,7 @@ pub enum MigrationSide {
 
 /// What is done for the block device of a mapped volume.
 #[derive(Debug)]
-pub enum DeviceAction {
+pub(crate) enum DeviceAction {
     /// Give a new device a claim on the volume, and serve it on this socket.
     Claim(OwnedFd),
     /// Serve the device on this socket, if it still has its claim.
@@ -231,7 +231,7 @@ pub enum DeviceAction {
 
 /// Why a [`DeviceAction`] is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DeviceRefusal {
+pub(crate) enum DeviceRefusal {
     /// The resource is down, or Secondary.
     #[error("this node is not its Primary")]
     NotServed,
@@ -248,7 +248,7 @@ pub enum DeviceRefusal {
 
 /// What the shard is asked to do. The commands of one resource are carried out in order.
 #[derive(Debug)]
-pub enum ShardCommand {
+pub(crate) enum ShardCommand {
     /// Make the resource's engine and NBD socket; no disk, no connection yet.
     Add(Box<ResourceSetup>),
     /// Remove the resource: its NBD socket, clients, session and engine. An engine that served was quiesced or
@@ -339,13 +339,6 @@ pub enum ShardCommand {
         /// The connection, or why there is none.
         answer: Result<Wire, String>,
     },
-    /// The peer forwards an NBD client. That it is the peer has been checked; the call is not answered yet.
-    Forwarded {
-        /// The resource that the client wants.
-        resource: ResourceId,
-        /// The connection.
-        stream: Wire,
-    },
     /// Let only the process `pid` of this machine attach, until [`Self::Free`]. The answer is `false` if a client
     /// is attached already, or if the resource is reserved already.
     Reserve {
@@ -399,16 +392,16 @@ pub enum ShardCommand {
 
 /// Which clients may open which resource over TCP.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NbdAccess {
+pub(crate) struct NbdAccess {
     /// See [`NbdTcp::has_default`].
-    pub has_default: bool,
+    pub(crate) has_default: bool,
     /// See [`ResourceSetup::nbd_allow`].
-    pub allowed: BTreeMap<ResourceId, Option<NbdAllow>>,
+    pub(crate) allowed: BTreeMap<ResourceId, Option<NbdAllow>>,
 }
 
 /// What the shard reports to the rest of the daemon.
 #[derive(Debug)]
-pub enum ShardEvent {
+pub(crate) enum ShardEvent {
     /// An event of the resource's engine.
     Engine {
         /// The resource.
@@ -467,7 +460,7 @@ pub enum ShardEvent {
 
 /// Takes the events and states that a shard reports. Implementations must not block: they are called on the event
 /// loop.
-pub trait ShardSink: Send {
+pub(crate) trait ShardSink: Send {
     /// Takes one event.
     fn tell(&self, event: ShardEvent);
     /// Takes the new states of resources; `None`: the resource was removed.
@@ -514,7 +507,7 @@ pub trait ShardSink: Send {
 }
 
 /// How the rest of the daemon reaches a shard.
-pub trait ShardHandle: Send + Sync {
+pub(crate) trait ShardHandle: Send + Sync {
     /// Queues a command and wakes the shard.
     ///
     /// # Panics

@@ -128,11 +128,6 @@ impl Shard {
             ShardCommand::Called { forward, answer } => {
                 self.drive_nbd(|nbd, cx| nbd.on_called(cx, Key::from_u64(forward), answer));
             }
-            ShardCommand::Forwarded { resource, stream } => {
-                self.drive_nbd(|nbd, cx| {
-                    nbd.on_forwarded(cx, resource, stream, ClientKind::Unknown)
-                });
-            }
             ShardCommand::Moved(Moved(MovedTo::Forwarded(resource, stream, kind))) => {
                 self.drive_nbd(|nbd, cx| nbd.on_forwarded(cx, resource, stream, kind));
             }

@@ -17,7 +17,7 @@ use crate::daemon::net::forward::ClientKind;
 use crate::daemon::net::wire::Wire;
 
 /// Something that one shard hands to another.
-pub struct Moved(pub(super) MovedTo);
+pub(crate) struct Moved(pub(super) MovedTo);
 
 /// The part that it is for.
 pub(super) enum MovedTo {

@@ -65,43 +65,43 @@ use replicator::io::{Backend, clock, open_backend};
 use self::api::{ShardSetup, ShardSink};
 use buffers::SharedMemory;
 use disk::open_devices;
-pub use disk::{Devices, Opener};
+pub(crate) use disk::{Devices, Opener};
 use event_loop::Shard;
 pub(super) use frontend::{
     guests_on_record, is_guest, owners_file, owners_on_record, pids_passed_on,
 };
-pub use handover::Moved;
+pub(crate) use handover::Moved;
 use nbd::SharedNbd;
 use reactor::ShardGroup;
-pub use reactor::ShardQueue;
+pub(crate) use reactor::ShardQueue;
 pub(super) use reactor::{SHARDS_MAX, shards_for};
-pub use resources::{EngineFactory, ReplicationEngine, engines};
-pub use router::{Spread, start};
+pub(crate) use resources::{EngineFactory, ReplicationEngine, engines};
+pub(crate) use router::{Spread, start};
 
 /// A running shard.
 #[derive(Debug)]
-pub struct ShardThread {
+pub(crate) struct ShardThread {
     /// The shard's command queue.
-    pub queue: Arc<ShardQueue>,
+    pub(crate) queue: Arc<ShardQueue>,
     /// The event loop; it ends after [`ShardCommand::Stop`].
-    pub thread: JoinHandle<()>,
+    pub(crate) thread: JoinHandle<()>,
 }
 
 /// The environment of a shard's thread; tests replace parts of it.
-pub struct Surroundings {
+pub(crate) struct Surroundings {
     /// Makes the I/O backend; called on the thread that uses it.
-    pub backend: Box<dyn FnOnce() -> Result<Box<dyn Backend>, Errno> + Send>,
+    pub(crate) backend: Box<dyn FnOnce() -> Result<Box<dyn Backend>, Errno> + Send>,
     /// Time the machine has been suspended since it booted.
-    pub suspended: Box<dyn Fn() -> Duration + Send>,
+    pub(crate) suspended: Box<dyn Fn() -> Duration + Send>,
     /// Opens devices; called on a separate thread, since it may block.
-    pub opener: Opener,
+    pub(crate) opener: Opener,
     shared: Shared,
 }
 
 impl Surroundings {
     /// The real backend, clock and devices of this host.
     #[must_use]
-    pub fn real() -> Self {
+    pub(crate) fn real() -> Self {
         Self {
             backend: Box::new(open_backend),
             suspended: Box::new(clock::suspended),
@@ -134,7 +134,7 @@ impl Shared {
 ///
 /// # Errors
 /// When a thread, the backend or a socket cannot be created.
-pub fn start_in(
+pub(crate) fn start_in(
     surroundings: Surroundings,
     setup: ShardSetup,
     sink: Box<dyn ShardSink>,

@@ -17,18 +17,18 @@ use super::resources::engines;
 use super::{ShardThread, Shared, Surroundings, start_in};
 
 /// The running shards.
-pub struct Spread {
+pub(crate) struct Spread {
     /// Takes commands for all of them.
-    pub handle: Arc<dyn ShardHandle>,
+    pub(crate) handle: Arc<dyn ShardHandle>,
     /// Their event loops, which end after [`ShardCommand::Stop`].
-    pub threads: Vec<JoinHandle<()>>,
+    pub(crate) threads: Vec<JoinHandle<()>>,
 }
 
 /// Starts `count` shards and waits until they take commands.
 ///
 /// # Errors
 /// When a thread, a backend or a socket cannot be created.
-pub fn start(
+pub(crate) fn start(
     count: usize,
     mut setup: ShardSetup,
     sink: impl Fn() -> Box<dyn ShardSink>,
@@ -97,7 +97,6 @@ impl Shards {
             | ShardCommand::Volumes { resource, .. }
             | ShardCommand::Opened { resource, .. }
             | ShardCommand::Engine { resource, .. }
-            | ShardCommand::Forwarded { resource, .. }
             | ShardCommand::Moved(Moved(MovedTo::Forwarded(resource, ..)))
             | ShardCommand::Migration { resource, .. }
             | ShardCommand::Lock { resource, .. }

@@ -17,15 +17,15 @@ pub(crate) type FlushReasons = Vec<(Option<VolumeId>, Option<FlushReason>)>;
 
 /// Counters of one resource since this process started.
 #[derive(Clone, Debug, Default)]
-pub struct Tally {
+pub(crate) struct Tally {
     /// How often the connection was made again although the view's Primary and hold had not changed.
-    pub reconnects: u64,
+    pub(crate) reconnects: u64,
     /// Primary and hold of the view when the connection was last made.
     connected_for: Option<Option<(NodeId, bool)>>,
     /// How often the disk stopped answering.
-    pub disk_hangs: u64,
+    pub(crate) disk_hangs: u64,
     /// Takeovers by reason, with the times during which no node served.
-    pub failovers: BTreeMap<&'static str, LatencyCounts>,
+    pub(crate) failovers: BTreeMap<&'static str, LatencyCounts>,
     /// Whether its link compresses if it is configured to.
     pub(crate) compression: CompressionState,
     /// The last I/O error that a client has got.
@@ -44,7 +44,12 @@ pub struct Tally {
 
 impl Tally {
     /// Records that a takeover began, `silent` after the last message of the other node.
-    pub fn begin_takeover(&mut self, evidence: Evidence, silent: Option<Duration>, now: Instant) {
+    pub(crate) fn begin_takeover(
+        &mut self,
+        evidence: Evidence,
+        silent: Option<Duration>,
+        now: Instant,
+    ) {
         let reason = match evidence {
             Evidence::Silence => "silence",
             Evidence::Fenced => "fenced",
@@ -56,7 +61,7 @@ impl Tally {
     }
 
     /// Records that this node became Primary in `view`.
-    pub fn note_activated(&mut self, view: &View, now: Instant) {
+    pub(crate) fn note_activated(&mut self, view: &View, now: Instant) {
         let begun = self.begun.take();
         let reason = match view.cause {
             ViewCause::Forced => Some("forced"),
@@ -72,7 +77,7 @@ impl Tally {
 
     /// Records that the peer has connected; `view` is the newest one. Every change of roles ends the connection,
     /// and does not count as trouble with the link.
-    pub fn note_connected(&mut self, view: Option<&View>) {
+    pub(crate) fn note_connected(&mut self, view: Option<&View>) {
         let now = view.map(|view| (view.primary, view.held));
         let before = self.connected_for.replace(now);
         self.reconnects += u64::from(before == Some(now));

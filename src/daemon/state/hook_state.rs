@@ -25,7 +25,7 @@ pub(crate) type Waiting = (ResourceId, u64);
 
 /// Which hooks can prevent something, and what they are doing.
 #[derive(Debug, Default)]
-pub struct HookBoard {
+pub(crate) struct HookBoard {
     /// Which of them this node has.
     pub(crate) installed: Installed,
     /// The peer has a hook `pre-promote`, according to its last status.

@@ -31,7 +31,7 @@ const PROFILES: [TimingProfile; 3] = [
 
 /// Statistics that are updated whenever the peer's answer extends a lease.
 #[derive(Clone, Debug, Default)]
-pub struct LeaseMargin {
+pub(crate) struct LeaseMargin {
     /// Times between two consecutive beacons that were answered. `None` on an arbitrator, which may have hundreds of these.
     gaps: Option<Box<LatencyCounts>>,
     /// End of the newest lease. One answer extends the leases of all resources, but its gap counts once.
@@ -48,7 +48,7 @@ pub struct LeaseMargin {
 
 impl LeaseMargin {
     /// Records that a lease that would have ended at `before` now lasts until `until`.
-    pub fn note(&mut self, before: Instant, until: Instant, now: Instant, timing: &Timing) {
+    pub(crate) fn note(&mut self, before: Instant, until: Instant, now: Instant, timing: &Timing) {
         let hour = now.0 / u64::try_from(HOUR.as_nanos()).unwrap_or(u64::MAX);
         if before == Instant::NEVER && until != Instant::NEVER {
             self.returned = Some(hour);
@@ -92,7 +92,7 @@ impl LeaseMargin {
 
     /// The statistics for `status`; `None` before a lease was first extended.
     #[must_use]
-    pub fn shown(&self, profile: TimingProfile) -> Option<LeasesStatus> {
+    pub(crate) fn shown(&self, profile: TimingProfile) -> Option<LeasesStatus> {
         let timing = timing(profile);
         let least = self.least.iter().map(|(_, least)| *least).min();
         let newest = self.least.back().map_or(0, |(hour, _)| *hour);

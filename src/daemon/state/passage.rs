@@ -2,7 +2,7 @@
 
 /// Counts the orders under way of two kinds that would undo each other. Without force only one kind runs at a time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Passage {
+pub(crate) struct Passage {
     suspending: u32,
     leaving: u32,
 }

@@ -10,28 +10,28 @@ use replicator::types::{BlockIndex, DiskError, DiskIndex, Instant, NodeId, ViewN
 use twinblk_control::controller::VoterRecord;
 
 /// Suffix in the name of a read-only export.
-pub const READ_ONLY_SUFFIX: &str = "/ro";
+pub(crate) const READ_ONLY_SUFFIX: &str = "/ro";
 
 /// What the voter store remembers of a resource's replica on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StoredMarks {
+pub(crate) struct StoredMarks {
     /// The replica failed earlier (R23).
-    pub failed: bool,
+    pub(crate) failed: bool,
     /// The replica that was attached last, and the one that the newest view counts on.
-    pub known: KnownReplicas,
+    pub(crate) known: KnownReplicas,
     /// The newest committed view counts on no other replica. Unlike `known`, this leaves out a view that was only
     /// accepted here, and that other voters may never have heard of.
-    pub alone: bool,
+    pub(crate) alone: bool,
     /// The newest view names the peer as Primary.
-    pub was_secondary: bool,
+    pub(crate) was_secondary: bool,
     /// The highest view this node sealed (R6).
-    pub seal: ViewNumber,
+    pub(crate) seal: ViewNumber,
 }
 
 impl StoredMarks {
     /// The marks in the `record` that `node` has of a resource.
     #[must_use]
-    pub fn of(node: NodeId, record: &VoterRecord) -> Self {
+    pub(crate) fn of(node: NodeId, record: &VoterRecord) -> Self {
         Self {
             failed: record.replica_failed,
             known: KnownReplicas {
@@ -48,38 +48,38 @@ impl StoredMarks {
 
 /// One NBD client, as refusals and `status` name it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NbdClient {
+pub(crate) struct NbdClient {
     /// Process id, if the socket gives it.
-    pub pid: Option<i32>,
+    pub(crate) pid: Option<i32>,
     /// User id, if the socket gives it.
-    pub uid: Option<u32>,
+    pub(crate) uid: Option<u32>,
     /// The client came to the peer, which forwards it.
-    pub forwarded: bool,
+    pub(crate) forwarded: bool,
     /// Address of a client that came over TCP.
-    pub address: Option<SocketAddr>,
+    pub(crate) address: Option<SocketAddr>,
     /// Position of the volume that it has opened; 0 while that is not known. Within the shard this is its place, and
     /// in a [`ShardSnapshot`] the index of its disk.
-    pub place: usize,
+    pub(crate) place: usize,
     /// It came over TCP and cannot write: as a rule a backup, which can be repeated.
-    pub only_reads: bool,
+    pub(crate) only_reads: bool,
     /// It is the block device of a mapped volume.
-    pub is_device: bool,
+    pub(crate) is_device: bool,
 }
 
 /// The claim of a block device on its volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DeviceClaim {
+pub(crate) struct DeviceClaim {
     /// The volume.
-    pub volume: VolumeId,
+    pub(crate) volume: VolumeId,
     /// The device has a connection.
-    pub is_connected: bool,
+    pub(crate) is_connected: bool,
     /// Size of the volume in bytes.
-    pub size: u64,
+    pub(crate) size: u64,
 }
 
 impl NbdClient {
     /// A client that the peer forwards.
-    pub const FORWARDED: Self = Self {
+    pub(crate) const FORWARDED: Self = Self {
         pid: None,
         uid: None,
         forwarded: true,
@@ -108,7 +108,7 @@ impl NbdClient {
     /// Whether this node should stay Primary for it. The peer's clients find the resource there, and a backup does not
     /// hold up a change of roles.
     #[must_use]
-    pub fn needs_this_node(&self) -> bool {
+    pub(crate) fn needs_this_node(&self) -> bool {
         !self.forwarded && !self.only_reads
     }
 }
@@ -116,89 +116,89 @@ impl NbdClient {
 /// State of one resource as the control socket shows it. Published by the shard whenever it
 /// changed, and at least twice a second while a resync runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ShardSnapshot {
+pub(crate) struct ShardSnapshot {
     /// State of the engine.
-    pub engine: Snapshot,
+    pub(crate) engine: Snapshot,
     /// When it was taken.
-    pub at: Instant,
+    pub(crate) at: Instant,
     /// Clients that have finished their handshake. If there are many, the list may be half a second old.
-    pub nbd_clients: Arc<[NbdClient]>,
+    pub(crate) nbd_clients: Arc<[NbdClient]>,
     /// Name of the ring in use, `io_uring` or `portable`; `None` without a disk.
-    pub io_backend: Option<&'static str>,
+    pub(crate) io_backend: Option<&'static str>,
     /// Outcome of the newest attach that failed; `None` once one succeeded.
-    pub attach_error: Option<AttachFailure>,
+    pub(crate) attach_error: Option<AttachFailure>,
     /// The state of each volume; empty if there is only one.
-    pub volumes: Vec<VolumeSnapshot>,
+    pub(crate) volumes: Vec<VolumeSnapshot>,
     /// Position of the volume whose disk failed, until an attach succeeds. `None` if that is not known, or if the
     /// metadata failed.
-    pub failed_place: Option<usize>,
+    pub(crate) failed_place: Option<usize>,
     /// Why the disk failed, until an attach succeeds.
-    pub disk_failure: Option<DiskError>,
+    pub(crate) disk_failure: Option<DiskError>,
     /// Operations are still in flight on devices that have failed or are being released. They may never end.
-    pub unfinished: bool,
+    pub(crate) unfinished: bool,
     /// Index of the address that the data link uses: one of the peer's where this node dials, one of its own where
     /// it listens. `None` without a connection.
-    pub path: Option<usize>,
+    pub(crate) path: Option<usize>,
     /// What is wrong with each of the paths before `path`, which are preferred to it.
-    pub path_faults: Vec<Option<replicator::types::PathFault>>,
+    pub(crate) path_faults: Vec<Option<replicator::types::PathFault>>,
     /// Traffic by address, with the same index as `path`. It ends with the last address that was used.
-    pub by_path: Vec<PathTraffic>,
+    pub(crate) by_path: Vec<PathTraffic>,
     /// How often a client attached after the last one had gone, since the resource came up here.
-    pub nbd_returns: u64,
+    pub(crate) nbd_returns: u64,
     /// The volumes that block devices of this host have.
-    pub device_claims: Vec<DeviceClaim>,
+    pub(crate) device_claims: Vec<DeviceClaim>,
     /// How many vhost-user connections have ended before their queues were stopped, since the resource came up here.
-    pub vhost_interruptions: u64,
+    pub(crate) vhost_interruptions: u64,
     /// The devices that are open; `None` without a disk.
-    pub devices: Option<OpenDevices>,
+    pub(crate) devices: Option<OpenDevices>,
 }
 
 /// Device numbers of a replica. They still identify the devices when paths have changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OpenDevices {
+pub(crate) struct OpenDevices {
     /// The data devices, in the order of the volumes.
-    pub disks: Vec<DiskNumber>,
+    pub(crate) disks: Vec<DiskNumber>,
     /// The metadata area.
-    pub meta: DiskNumber,
+    pub(crate) meta: DiskNumber,
 }
 
 /// Bytes sent and received over one path to the peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names say it")]
-pub struct PathTraffic {
-    pub sent: u64,
-    pub received: u64,
-    pub invalid_frames: u64,
+pub(crate) struct PathTraffic {
+    pub(crate) sent: u64,
+    pub(crate) received: u64,
+    pub(crate) invalid_frames: u64,
 }
 
 /// State of one volume of a resource that has several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct VolumeSnapshot {
+pub(crate) struct VolumeSnapshot {
     /// Where the volume starts in the resource's row.
-    pub start: BlockIndex,
+    pub(crate) start: BlockIndex,
     /// Size of the volume in blocks; 0 while it is not known.
-    pub size_blocks: u64,
+    pub(crate) size_blocks: u64,
     /// Blocks that are marked because the peer may not have them.
-    pub marked_blocks: u64,
+    pub(crate) marked_blocks: u64,
     /// Guests' requests since the resource came up here.
-    pub traffic: Traffic,
+    pub(crate) traffic: Traffic,
 }
 
 /// Counts of guests' requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names say it")]
-pub struct Traffic {
-    pub reads: u64,
-    pub read_bytes: u64,
-    pub writes: u64,
-    pub written_bytes: u64,
-    pub flushes: u64,
-    pub discarded_bytes: u64,
+pub(crate) struct Traffic {
+    pub(crate) reads: u64,
+    pub(crate) read_bytes: u64,
+    pub(crate) writes: u64,
+    pub(crate) written_bytes: u64,
+    pub(crate) flushes: u64,
+    pub(crate) discarded_bytes: u64,
 }
 
 impl Traffic {
     /// Counts one request.
-    pub fn note(&mut self, kind: &GuestKind) {
+    pub(crate) fn note(&mut self, kind: &GuestKind) {
         match kind {
             GuestKind::Read { len, .. } => {
                 self.reads += 1;
@@ -217,7 +217,7 @@ impl Traffic {
 
 /// Why an attach failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AttachFailure {
+pub(crate) enum AttachFailure {
     /// A device could not be opened.
     Open(OpenError),
     /// The devices are open, and the engine refused them.

@@ -26,19 +26,19 @@ const HEAD: &str = "twinblk-resync-snapshots 1";
 
 /// The snapshot of a replica before a resync.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub(crate) struct Kept {
     /// The view in which the source served. A later view that counts on the replica ends the need for the snapshot.
-    pub view: u64,
+    pub(crate) view: u64,
     /// When it was taken, in seconds since 1970-01-01 UTC; `None`: there is nothing to go back to.
-    pub taken: Option<u64>,
+    pub(crate) taken: Option<u64>,
     /// Why it is of no use, if so.
-    pub why: Option<String>,
+    pub(crate) why: Option<String>,
 }
 
 impl Kept {
     /// Whether the replica can go back to it.
     #[must_use]
-    pub fn is_way_back(&self) -> bool {
+    pub(crate) fn is_way_back(&self) -> bool {
         self.taken.is_some() && self.why.is_none()
     }
 }
@@ -93,13 +93,13 @@ fn parse(text: &str) -> Option<BTreeMap<String, Kept>> {
 
 /// An engine's request for a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Question {
+pub(crate) struct Question {
     /// Id of this request; `SnapshotDone` repeats it.
-    pub asked: u64,
+    pub(crate) asked: u64,
     /// How many blocks will be copied.
-    pub blocks: u64,
+    pub(crate) blocks: u64,
     /// The view in which the source of the resync serves.
-    pub view: ViewNumber,
+    pub(crate) view: ViewNumber,
 }
 
 #[cfg(test)]

@@ -60,14 +60,6 @@ pub(crate) struct Stops {
 }
 
 impl Stops {
-    pub(crate) fn shown_on(guest: &GuestBoard) -> Self {
-        Self {
-            stop: guest.stop,
-            holders: guest.stoppers,
-            serial: guest.wish,
-        }
-    }
-
     pub(crate) fn begin(&mut self, stop: Stop, guest: &mut GuestBoard) -> u64 {
         let is_first = self.stop == Stop::No;
         self.holders += 1;

@@ -18,7 +18,6 @@ use twinblk_control::guests::{
     self, ActivationFacts, DomainState, Ended, Fault, GuestSettings, GuestTiming, Order, OrderId,
     PauseReason, ProcessId, ResourceRole, Seen, Shortage, State, Stop,
 };
-use twinblk_control::guests::{GuestExits, GuestInputs};
 
 const RESOURCE: &str = "web";
 

@@ -10,8 +10,8 @@ use crate::daemon::report::exits::sentence;
 use crate::daemon::state::exits::{ExitBoard, UnexpectedExit};
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
+use twinblk_control::guests::Guest;
 use twinblk_control::guests::exit::{Exit, Restart};
-use twinblk_control::guests::{Guest, GuestExits};
 use twinblk_host::config::{GuestConfig, RestartPolicy};
 
 /// After which exits the guest of `resource` is started again.

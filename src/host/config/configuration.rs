@@ -19,7 +19,6 @@ use super::types::Config;
 
 /// The whole configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Configuration {
     /// What version 0.2.0 knows.
     pub base: Config,

@@ -77,7 +77,6 @@ impl core::fmt::Debug for NodeKeys {
 
 /// Why keys cannot be read or written.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum KeysError {
     /// There are no keys.
     #[error("there are no keys in {}", .0.display())]

@@ -40,7 +40,6 @@ pub struct Joiner<'a> {
 
 /// Why a node could not join.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum JoinError {
     /// No address of the issuer answers.
     #[error("{0}")]

@@ -52,7 +52,6 @@ pub struct Admission {
 
 /// Why a node may not join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum JoinRefusal {
     /// The token is unknown, used or expired, or the secret is wrong. The answer must not say which.
     #[error("the token is unknown, was already used, or has expired")]

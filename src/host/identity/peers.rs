@@ -23,7 +23,6 @@ use super::token::Token;
 
 /// Why keys cannot be used for TLS.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum PeerTlsError {
     /// A certificate or key is not valid, or they do not belong together.
     #[error("{0}")]

@@ -52,7 +52,6 @@ impl fmt::Debug for Token {
 
 /// Why a text is no token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum TokenError {
     /// It does not begin like a token.
     #[error("it does not begin with {PREFIX}")]

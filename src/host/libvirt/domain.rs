@@ -45,7 +45,6 @@ pub enum Start {
 
 /// A domain at about one moment.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Description {
     /// See [`Domain::recorded_status`].
     pub status: DomainStatus,

@@ -22,7 +22,6 @@ const CONNECTION_ERRORS: [&str; 5] = [
 
 /// Why a command for libvirt failed. Only `NoDomain` and `Failed` are answers; after the others the result is unknown.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum LibvirtError {
     #[error("virsh cannot be run: {0}")]

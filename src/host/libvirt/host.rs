@@ -33,7 +33,6 @@ pub enum Listed {
 
 /// The versions of a host's virtualisation software, such as `9.0.0`.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Versions {
     /// That of libvirt's client library.
     pub libvirt: Option<String>,

@@ -5,7 +5,6 @@
 //! domain", "shut off" or "no managed save". After such an error libvirt may still carry a change out.
 
 mod agent;
-pub mod compat;
 pub mod defined;
 mod disks;
 mod domain;

@@ -9,7 +9,6 @@ use crate::program::ProgramError;
 
 /// Why a command for LVM failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum LvmError {
     #[error("{cause}")]
@@ -42,7 +41,6 @@ pub enum LvmError {
 
 /// Why a volume cannot hold thin replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum PoolDefect {
     #[error("it is not a thin pool")]

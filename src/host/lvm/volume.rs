@@ -13,7 +13,6 @@ const NEW_TAG: &str = "twinblk.new";
 
 /// A logical volume by its name. It is displayed as `VG/LV`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Volume {
     /// Its volume group.
     pub group: String,
@@ -23,7 +22,6 @@ pub struct Volume {
 
 /// What exists under the name of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Found {
     /// The name is free.
     Nothing,

@@ -48,7 +48,6 @@ pub struct Program {
 
 /// How a program ended, and what it printed.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Output {
     /// Its exit code or signal.
     pub status: ExitStatus,
@@ -62,7 +61,6 @@ pub struct Output {
 
 /// Why a program gave no result.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ProgramError {
     /// There is no such executable.
     #[error("it is not installed, or not on PATH")]

@@ -11,7 +11,6 @@ use crate::lvm::{LvmError, Volume};
 
 /// Why a snapshot cannot be taken, removed or merged.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum SnapshotError {
     #[error(transparent)]
@@ -46,7 +45,6 @@ pub enum SnapshotError {
 
 /// Why a disk cannot have a named snapshot.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum Obstacle {
     #[error("it is neither a file nor a logical volume like /dev/VG/LV")]

@@ -30,7 +30,6 @@ const LOCK_FILE: &str = DAEMONS_LOCK;
 
 /// Why a state directory cannot be used.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum OpenStoreError {
     /// Another daemon holds it.
     #[error("{dir} is in use by another daemon: each node needs a state directory of its own")]

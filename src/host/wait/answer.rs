@@ -25,7 +25,6 @@ impl<T> Answer<T> {
 
 /// Why a wait ended without a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Unknown {
     /// This time has passed.
     #[error("no answer within {secs:.0} s (on slow hosts, raise {key})", secs = .0.as_secs_f64(), key = SCALE_KEY)]

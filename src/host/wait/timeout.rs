@@ -13,7 +13,6 @@ static SCALE: AtomicU32 = AtomicU32::new(1);
 
 /// The subject of a wait. A request that makes the peer read its disk takes `Timeout::Peer + Timeout::Disk`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Timeout {
     /// An event that is imminent if it comes at all, such as the exit of a killed process.
     Brief,

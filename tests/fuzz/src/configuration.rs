@@ -81,7 +81,7 @@ fn check_printed(checked: &Checked, printed: &str) {
 fn command_line(line: &[u8]) {
     let words = line.split(|byte| *byte == b' ');
     let words: Vec<OsString> = words.map(|it| OsString::from_vec(it.to_vec())).collect();
-    if let Err(error) = help::parse(&words) {
+    if let Err(error) = help::check(&words) {
         let text = from_drbd::with_tip(error).render().to_string();
         assert!(!text.trim().is_empty(), "refused without a word");
     }

@@ -7,14 +7,14 @@
 
 use replicator::admin::text::{Detail, status_text};
 use replicator::admin::{Event, REQUEST_LEN_MAX, Request, Response, Status};
-use tools::show::drbd9::drbd9;
-use tools::show::event::{EventForm, EventPrinter};
-use tools::show::health::nagios;
-use tools::show::history::history_text;
-use tools::show::message::{error_json, error_text};
-use tools::show::quorum::quorum_text;
-use tools::show::what_if::what_if_text;
-use tools::show::why::why_text;
+use tools::render::drbd9::drbd9;
+use tools::render::event::{EventForm, EventPrinter};
+use tools::render::health::nagios;
+use tools::render::history::history_text;
+use tools::render::message::{error_json, error_text};
+use tools::render::quorum::quorum_text;
+use tools::render::what_if::what_if_text;
+use tools::render::why::why_text;
 
 /// Fuzzes one line, in either direction.
 pub fn line(data: &[u8]) {

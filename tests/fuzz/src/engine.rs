@@ -448,7 +448,6 @@ impl Host {
     }
 }
 
-// `cargo xtask pure` selects `engine::tests` in every package, so this module has another name.
 #[cfg(test)]
 mod pair_tests {
     use replicator::protocol::{DataKind, WriteTerms};

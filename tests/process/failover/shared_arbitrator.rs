@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use replicator::types::{NodeId, VoterId};
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
-use twinblk::voter_store::{StoreIdentity, VoterStore};
+use twinblk_host::voter_store::{StoreIdentity, VoterStore};
 
 use self::arbitrator::{Arbitrator, OTHER_PROGRAM, name};
 use self::pairs::Pairs;

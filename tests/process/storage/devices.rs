@@ -244,7 +244,7 @@ fn what_others_wrote_to_the_disk_of_a_resource_that_was_down_is_noticed() {
     let backing = cluster.disk(B).with_extension("backing");
     fs::rename(cluster.disk(B), &backing).unwrap();
     let device = loops.attach(&backing, "512");
-    if !twinblk::disk_identity::at(&device).is_known() {
+    if !twinblk_host::disk_identity::at(&device).is_known() {
         return;
     }
     symlink(&device, cluster.disk(B)).unwrap();

@@ -53,7 +53,7 @@ fn anonymous(cluster: &Cluster, loops: &mut Loops) -> PathBuf {
     sparse_file(&file, 64 << 20);
     let device = loops.attach(&file, "512");
     fs::remove_file(file).unwrap();
-    assert!(!twinblk::disk_identity::at(&device).is_known());
+    assert!(!twinblk_host::disk_identity::at(&device).is_known());
     device
 }
 

@@ -9,7 +9,7 @@ use super::duration;
 
 /// `bench`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum Bench {
+pub(crate) enum Bench {
     /// Measure the network between this node and another: its latency and throughput for replicated writes
     ///
     /// Measures from daemon to daemon, over the same connection and with the same TLS as for data. First it
@@ -41,69 +41,69 @@ pub enum Bench {
 
 /// `bench disk`.
 #[derive(Clone, Debug, Args)]
-pub struct BenchDisk {
+pub(crate) struct BenchDisk {
     /// An existing device or file, which is only read, or a new file
     #[arg(value_name = "PATH")]
-    pub path: PathBuf,
+    pub(crate) path: PathBuf,
     /// How long each case is measured
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = duration)]
-    pub time: Duration,
+    pub(crate) time: Duration,
     /// Size of the new file
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = bench_size)]
-    pub size: u64,
+    pub(crate) size: u64,
     #[command(flatten)]
     #[allow(missing_docs, reason = "clap would take the text for the verb's")]
-    pub export: BenchExport,
+    pub(crate) export: BenchExport,
 }
 
 /// Where else a result goes.
 #[derive(Clone, Debug, Default, Args)]
-pub struct BenchExport {
+pub(crate) struct BenchExport {
     /// Also write the result to this file, as JSON
     #[arg(long = "export-json", value_name = "FILE")]
-    pub json: Option<PathBuf>,
+    pub(crate) json: Option<PathBuf>,
     /// Also write the result to this file, as Markdown
     #[arg(long = "export-markdown", value_name = "FILE")]
-    pub markdown: Option<PathBuf>,
+    pub(crate) markdown: Option<PathBuf>,
 }
 
 /// `bench net`.
 #[derive(Clone, Debug, Args)]
-pub struct BenchNet {
+pub(crate) struct BenchNet {
     /// The node at the other end
     #[arg(value_name = "PEER")]
-    pub peer: String,
+    pub(crate) peer: String,
     /// How long to measure, 1s to 60s
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = net_time)]
-    pub time: Duration,
+    pub(crate) time: Duration,
     #[command(flatten)]
     #[allow(missing_docs, reason = "clap would take the text for the verb's")]
-    pub export: BenchExport,
+    pub(crate) export: BenchExport,
 }
 
 /// `bench volume`.
 #[derive(Clone, Debug, Args)]
-pub struct BenchVolume {
+pub(crate) struct BenchVolume {
     /// A volume, or a resource for its first one
     #[arg(value_name = "RES[/VOL]")]
-    pub resource: String,
+    pub(crate) resource: String,
     /// How long each of 21 cases is measured
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = duration)]
-    pub time: Duration,
+    pub(crate) time: Duration,
     #[command(flatten)]
     #[allow(missing_docs, reason = "clap would take the text for the verb's")]
-    pub export: BenchExport,
+    pub(crate) export: BenchExport,
 }
 
 /// `bench compare`.
 #[derive(Clone, Debug, Args)]
-pub struct BenchCompare {
+pub(crate) struct BenchCompare {
     /// The first result
     #[arg(value_name = "A.json")]
-    pub first: PathBuf,
+    pub(crate) first: PathBuf,
     /// The second result
     #[arg(value_name = "B.json")]
-    pub second: PathBuf,
+    pub(crate) second: PathBuf,
 }
 
 /// Parses the size of the file to make: at least 1 MiB, the largest block that is measured.

@@ -8,10 +8,10 @@ use crate::cli::selector::{Selector, whole_resource};
 
 /// `adjust`.
 #[derive(Clone, Debug, Args)]
-pub struct Adjust {
+pub(crate) struct Adjust {
     /// A resource [default: all resources, and the settings of the cluster]
     #[arg(value_name = "RES", value_parser = whole_resource)]
-    pub resource: Option<Selector>,
+    pub(crate) resource: Option<Selector>,
 }
 
 /// `apply`.
@@ -51,21 +51,21 @@ pub(crate) struct Set {
 
 /// `dump`.
 #[derive(Clone, Debug, Args)]
-pub struct Dump {
+pub(crate) struct Dump {
     /// Leave out all resources but these [default: all]
     #[arg(value_name = "RES", value_parser = whole_resource)]
-    pub resources: Vec<Selector>,
+    pub(crate) resources: Vec<Selector>,
     /// Output format
     #[arg(long, value_enum, default_value = "toml")]
-    pub format: DumpFormat,
+    pub(crate) format: DumpFormat,
     /// Also print keys that have their default value
     #[arg(long)]
-    pub show_defaults: bool,
+    pub(crate) show_defaults: bool,
 }
 
 /// Format of `dump`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum DumpFormat {
+pub(crate) enum DumpFormat {
     /// TOML, like the configuration files.
     Toml,
     /// JSON for programs.
@@ -74,10 +74,10 @@ pub enum DumpFormat {
 
 /// `check`.
 #[derive(Clone, Debug, Args)]
-pub struct Check {
+pub(crate) struct Check {
     /// A configuration directory or one file of it [default: the configuration directory]
     #[arg(value_name = "FILE|DIR")]
-    pub file: Option<PathBuf>,
+    pub(crate) file: Option<PathBuf>,
 }
 
 /// `schema`.

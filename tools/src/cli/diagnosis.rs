@@ -6,9 +6,9 @@ use clap::Args;
 
 /// `support-bundle`.
 #[derive(Clone, Debug, Args)]
-pub struct SupportBundle {
+pub(crate) struct SupportBundle {
     /// The file to write, or `-` for standard output [default: twinblk-support-NODE-TIME.tar in this
     /// directory]
     #[arg(value_name = "FILE")]
-    pub file: Option<PathBuf>,
+    pub(crate) file: Option<PathBuf>,
 }

@@ -7,7 +7,7 @@ use replicator::admin::drill_time_is_sane;
 
 /// `drill`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum Drill {
+pub(crate) enum Drill {
     /// Cut NODE off from the other nodes for a while, and report what happened
     ///
     /// For that time NODE's own daemon sends nothing to the others and ignores everything from them, as if
@@ -20,13 +20,13 @@ pub enum Drill {
 
 /// `drill isolate`.
 #[derive(Clone, Debug, Args)]
-pub struct DrillIsolate {
+pub(crate) struct DrillIsolate {
     /// The node to cut off; the command can be run on any node
     #[arg(value_name = "NODE")]
-    pub isolated: String,
+    pub(crate) isolated: String,
     /// For how long, 100ms to 60s; a takeover needs 2s with fast timing, 5s with default, 14s with relaxed
     #[arg(long = "for", value_name = "TIME", default_value = "5s", value_parser = drill_time)]
-    pub time: Duration,
+    pub(crate) time: Duration,
 }
 
 fn drill_time(text: &str) -> Result<Duration, String> {

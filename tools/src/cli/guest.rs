@@ -60,20 +60,20 @@ pub(crate) enum GuestSubcommand {
 
 /// `guest protect`.
 #[derive(Clone, Debug, Args)]
-pub struct Protect {
+pub(crate) struct Protect {
     /// The libvirt domain
     #[arg(value_name = "DOMAIN")]
-    pub domain: String,
+    pub(crate) domain: String,
     /// Name of the new resource [default: vm-DOMAIN]
     #[arg(long, value_name = "RES", value_parser = new_name)]
-    pub resource: Option<String>,
+    pub(crate) resource: Option<String>,
     /// Where to create its volumes, as for `create` [default: the thin pool, volume group or directory of the
     /// guest's first disk, on both hosts]
     #[arg(long = "pool", value_name = "[NODE:]VG[/THINPOOL]|/DIR", value_parser = pool)]
-    pub pools: Vec<Pool>,
+    pub(crate) pools: Vec<Pool>,
     /// Whether the copy may be in clear text.
     #[command(flatten)]
-    pub decrypt: Decrypt,
+    pub(crate) decrypt: Decrypt,
 }
 
 /// `guest delete`.
@@ -109,21 +109,21 @@ pub(crate) struct GuestState {
 
 /// `guest release`.
 #[derive(Clone, Debug, Args)]
-pub struct Release {
+pub(crate) struct Release {
     /// The libvirt domain
     #[arg(value_name = "DOMAIN")]
-    pub domain: String,
+    pub(crate) domain: String,
     /// The directory for its new disks, which are raw files [default: /var/lib/libvirt/images]
     #[arg(long = "to", value_name = "DIR")]
-    pub directory: Option<PathBuf>,
+    pub(crate) directory: Option<PathBuf>,
     /// Whether the copy may be in clear text.
     #[command(flatten)]
-    pub decrypt: Decrypt,
+    pub(crate) decrypt: Decrypt,
 }
 
 /// How a guest reaches its volumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Transport {
+pub(crate) enum Transport {
     /// Through QEMU's NBD client; works with any guest
     Nbd,
     /// Through shared memory; for virtio disks
@@ -132,74 +132,74 @@ pub enum Transport {
 
 /// The arguments of a verb, with a transport.
 #[derive(Clone, Debug, Args)]
-pub struct Over<T: Args> {
+pub(crate) struct Over<T: Args> {
     /// The verb's own arguments.
     #[command(flatten)]
-    pub arguments: T,
+    pub(crate) arguments: T,
     /// How the guest reaches the resource
     #[arg(long, value_enum, default_value_t = Transport::Nbd)]
-    pub transport: Transport,
+    pub(crate) transport: Transport,
 }
 
 /// A disk of a libvirt guest on this host.
 #[derive(Clone, Debug, Args)]
-pub struct GuestDisk {
+pub(crate) struct GuestDisk {
     /// The libvirt domain
     #[arg(value_name = "DOMAIN")]
-    pub domain: String,
+    pub(crate) domain: String,
     /// The disk's name in the domain, such as vda
     #[arg(value_name = "TARGET")]
-    pub target: String,
+    pub(crate) target: String,
 }
 
 /// `guest migrate-in`.
 #[derive(Clone, Debug, Args)]
-pub struct CopyInto {
+pub(crate) struct CopyInto {
     /// Which disk, and where to.
     #[command(flatten)]
-    pub into: IntoResource,
+    pub(crate) into: IntoResource,
     /// Confirms that the data in the resource may be overwritten: the resource and its view, as printed
     #[arg(long, value_name = "RES@VIEW", require_equals = true)]
-    pub yes_lose: Option<String>,
+    pub(crate) yes_lose: Option<String>,
     /// Whether the copy may be in clear text.
     #[command(flatten)]
-    pub decrypt: Decrypt,
+    pub(crate) decrypt: Decrypt,
 }
 
 /// `guest migrate-out`.
 #[derive(Clone, Debug, Args)]
-pub struct CopyTo {
+pub(crate) struct CopyTo {
     /// Which disk, and where to.
     #[command(flatten)]
-    pub to: ToPath,
+    pub(crate) to: ToPath,
     /// Confirms that this device or file may be overwritten: its path, as printed
     #[arg(long, value_name = "PATH", require_equals = true)]
-    pub yes_overwrite: Option<PathBuf>,
+    pub(crate) yes_overwrite: Option<PathBuf>,
     /// Whether the copy may be in clear text.
     #[command(flatten)]
-    pub decrypt: Decrypt,
+    pub(crate) decrypt: Decrypt,
 }
 
 /// `guest migrate-in` and `bind`.
 #[derive(Clone, Debug, Args)]
-pub struct IntoResource {
+pub(crate) struct IntoResource {
     /// Which disk.
     #[command(flatten)]
-    pub disk: GuestDisk,
+    pub(crate) disk: GuestDisk,
     /// The resource, or one of its volumes, that becomes the guest's disk
     #[arg(long = "into", value_name = "RES[/VOL]")]
-    pub resource: String,
+    pub(crate) resource: String,
 }
 
 /// `guest migrate-out` and `unbind`.
 #[derive(Clone, Debug, Args)]
-pub struct ToPath {
+pub(crate) struct ToPath {
     /// Which disk.
     #[command(flatten)]
-    pub disk: GuestDisk,
+    pub(crate) disk: GuestDisk,
     /// A device or a file; `migrate-out` creates a file that does not exist
     #[arg(long = "to", value_name = "PATH")]
-    pub path: PathBuf,
+    pub(crate) path: PathBuf,
 }
 
 /// `guest transport`.

@@ -7,7 +7,6 @@ use std::fmt::Write as _;
 
 use clap::{Args, Command, CommandFactory, Parser};
 
-pub use super::compat::parse;
 use super::{CommandLine, EXIT_CODES, backup, from_drbd};
 
 /// `help`.
@@ -193,6 +192,14 @@ const GROUPS: &[Group] = &[
 const WIDTH: usize = 96;
 /// Column in which the description of a verb begins.
 const INDENT: usize = 20;
+
+/// Checks a command line without carrying it out.
+///
+/// # Errors
+/// If it is not valid, or asks for help.
+pub fn check(arguments: &[OsString]) -> Result<(), clap::Error> {
+    parse_as::<super::CommandLine>(arguments).map(drop)
+}
 
 /// Reads a command line, in twinadm's order of words or in that of `drbdadm`.
 pub(crate) fn parse_as<P: Parser>(arguments: &[OsString]) -> Result<P, clap::Error> {

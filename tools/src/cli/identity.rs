@@ -6,68 +6,68 @@ use clap::{Args, Subcommand};
 
 /// Where the daemon of this node keeps what it must not lose.
 #[derive(Clone, Debug, Args)]
-pub struct StateDir {
+pub(crate) struct StateDir {
     /// The daemon's state directory
     #[arg(long, value_name = "DIR", default_value = "/var/lib/twinblk")]
-    pub state_dir: PathBuf,
+    pub(crate) state_dir: PathBuf,
 }
 
 /// `init`.
 #[derive(Clone, Debug, Args)]
-pub struct Init {
+pub(crate) struct Init {
     /// The cluster's name, as in [cluster] name
     #[arg(
         value_name = "NAME",
         required_unless_present = "token",
         conflicts_with = "token"
     )]
-    pub cluster: Option<String>,
+    pub(crate) cluster: Option<String>,
     /// Only print another token, for this node; works where `init` was run
     #[arg(long, value_name = "NODE")]
-    pub token: Option<String>,
+    pub(crate) token: Option<String>,
     /// Write twinblk.toml: give this for both hosts. NAME is what `uname -n` prints there, ADDRESS is IP or IP:PORT.
     /// A NAME alone says which node this is
     #[arg(id = "node", long = "node", value_name = "NAME=ADDRESS[,ADDRESS]")]
-    pub nodes: Vec<String>,
+    pub(crate) nodes: Vec<String>,
     /// The third machine, in the same form
     #[arg(long, value_name = "NAME=ADDRESS[,ADDRESS]", conflicts_with = "token")]
-    pub arbitrator: Option<String>,
+    pub(crate) arbitrator: Option<String>,
     /// Do not enable and start the daemon
     #[arg(long)]
-    pub no_start: bool,
+    pub(crate) no_start: bool,
     #[command(flatten)]
     #[allow(missing_docs, reason = "clap would take the text for the verb's")]
-    pub state_dir: StateDir,
+    pub(crate) state_dir: StateDir,
 }
 
 /// `join`.
 #[derive(Clone, Debug, Args)]
-pub struct Join {
+pub(crate) struct Join {
     /// The token, or `-` to read it from standard input
     #[arg(value_name = "TOKEN")]
-    pub token: String,
+    pub(crate) token: String,
     /// On an arbitrator that has a cluster already: join a further one, whose twinblk.toml is this file
     #[arg(long, value_name = "FILE")]
-    pub add_cluster: Option<PathBuf>,
+    pub(crate) add_cluster: Option<PathBuf>,
     /// Do not enable and start the daemon
     #[arg(long)]
-    pub no_start: bool,
+    pub(crate) no_start: bool,
     #[command(flatten)]
     #[allow(missing_docs, reason = "clap would take the text for the verb's")]
-    pub state_dir: StateDir,
+    pub(crate) state_dir: StateDir,
 }
 
 /// `leave`.
 #[derive(Clone, Debug, Args)]
-pub struct Leave {
+pub(crate) struct Leave {
     #[command(flatten)]
     #[allow(missing_docs, reason = "clap would take the text for the verb's")]
-    pub state_dir: StateDir,
+    pub(crate) state_dir: StateDir,
 }
 
 /// `identity`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum IdentityVerb {
+pub(crate) enum IdentityVerb {
     /// Replace all keys of the cluster while it runs, for example after one was stolen; prints a token for each
     /// other node
     ///

@@ -6,23 +6,23 @@ use clap::Args;
 
 /// `completions`.
 #[derive(Clone, Debug, Args)]
-pub struct Completions {
+pub(crate) struct Completions {
     /// Which shell
-    pub shell: clap_complete::Shell,
+    pub(crate) shell: clap_complete::Shell,
 }
 
 /// `__complete`.
 #[derive(Clone, Debug, Args)]
-pub struct CompleteNames {
+pub(crate) struct CompleteNames {
     /// The words typed so far, the last of them maybe empty
     #[arg(last = true, value_name = "WORD")]
-    pub words: Vec<String>,
+    pub(crate) words: Vec<String>,
 }
 
 /// `man`.
 #[derive(Clone, Debug, Args)]
-pub struct Man {
+pub(crate) struct Man {
     /// An existing directory
     #[arg(value_name = "DIR")]
-    pub directory: PathBuf,
+    pub(crate) directory: PathBuf,
 }

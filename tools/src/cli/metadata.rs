@@ -9,13 +9,13 @@ use crate::cli::selector::{Selector, with_volume};
 
 /// `create-md`.
 #[derive(Clone, Debug, Args)]
-pub struct CreateMd {
+pub(crate) struct CreateMd {
     /// A resource or one of its volumes, or `all`
     #[arg(required = true, value_name = "RES[/VOL]", value_parser = with_volume)]
-    pub volumes: Vec<Selector>,
+    pub(crate) volumes: Vec<Selector>,
     /// Replace existing metadata of twinblk, and with it the record of what is in sync
     #[arg(long)]
-    pub force: bool,
+    pub(crate) force: bool,
     /// Replace it even if no other node has the latest writes: the resource and the view, as printed
     #[arg(
         long,
@@ -23,45 +23,45 @@ pub struct CreateMd {
         require_equals = true,
         requires = "force"
     )]
-    pub yes_lose: Option<String>,
+    pub(crate) yes_lose: Option<String>,
     /// Confirms that the other node's data may be copied over what was found on this disk: its path, as
     /// printed. For a new resource, this needs --force as well
     #[arg(long, value_name = "/dev/...", require_equals = true)]
-    pub yes_overwrite: Vec<PathBuf>,
+    pub(crate) yes_overwrite: Vec<PathBuf>,
     /// Copy nothing, because the disks of both nodes hold the same data; use it on both nodes. The disks are
     /// compared later, while they are in use
     #[arg(long)]
-    pub assume_clean: bool,
+    pub(crate) assume_clean: bool,
     #[command(flatten)]
     #[allow(missing_docs, reason = "clap would take the text for the verb's")]
-    pub state_dir: StateDir,
+    pub(crate) state_dir: StateDir,
 }
 
 /// `wipe-md`.
 #[derive(Clone, Debug, Args)]
-pub struct WipeMd {
+pub(crate) struct WipeMd {
     /// A resource or one of its volumes, or `all`
     #[arg(required = true, value_name = "RES[/VOL]", value_parser = with_volume)]
-    pub volumes: Vec<Selector>,
+    pub(crate) volumes: Vec<Selector>,
     /// Erase it even if no other node has the latest writes: the resource and the view, as printed
     #[arg(long, value_name = "RES@VIEW", require_equals = true)]
-    pub yes_lose: Option<String>,
+    pub(crate) yes_lose: Option<String>,
     #[command(flatten)]
     #[allow(missing_docs, reason = "clap would take the text for the verb's")]
-    pub state_dir: StateDir,
+    pub(crate) state_dir: StateDir,
 }
 
 /// `repair-md`.
 #[derive(Clone, Debug, Args)]
-pub struct RepairMd {
+pub(crate) struct RepairMd {
     /// A resource or one of its volumes, or `all`
     #[arg(required = true, value_name = "RES[/VOL]", value_parser = with_volume)]
-    pub volumes: Vec<Selector>,
+    pub(crate) volumes: Vec<Selector>,
     /// Confirms that the disk still holds the data, although its metadata is new: the resource and the view,
     /// as printed
     #[arg(long, value_name = "RES@VIEW", require_equals = true)]
-    pub yes_same_data: Option<String>,
+    pub(crate) yes_same_data: Option<String>,
     #[command(flatten)]
     #[allow(missing_docs, reason = "clap would take the text for the verb's")]
-    pub state_dir: StateDir,
+    pub(crate) state_dir: StateDir,
 }

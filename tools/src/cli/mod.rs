@@ -4,14 +4,12 @@
 //!
 //! - A new verb is a variant in `command.rs`, and an arm in `run.rs`. A top-level verb is also listed in a
 //!   group of `help.rs`.
-//! - A new flag is a field of the verb's arguments. A `pub` type is released and cannot grow: copy it to a `pub(crate)`
-//!   successor, such as `ApplyArgs` for [`Apply`], and move the original to `compat`.
+//! - A new flag is a field of the verb's arguments.
 
 mod backup;
 mod bench;
 mod boot;
 mod command;
-pub(crate) mod compat;
 mod config;
 pub(crate) mod demo;
 mod diagnosis;
@@ -48,47 +46,44 @@ pub(crate) use self::{
 
 pub(crate) use self::provision::CreateArgs;
 
-// The released names.
-pub use self::bench::{Bench, BenchCompare, BenchDisk, BenchExport, BenchNet, BenchVolume};
-pub use self::compat::{
-    Apply, Backup, BackupCreate, BackupVerb, Cli, Guest, NodeVerb, Primary, ReplaceDisk, Restore,
-    Schema, SchemaOf, Verb, VolumeAdd, VolumeVerb, WhatIf,
-};
-pub use self::config::{Adjust, Check, Dump, DumpFormat};
-pub use self::diagnosis::SupportBundle;
-pub use self::drill::{Drill, DrillIsolate};
-pub use self::globals::{ColorChoice, Globals, OutputForm};
-pub use self::guest::{
+pub(crate) use self::bench::{Bench, BenchCompare, BenchDisk, BenchExport, BenchNet, BenchVolume};
+pub(crate) use self::config::{Adjust, Check, Dump, DumpFormat};
+pub(crate) use self::diagnosis::SupportBundle;
+pub(crate) use self::drill::{Drill, DrillIsolate};
+pub(crate) use self::globals::{ColorChoice, Globals, OutputForm};
+pub(crate) use self::guest::{
     CopyInto, CopyTo, GuestDisk, IntoResource, Over, Protect, Release, ToPath, Transport,
 };
-pub use self::help::Help;
-pub use self::identity::{IdentityVerb, Init, Join, Leave, StateDir};
-pub use self::manual::{CompleteNames, Completions, Man};
-pub use self::metadata::{CreateMd, RepairMd, WipeMd};
-pub use self::node::{ConfirmFenced, Move, OnOff, Switch, WhichNode};
-pub use self::observe::{Events2, History, Quorum, Status, StatusSchema, Top, WhatIfKill, Why};
-pub use self::provision::{
+pub(crate) use self::help::Help;
+pub(crate) use self::identity::{IdentityVerb, Init, Join, Leave, StateDir};
+pub(crate) use self::manual::{CompleteNames, Completions, Man};
+pub(crate) use self::metadata::{CreateMd, RepairMd, WipeMd};
+pub(crate) use self::node::{ConfirmFenced, Move, OnOff, Switch, WhichNode};
+pub(crate) use self::observe::{
+    Events2, History, Quorum, Status, StatusSchema, Top, WhatIfKill, Why,
+};
+pub(crate) use self::provision::{
     Adopt, Create, ImportDrbd, Pool, Remove, RemoveHalf, RemoveHalfStep, Source, VolumeSize,
 };
-pub use self::repair::{KeepReplica, KeepStep, NodeDisk, UndoResync, VoterVerb, WhichVoter};
-pub use self::resync::{Invalidate, InvalidateRemote, Resync, Verify};
-pub use self::role::{Forceable, Resolve, SplitBrain};
-pub use self::selecting::{OneResource, Peers, Resources, Selected, Volumes};
-pub use self::snapshot::{
+pub(crate) use self::repair::{KeepReplica, KeepStep, NodeDisk, UndoResync, VoterVerb, WhichVoter};
+pub(crate) use self::resync::{Invalidate, InvalidateRemote, Resync, Verify};
+pub(crate) use self::role::{Forceable, Resolve, SplitBrain};
+pub(crate) use self::selecting::{OneResource, Peers, Resources, Selected, Volumes};
+pub(crate) use self::snapshot::{
     SnapshotClone, SnapshotCreate, SnapshotName, SnapshotRemove, SnapshotResource,
     SnapshotRollback, SnapshotVerb,
 };
-pub use self::volumes::{Resize, Unmap, VolumeDel};
+pub(crate) use self::volumes::{Resize, Unmap, VolumeDel};
 
 /// Exit codes, at the end of every help text and man page.
-pub const EXIT_CODES: &str = "\
+pub(crate) const EXIT_CODES: &str = "\
 Exit codes: 0 ok, 1 operation failed, 2 usage, 3 configuration invalid, 4 refused by a safety rule, \
 5 no quorum or lease not granted, 6 peer or daemon unreachable, 7 no such resource, node or guest, \
 8 permission, 9 timed out waiting, 12 status --check: degraded, 13 --check: data unavailable or \
 held, 14 --dry-run: changes pending, 130 interrupted.";
 
 /// Default directory of the daemon's control socket.
-pub const RUN_DIR: &str = "/run/twinblk";
+pub(crate) const RUN_DIR: &str = "/run/twinblk";
 
 /// Parses a time such as `30s`, `2m` or `500ms`; a bare number is seconds.
 fn duration(text: &str) -> Result<Duration, String> {

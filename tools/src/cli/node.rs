@@ -36,24 +36,24 @@ pub(crate) enum NodeSubcommand {
 
 /// `move`.
 #[derive(Clone, Debug, Args)]
-pub struct Move {
+pub(crate) struct Move {
     /// A resource, or `all`
     #[arg(value_name = "RES", value_parser = whole_resource)]
-    pub resource: Selector,
+    pub(crate) resource: Selector,
     /// The data node that becomes Primary
     #[arg(value_name = "NODE")]
-    pub to: String,
+    pub(crate) to: String,
     /// Shut the guest down and start it on NODE, although its table has `migrate-to`
     #[arg(long)]
-    pub restart: bool,
+    pub(crate) restart: bool,
 }
 
 /// A node.
 #[derive(Clone, Debug, Args)]
-pub struct WhichNode {
+pub(crate) struct WhichNode {
     /// A data node; the command can be run on any node
     #[arg(value_name = "NODE")]
-    pub which: String,
+    pub(crate) which: String,
 }
 
 /// `node drain`.
@@ -107,15 +107,15 @@ impl NodeReplace {
 
 /// `maintenance`, `freeze-automation`.
 #[derive(Clone, Debug, Args)]
-pub struct OnOff {
+pub(crate) struct OnOff {
     /// `on` or `off`
     #[arg(value_enum, value_name = "on|off")]
-    pub switch: Switch,
+    pub(crate) switch: Switch,
 }
 
 /// On or off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Switch {
+pub(crate) enum Switch {
     /// Stop it.
     On,
     /// Allow it again.
@@ -124,10 +124,10 @@ pub enum Switch {
 
 /// `confirm-fenced`.
 #[derive(Clone, Debug, Args)]
-pub struct ConfirmFenced {
+pub(crate) struct ConfirmFenced {
     /// The node that is dead
     #[arg(value_name = "NODE")]
-    pub dead: String,
+    pub(crate) dead: String,
 }
 
 /// `reexec`.

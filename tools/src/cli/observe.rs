@@ -9,36 +9,36 @@ use crate::cli::selector::Selector;
 
 /// `status`.
 #[derive(Clone, Debug, Args)]
-pub struct Status {
+pub(crate) struct Status {
     /// One resource, one of its volumes or peers, or `all`
     #[arg(value_name = "RES[:PEER][/VOL]")]
-    pub selector: Option<Selector>,
+    pub(crate) selector: Option<Selector>,
     /// Print JSON: twinblk's schema, or that of `drbdsetup status --json`
     #[arg(long, value_enum, value_name = "SCHEMA", num_args = 0..=1, require_equals = true,
           default_missing_value = "twinblk")]
-    pub json: Option<StatusSchema>,
+    pub(crate) json: Option<StatusSchema>,
     /// Keep running: redraw on a terminal, otherwise print one line per change
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true,
           default_missing_value = "1s", value_parser = duration)]
-    pub watch: Option<Duration>,
+    pub(crate) watch: Option<Duration>,
     /// Show only resources with a problem
     #[arg(long)]
-    pub problems: bool,
+    pub(crate) problems: bool,
     /// Exit 12 if anything is degraded, 13 if data is unavailable or held; a resource that was taken down or demoted
     /// by hand is neither
     #[arg(long)]
-    pub check: bool,
+    pub(crate) check: bool,
     /// Print one line and exit as Nagios and similar tools expect it
     #[arg(long, conflicts_with_all = ["json", "watch", "check"])]
-    pub nagios: bool,
+    pub(crate) nagios: bool,
     /// Add the sizes and counters of each volume, in KiB as in DRBD
     #[arg(short, long, conflicts_with_all = ["watch", "nagios"])]
-    pub statistics: bool,
+    pub(crate) statistics: bool,
 }
 
 /// Schema of `status --json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum StatusSchema {
+pub(crate) enum StatusSchema {
     /// `twinblk.status/1`.
     Twinblk,
     /// `drbdsetup status --json`.
@@ -47,29 +47,29 @@ pub enum StatusSchema {
 
 /// `top`.
 #[derive(Clone, Debug, Args)]
-pub struct Top {
+pub(crate) struct Top {
     /// Only show commands, do not run them
     #[arg(long)]
-    pub read_only: bool,
+    pub(crate) read_only: bool,
     /// Use only ASCII characters; the default if the locale is not UTF-8
     #[arg(long)]
-    pub ascii: bool,
+    pub(crate) ascii: bool,
 }
 
 /// `why`.
 #[derive(Clone, Debug, Args)]
-pub struct Why {
+pub(crate) struct Why {
     /// A resource
     #[arg(value_name = "RES")]
-    pub resource: String,
+    pub(crate) resource: String,
     /// The node to explain [default: the node that answers]
     #[arg(value_name = "NODE")]
-    pub about: Option<String>,
+    pub(crate) about: Option<String>,
 }
 
 /// `quorum`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum Quorum {
+pub(crate) enum Quorum {
     /// Show the voters, which ones are seen, what this one has recorded, and what the deadlines mean
     Show,
 }
@@ -85,45 +85,45 @@ pub(crate) enum WhatIfCommand {
 
 /// `what-if kill`.
 #[derive(Clone, Debug, Args)]
-pub struct WhatIfKill {
+pub(crate) struct WhatIfKill {
     /// The node that would die; the command can be run on any node
     #[arg(value_name = "NODE")]
-    pub dead: String,
+    pub(crate) dead: String,
 }
 
 /// `history`.
 #[derive(Clone, Debug, Args)]
-pub struct History {
+pub(crate) struct History {
     /// A resource
     #[arg(value_name = "RES")]
-    pub resource: String,
+    pub(crate) resource: String,
     /// Show only the newest COUNT entries
     #[arg(long, value_name = "COUNT", default_value_t = 20)]
-    pub last: u32,
+    pub(crate) last: u32,
 }
 
 /// `events2`.
 #[derive(Clone, Debug, Args)]
-pub struct Events2 {
+pub(crate) struct Events2 {
     /// One resource, one of its volumes or peers, or `all`
     #[arg(value_name = "RES[:PEER][/VOL]")]
-    pub selector: Option<Selector>,
+    pub(crate) selector: Option<Selector>,
     /// Print the present state and exit
     #[arg(long)]
-    pub now: bool,
+    pub(crate) now: bool,
     /// Print one JSON object per line
     #[arg(long)]
-    pub json: bool,
+    pub(crate) json: bool,
     /// Begin each line with the time
     #[arg(short = 'T', long)]
-    pub timestamps: bool,
+    pub(crate) timestamps: bool,
     /// Show changed states as OLD->NEW
     #[arg(long)]
-    pub diff: bool,
+    pub(crate) diff: bool,
     /// Show all states of a changed object; accepted, but every line shows them anyway
     #[arg(long)]
-    pub full: bool,
+    pub(crate) full: bool,
     /// Add sizes and counters: in KiB as in DRBD, with --json in bytes
     #[arg(short, long)]
-    pub statistics: bool,
+    pub(crate) statistics: bool,
 }

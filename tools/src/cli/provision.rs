@@ -6,34 +6,34 @@ use clap::{Args, ValueEnum};
 
 /// `import-drbd`.
 #[derive(Clone, Debug, Args)]
-pub struct ImportDrbd {
+pub(crate) struct ImportDrbd {
     /// DRBD's files, such as /etc/drbd.conf or vm-web.res, with the files that they include; or the output of
     /// `drbdadm dump-xml`; `-` for standard input
     #[arg(required = true, value_name = "FILE")]
-    pub files: Vec<PathBuf>,
+    pub(crate) files: Vec<PathBuf>,
     /// Write twinblk.toml and resources.d/RES.toml into this directory instead of standard output
     #[arg(long, value_name = "DIR")]
-    pub out: Option<PathBuf>,
+    pub(crate) out: Option<PathBuf>,
     /// Overwrite existing files of resources that differ; twinblk.toml is never overwritten
     #[arg(long, requires = "out")]
-    pub force: bool,
+    pub(crate) force: bool,
     /// The cluster's name; DRBD has none
     #[arg(long, value_name = "NAME", default_value = "lab")]
-    pub cluster: String,
+    pub(crate) cluster: String,
     /// The size of a volume's DRBD device, if its disk is not on this machine; repeat it for other volumes
     #[arg(long = "size", value_name = "RES[/VOL]=SIZE", value_parser = volume_size)]
-    pub sizes: Vec<VolumeSize>,
+    pub(crate) sizes: Vec<VolumeSize>,
 }
 
 /// How large a volume is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VolumeSize {
+pub(crate) struct VolumeSize {
     /// Name of the resource.
-    pub resource: String,
+    pub(crate) resource: String,
     /// Number of the volume.
-    pub volume: u16,
+    pub(crate) volume: u16,
     /// Size in bytes.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 fn volume_size(text: &str) -> Result<VolumeSize, String> {
@@ -52,21 +52,21 @@ fn volume_size(text: &str) -> Result<VolumeSize, String> {
 
 /// `create`.
 #[derive(Clone, Debug, Args)]
-pub struct Create {
+pub(crate) struct Create {
     /// The new resource
     #[arg(value_name = "RES", value_parser = new_name)]
-    pub resource: String,
+    pub(crate) resource: String,
     /// Size of its volume, such as 40GiB
     #[arg(long, value_name = "SIZE", value_parser = twinblk_host::config::parse_size)]
-    pub size: u64,
+    pub(crate) size: u64,
     /// The preferred node, which also serves it at first [default: no preference; the node that answers
     /// serves it]
     #[arg(long, value_name = "NODE")]
-    pub prefer: Option<String>,
+    pub(crate) prefer: Option<String>,
     /// Where to create its disks: a volume group, a thin pool, or a directory for files. With NODE: on that
     /// node only; repeat it for the other one [default: the only volume group here]
     #[arg(long = "pool", value_name = "[NODE:]VG[/THINPOOL]|/DIR", value_parser = pool)]
-    pub pools: Vec<Pool>,
+    pub(crate) pools: Vec<Pool>,
 }
 
 /// `create`, with the flags that [`Create`] lacks.
@@ -81,11 +81,11 @@ pub(crate) struct CreateArgs {
 
 /// Where new disks are made, on one node or on both.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pool {
+pub(crate) struct Pool {
     /// The node; `None`: both.
-    pub node: Option<String>,
+    pub(crate) node: Option<String>,
     /// A volume group's name, a thin pool as `VG/POOL`, or a directory.
-    pub place: String,
+    pub(crate) place: String,
 }
 
 pub(super) fn new_name(text: &str) -> Result<String, String> {
@@ -116,58 +116,58 @@ pub(super) fn pool(text: &str) -> Result<Pool, String> {
 
 /// `adopt`.
 #[derive(Clone, Debug, Args)]
-pub struct Adopt {
+pub(crate) struct Adopt {
     /// The new resource
     #[arg(value_name = "RES", value_parser = new_name)]
-    pub resource: String,
+    pub(crate) resource: String,
     /// The disk or file that holds the data, and the node that has it [default: the node that answers]
     #[arg(long, value_name = "[NODE:]/dev/VG/LV", value_parser = source)]
-    pub source: Source,
+    pub(crate) source: Source,
     /// The other node's disk: a logical volume, or a file called *.img. If it exists, it must hold only
     /// zeroes [default: a new one with the name of the resource, in the group or directory of the source]
     #[arg(long, value_name = "/dev/VG/LV|/DIR/NAME.img", value_parser = absolute)]
-    pub peer_disk: Option<PathBuf>,
+    pub(crate) peer_disk: Option<PathBuf>,
     /// Whether the copy may be in clear text.
     #[command(flatten)]
-    pub decrypt: Decrypt,
+    pub(crate) decrypt: Decrypt,
 }
 
 /// The option of each verb that copies a disk.
 #[derive(Clone, Copy, Debug, Default, Args)]
-pub struct Decrypt {
+pub(crate) struct Decrypt {
     /// Accept that an encrypted disk is copied to a place where it is in clear text; --yes is not enough
     #[arg(long)]
-    pub yes_decrypt: bool,
+    pub(crate) yes_decrypt: bool,
 }
 
 /// `remove`.
 #[derive(Clone, Debug, Args)]
-pub struct Remove {
+pub(crate) struct Remove {
     /// The resource
     #[arg(value_name = "RES")]
-    pub resource: String,
+    pub(crate) resource: String,
     /// Remove it even if only one disk has the latest writes: the resource and the view, as printed
     #[arg(long, value_name = "RES@VIEW", require_equals = true)]
-    pub yes_lose: Option<String>,
+    pub(crate) yes_lose: Option<String>,
     /// Only remove what a node still has of a resource that was removed before; refused if a new resource has
     /// its name
     #[arg(long, conflicts_with = "yes_lose")]
-    pub left_over: bool,
+    pub(crate) left_over: bool,
 }
 
 /// `remove-half`.
 #[derive(Clone, Debug, Args)]
-pub struct RemoveHalf {
+pub(crate) struct RemoveHalf {
     /// What goes.
     #[arg(value_enum)]
-    pub step: RemoveHalfStep,
+    pub(crate) step: RemoveHalfStep,
     /// Of which resource.
-    pub resource: String,
+    pub(crate) resource: String,
 }
 
 /// Steps of `remove-half`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum RemoveHalfStep {
+pub(crate) enum RemoveHalfStep {
     /// Down, and its metadata.
     Erase,
     /// Out of the files.
@@ -176,11 +176,11 @@ pub enum RemoveHalfStep {
 
 /// Where existing data are.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Source {
+pub(crate) struct Source {
     /// The node that has them; `None` if it was not named.
-    pub node: Option<String>,
+    pub(crate) node: Option<String>,
     /// Absolute path.
-    pub path: PathBuf,
+    pub(crate) path: PathBuf,
 }
 
 fn source(text: &str) -> Result<Source, String> {

@@ -32,17 +32,17 @@ pub(crate) struct ReplaceDiskArgs {
 
 /// A disk of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeDisk {
+pub(crate) struct NodeDisk {
     /// Name of the node.
-    pub node: String,
+    pub(crate) node: String,
     /// Its absolute path there.
-    pub path: PathBuf,
+    pub(crate) path: PathBuf,
 }
 
 impl NodeDisk {
     /// `NODE:PATH`, as it is typed.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         format!("{}:{}", self.node, self.path.display())
     }
 }
@@ -59,7 +59,7 @@ pub(super) fn node_disk(text: &str) -> Result<NodeDisk, String> {
 
 /// `voter`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum VoterVerb {
+pub(crate) enum VoterVerb {
     /// Give NODE its vote back after its voter store was lost, damaged or moved away
     ///
     /// NODE is the arbitrator or a data node, and must be running. A voter that has lost its record of
@@ -75,40 +75,40 @@ pub enum VoterVerb {
 
 /// Which voter.
 #[derive(Clone, Debug, Args)]
-pub struct WhichVoter {
+pub(crate) struct WhichVoter {
     /// A data node or the arbitrator
     #[arg(value_name = "NODE")]
-    pub voter: String,
+    pub(crate) voter: String,
 }
 
 /// `undo-resync`.
 #[derive(Clone, Debug, Args)]
-pub struct UndoResync {
+pub(crate) struct UndoResync {
     /// A resource
     #[arg(value_name = "RES")]
-    pub resource: String,
+    pub(crate) resource: String,
     /// Confirms the loss of everything written since then: the resource and the time, as printed
     #[arg(long, value_name = "RES@TIME")]
-    pub yes_lose: Option<String>,
+    pub(crate) yes_lose: Option<String>,
 }
 
 /// `keep-replica`, the daemon's errand.
 #[derive(Clone, Debug, Args)]
-pub struct KeepReplica {
+pub(crate) struct KeepReplica {
     /// What to do with the snapshots
     #[arg(value_enum)]
-    pub step: KeepStep,
+    pub(crate) step: KeepStep,
     /// The disks of the replica
     #[arg(required = true)]
-    pub disks: Vec<PathBuf>,
+    pub(crate) disks: Vec<PathBuf>,
     /// How much a resync will copy
     #[arg(long, default_value_t = 0)]
-    pub bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 /// What to do with the snapshots of a replica's volumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum KeepStep {
+pub(crate) enum KeepStep {
     /// Take them, in the place of older ones.
     Take,
     /// Say whether they are of use.

@@ -29,18 +29,18 @@ pub(crate) struct PrimaryArgs {
 
 /// Resources, with force.
 #[derive(Clone, Debug, Args)]
-pub struct Forceable {
+pub(crate) struct Forceable {
     /// A resource, or `all`
     #[arg(required = true, value_name = "RES", value_parser = whole_resource)]
-    pub resources: Vec<Selector>,
+    pub(crate) resources: Vec<Selector>,
     /// Disconnect attached NBD clients, and kill the guest at once instead of shutting it down
     #[arg(long)]
-    pub force: bool,
+    pub(crate) force: bool,
 }
 
 /// `split-brain`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum SplitBrain {
+pub(crate) enum SplitBrain {
     /// Show what each side has that the other may lack
     Show(OneResource),
     /// Keep the data of one node and discard the other's, like `invalidate` on the node that loses
@@ -49,15 +49,15 @@ pub enum SplitBrain {
 
 /// `split-brain resolve`.
 #[derive(Clone, Debug, Args)]
-pub struct Resolve {
+pub(crate) struct Resolve {
     /// A resource
     #[arg(value_name = "RES", value_parser = one_resource)]
-    pub resource: Selector,
+    pub(crate) resource: Selector,
     /// The node whose data is kept; it must be Primary
     #[arg(long, value_name = "NODE")]
-    pub keep: String,
+    pub(crate) keep: String,
     /// Accept the loss of data that only the other replica has, up to this size, or `all`
     #[arg(long, value_name = "SIZE", num_args = 0..=1, require_equals = true,
           default_missing_value = "all", value_parser = discard)]
-    pub yes_discard: Option<u64>,
+    pub(crate) yes_discard: Option<u64>,
 }

@@ -6,40 +6,40 @@ use crate::cli::selector::{Selector, whole_resource, with_peer, with_volume};
 
 /// Resources.
 #[derive(Clone, Debug, Args)]
-pub struct Resources {
+pub(crate) struct Resources {
     /// A resource, or `all`
     #[arg(required = true, value_name = "RES", value_parser = whole_resource)]
-    pub resources: Vec<Selector>,
+    pub(crate) resources: Vec<Selector>,
 }
 
 /// Resources or volumes.
 #[derive(Clone, Debug, Args)]
-pub struct Volumes {
+pub(crate) struct Volumes {
     /// A resource or one of its volumes, or `all`
     #[arg(required = true, value_name = "RES[/VOL]", value_parser = with_volume)]
-    pub volumes: Vec<Selector>,
+    pub(crate) volumes: Vec<Selector>,
 }
 
 /// Resources or connections.
 #[derive(Clone, Debug, Args)]
-pub struct Peers {
+pub(crate) struct Peers {
     /// A resource or one of its peers, or `all`
     #[arg(required = true, value_name = "RES[:PEER]", value_parser = with_peer)]
-    pub peers: Vec<Selector>,
+    pub(crate) peers: Vec<Selector>,
 }
 
 /// One resource.
 #[derive(Clone, Debug, Args)]
-pub struct OneResource {
+pub(crate) struct OneResource {
     /// A resource
     #[arg(value_name = "RES")]
-    pub resource: String,
+    pub(crate) resource: String,
 }
 
 /// What is shown.
 #[derive(Clone, Debug, Args)]
-pub struct Selected {
+pub(crate) struct Selected {
     /// A resource, one of its volumes or peers, or `all`
     #[arg(value_name = "RES[:PEER][/VOL]")]
-    pub selector: Selector,
+    pub(crate) selector: Selector,
 }

@@ -6,13 +6,13 @@ use replicator::admin::{ErrorId, ErrorReport, Event, ResourceStatus, Status};
 
 /// A selector as typed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Selector {
+pub(crate) struct Selector {
     /// `None`: all of them.
-    pub resource: Option<String>,
+    pub(crate) resource: Option<String>,
     /// One of its peers.
-    pub peer: Option<String>,
+    pub(crate) peer: Option<String>,
     /// One of its volumes.
-    pub volume: Option<u16>,
+    pub(crate) volume: Option<u16>,
 }
 
 impl FromStr for Selector {

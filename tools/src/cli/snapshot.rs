@@ -7,7 +7,7 @@ use super::provision::{Pool, new_name, pool};
 
 /// `snapshot`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum SnapshotVerb {
+pub(crate) enum SnapshotVerb {
     /// Take a snapshot of all volumes, at the same instant on both hosts
     ///
     /// It is an LVM snapshot, thin or thick, or a reflink of a file. If the guest has an agent, its filesystems are
@@ -39,83 +39,83 @@ pub enum SnapshotVerb {
 
 /// The resource of a snapshot.
 #[derive(Clone, Debug, Args)]
-pub struct SnapshotResource {
+pub(crate) struct SnapshotResource {
     /// The resource
     #[arg(value_name = "RES", value_parser = new_name)]
-    pub resource: String,
+    pub(crate) resource: String,
 }
 
 /// A snapshot of a resource.
 #[derive(Clone, Debug, Args)]
-pub struct SnapshotName {
+pub(crate) struct SnapshotName {
     /// The resource
     #[arg(value_name = "RES", value_parser = new_name)]
-    pub resource: String,
+    pub(crate) resource: String,
     /// Name of the snapshot
     #[arg(value_name = "NAME", value_parser = snapshot_name)]
-    pub name: String,
+    pub(crate) name: String,
 }
 
 /// `snapshot create`.
 #[derive(Clone, Debug, Args)]
-pub struct SnapshotCreate {
+pub(crate) struct SnapshotCreate {
     #[command(flatten)]
     #[allow(missing_docs, reason = "clap would take the text for the verb's")]
-    pub snapshot: SnapshotName,
+    pub(crate) snapshot: SnapshotName,
     /// Initial size of each thick snapshot, which grows while its volume group has room [default: a fifth of the volume]
     #[arg(long, value_name = "SIZE", value_parser = twinblk_host::config::parse_size)]
-    pub size: Option<u64>,
+    pub(crate) size: Option<u64>,
     /// Do not ask the guest's agent to freeze its filesystems
     #[arg(long)]
-    pub no_freeze: bool,
+    pub(crate) no_freeze: bool,
 }
 
 /// `snapshot remove`.
 #[derive(Clone, Debug, Args)]
-pub struct SnapshotRemove {
+pub(crate) struct SnapshotRemove {
     /// The resource
     #[arg(value_name = "RES", value_parser = new_name)]
-    pub resource: String,
+    pub(crate) resource: String,
     /// Name of the snapshot
     #[arg(value_name = "NAME", value_parser = snapshot_name)]
-    pub name: String,
+    pub(crate) name: String,
     /// Remove only the copy of this host, as when the hosts have different snapshots of that name
     #[arg(long, value_name = "NODE")]
-    pub on: Option<String>,
+    pub(crate) on: Option<String>,
 }
 
 /// `snapshot rollback`.
 #[derive(Clone, Debug, Args)]
-pub struct SnapshotRollback {
+pub(crate) struct SnapshotRollback {
     #[command(flatten)]
     #[allow(missing_docs, reason = "clap would take the text for the verb's")]
-    pub snapshot: SnapshotName,
+    pub(crate) snapshot: SnapshotName,
     /// Accept the loss without a question, by naming the resource again; --yes is not enough
     #[arg(long, value_name = "RES")]
-    pub yes_lose: Option<String>,
+    pub(crate) yes_lose: Option<String>,
 }
 
 /// `snapshot clone`.
 #[derive(Clone, Debug, Args)]
-pub struct SnapshotClone {
+pub(crate) struct SnapshotClone {
     #[command(flatten)]
     #[allow(missing_docs, reason = "clap would take the text for the verb's")]
-    pub snapshot: SnapshotName,
+    pub(crate) snapshot: SnapshotName,
     /// The new resource
     #[arg(value_name = "NEW", value_parser = new_name)]
-    pub new: String,
+    pub(crate) new: String,
     /// Whether the copy may be in clear text.
     #[command(flatten)]
-    pub decrypt: super::provision::Decrypt,
+    pub(crate) decrypt: super::provision::Decrypt,
     /// Where to create its disks, as for `create` [default: where the snapshot is]
     #[arg(long = "pool", value_name = "[NODE:]VG[/THINPOOL]|/DIR", value_parser = pool)]
-    pub pools: Vec<Pool>,
+    pub(crate) pools: Vec<Pool>,
     /// Also define this domain, with the snapshot's definition, UEFI variables and TPM state, and new MAC addresses
     #[arg(long, value_name = "DOMAIN", value_parser = super::boot::BackupBoot::parse_name)]
-    pub guest: Option<String>,
+    pub(crate) guest: Option<String>,
     /// Copy it even if it is corrupt, or was never checked against the checksums
     #[arg(long)]
-    pub salvage: bool,
+    pub(crate) salvage: bool,
 }
 
 fn snapshot_name(text: &str) -> Result<String, String> {

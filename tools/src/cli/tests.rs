@@ -13,87 +13,26 @@ use super::*;
 
 fn parse(line: &str) -> Result<CommandLine, clap::Error> {
     let words = Vec::from_iter(line.split(' ').map(str::to_owned));
-    assert_alike(&mut CommandLine::command(), &mut Cli::command(), &words);
     CommandLine::try_parse_from(words)
 }
 
 /// Parses as `twinadm` does: with its help pages, and also in the order of `drbdadm`.
 pub(super) fn parse_words(words: &[OsString]) -> Result<CommandLine, clap::Error> {
-    let present = help::parse_as(words);
-    assert_same_values(&present, &help::parse(words));
-    present
-}
-
-/// Checks that both trees give each word of `line` to the same argument, and returns whether they accept the line.
-pub(super) fn assert_alike(
-    present: &mut clap::Command,
-    released: &mut clap::Command,
-    line: &[String],
-) -> bool {
-    let [present, released] = [present, released].map(|tree| {
-        tree.try_get_matches_from_mut(line)
-            .map(|matches| (assignments(tree, &matches), matches))
-    });
-    if let (Ok((present, _)), Ok((released, _))) = (&present, &released) {
-        assert_eq!(present, released);
-    }
-    let present = present.and_then(|(_, matches)| CommandLine::from_arg_matches(&matches));
-    let released = released.and_then(|(_, matches)| Cli::from_arg_matches(&matches));
-    assert_same_values(&present, &released);
-    present.is_ok()
-}
-
-/// The verbs, and each argument with its words or its default. Switches that are off are left out.
-fn assignments(tree: &clap::Command, matches: &clap::ArgMatches) -> BTreeSet<String> {
-    let mut found = BTreeSet::from([tree.get_name().to_owned()]);
-    for id in tree.get_arguments().map(|arg| arg.get_id().as_str()) {
-        let words = Vec::from_iter(matches.get_raw(id).into_iter().flatten());
-        if !words.is_empty() && words != ["false"] {
-            found.insert(format!("{id}={words:?}"));
-        }
-    }
-    if let Some((verb, matches)) = matches.subcommand() {
-        found.extend(assignments(tree.find_subcommand(verb).unwrap(), matches));
-    }
-    found
-}
-
-/// Checks that both have the same strings, numbers and switches in the same order, or the same kind of error.
-fn assert_same_values(
-    present: &Result<CommandLine, clap::Error>,
-    released: &Result<Cli, clap::Error>,
-) {
-    fn literals(value: &impl std::fmt::Debug) -> Vec<String> {
-        let is_literal = |word: &&str| {
-            *word == "true" || word.contains('"') || word.starts_with(char::is_numeric)
-        };
-        let text = format!("{value:?}");
-        let words = text.split([' ', ',', '(', ')', '[', ']']);
-        words.filter(is_literal).map(str::to_owned).collect()
-    }
-    assert_eq!(
-        present.as_ref().map(literals).map_err(clap::Error::kind),
-        released.as_ref().map(literals).map_err(clap::Error::kind)
-    );
+    help::parse_as(words)
 }
 
 #[test]
 fn the_tree_is_sound() {
-    Cli::command().debug_assert();
     CommandLine::command().debug_assert();
 }
 
 #[test]
-fn a_later_flag_is_parsed_and_explained_with_its_verb() {
+fn a_flag_is_parsed_and_explained_with_its_verb() {
     let line = "twinadm volume add r --size 1MiB --attach -n";
     let parsed = CommandLine::try_parse_from(line.split(' ')).unwrap();
     assert!(parsed.globals.dry_run);
     assert!(
         matches!(parsed.command, Command::Volume(VolumeSubcommand::Add(add)) if add.size == Some(1 << 20) && add.attach)
-    );
-    assert!(
-        Cli::try_parse_from(line.split(' ')).is_err(),
-        "the released type would drop it"
     );
     let help = help::of_verb(&["volume", "add"].map(str::to_owned)).unwrap();
     assert!(

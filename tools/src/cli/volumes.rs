@@ -47,35 +47,35 @@ pub(crate) struct VolumeAddArgs {
 
 /// `volume del`.
 #[derive(Clone, Debug, Args)]
-pub struct VolumeDel {
+pub(crate) struct VolumeDel {
     /// The volume
     #[arg(value_name = "RES/VOL", value_parser = named_volume)]
-    pub volume: Selector,
+    pub(crate) volume: Selector,
 }
 
 /// `resize`.
 #[derive(Clone, Debug, Args)]
-pub struct Resize {
+pub(crate) struct Resize {
     /// A resource; if it has several volumes, one of them: RES/VOL
     #[arg(value_name = "RES[/VOL]", value_parser = one_volume)]
-    pub resource: Selector,
+    pub(crate) resource: Selector,
     /// The new size of the volume, such as 50GiB [default: as large as both disks allow]
     #[arg(long, value_name = "SIZE", value_parser = twinblk_host::config::parse_size)]
-    pub size: Option<u64>,
+    pub(crate) size: Option<u64>,
     /// Also extend the disks and the metadata on both nodes, update the files, and tell the running guest
     #[arg(long, requires = "size")]
-    pub extend: bool,
+    pub(crate) extend: bool,
 }
 
 /// Arguments of `unmap`.
 #[derive(Clone, Debug, Args)]
-pub struct Unmap {
+pub(crate) struct Unmap {
     /// A resource or one of its volumes, or `all`
     #[arg(required = true, value_name = "RES[/VOL]", value_parser = crate::cli::selector::with_volume)]
-    pub volumes: Vec<Selector>,
+    pub(crate) volumes: Vec<Selector>,
     /// Also if the device is in use: its I/O fails, and what is not written yet is lost
     #[arg(long)]
-    pub force: bool,
+    pub(crate) force: bool,
 }
 
 /// Parses `RES/VOL`: one volume of one resource.

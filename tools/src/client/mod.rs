@@ -29,32 +29,19 @@ use twinblk_host::rpc::{RpcError, Silence};
 use twinblk_host::wait::{Timeout, Wait};
 
 /// How long to retry while the socket is missing or refuses: a daemon that restarts is back by then.
-pub const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
 
 /// A job may list all snapshots of a resource.
 const JOB_LEN_MAX: u64 = 16 << 20;
 
 /// One request and its answers.
-pub struct Conversation {
+pub(crate) struct Conversation {
     socket: PathBuf,
     reader: BufReader<UnixStream>,
     has_answered: bool,
 }
 
 impl Conversation {
-    /// Connects and sends the request. Each answer may take `wait` and 5 s more; `None`: as long as it likes.
-    ///
-    /// # Errors
-    /// If no daemon accepts the request.
-    pub fn begin(
-        run_dir: &Path,
-        patience: Duration,
-        request: &Request,
-        wait: Option<Duration>,
-    ) -> Result<Self, ErrorReport> {
-        Self::open(run_dir, patience, &request.clone().into(), wait)
-    }
-
     fn open(
         run_dir: &Path,
         patience: Duration,
@@ -79,18 +66,6 @@ impl Conversation {
         })
     }
 
-    /// The next line of the answer.
-    ///
-    /// # Errors
-    /// The error that the daemon reports, or that it is gone, silent or not understood.
-    pub fn next_answer(&mut self) -> Result<Response, ErrorReport> {
-        let line = self.next_line()?;
-        match self.parse(&line)? {
-            Response::Error(report) => Err(report),
-            response => Ok(response),
-        }
-    }
-
     fn next_line(&mut self) -> Result<Vec<u8>, ErrorReport> {
         let mut line = Vec::new();
         let limit = u64::try_from(RESPONSE_LEN_MAX).unwrap_or(u64::MAX);
@@ -110,18 +85,6 @@ impl Conversation {
 
     fn parse<T: serde::de::DeserializeOwned>(&self, line: &[u8]) -> Result<T, ErrorReport> {
         serde_json::from_slice(line).map_err(|error| self.nonsense(&error.to_string()))
-    }
-
-    /// The final answer; `progress` is called with each message before it, but not with a repetition: the daemon sends
-    /// those only to show that it is alive.
-    ///
-    /// # Errors
-    /// See [`Self::next_answer`].
-    pub fn finish(mut self, progress: impl FnMut(&str)) -> Result<Response, ErrorReport> {
-        match self.next_reply(progress, |_| None, Ok)? {
-            Reply::Response(response) if response.is_final() => Ok(response),
-            _ => Err(self.nonsense("it sent an event that was not requested")),
-        }
     }
 
     /// The next line that is no progress: what `decode` makes of its bytes, or else what `read` makes of its reply.
@@ -160,7 +123,7 @@ impl Conversation {
 
     /// The error for an answer that does not fit the request.
     #[must_use]
-    pub fn nonsense(&self, why: &str) -> ErrorReport {
+    pub(crate) fn nonsense(&self, why: &str) -> ErrorReport {
         let what = format!("the answer on {} is not understood", self.socket.display());
         ErrorReport::new(ErrorId::BadRequest, what, why)
     }
@@ -183,40 +146,6 @@ impl Conversation {
         .next("check whether twinblkd is stopped or hangs, and read its log")
         .next(slow_host_advice())
     }
-}
-
-/// Sends a request that the daemon answers at once. A daemon that hangs is given up after `--timeout`, but
-/// after 5 s at the latest.
-///
-/// # Errors
-/// See [`Conversation`].
-pub fn ask(context: &Context, verb: Verb) -> Result<Response, ErrorReport> {
-    ask_within(context, CONNECT_PATIENCE, verb)
-}
-
-/// Like [`ask`], but waits for a missing socket as long as `patience` says.
-///
-/// # Errors
-/// See [`Conversation`].
-pub fn ask_within(
-    context: &Context,
-    patience: Duration,
-    verb: Verb,
-) -> Result<Response, ErrorReport> {
-    let call = Call::new(Command::Verb(verb), context.node.as_deref());
-    let conversation = Conversation::open(&context.run_dir, patience, &call, None)?;
-    conversation.shorten_timeout(context)?;
-    conversation.finish(|message| context.tell(message))
-}
-
-/// Sends any request, and returns its final answer. Each line of that may take `wait` and 5 s more.
-///
-/// # Errors
-/// See [`Conversation`].
-pub fn call(context: &Context, call: &Call, wait: Duration) -> Result<Reply, ErrorReport> {
-    let mut conversation =
-        Conversation::open(&context.run_dir, CONNECT_PATIENCE, call, Some(wait))?;
-    Ok(conversation.next_reply(|message| context.tell(message), |_| None, Ok)?)
 }
 
 /// Reads what the daemon sends to its worker.

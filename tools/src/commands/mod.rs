@@ -2,7 +2,7 @@
 
 pub(crate) mod bench;
 pub(crate) mod cluster;
-pub mod demo;
+pub(crate) mod demo;
 pub(crate) mod drbd;
 pub(crate) mod guest;
 pub(crate) mod manual;

@@ -32,11 +32,11 @@ pub(crate) static ERROR_EXPLAINER: OnceLock<Box<Explainer>> = OnceLock::new();
 type Explainer = dyn Fn(&Context, &mut ErrorReport) + Send + Sync;
 
 /// Form of the output.
-pub type Output = OutputForm;
+pub(crate) type Output = OutputForm;
 
 /// Why a verb ends early.
 #[derive(Debug)]
-pub enum Failure {
+pub(crate) enum Failure {
     /// The error has not been printed yet.
     Report(Box<ErrorReport>),
     /// The error has been printed; only the exit code is left.
@@ -79,27 +79,27 @@ pub(crate) fn slow_host_advice() -> String {
 
 /// What every verb needs.
 #[derive(Clone, Debug)]
-pub struct Context {
+pub(crate) struct Context {
     /// Directory of the configuration.
-    pub config_dir: PathBuf,
+    pub(crate) config_dir: PathBuf,
     /// Directory of the daemon's sockets.
-    pub run_dir: PathBuf,
+    pub(crate) run_dir: PathBuf,
     /// Name of the node that the verb is about; `None`: that of the daemon here.
-    pub node: Option<String>,
+    pub(crate) node: Option<String>,
     /// Only say what would change.
-    pub dry_run: bool,
+    pub(crate) dry_run: bool,
     /// Answer yes to questions, and accept losses.
-    pub yes: bool,
+    pub(crate) yes: bool,
     /// Form of data and errors.
-    pub output: Output,
+    pub(crate) output: Output,
     /// No messages but errors.
-    pub quiet: bool,
+    pub(crate) quiet: bool,
     /// Level of detail: how often `--verbose` was given.
-    pub verbose: u8,
+    pub(crate) verbose: u8,
     /// How long to wait; `None` if `--timeout` was not given.
-    pub timeout: Option<Duration>,
+    pub(crate) timeout: Option<Duration>,
     /// Colour messages.
-    pub color: bool,
+    pub(crate) color: bool,
 }
 
 impl Context {
@@ -121,7 +121,7 @@ impl Context {
 
     /// Reads the options and the environment.
     #[must_use]
-    pub fn new(globals: &Globals) -> Self {
+    pub(crate) fn new(globals: &Globals) -> Self {
         let from_environment = || std::env::var_os("TWINBLK_CONFIG").map(PathBuf::from);
         let config = globals.config.clone().or_else(from_environment);
         Self {
@@ -140,7 +140,7 @@ impl Context {
 
     /// Whether `step` may be done: with `--yes`, or if a person at the terminal answers yes.
     #[must_use]
-    pub fn agrees(&self, step: &str) -> bool {
+    pub(crate) fn agrees(&self, step: &str) -> bool {
         let is_yes = |answer: String| ["y", "yes"].contains(&answer.to_lowercase().as_str());
         self.yes || self.prompt(&format!("{step}? [y/N] ")).is_some_and(is_yes)
     }
@@ -163,7 +163,7 @@ impl Context {
     ///
     /// # Errors
     /// If `twinblk.toml` is invalid, or every resource is. The mistakes have been printed.
-    pub fn load_config(&self) -> Result<Checked, Failure> {
+    pub(crate) fn load_config(&self) -> Result<Checked, Failure> {
         self.load_config_for(&[])
     }
 
@@ -200,7 +200,7 @@ impl Context {
     }
 
     /// Prints mistakes and warnings on stderr.
-    pub fn tell_diagnostics(&self, found: &[Diagnostic]) {
+    pub(crate) fn tell_diagnostics(&self, found: &[Diagnostic]) {
         for diagnostic in found {
             match self.output {
                 Output::Plain => {
@@ -213,7 +213,7 @@ impl Context {
     }
 
     /// Prints an error on stderr.
-    pub fn tell_error(&self, report: &ErrorReport) {
+    pub(crate) fn tell_error(&self, report: &ErrorReport) {
         let mut report = twinblk_host::system_error::attribute(report.clone());
         if report.id == ErrorId::TimedOut.code() && self.timeout.is_none() {
             report.next.push(slow_host_advice());
@@ -242,7 +242,7 @@ impl Context {
     }
 
     /// Prints a message that is not an error on stderr, unless `--quiet` is set.
-    pub fn tell(&self, text: &str) {
+    pub(crate) fn tell(&self, text: &str) {
         if !self.quiet && self.output == Output::Plain {
             tell(&format!("{text}\n"));
         }
@@ -250,7 +250,7 @@ impl Context {
 
     /// Prints what a verb has achieved, unless `--quiet` is set. With JSON that is a line on stderr, too, since such a
     /// verb has no data for stdout.
-    pub fn tell_result(&self, text: &str) {
+    pub(crate) fn tell_result(&self, text: &str) {
         match self.output {
             Output::Json if !self.quiet => tell(&message::result_json(text)),
             Output::Json | Output::Plain => self.tell(text),
@@ -261,7 +261,7 @@ impl Context {
     ///
     /// # Errors
     /// If nobody reads it, or it cannot be written.
-    pub fn put(&self, text: &str) -> Result<(), Failure> {
+    pub(crate) fn put(&self, text: &str) -> Result<(), Failure> {
         let mut out = io::stdout().lock();
         out.write_all(text.as_bytes())?;
         out.flush()?;
@@ -272,7 +272,7 @@ impl Context {
     ///
     /// # Errors
     /// If nobody reads it, or it cannot be written.
-    pub fn put_json(&self, value: &impl Serialize, one_line: bool) -> Result<(), Failure> {
+    pub(crate) fn put_json(&self, value: &impl Serialize, one_line: bool) -> Result<(), Failure> {
         let text = if one_line {
             serde_json::to_string(value)
         } else {
@@ -331,7 +331,7 @@ impl Context {
 
     /// Name of the node that the data on this machine belong to: `--node`, or else the host's name.
     #[must_use]
-    pub fn local_node(&self) -> String {
+    pub(crate) fn local_node(&self) -> String {
         self.node.clone().unwrap_or_else(|| {
             nix::unistd::gethostname().map_or_else(
                 |_| "localhost".to_owned(),

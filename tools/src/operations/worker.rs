@@ -73,7 +73,6 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
                 ResyncSnapshotStep::Take { bytes } => (KeepStep::Take, bytes),
                 ResyncSnapshotStep::Look => (KeepStep::Look, 0),
                 ResyncSnapshotStep::Drop => (KeepStep::Drop, 0),
-                _ => return Err(unknown("job")),
             };
             resync_snapshot::keep_replica(context, &cli::KeepReplica { step, disks, bytes })
         }
@@ -111,7 +110,6 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
         Job::CheckGoal(operation) => super::goal::check(context, &operation),
         Job::Handoff { resource, domain } => protect::run_handoff(context, &resource, &domain),
         Job::Probe { payload, state_dir } => qualify::serve(context, &payload, state_dir),
-        _ => Err(unknown("job")),
     }
 }
 

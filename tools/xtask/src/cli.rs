@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use crate::synopsis::Request;
 use crate::{
-    Outcome, aliases, arm64, conditions, deb, exit_code, fuzz, jobs, oci, plan, released, searches,
+    Outcome, arm64, conditions, deb, exit_code, fuzz, jobs, oci, plan, released, searches,
     synopsis, testing, transients, verbs, zoo,
 };
 
@@ -290,40 +290,6 @@ const PACKAGES: &[Verb] = &[
     },
 ];
 
-/// The help does not list these.
-const ALIASES: &[Verb] = &[
-    Verb {
-        name: "ci",
-        synopsis: "",
-        summary: "all three tiers, with a test that cannot run counted as a failure (CI=true)",
-        run: aliases::ci,
-    },
-    Verb {
-        name: "pure",
-        synopsis: "",
-        summary: "only the tests of the state machines: the engine and the controller",
-        run: aliases::pure,
-    },
-    Verb {
-        name: "release",
-        synopsis: "[GROUP|PART...] [--list] [--since COMMIT]",
-        summary: "`cargo xtask jobs`, by default with `gate soak`",
-        run: aliases::release,
-    },
-    Verb {
-        name: "build",
-        synopsis: "[SET...]",
-        summary: "only build programs that parts of a release share: tests simulator verbs next packages trials static released",
-        run: aliases::build,
-    },
-    Verb {
-        name: "evidence",
-        synopsis: "[KIND...] [--minutes M] [--target NAME] [--parts FILE]",
-        summary: "`cargo xtask jobs` for each KIND: sim twice load explore meet zoo fuzz chaos tiers",
-        run: aliases::evidence,
-    },
-];
-
 /// The verb with which `words` begin, and how many of them name it.
 pub(crate) fn find(words: &[String]) -> Option<(&'static Verb, usize)> {
     let first = words.first()?;
@@ -334,8 +300,7 @@ pub(crate) fn find(words: &[String]) -> Option<(&'static Verb, usize)> {
         true => named(family.verbs, words.get(1)?, 2),
         false => named(family.verbs, first.strip_prefix(family.prefix)?, 1),
     };
-    let own = named(COMMANDS, first, 1).or(named(ALIASES, first, 1));
-    own.or_else(|| FAMILIES.iter().find_map(member))
+    named(COMMANDS, first, 1).or_else(|| FAMILIES.iter().find_map(member))
 }
 
 pub fn main() -> ExitCode {

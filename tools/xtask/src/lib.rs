@@ -10,7 +10,6 @@
 
 #![allow(missing_docs, reason = "only tests use it")]
 
-mod aliases;
 mod arm64;
 pub mod cli;
 mod cockpit;

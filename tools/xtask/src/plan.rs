@@ -58,7 +58,8 @@ pub(crate) fn bench_peers(arguments: &[String]) -> Outcome {
 
 /// Builds the programs of the packages, and returns their directory. Whatever needs optimised programs takes these.
 pub fn build_release() -> Result<PathBuf> {
-    let line = "build --release --locked -p twinblk -p twinblk-tools --bins --no-default-features --features twinblk/daemon,twinblk/aws-lc";
+    let line =
+        "build --release --locked -p twinblk -p twinblk-tools --bins --features twinblk/aws-lc";
     run::succeed(&mut run::cargo(line))?;
     Ok(run::target_dir().join("release"))
 }

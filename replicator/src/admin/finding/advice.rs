@@ -7,7 +7,6 @@ use core::fmt;
 
 /// Where a command runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Place {
     /// On the node that gives the advice. The text does not say so.
     Reporter,
@@ -25,7 +24,6 @@ impl From<&str> for Place {
 
 /// A line for a shell.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Step {
     /// Where it runs.
     pub place: Place,

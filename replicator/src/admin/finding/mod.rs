@@ -19,7 +19,6 @@ use crate::types::Role;
 
 /// Something that is wrong. [`Problem`] is its form in messages and in JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Finding {
     /// The kind of fault.
     pub cause: Cause,
@@ -39,7 +38,6 @@ pub struct Finding {
 
 /// The kind of a finding.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Cause {
     /// An entry of the catalogue.
     Known(Code),

@@ -19,7 +19,6 @@ use thiserror::Error;
 
 /// Why a disk gets a write and a flush instead of a write with FUA.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum FlushReason {
     /// The configuration says so.
     #[error("disk.fua is false")]

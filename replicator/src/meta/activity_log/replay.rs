@@ -21,7 +21,6 @@ use crate::types::{ExtentNr, ReplicaId};
 
 /// Why the table cannot be rebuilt. Every block may differ then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum ReplayError {
     /// A transaction that must be in the ring is missing or not whole.
     #[error("transaction {expected} is missing from the activity log")]

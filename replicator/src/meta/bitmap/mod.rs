@@ -69,7 +69,6 @@ impl BitmapChunk {
 
 /// Why a chunk from the peer does not fit this volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum ChunkError {
     /// The chunk does not begin at a multiple of 64 blocks, or is not made of whole words.
     #[error("the bitmap piece at block {first_block} ({bytes} bytes) is not made of whole words")]

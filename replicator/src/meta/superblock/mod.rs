@@ -294,7 +294,6 @@ impl Superblock {
 
 /// Why a page is not a valid superblock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
-#[non_exhaustive]
 pub enum SuperblockError {
     /// All zero: never written.
     #[error("the page is empty")]
@@ -317,7 +316,6 @@ pub enum SuperblockError {
 
 /// Why an area has no usable superblock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
-#[non_exhaustive]
 pub enum ChooseError {
     /// Both places are empty: `create-md` never finished here.
     #[error("no metadata")]

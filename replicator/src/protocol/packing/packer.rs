@@ -27,7 +27,6 @@ pub trait Outlet {
 
 /// What a round has cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Round {
     /// Next to nothing.
     Raw,

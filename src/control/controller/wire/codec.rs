@@ -14,7 +14,6 @@ use thiserror::Error;
 
 /// Why bytes cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum CodecError {
     /// Fewer bytes than the structure needs.
     #[error("cut short")]

@@ -9,7 +9,6 @@ use super::{Source, XmlError, disk_of, export_at, shares_memory};
 
 /// The connection of one image to an NBD export, or to a vhost-user socket of twinblk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Connection {
     /// Name of the export; empty for the server's default.
     pub export: String,
@@ -52,7 +51,6 @@ pub fn connections(domain: &str) -> Result<Vec<Connection>, XmlError> {
 
 /// How a definition uses twinblk's vhost-user sockets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct VhostUse {
     /// The paths of those that its disks name; empty for a guest on NBD.
     pub sockets: Vec<String>,

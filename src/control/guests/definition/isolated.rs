@@ -39,7 +39,6 @@ const DEPTH_MAX: usize = 8;
 
 /// The network of the copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Network {
     /// It has no interfaces.
     #[default]
@@ -52,7 +51,6 @@ pub enum Network {
 
 /// The settings that replace the original's in the copy.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Isolation {
     /// Name of the domain.
     pub name: String,
@@ -72,7 +70,6 @@ pub struct Isolation {
 
 /// The definition of the copy, and how it differs from the original.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Isolated {
     /// Its definition.
     pub definition: String,

@@ -57,7 +57,6 @@ impl Queue {
 /// Why a disk gets no short queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe them")]
-#[non_exhaustive]
 pub enum QueueObstacle {
     #[error("only virtio and virtio-scsi disks have such a setting")]
     Bus,

@@ -11,86 +11,61 @@ use crate::guests::condition::Condition;
 use crate::guests::exit::{Exit, Kill, Restart};
 use crate::guests::facts::{DomainState, Hold, KillReason, ProcessId, State, Stop, StopStep};
 
-/// The inputs and queries of a [`Guest`] that concern its exits. They are a trait because [`Guest`] is released.
-pub trait GuestExits {
+impl Guest {
     /// Restores what the previous daemon process saved. Call this before any other input.
-    fn recall_exits(&mut self, memo: ExitMemo);
-
-    /// What has to survive a restart of the daemon.
-    fn exit_memo(&self) -> ExitMemo;
-
-    /// Sets after which exits the guest is started again. Takes effect with the next [`Guest::handle_role`].
-    fn set_restart(&mut self, restart: Restart);
-
-    /// Sets whether a cluster stop has reached the time at which it kills.
-    fn set_cluster_stop_overdue(&mut self, is_overdue: bool);
-
-    /// Sets whether the hypervisor leaves a guest that has panicked as it is. Otherwise it is about to end or reset the
-    /// guest, perhaps after a dump of its memory that takes minutes, and must not be disturbed.
-    fn set_preserves_crash(&mut self, preserves: bool);
-
-    /// Sets [`DomainStatus::was_reset`](crate::guests::condition::DomainStatus::was_reset), if a probe has found that
-    /// out. Takes effect with the next [`Guest::handle_done`].
-    fn set_was_reset(&mut self, was_reset: Option<bool>);
-
-    /// The process whose exit has no cause yet. It may still exist.
-    fn unexplained_process(&self) -> Option<ProcessId>;
-
-    /// Notes that the guardian has killed [`Self::unexplained_process`].
-    fn note_guardian_kill(&mut self, kill: Kill);
-
-    /// Returns each exit once, except those that are routine. A kill is returned as soon as it is ordered.
-    fn take_exits(&mut self) -> Vec<Exit>;
-
-    /// How the newest process has ended.
-    fn last_exit(&self) -> Option<Exit>;
-
-    /// The unexpected exit after which the guest waits for an operator. A blocked guest has a report of its own.
-    fn stays_off(&self) -> Option<Exit>;
-}
-
-impl GuestExits for Guest {
-    fn recall_exits(&mut self, memo: ExitMemo) {
+    pub fn recall_exits(&mut self, memo: ExitMemo) {
         self.exits.recall(memo);
     }
 
-    fn exit_memo(&self) -> ExitMemo {
+    /// What has to survive a restart of the daemon.
+    pub fn exit_memo(&self) -> ExitMemo {
         self.exits.memo()
     }
 
-    fn set_restart(&mut self, restart: Restart) {
+    /// Sets after which exits the guest is started again. Takes effect with the next [`Guest::handle_role`].
+    pub fn set_restart(&mut self, restart: Restart) {
         self.conditions.restart = restart;
     }
 
-    fn set_cluster_stop_overdue(&mut self, is_overdue: bool) {
+    /// Sets whether a cluster stop has reached the time at which it kills.
+    pub fn set_cluster_stop_overdue(&mut self, is_overdue: bool) {
         self.conditions.is_cluster_stop_overdue = is_overdue;
     }
 
-    fn set_preserves_crash(&mut self, preserves: bool) {
+    /// Sets whether the hypervisor leaves a guest that has panicked as it is. Otherwise it is about to end or reset the
+    /// guest, perhaps after a dump of its memory that takes minutes, and must not be disturbed.
+    pub fn set_preserves_crash(&mut self, preserves: bool) {
         self.conditions.preserves_crash = preserves;
     }
 
-    fn set_was_reset(&mut self, was_reset: Option<bool>) {
+    /// Sets [`DomainStatus::was_reset`](crate::guests::condition::DomainStatus::was_reset), if a probe has found that
+    /// out. Takes effect with the next [`Guest::handle_done`].
+    pub fn set_was_reset(&mut self, was_reset: Option<bool>) {
         self.conditions.was_reset = was_reset.or(self.conditions.was_reset);
     }
 
-    fn unexplained_process(&self) -> Option<ProcessId> {
+    /// The process whose exit has no cause yet. It may still exist.
+    pub fn unexplained_process(&self) -> Option<ProcessId> {
         self.exits.watched()
     }
 
-    fn note_guardian_kill(&mut self, kill: Kill) {
+    /// Notes that the guardian has killed [`Self::unexplained_process`].
+    pub fn note_guardian_kill(&mut self, kill: Kill) {
         self.exits.note_gone(self.now, Some(kill));
     }
 
-    fn take_exits(&mut self) -> Vec<Exit> {
+    /// Returns each exit once, except those that are routine. A kill is returned as soon as it is ordered.
+    pub fn take_exits(&mut self) -> Vec<Exit> {
         self.exits.take_unreported()
     }
 
-    fn last_exit(&self) -> Option<Exit> {
+    /// How the newest process has ended.
+    pub fn last_exit(&self) -> Option<Exit> {
         self.exits.last()
     }
 
-    fn stays_off(&self) -> Option<Exit> {
+    /// The unexpected exit after which the guest waits for an operator. A blocked guest has a report of its own.
+    pub fn stays_off(&self) -> Option<Exit> {
         // Not by `state`: a backup keeps the guest off for a while, which must not end the warning.
         let frozen = self.conditions.automation_frozen;
         let waits = match (&self.process, self.downtime.manual_start_state(frozen)) {

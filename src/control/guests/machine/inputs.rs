@@ -1,7 +1,7 @@
 //! Inputs of a guest's state machine that come from operators, the configuration and libvirt's hook.
 //!
-//! For example, `twinadm stop` sets a [`Hold`], so that the machine does not start the guest again. These inputs are a
-//! trait because [`Guest`] is a released type: its own public methods can never change, while these can.
+//! For example, `twinadm stop` sets a [`Hold`], so that the machine does not start the guest again. Each input
+//! records a fact, and causes no action by itself.
 
 use core::time::Duration;
 
@@ -11,83 +11,18 @@ use crate::guests::condition::{Action, Condition, Treatment, treatment};
 use crate::guests::exit::Restart;
 use crate::guests::{Hold, Stop};
 
-/// The inputs and queries of a [`Guest`] that only the daemon uses. Each input records a fact, and causes no action by itself.
-pub trait GuestInputs {
+impl Guest {
     /// Notes that the hypervisor has started the guest, so that one that was started by hand is guarded at once. Takes
     /// effect with the next [`Guest::handle_role`].
-    fn note_started(&mut self);
-
-    /// Sets whether the guest is kept off. This does not stop a running guest. Takes effect with the next
-    /// [`Guest::handle_role`].
-    fn set_hold(&mut self, hold: Hold);
-
-    /// Handles an operator's command to start the guest, in whatever condition it is, and however it ended or failed
-    /// before. Takes effect with the next [`Guest::handle_role`].
-    fn request_start(&mut self);
-
-    /// Has a paused guest resumed, or a suspended one woken, once. Takes effect with the next [`Guest::handle_role`].
-    fn request_resume(&mut self);
-
-    /// Has the guest probed at once. Takes effect with the next [`Guest::handle_role`].
-    fn request_probe(&mut self);
-
-    /// Sets the condition that a probe found, which is more exact than its [`Seen`](crate::guests::Seen). Takes effect
-    /// with the next [`Guest::handle_done`].
-    fn set_condition(&mut self, condition: Option<Condition>);
-
-    /// Notes that the kernel is ending the guest's process. No probe would find that out in time, since libvirt answers
-    /// nothing about a domain while it waits for its process. Takes effect with the next [`Guest::handle_role`].
-    fn note_exiting(&mut self);
-
-    /// The guest's condition; `None` before the first probe, and while it is being started or paused by a migration.
-    fn condition(&self) -> Option<Condition>;
-
-    /// Whether a request for a probe, or to start or resume a guest that has a process, is still being carried out.
-    fn has_demand(&self) -> bool;
-
-    /// Whether the hypervisor did not answer the last probe.
-    fn is_hypervisor_silent(&self) -> bool;
-
-    /// Whether the stop has failed before the request reached the guest, through a fault of the hypervisor.
-    fn has_hypervisor_failed_stop(&self) -> bool;
-
-    /// Notes that the target of a migration has all of the guest, and that its process here is exiting. The process
-    /// only holds memory from now on. Takes effect with the next [`Guest::handle_role`].
-    fn note_departed(&mut self);
-
-    /// Sets whether the guest that is being migrated here stays paused. Call this before its release.
-    fn set_arrives_paused(&mut self, arrives_paused: bool);
-
-    /// Replaces the settings after a configuration change. They apply from the next start or stop.
-    fn reconfigure(&mut self, settings: GuestSettings);
-
-    /// Notes that the guest was added to the configuration while the peer is Primary. A process that already exists
-    /// here has never been managed by this node, and is left alone. Call this before any other input.
-    fn note_added_elsewhere(&mut self);
-
-    /// Sets for how long after its lease the guest may stay frozen. It is zero at first, which spares no guest. Takes
-    /// effect with the next [`Guest::handle_role`].
-    fn set_freeze_limit(&mut self, limit: Duration);
-
-    /// Sets whether the guardian is known to keep the guest frozen. Call this before each handler, with a fact that is
-    /// no older than the handler's time.
-    fn set_freeze_confirmed(&mut self, is_confirmed: bool);
-
-    /// Whether the guardian may let the process run under the lease of the last [`Guest::handle_role`] (G3).
-    fn may_continue(&self) -> bool;
-
-    /// Sets whether it has to wait for guests that it depends on. Takes effect with the next [`Guest::handle_role`].
-    fn set_held(&mut self, waits_for_dependencies: bool);
-}
-
-impl GuestInputs for Guest {
-    fn note_started(&mut self) {
+    pub fn note_started(&mut self) {
         if self.process.is_none() && !self.is_made() {
             self.probe.note_started();
         }
     }
 
-    fn set_hold(&mut self, hold: Hold) {
+    /// Sets whether the guest is kept off. This does not stop a running guest. Takes effect with the next
+    /// [`Guest::handle_role`].
+    pub fn set_hold(&mut self, hold: Hold) {
         // The record of a shutdown ends a moment after somebody has started the guest again.
         let is_overridden = self.process.is_some() || self.conditions.restart == Restart::Always;
         self.conditions.hold = match hold {
@@ -99,7 +34,9 @@ impl GuestInputs for Guest {
         }
     }
 
-    fn request_start(&mut self) {
+    /// Handles an operator's command to start the guest, in whatever condition it is, and however it ended or failed
+    /// before. Takes effect with the next [`Guest::handle_role`].
+    pub fn request_start(&mut self) {
         let Some(process) = &self.process else {
             self.downtime.reset();
             self.starts.reset(true);
@@ -119,7 +56,8 @@ impl GuestInputs for Guest {
         }
     }
 
-    fn request_resume(&mut self) {
+    /// Has a paused guest resumed, or a suspended one woken, once. Takes effect with the next [`Guest::handle_role`].
+    pub fn request_resume(&mut self) {
         let needs = self
             .condition()
             .map(|condition| treatment(condition, Action::Start));
@@ -128,22 +66,28 @@ impl GuestInputs for Guest {
         }
     }
 
-    fn request_probe(&mut self) {
+    /// Has the guest probed at once. Takes effect with the next [`Guest::handle_role`].
+    pub fn request_probe(&mut self) {
         self.conditions.probe_after = Some(self.orders.last());
         self.probe.schedule_at(self.now);
     }
 
-    fn set_condition(&mut self, condition: Option<Condition>) {
+    /// Sets the condition that a probe found, which is more exact than its [`Seen`](crate::guests::Seen). Takes effect
+    /// with the next [`Guest::handle_done`].
+    pub fn set_condition(&mut self, condition: Option<Condition>) {
         self.conditions.probed = condition;
     }
 
-    fn note_exiting(&mut self) {
+    /// Notes that the kernel is ending the guest's process. No probe would find that out in time, since libvirt answers
+    /// nothing about a domain while it waits for its process. Takes effect with the next [`Guest::handle_role`].
+    pub fn note_exiting(&mut self) {
         if let Some(process) = &mut self.process {
             process.note_exiting();
         }
     }
 
-    fn condition(&self) -> Option<Condition> {
+    /// The guest's condition; `None` before the first probe, and while it is being started or paused by a migration.
+    pub fn condition(&self) -> Option<Condition> {
         match &self.process {
             // A command that gives up ends the guest's time.
             Some(process) => process
@@ -156,52 +100,67 @@ impl GuestInputs for Guest {
         }
     }
 
-    fn has_demand(&self) -> bool {
+    /// Whether a request for a probe, or to start or resume a guest that has a process, is still being carried out.
+    pub fn has_demand(&self) -> bool {
         self.conditions.probe_after.is_some()
             || self.process.as_ref().and_then(Process::demand).is_some()
     }
 
-    fn is_hypervisor_silent(&self) -> bool {
+    /// Whether the hypervisor did not answer the last probe.
+    pub fn is_hypervisor_silent(&self) -> bool {
         self.probe.is_unresponsive()
     }
 
-    fn has_hypervisor_failed_stop(&self) -> bool {
+    /// Whether the stop has failed before the request reached the guest, through a fault of the hypervisor.
+    pub fn has_hypervisor_failed_stop(&self) -> bool {
         self.stopping.has_hypervisor_failed()
     }
 
-    fn note_departed(&mut self) {
+    /// Notes that the target of a migration has all of the guest, and that its process here is exiting. The process
+    /// only holds memory from now on. Takes effect with the next [`Guest::handle_role`].
+    pub fn note_departed(&mut self) {
         if let Some(process) = &mut self.process {
             process.note_departed();
             self.exits.note_departed();
         }
     }
 
-    fn set_arrives_paused(&mut self, arrives_paused: bool) {
+    /// Sets whether the guest that is being migrated here stays paused. Call this before its release.
+    pub fn set_arrives_paused(&mut self, arrives_paused: bool) {
         self.migration.set_arrives_paused(arrives_paused);
     }
 
-    fn reconfigure(&mut self, settings: GuestSettings) {
+    /// Replaces the settings after a configuration change. They apply from the next start or stop.
+    pub fn reconfigure(&mut self, settings: GuestSettings) {
         self.settings = settings;
     }
 
-    fn note_added_elsewhere(&mut self) {
+    /// Notes that the guest was added to the configuration while the peer is Primary. A process that already exists
+    /// here has never been managed by this node, and is left alone. Call this before any other input.
+    pub fn note_added_elsewhere(&mut self) {
         self.conditions.added_elsewhere = true;
     }
 
-    fn set_freeze_limit(&mut self, limit: Duration) {
+    /// Sets for how long after its lease the guest may stay frozen. It is zero at first, which spares no guest. Takes
+    /// effect with the next [`Guest::handle_role`].
+    pub fn set_freeze_limit(&mut self, limit: Duration) {
         self.authority.set_freeze_limit(limit);
     }
 
-    fn set_freeze_confirmed(&mut self, is_confirmed: bool) {
+    /// Sets whether the guardian is known to keep the guest frozen. Call this before each handler, with a fact that is
+    /// no older than the handler's time.
+    pub fn set_freeze_confirmed(&mut self, is_confirmed: bool) {
         self.authority.set_freeze_confirmed(is_confirmed);
     }
 
-    fn may_continue(&self) -> bool {
+    /// Whether the guardian may let the process run under the lease of the last [`Guest::handle_role`] (G3).
+    pub fn may_continue(&self) -> bool {
         let is_current = |process: &Process| process.killed().is_none();
         self.authority.is_serving(self.now) && self.process.as_ref().is_some_and(is_current)
     }
 
-    fn set_held(&mut self, waits_for_dependencies: bool) {
+    /// Sets whether it has to wait for guests that it depends on. Takes effect with the next [`Guest::handle_role`].
+    pub fn set_held(&mut self, waits_for_dependencies: bool) {
         self.conditions.waits_for_dependencies = waits_for_dependencies;
     }
 }

@@ -163,10 +163,5 @@ pub(crate) fn answer_readiness(
             let source = source.map_err(|fault| libvirt_failed(settings, &fault))?;
             Ok(Reply::MigrationSource(Box::new(source)))
         }
-        _ => {
-            let what = format!("{} does not check a guest", settings.name());
-            let why = "the request is not known";
-            Err(ErrorReport::new(ErrorId::BadRequest, what, why))
-        }
     }
 }

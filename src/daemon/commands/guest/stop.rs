@@ -311,6 +311,7 @@ fn waits_for(domain: &str, left: Duration) -> String {
 mod tests {
     use super::*;
     use crate::daemon::state::board::GuestShown;
+    use crate::daemon::state::workload_handle::Stops;
 
     #[test]
     fn only_a_guest_that_is_exiting_gets_time_for_its_memory() {
@@ -330,19 +331,20 @@ mod tests {
     #[test]
     fn a_guest_that_did_not_follow_one_order_may_follow_the_next() {
         let mut guest = GuestBoard::default();
-        let asked = guest.begin_stop(Stop::Asked);
+        let mut stops = Stops::default();
+        let asked = stops.begin(Stop::Asked, &mut guest);
         guest.shown = Some(GuestShown {
             here: true,
             stop_failed: Some((asked, Stop::Asked)),
             ..GuestShown::default()
         });
         assert!(stop_end(&guest, asked) == Some(StopEnd::Stays));
-        let forced = guest.begin_stop(Stop::Forced);
+        let forced = stops.begin(Stop::Forced, &mut guest);
         assert!(stop_end(&guest, forced).is_none());
-        guest.end_stop();
-        guest.end_stop();
+        stops.end(&mut guest);
+        stops.end(&mut guest);
         // Both have ended, and the thread of the guests has not noticed yet.
-        let again = guest.begin_stop(Stop::Asked);
+        let again = stops.begin(Stop::Asked, &mut guest);
         assert!(stop_end(&guest, again).is_none());
     }
 }

@@ -45,11 +45,6 @@ pub(crate) fn measure(
             Ok(Reply::Response(Response::Net(Box::new(report))))
         }
         Measurement::Votes => time_votes(settings, quorum).map(Reply::Votes),
-        _ => Err(ErrorReport::new(
-            ErrorId::BadRequest,
-            "this measurement is not known",
-            "it belongs to another version",
-        )),
     }
 }
 

@@ -87,10 +87,6 @@ pub(crate) fn answer_replace(
                 .and_then(worker::answer_of)
                 .map_err(|error| refusal(ErrorId::PartFailed, format!("twinadm: {error}")))
         }
-        _ => Err(refusal(
-            ErrorId::BadRequest,
-            "the request is not known".to_owned(),
-        )),
     }
 }
 

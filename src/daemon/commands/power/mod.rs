@@ -136,11 +136,6 @@ pub(crate) fn answer(
             cluster::stop(it, within, resume_after, dry_run, record_all, voice)
         }
         PowerRequest::ClusterStart { dry_run } => cluster::start(it, dry_run, record_all),
-        _ => Err(ErrorReport::new(
-            ErrorId::BadRequest,
-            "the request is not understood",
-            "it is of a later version",
-        )),
     };
     outcome.map(Reply::Response)
 }

@@ -66,13 +66,6 @@ pub(crate) fn answer(it: Subject<'_>, query: ContentQuery) -> Result<ContentRepo
                 .filter(|view| !view.is_end())
                 .map(|view| ResourceIdentity::from(&view));
         }
-        _ => {
-            return Err(ErrorReport::new(
-                ErrorId::BadRequest,
-                "the query is not known",
-                "",
-            ));
-        }
     }
     Ok(report)
 }

@@ -41,8 +41,7 @@ const FILE_LEN_MAX: u64 = 4 << 20;
 
 /// Why a directory has no set of certificates that can be used.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum CertificateError {
+pub(crate) enum CertificateError {
     /// A file cannot be read.
     #[error("{}: {error}", path.display())]
     Unreadable {
@@ -71,7 +70,7 @@ pub enum CertificateError {
 }
 
 /// The set in force, and the directory that it is reloaded from.
-pub struct Certificates {
+pub(crate) struct Certificates {
     dir: PathBuf,
     current: Guarded<InForce>,
     /// The last attempt to read the directory again has failed.
@@ -133,7 +132,7 @@ impl Certificates {
     /// # Errors
     /// If the new set cannot be used, or clients would refuse its new server certificate: the old set stays. If the
     /// server certificate is unchanged, a doubt about it is only returned, so that new revocations are applied.
-    pub fn reload(&self) -> Result<Option<CertificateError>, CertificateError> {
+    pub(crate) fn reload(&self) -> Result<Option<CertificateError>, CertificateError> {
         let result = self.replace();
         self.must_retry.store(result.is_err(), Ordering::Release);
         result
@@ -141,14 +140,14 @@ impl Certificates {
 
     /// Whether the last [`Self::reload`] has failed, and [`Self::retry`] may help.
     #[must_use]
-    pub fn must_retry(&self) -> bool {
+    pub(crate) fn must_retry(&self) -> bool {
         self.must_retry.load(Ordering::Acquire)
     }
 
     /// Reads the directory again if the last attempt has failed. Returns whether the new set is now in force. While an
     /// attempt hangs, there is no other one.
     #[must_use]
-    pub fn retry(&self) -> bool {
+    pub(crate) fn retry(&self) -> bool {
         self.must_retry.swap(false, Ordering::AcqRel) && self.reload().is_ok()
     }
 
@@ -172,14 +171,14 @@ impl Certificates {
 
     /// The TLS configuration in force.
     #[must_use]
-    pub fn current(&self) -> Arc<ServerConfig> {
+    pub(crate) fn current(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.current.lock().config)
     }
 
     /// When the server's certificate is valid, and those between it and its authority, in seconds since 1970-01-01
     /// UTC. `None` if clients refuse it at any time.
     #[must_use]
-    pub fn valid(&self) -> Option<Range<u64>> {
+    pub(crate) fn valid(&self) -> Option<Range<u64>> {
         self.current.lock().valid.clone()
     }
 }

@@ -7,7 +7,6 @@
 mod event;
 mod journal;
 pub(crate) mod message_ids;
-mod moved_modules;
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -115,7 +114,7 @@ pub(crate) enum StartError {
 
 /// The filter for a `[log] level`.
 fn filter(level: &str) -> Result<EnvFilter, ParseError> {
-    EnvFilter::try_new(moved_modules::with_current_paths(level))
+    EnvFilter::try_new(level)
 }
 
 /// Checks that a log level can be parsed.

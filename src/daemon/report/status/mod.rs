@@ -51,26 +51,26 @@ pub(crate) use self::compared::{last_verify, why_words};
 
 /// The node and the configuration that a status is about.
 #[derive(Clone, Copy, Debug)]
-pub struct StatusContext<'a> {
+pub(crate) struct StatusContext<'a> {
     /// The configuration, without its resources.
-    pub config: &'a Config,
+    pub(crate) config: &'a Config,
     /// Protocol of resources that configure none.
-    pub protocol: ReplicationProtocol,
+    pub(crate) protocol: ReplicationProtocol,
     /// The configured resources.
-    pub resources: &'a [Arc<ResourceConfig>],
+    pub(crate) resources: &'a [Arc<ResourceConfig>],
     /// This node.
-    pub node: NodeId,
+    pub(crate) node: NodeId,
     /// The run directory: where NBD sockets are.
-    pub run_dir: &'a Path,
+    pub(crate) run_dir: &'a Path,
 }
 
 /// One moment on two clocks.
 #[derive(Clone, Copy, Debug)]
-pub struct Moment {
+pub(crate) struct Moment {
     /// Time of the monotonic clock, for differences.
-    pub now: Instant,
+    pub(crate) now: Instant,
     /// Wall-clock time for people: milliseconds since 1970-01-01 UTC.
-    pub unix_millis: u64,
+    pub(crate) unix_millis: u64,
 }
 
 impl Moment {
@@ -87,7 +87,7 @@ impl Moment {
 
 /// The status of `resource`, or of all if it is `None`. The arbitrator has no resources.
 #[must_use]
-pub fn assemble(
+pub(crate) fn assemble(
     context: StatusContext<'_>,
     board: &BoardState,
     moment: Moment,
@@ -792,7 +792,7 @@ fn steps_after(
 
 /// Why a session was refused, in words.
 #[must_use]
-pub fn refusal_words(refusal: Refusal) -> String {
+pub(crate) fn refusal_words(refusal: Refusal) -> String {
     match refusal {
         Refusal::Foreign => {
             "the peer's replica belongs to another resource, or to one with other volumes"
@@ -806,7 +806,6 @@ pub fn refusal_words(refusal: Refusal) -> String {
             "the Secondary's disk holds data that differs from the Primary's, and no operator has said that it may be \
              lost, so nothing is copied over it"
         }
-        _ => "the handshake was refused",
     }
     .to_owned()
 }

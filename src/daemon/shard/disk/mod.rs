@@ -33,7 +33,7 @@ pub(super) use jobs::VolumeChange;
 use jobs::{Jobs, Lengths, Outcome, off_shard};
 pub(super) use open::open_devices;
 use open::row_len;
-pub use open::{Devices, Opener};
+pub(crate) use open::{Devices, Opener};
 use replica::{DiskStatus, Replica};
 pub(crate) use stamp::StampFile;
 use survey::{AGAIN_AFTER, Surveyor};

@@ -20,10 +20,11 @@ use twinblk_host::disk_identity::Identified;
 use twinblk_host::disk_users;
 
 /// The data device of each volume and the metadata area, open and locked.
-pub type Devices = (Vec<Disk>, Disk);
+pub(crate) type Devices = (Vec<Disk>, Disk);
 
 /// Opens the data disks and the metadata area at these paths; may block.
-pub type Opener = Arc<dyn Fn(&[PathBuf], &MetaPlace) -> Result<Devices, OpenError> + Send + Sync>;
+pub(crate) type Opener =
+    Arc<dyn Fn(&[PathBuf], &MetaPlace) -> Result<Devices, OpenError> + Send + Sync>;
 
 pub(crate) fn open_devices(disks: &[PathBuf], meta: &MetaPlace) -> Result<Devices, OpenError> {
     let opened: Result<Vec<_>, _> = disks.iter().map(|disk| Disk::open(disk)).collect();

@@ -36,7 +36,7 @@ pub(super) enum Change {
 
 /// The file with the stamp of one resource.
 #[derive(Clone, Debug, Default)]
-pub struct StampFile {
+pub(crate) struct StampFile {
     /// The state directory, and the name below it; `None` keeps no stamp.
     place: Option<(PathBuf, String)>,
 }

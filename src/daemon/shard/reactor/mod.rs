@@ -30,7 +30,7 @@ pub(in crate::daemon) use assignment::{SHARDS_MAX, shards_for};
 pub(super) use counter::{Count, Counted};
 pub(super) use group::{LISTENER, ShardGroup};
 pub(super) use key_map::KeyMap;
-pub use queue::ShardQueue;
+pub(crate) use queue::ShardQueue;
 use time_slice::TimeSlice;
 pub(super) use timer::{LinkTimer, NbdTimer, Timer, VhostTimer};
 pub(super) use token::{LinkOp, NbdOp, Owner, Place, Side, VhostOp};

@@ -10,7 +10,7 @@ use crate::daemon::shard::api::{SHARD_COMMANDS_MAX, ShardCommand, ShardHandle};
 
 /// The shard's bounded command queue and its wake-up.
 #[derive(Debug)]
-pub struct ShardQueue {
+pub(crate) struct ShardQueue {
     commands: Mutex<VecDeque<ShardCommand>>,
     waker: Waker,
     turns: AtomicU64,

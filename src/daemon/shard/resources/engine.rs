@@ -7,7 +7,7 @@ use replicator::types::{BlockCount, BlockRange, Instant, OpId, Role, VolumeRow};
 use crate::daemon::shard::api::{ResourceSetup, ShardSetup};
 
 /// The state machine of one resource, as the shard drives it.
-pub trait ReplicationEngine {
+pub(crate) trait ReplicationEngine {
     /// Consumes one input, appends every resulting action.
     fn handle(&mut self, now: Instant, input: Input, out: &mut Outbox);
     /// When the engine needs an `Input::Tick`, if nothing else happens before.
@@ -88,7 +88,7 @@ pub trait ReplicationEngine {
 }
 
 /// Makes the engine of a resource.
-pub type EngineFactory =
+pub(crate) type EngineFactory =
     Box<dyn Fn(&ShardSetup, &ResourceSetup) -> Box<dyn ReplicationEngine> + Send>;
 
 impl ReplicationEngine for Engine {
@@ -175,7 +175,7 @@ impl ReplicationEngine for Engine {
 
 /// The factory of real engines; tests use others.
 #[must_use]
-pub fn engines() -> EngineFactory {
+pub(crate) fn engines() -> EngineFactory {
     Box::new(|shard, resource| Box::new(Engine::new(config(shard, resource))))
 }
 

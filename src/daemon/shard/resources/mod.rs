@@ -22,7 +22,7 @@ use replicator::types::{Instant, ResourceId};
 
 use super::api::{ResourceSetup, ShardSetup};
 use super::reactor::Place;
-pub use engine::{EngineFactory, ReplicationEngine, engines};
+pub(crate) use engine::{EngineFactory, ReplicationEngine, engines};
 pub(super) use resource::Resource;
 
 /// The resources of a shard, by key.

@@ -18,10 +18,12 @@ use super::rig::{
     Guest, MakeBackend, NBD_CONNECTIONS_MAX, Node, PATIENCE, RESOURCE, Register, SIZE, backends,
 };
 use super::tap::Tap;
+use crate::daemon::net::forward::ClientKind;
 use crate::daemon::net::security::Security;
 use crate::daemon::net::wire::Wire;
 use crate::daemon::shard::api::ShardCommand;
 use crate::daemon::shard::buffers::GUEST_BYTES_MAX;
+use crate::daemon::shard::handover::{Moved, MovedTo};
 use test_common::TestDir;
 
 pub(super) struct Pair {
@@ -273,10 +275,11 @@ fn a_client_that_the_peer_passes_on_is_cut_off_with_the_session() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (stream, _) = listener.accept().unwrap();
-        pair.a.send(ShardCommand::Forwarded {
-            resource: RESOURCE,
-            stream: Wire::Clear(stream),
-        });
+        pair.a.send(ShardCommand::Moved(Moved(MovedTo::Forwarded(
+            RESOURCE,
+            Wire::Clear(stream),
+            ClientKind::Unknown,
+        ))));
         client.set_read_timeout(Some(PATIENCE)).unwrap();
         client.read_exact(&mut [0; PREAMBLE_REPLY_LEN]).unwrap();
         let mut guest = Guest::greet(UnixStream::from(OwnedFd::from(client)), "r0").unwrap();

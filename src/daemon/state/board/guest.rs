@@ -12,32 +12,30 @@ use twinblk_control::guests::{Arrival, Fence, PrimaryChange, Shortage, Stop, Tri
 
 /// What is known and wanted of a resource's guest.
 #[derive(Debug, Default)]
-pub struct GuestBoard {
+pub(crate) struct GuestBoard {
     /// This node's newest activation.
-    pub activation: Option<ActivationBoard>,
+    pub(crate) activation: Option<ActivationBoard>,
     /// What is known in that activation about the guest on the other host.
-    pub fence: Fence,
+    pub(crate) fence: Fence,
     /// What the orders under way want: whether and how the guest must stop.
-    pub stop: Stop,
+    pub(crate) stop: Stop,
     /// Number of orders under way that want the guest stopped.
-    pub stoppers: usize,
+    pub(crate) stoppers: usize,
     /// Grows with each new wish to stop the guest.
-    pub wish: u64,
-    /// Unused; released programs may name it.
-    pub recheck: bool,
+    pub(crate) wish: u64,
     /// The guest was on this node, or about to start here, when one of these orders began.
-    pub ran: bool,
+    pub(crate) ran: bool,
     /// State of the guest on this node; `None` without a guest, and before the first look.
-    pub shown: Option<GuestShown>,
+    pub(crate) shown: Option<GuestShown>,
     /// What this node remembers of earlier attempts to run the guest; `None` before the first look.
-    pub trial: Option<Trial>,
+    pub(crate) trial: Option<Trial>,
     /// Whether the resource goes back to the peer because the guest does not start here; `None`: that is not the
     /// question.
-    pub way_back: Option<WayBackShown>,
+    pub(crate) way_back: Option<WayBackShown>,
     /// Number of orders that moved the resource away and wait until its guest runs there.
-    pub awaited: usize,
+    pub(crate) awaited: usize,
     /// The live migration to this node, while there is one.
-    pub incoming: Option<Incoming>,
+    pub(crate) incoming: Option<Incoming>,
     /// The newest live migration to this node. It outlasts `incoming`, for a source that asks late how it has ended.
     pub(crate) received: Option<Received>,
     /// The guest's condition on this node; `None` before the first probe, and while it starts or migrates.
@@ -62,13 +60,13 @@ pub struct GuestBoard {
 
 /// A live migration of a guest to this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Incoming {
+pub(crate) struct Incoming {
     /// The number that the other node has given it.
-    pub ticket: u64,
+    pub(crate) ticket: u64,
     /// Number of this node's newest activation when it began.
-    pub after: u64,
+    pub(crate) after: u64,
     /// How far it is.
-    pub arrival: Arrival,
+    pub(crate) arrival: Arrival,
 }
 
 /// The guest of a live migration to this node.
@@ -84,26 +82,26 @@ pub(crate) struct Received {
 
 /// What happens to a resource whose guest this node has given up starting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WayBackShown {
+pub(crate) struct WayBackShown {
     /// The resource goes back to the peer, now or later, without an order.
-    pub goes: bool,
+    pub(crate) goes: bool,
     /// Why the resource goes back to the peer, or what prevents that.
-    pub text: String,
+    pub(crate) text: String,
 }
 
 /// One activation of this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ActivationBoard {
+pub(crate) struct ActivationBoard {
     /// Grows with each activation.
-    pub number: u64,
+    pub(crate) number: u64,
     /// The view with which it began.
-    pub view: ViewNumber,
+    pub(crate) view: ViewNumber,
     /// Number of the newest activation that followed the peer's, or was lossy.
-    pub taken: u64,
+    pub(crate) taken: u64,
     /// Acknowledged writes may have been lost before it.
-    pub lossy: bool,
+    pub(crate) lossy: bool,
     /// How the Primary changed with it.
-    pub change: PrimaryChange,
+    pub(crate) change: PrimaryChange,
 }
 
 impl GuestShown {
@@ -114,63 +112,63 @@ impl GuestShown {
 
 /// A guest as `status` shows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GuestShown {
+pub(crate) struct GuestShown {
     /// Its state in a word.
-    pub word: &'static str,
+    pub(crate) word: &'static str,
     /// Why it is in this state, if that needs an explanation.
-    pub why: Option<String>,
+    pub(crate) why: Option<String>,
     /// A process of the guest is on this node.
-    pub here: bool,
+    pub(crate) here: bool,
     /// Process id of the guest.
-    pub pid: Option<i32>,
+    pub(crate) pid: Option<i32>,
     /// How that process is frozen, in a word.
-    pub freezer: Option<&'static str>,
+    pub(crate) freezer: Option<&'static str>,
     /// Somebody switched the guest off by hand, so it stays off.
-    pub off_by_hand: bool,
+    pub(crate) off_by_hand: bool,
     /// That is not recorded yet, so the other host would start it.
-    pub is_switched_off: bool,
+    pub(crate) is_switched_off: bool,
     /// libvirt would restore saved memory at its next start.
-    pub has_saved_memory: bool,
+    pub(crate) has_saved_memory: bool,
     /// That memory may be older than the volumes, so it cannot start.
-    pub is_saved_memory_stale: bool,
+    pub(crate) is_saved_memory_stale: bool,
     /// The [`GuestBoard::wish`] after which it was seen that the guest neither runs here nor is about to; `None`: it
     /// may run.
-    pub stopped: Option<u64>,
+    pub(crate) stopped: Option<u64>,
     /// The request to stop that the guest did not follow: its [`GuestBoard::wish`], and what was wanted. This says
     /// nothing about a later or a stronger request.
-    pub stop_failed: Option<(u64, Stop)>,
+    pub(crate) stop_failed: Option<(u64, Stop)>,
     /// The guest runs here.
-    pub runs: bool,
+    pub(crate) runs: bool,
     /// A process of it that appears is taken for the target of a migration, by the next daemon process, too.
-    pub awaits_incoming: bool,
+    pub(crate) awaits_incoming: bool,
     /// It would be started if the other host were known to be off.
-    pub awaits_fence: bool,
+    pub(crate) awaits_fence: bool,
     /// libvirt is starting it, and has its disks open.
-    pub is_made: bool,
+    pub(crate) is_made: bool,
     /// The guest shut down as an order had asked, but only after the order had given up, and is about to be started
     /// again.
-    pub went_late: bool,
+    pub(crate) went_late: bool,
     /// Its memory, processors and network cards.
-    pub build: Build,
+    pub(crate) build: Build,
     /// The guest could be started here.
-    pub can_start: bool,
+    pub(crate) can_start: bool,
     /// It could not, only because this host has no memory left for it.
-    pub shortage: Option<Shortage>,
+    pub(crate) shortage: Option<Shortage>,
     /// Why the guest's disk is not this resource, or would not be if it were started.
-    pub astray: Option<String>,
+    pub(crate) astray: Option<String>,
     /// That is because a file of this host is in front of the volume, as after an external snapshot.
-    pub past_mirror: bool,
+    pub(crate) past_mirror: bool,
     /// The guest was checked since the daemon started.
-    pub looked: bool,
+    pub(crate) looked: bool,
     /// Number of the activation that this state belongs to.
-    pub activation: u64,
+    pub(crate) activation: u64,
     /// Why the guest is no longer started in this activation.
-    pub given_up: Option<String>,
+    pub(crate) given_up: Option<String>,
 }
 
 impl GuestBoard {
     /// Why the volume lacks what the guest wrote last on this node; `None`: it has everything.
-    pub fn left_out(&self) -> Option<&str> {
+    pub(crate) fn left_out(&self) -> Option<&str> {
         let shown = self.shown.as_ref()?;
         // The file of a guest that is off may be older than the volume, unless the guest ran here since that came.
         let ran = self.trial.as_ref().is_some_and(|it| it.ran);
@@ -179,7 +177,7 @@ impl GuestBoard {
     }
 
     /// Whether the guest is on this node or about to start here, as after an order that stopped it and was refused.
-    pub fn is_wanted(&self) -> bool {
+    pub(crate) fn is_wanted(&self) -> bool {
         let starts = [
             GuestPhase::Starting,
             GuestPhase::WaitingForFence,
@@ -190,7 +188,8 @@ impl GuestBoard {
     }
 
     /// Records that this node was activated.
-    pub fn begin_activation(
+    #[cfg(test)]
+    pub(crate) fn begin_activation(
         &mut self,
         view: ViewNumber,
         change: PrimaryChange,
@@ -238,6 +237,7 @@ impl GuestBoard {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::daemon::state::workload_handle::Stops;
     use twinblk_control::guests::State;
 
     /// Story: a guest has a snapshot's file for its disk, and is off. If the other host has run it since, that file is
@@ -287,17 +287,22 @@ mod tests {
             shown: shown(true),
             ..GuestBoard::default()
         };
-        let early = guest.begin_stop(Stop::Asked);
+        let mut stops = Stops::default();
+        let early = stops.begin(Stop::Asked, &mut guest);
         guest.shown = shown(false);
-        assert_eq!(guest.begin_stop(Stop::Asked), early, "not asked again");
-        guest.end_stop();
+        assert_eq!(
+            stops.begin(Stop::Asked, &mut guest),
+            early,
+            "not asked again"
+        );
+        stops.end(&mut guest);
         assert!(guest.ran && guest.stop == Stop::Asked);
-        guest.end_stop();
+        stops.end(&mut guest);
         assert_eq!(guest.stop, Stop::No);
-        assert!(guest.begin_stop(Stop::KeptOff) > early && !guest.ran);
+        assert!(stops.begin(Stop::KeptOff, &mut guest) > early && !guest.ran);
         // Somebody starts it all the same, and another order stops it.
         guest.shown = shown(true);
-        guest.begin_stop(Stop::Asked);
+        stops.begin(Stop::Asked, &mut guest);
         assert!(guest.ran);
     }
 
@@ -319,7 +324,8 @@ mod tests {
                 shown: Some(shown),
                 ..GuestBoard::default()
             };
-            guest.begin_stop(Stop::Asked);
+            let mut stops = Stops::default();
+            stops.begin(Stop::Asked, &mut guest);
             assert_eq!(guest.ran, counts, "{state:?}");
         }
     }

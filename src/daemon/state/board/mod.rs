@@ -36,7 +36,6 @@
 mod guest;
 mod publisher;
 mod rate;
-pub(crate) mod released;
 mod state;
 pub(crate) mod subject;
 
@@ -47,11 +46,11 @@ use replicator::engine::Snapshot;
 use replicator::types::ResourceId;
 
 pub(crate) use self::guest::Received;
-pub use self::guest::{ActivationBoard, GuestBoard, GuestShown, Incoming, WayBackShown};
+pub(crate) use self::guest::{ActivationBoard, GuestBoard, GuestShown, Incoming, WayBackShown};
 pub(crate) use self::publisher::{Publisher, Step};
-pub use self::rate::RateMeter;
+pub(crate) use self::rate::RateMeter;
 pub(crate) use self::state::Probed;
-pub use self::state::{BoardState, PlacementShown, Presence, ResourceBoard};
+pub(crate) use self::state::{BoardState, PlacementShown, Presence, ResourceBoard};
 pub(crate) use self::subject::{MonitorPublishers, Publishers};
 use super::shard_snapshot::StoredMarks;
 use twinblk_host::config::ResourceConfig;

@@ -13,7 +13,7 @@ const RATE_WINDOW: Duration = Duration::from_secs(30);
 
 /// Mean rate of a resync over the last [`RATE_WINDOW`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RateMeter {
+pub(crate) struct RateMeter {
     /// Start of the resync measured.
     began: Option<Instant>,
     /// When, and how many blocks were done by then; oldest first.
@@ -23,7 +23,7 @@ pub struct RateMeter {
 impl RateMeter {
     /// Takes a sample: when the running resync began and how many blocks it did; `None` when no
     /// resync runs.
-    pub fn note(&mut self, at: Instant, progress: Option<(Instant, u64)>) {
+    pub(crate) fn note(&mut self, at: Instant, progress: Option<(Instant, u64)>) {
         let Some((began, done)) = progress else {
             *self = Self::default();
             return;
@@ -46,7 +46,7 @@ impl RateMeter {
 
     /// Blocks per second; `None` until there are two moments to compare.
     #[must_use]
-    pub fn blocks_per_second(&self) -> Option<u64> {
+    pub(crate) fn blocks_per_second(&self) -> Option<u64> {
         let ((first, before), (last, after)) = (self.samples.front()?, self.samples.back()?);
         let nanos = last.since(*first).as_nanos();
         let blocks = u128::from(after.saturating_sub(*before));

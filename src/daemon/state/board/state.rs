@@ -31,55 +31,55 @@ use twinblk_control::paths::Quality;
 
 /// Everything on the board.
 #[derive(Debug, Default)]
-pub struct BoardState {
+pub(crate) struct BoardState {
     /// Grows with each change.
-    pub generation: u64,
+    pub(crate) generation: u64,
     /// The node and its voters; `None` before the controller's first turn.
-    pub node: Option<NodeSnapshot>,
+    pub(crate) node: Option<NodeSnapshot>,
     /// When `node` was recorded.
-    pub node_at: Option<Instant>,
+    pub(crate) node_at: Option<Instant>,
     /// What the probes show of each address of the other nodes.
     pub(crate) paths: Vec<(NodeId, Vec<Quality>)>,
     /// How close the leases of this node came to expiring.
-    pub lease_margin: LeaseMargin,
+    pub(crate) lease_margin: LeaseMargin,
     /// What is known of each resource.
-    pub resources: BTreeMap<ResourceId, ResourceBoard>,
+    pub(crate) resources: BTreeMap<ResourceId, ResourceBoard>,
     /// Why the voter store can no longer be written; `None`: it can. Only a restart clears this.
-    pub store_error: Option<String>,
+    pub(crate) store_error: Option<String>,
     /// Why the voter store has no room for another resource; `None`: it has.
-    pub store_full: Option<String>,
+    pub(crate) store_full: Option<String>,
     /// How long the voter store last needed to write all records; `None` before its first test.
-    pub vote_took: Option<Duration>,
+    pub(crate) vote_took: Option<Duration>,
     /// Since when this node writes to its voter store; `None`: it does not.
-    pub votes_since: Option<Instant>,
+    pub(crate) votes_since: Option<Instant>,
     /// Which automatic decisions an operator has switched off on this node.
-    pub automation: Automation,
+    pub(crate) automation: Automation,
     /// Which nodes send datagrams that are refused because their keys or their `[net] tls` differ, in words.
-    pub tls_mismatch: Option<String>,
+    pub(crate) tls_mismatch: Option<String>,
     /// Which nodes send datagrams that are refused because their version differs, in words.
-    pub version_mismatch: Option<String>,
+    pub(crate) version_mismatch: Option<String>,
     /// The nodes of either mismatch.
     pub(crate) mismatched: Vec<NodeId>,
     /// While the keys are replaced: the nodes that have not used the new ones lately.
-    pub without_next_keys: Vec<NodeId>,
+    pub(crate) without_next_keys: Vec<NodeId>,
     /// Whether the arbitrator hears the other data node; asked only while this node does not.
-    pub witness: Option<bool>,
+    pub(crate) witness: Option<bool>,
     /// Two copies of the arbitrator run: it answers both data nodes, but hears only one of them.
-    pub two_arbitrators: bool,
+    pub(crate) two_arbitrators: bool,
     /// When the certificate for NBD over TCP is valid, in seconds since 1970-01-01 UTC.
-    pub certificate_valid: Option<Range<u64>>,
+    pub(crate) certificate_valid: Option<Range<u64>>,
     /// A drill cuts this node off from the others.
-    pub cut_off: bool,
+    pub(crate) cut_off: bool,
     /// Explains a standby that ends with this process.
     pub(crate) evacuation: Option<Problem>,
     /// What the kernel refused although the daemon needs it to be on time on a busy machine: `priority`, `memory`.
-    pub refused: Vec<&'static str>,
+    pub(crate) refused: Vec<&'static str>,
     /// What this process runs without.
     pub(crate) lacking: Vec<Lack>,
     /// The addresses of `[quorum] ping`, and whether they answer.
-    pub reach: Vec<Target>,
+    pub(crate) reach: Vec<Target>,
     /// Nodes whose configuration differs from this node's, by their last answer.
-    pub config_drift: Vec<NodeId>,
+    pub(crate) config_drift: Vec<NodeId>,
     /// Configuration files that cannot be applied, since they were edited on both data nodes.
     pub(crate) file_conflicts: Vec<String>,
     /// What calls by TCP have shown about each other node, by [`NodeId`].
@@ -105,26 +105,24 @@ pub struct BoardState {
     /// Grows whenever the records of named snapshots may have changed.
     pub(crate) snapshot_changes: u64,
     /// Resources that were up before this process started, but had no configuration file then: id and name.
-    pub without_file: Vec<(ResourceId, String)>,
+    pub(crate) without_file: Vec<(ResourceId, String)>,
     /// Configuration files that were refused or ignored when the configuration was last loaded.
-    pub unused_files: Vec<UnusedFile>,
+    pub(crate) unused_files: Vec<UnusedFile>,
     /// The resource that this node is moving to the peer automatically.
-    pub moves: Option<ResourceId>,
+    pub(crate) moves: Option<ResourceId>,
     /// Which hooks can prevent something, and what they are doing.
-    pub hooks: HookBoard,
+    pub(crate) hooks: HookBoard,
     /// The process is in an orderly stop.
-    pub stopping: bool,
+    pub(crate) stopping: bool,
     /// `reexec` was ordered: the process starts its program again in its place.
-    pub again: bool,
+    pub(crate) again: bool,
     /// Why the process must end, if it must.
-    pub fatal: Option<String>,
-    /// Only for the released methods in `compat`: the daemon's replies go through the quorum's handle.
-    pub(crate) outcomes: Outcomes,
+    pub(crate) fatal: Option<String>,
 }
 
 /// Whether the shard has a resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Presence {
+pub(crate) enum Presence {
     /// The shard does not have it.
     #[default]
     Away,
@@ -137,87 +135,87 @@ pub enum Presence {
 
 /// What is known of one resource.
 #[derive(Debug, Default)]
-pub struct ResourceBoard {
+pub(crate) struct ResourceBoard {
     /// Whether the shard has it.
-    pub presence: Presence,
+    pub(crate) presence: Presence,
     /// Its disk has failed, or it could not be attached or added after a restart. The daemon tries again and again,
     /// until it is attached, or a command detaches it or takes it down.
-    pub retried: bool,
+    pub(crate) retried: bool,
     /// The last failure of its disk is expected to have cost no acknowledged write.
     pub(crate) failed_intact: bool,
     /// What has come of the attempts to attach it again.
     pub(crate) returns: Returns,
     /// A command is bringing it up or down, attaching or detaching it. This only shows a lock of `operations`.
-    pub claimed: bool,
+    pub(crate) claimed: bool,
     /// The commands that suspend writes or end the role of Primary. This only shows a lock of `operations`.
-    pub passage: Passage,
+    pub(crate) passage: Passage,
     /// Who ended the newest suspension of writes with `resume-io`; `None`: nobody did.
-    pub resumed_by: Option<String>,
+    pub(crate) resumed_by: Option<String>,
     /// The controller's newest snapshot.
-    pub controller: Option<controller::ResourceSnapshot>,
+    pub(crate) controller: Option<controller::ResourceSnapshot>,
     /// The shard's newest snapshot.
-    pub shard: Option<ShardSnapshot>,
+    pub(crate) shard: Option<ShardSnapshot>,
     /// How the newest attach ended; cleared before the next.
-    pub attach: Option<Result<ReplicaId, AttachFailure>>,
+    pub(crate) attach: Option<Result<ReplicaId, AttachFailure>>,
     /// It was up when the daemon stopped or died.
-    pub was_up: bool,
+    pub(crate) was_up: bool,
     /// What the voter store says of the replica here.
-    pub marks: StoredMarks,
+    pub(crate) marks: StoredMarks,
     /// The newest view in the voter store has removed the resource.
-    pub has_ended: bool,
+    pub(crate) has_ended: bool,
     /// That view names the replica that was attached here last: none was attached for a new resource of this name.
-    pub had_ended_replica: bool,
+    pub(crate) had_ended_replica: bool,
     /// By order, its resync into this node comes before those of other resources, until it ends.
-    pub sync_first: bool,
+    pub(crate) sync_first: bool,
     /// The engine answered the last `Quiesce` of this process: everything acknowledged is durable.
-    pub quiesced: bool,
+    pub(crate) quiesced: bool,
     /// Why the shard could not add it; cleared before the next try.
-    pub add_failed: Option<String>,
+    pub(crate) add_failed: Option<String>,
     /// The engine asks for a snapshot of its replica, and waits for it before the resync begins.
-    pub snapshot_wanted: Option<Question>,
+    pub(crate) snapshot_wanted: Option<Question>,
     /// The LVM snapshot of the replica as it was before a resync, or why there is none.
-    pub snapshot: Option<Kept>,
+    pub(crate) snapshot: Option<Kept>,
     /// Its named snapshots, and the replacement of its content.
     pub(crate) snapshots: SnapshotBoard,
     /// Differences that a verify found and nobody has repaired, also from before a restart.
-    pub found: Option<LastVerify>,
+    pub(crate) found: Option<LastVerify>,
     /// When the peer, then Primary, last reported differences. Older verify results of this node are ignored.
-    pub peer_found_at: Option<Instant>,
+    pub(crate) peer_found_at: Option<Instant>,
     /// When the peer last reported that both copies are equal, or were repaired. Differences that this node found
     /// earlier no longer count.
-    pub settled: Option<Instant>,
+    pub(crate) settled: Option<Instant>,
     /// When its replicas were last compared, and whether that is due again.
     pub(crate) verification: Option<Verification>,
     /// The lossy view in which an operator has accepted the loss.
     pub(crate) loss_accepted: Option<ViewNumber>,
     /// How fast the running resync or verify is.
-    pub rate: RateMeter,
+    pub(crate) rate: RateMeter,
     /// Since when it is unserved, degraded or unchanged.
     pub(crate) times: StateTimes,
     /// What is known of its guest.
-    pub guest: GuestBoard,
+    pub(crate) guest: GuestBoard,
     /// The block devices of its mapped volumes.
     pub(crate) mapped: BTreeMap<VolumeId, MappedDevice>,
     /// What the hook `pre-promote` said when it last refused.
-    pub hook_said: String,
+    pub(crate) hook_said: String,
     /// Counters that last as long as this process.
-    pub tally: Tally,
+    pub(crate) tally: Tally,
     /// Whether its preferred node serves it, and if not, why; `None` before the first look.
-    pub placement: Option<PlacementShown>,
+    pub(crate) placement: Option<PlacementShown>,
 }
 
 /// Whether a resource's preferred node served it at some time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PlacementShown {
+pub(crate) struct PlacementShown {
     /// The result.
-    pub state: PlacementState,
+    pub(crate) state: PlacementState,
     /// When that was found.
-    pub at: Instant,
+    pub(crate) at: Instant,
 }
 
 impl BoardState {
     /// What is known of a resource. An empty entry is made if there is none.
-    pub fn resource(&mut self, resource: ResourceId) -> &mut ResourceBoard {
+    pub(crate) fn resource(&mut self, resource: ResourceId) -> &mut ResourceBoard {
         self.resources.entry(resource).or_default()
     }
 
@@ -228,12 +226,15 @@ impl BoardState {
     }
 
     /// The controller's newest snapshot of a resource.
-    pub fn controller_state(&self, resource: ResourceId) -> Option<&controller::ResourceSnapshot> {
+    pub(crate) fn controller_state(
+        &self,
+        resource: ResourceId,
+    ) -> Option<&controller::ResourceSnapshot> {
         self.resources.get(&resource)?.controller.as_ref()
     }
 
     /// The shard's newest snapshot of a resource.
-    pub fn shard_state(&self, resource: ResourceId) -> Option<&ShardSnapshot> {
+    pub(crate) fn shard_state(&self, resource: ResourceId) -> Option<&ShardSnapshot> {
         self.resources.get(&resource)?.shard.as_ref()
     }
 }
@@ -268,7 +269,7 @@ impl ResourceBoard {
     }
 
     /// Records a new snapshot of the shard; `None`: the shard no longer has the resource.
-    pub fn note_shard(&mut self, snapshot: Option<ShardSnapshot>) {
+    pub(crate) fn note_shard(&mut self, snapshot: Option<ShardSnapshot>) {
         if let Some(snapshot) = &snapshot {
             let engine = &snapshot.engine;
             let resync = engine.resync.filter(|progress| progress.ended.is_none());

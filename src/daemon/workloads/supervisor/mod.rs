@@ -61,9 +61,8 @@ use twinblk_control::guests::exit::Exit;
 use twinblk_control::guests::freeze::FreezeObstacle;
 use twinblk_control::guests::{
     ActivationFacts, Arrival, Blocked, Fault, GuestTiming, OrderId, PrimaryChange, ProcessId,
-    ResourceRole, Room, Seen, State, Stop,
+    ResourceRole, Room, Seen, State, Stop, set_memory_limit,
 };
-use twinblk_control::guests::{GuestExits, GuestInputs, set_memory_limit};
 use twinblk_host::config::is_same_guest;
 use twinblk_host::config::service_of;
 

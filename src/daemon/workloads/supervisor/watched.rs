@@ -43,10 +43,9 @@ use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::definition::Build;
 use twinblk_control::guests::footprint::Footprint;
 use twinblk_control::guests::{
-    Arrival, Bound, Fault, Guest, GuestTiming, Memo, Order, OrderId, ProcessId, ResourceRole, Seen,
-    State, Stop,
+    Arrival, Bound, ExitMemo, Fault, Guest, GuestTiming, Memo, Order, OrderId, ProcessId,
+    ResourceRole, Seen, State, Stop,
 };
-use twinblk_control::guests::{ExitMemo, GuestExits, GuestInputs};
 use twinblk_host::config::ServiceDefinition;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 

@@ -20,7 +20,6 @@ pub const CHUNK_KIB: u32 = 64;
 
 /// Whether a replica can return to all of its snapshots together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Health {
     /// It can.
     Valid,

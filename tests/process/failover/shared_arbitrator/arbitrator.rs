@@ -10,10 +10,10 @@ use std::time::Duration;
 use replicator::types::{NodeId, ResourceId};
 use test_common::TestDir;
 use testkit::ports::Ports;
-use twinblk::config::FurtherCluster;
-use twinblk::identity::authority::{Authority, NodeKey};
-use twinblk::identity::files::NodeKeys;
-use twinblk::identity::sealing::DatagramKeys;
+use twinblk_host::config::FurtherCluster;
+use twinblk_host::identity::authority::{Authority, NodeKey};
+use twinblk_host::identity::files::NodeKeys;
+use twinblk_host::identity::sealing::DatagramKeys;
 
 use crate::support::cluster::NAMES;
 use crate::support::concurrency::Turn;

@@ -11,11 +11,6 @@
 mod report;
 mod story;
 
-pub use crate::cli::compat::demo::{DemoArgs, Fault};
-#[cfg(feature = "campaigns")]
-#[doc(hidden)]
-pub use campaigns::{chaos, scenarios, trials};
-
 use replicator::admin::exit;
 use report::Reporter;
 use testkit::error::TestError;
@@ -23,13 +18,7 @@ use testkit::wait;
 
 /// Runs the demo and prints its story; returns the exit code of `twinadm`. `json` makes the verdict one JSON
 /// object on stdout and moves the story to stderr.
-#[must_use]
-pub fn run(args: &DemoArgs, json: bool) -> u8 {
-    show(&args.into(), json)
-}
-
-/// Like [`run`], with the faults of this version.
-pub(crate) fn show(args: &crate::cli::demo::DemoArgs, json: bool) -> u8 {
+pub(crate) fn run(args: &crate::cli::demo::DemoArgs, json: bool) -> u8 {
     // `cargo xtask demo` sets this: its users have no `twinadm` on the path.
     let typed = std::env::var("TWINBLK_DEMO_AS").unwrap_or_else(|_| "twinadm demo".to_owned());
     let mut reporter = Reporter::new(json || args.json, typed);

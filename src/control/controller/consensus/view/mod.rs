@@ -181,7 +181,6 @@ impl fmt::Display for ProposalKind {
 
 /// Why a proposal does not apply to the view the register holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
-#[non_exhaustive]
 pub enum Abort {
     /// A view exists already.
     #[error("the resource has had a Primary already")]

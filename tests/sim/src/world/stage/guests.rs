@@ -9,8 +9,8 @@ use core::time::Duration;
 use replicator::types::{Instant, NodeId, Role, View};
 use twinblk_control::controller::{Action, ControllerEvent, EngineCommand};
 use twinblk_control::guests::{
-    ActivationFacts, Arrival, Fence, Guest, GuestInputs, GuestSettings, GuestTiming, Memo,
-    ResourceRole, State, Stop, StopStep, Trial,
+    ActivationFacts, Arrival, Fence, Guest, GuestSettings, GuestTiming, Memo, ResourceRole, State,
+    Stop, StopStep, Trial,
 };
 use twinblk_control::policy::newer_data::{self, GuestReport, NewestData};
 use twinblk_control::policy::succession::Succession;

@@ -106,7 +106,6 @@ fn judge(direction: &str, ends: Ends, paths: &[&PathProbe]) -> Vec<Check> {
                 };
                 check.next("check that the daemon runs, the cable, and that the firewalls let TCP to its port pass")
             }
-            _ => Check::skipped(ID, "the result is of a later version"),
         };
         checks.push(check.about(format!("{direction}, path {}", path.path + 1)));
     }
