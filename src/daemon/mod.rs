@@ -119,7 +119,6 @@ fn data_node_task(name: &str) -> Option<Task> {
     match name {
         workloads::guardian::GUARDIAN => Some(workloads::guardian::main),
         workloads::watchdog::WARDEN => Some(workloads::watchdog::main),
-        operations::guest_pause::upgrade::RESUMER => Some(operations::guest_pause::upgrade::main),
         keeper::KEEPER => Some(keeper::main),
         mapping::probe::PROBE => Some(mapping::probe::main),
         rpc::libvirt_hook::HOOK => Some(rpc::libvirt_hook::main),

@@ -65,7 +65,7 @@ fn upgrade(cluster: &mut Cluster, nodes: &[usize], primary: usize) {
     assert_eq!(upgraded(cluster), nodes);
 }
 
-/// Version 0.3.0 keeps the long grant of its peer's restart even after that has ended.
+/// The peer may still honour the long grant of a restart.
 #[track_caller]
 fn wait_takeover(cluster: &Cluster, node: usize) {
     cluster.wait_status_within(RESTART_GRANT + PATIENCE, node, "it serves", |status| {

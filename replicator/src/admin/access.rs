@@ -176,7 +176,6 @@ impl Access {
 
             Verb::Adjust { dry_run: false, .. }
             | Verb::Apply { .. }
-            | Verb::BackupDone { .. }
             | Verb::Disks { .. }
             | Verb::End { .. }
             | Verb::GuestCheck { .. }
@@ -205,7 +204,6 @@ impl Access {
                 | SnapshotStep::GuestState { .. }
                 | SnapshotStep::List
                 | SnapshotStep::Prepare(..)
-                | SnapshotStep::Record(_)
                 | SnapshotStep::Remove { .. }
                 | SnapshotStep::Show
                 | SnapshotStep::Take(..) => Self::Configure,

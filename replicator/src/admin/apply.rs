@@ -39,8 +39,6 @@ pub enum Delivery {
     Reached,
     /// It gets them when it returns.
     Away,
-    /// Its version cannot receive files.
-    Unsupported,
 }
 
 /// A file that is created, replaced or deleted.

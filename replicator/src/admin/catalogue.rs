@@ -151,8 +151,6 @@ catalogue! {
     NoArbitrator = "W0130", exit::OK, [
         "add a [node.NAME] with role = \"arbitrator\" on any third machine",
     ];
-    /// A key is accepted, but has no effect yet.
-    NoEffectYet = "W0131", exit::OK, ["none; a later version will use the key"];
     /// Data travels in clear text beyond loopback addresses.
     Insecure = "W0132", exit::OK, ["make sure that only the cluster uses that network"];
     /// Both nodes are on one machine and use the same path.
@@ -741,7 +739,7 @@ catalogue! {
     /// The daemon cannot use one of its directories.
     DirectoryUnusable = "E1003", exit::FAILED, ["make the directory writable for the daemon's user"];
     /// The daemon does not understand the request, or its answer makes no sense.
-    BadRequest = "E1004", exit::FAILED, ["use the same version of twinadm and twinblkd"];
+    BadRequest = "E1004", exit::FAILED, ["finish the upgrade: install the same version on all nodes, then: twinadm reexec --all"];
     /// Another daemon uses these directories.
     AlreadyRunning = "E1005", exit::FAILED, ["stop the other daemon, or use other directories"];
     /// The voter store is damaged.
@@ -794,8 +792,6 @@ catalogue! {
     TransportUnfit = "W0660", exit::DEGRADED, ["twinadm guest transport DOMAIN vhost-user"];
     /// A guest with vhost-user cannot be backed up while it runs, because its disks cannot have snapshots.
     NoLiveBackup = "W0661", exit::DEGRADED, ["twinadm guest transport DOMAIN nbd"];
-    /// The other host runs a daemon before 0.5.0, which lacks a vhost-user socket that a guest needs.
-    PeerLacksSocket = "W0662", exit::DEGRADED, ["twinadm guest transport DOMAIN vhost-user --queue long"];
     /// The host's QEMU is older than 9.1, and can lose a guest's vhost-user disks when the daemon restarts.
     QemuLosesDisks = "W0663", exit::DEGRADED, ["twinadm guest transport DOMAIN nbd"];
     /// A host lacks something that a guest or service needs, now or after the host's next boot.

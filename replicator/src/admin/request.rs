@@ -116,9 +116,6 @@ pub enum Verb {
         resource: String,
         step: GuestStateStep,
     },
-    /// Record for the metrics that a backup of the resource, as it was at that time, is complete. The time 0 only
-    /// says that backups are expected.
-    BackupDone { resource: String, unix_seconds: u64 },
     /// Move everything that the node serves to the other one, and take nothing over automatically until
     /// `node-resume`.
     NodeDrain,
@@ -326,7 +323,6 @@ impl Verb {
             | Self::AwaitGuest { resource, .. }
             | Self::ReleaseGuest { resource, .. }
             | Self::GuestState { resource, .. }
-            | Self::BackupDone { resource, .. }
             | Self::PauseSync { resource }
             | Self::ResumeSync { resource }
             | Self::SuspendIo { resource }

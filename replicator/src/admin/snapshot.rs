@@ -63,8 +63,6 @@ pub enum SnapshotStep {
         /// UEFI variables or TPM state will be restored.
         has_guest_files: bool,
     },
-    /// From the Primary: record this replacement.
-    Record(Replacement),
     /// From the process that has reserved it: make all writes durable on every replica in sync.
     Sync,
     /// From that process: discard the guest's saved memory, and install the

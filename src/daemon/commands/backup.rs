@@ -16,14 +16,14 @@ use replicator::admin::{BackupEvent, Command, ErrorReport, Problem};
 use replicator::io::clock;
 
 pub(crate) use self::log::Pending;
-use self::log::{BackupLog, Entry, default_schedule};
+use self::log::{BackupLog, Entry};
 use super::checks::find_resource;
 use super::{Outcome, done};
 use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::state_files::unreadable;
 use crate::daemon::state::settings::Settings;
-use twinblk_host::config::{ResourceConfig, Schedule};
+use twinblk_host::config::Schedule;
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::system_error;
 
@@ -57,21 +57,6 @@ pub(crate) fn record_event(
         None => log.record(event, clock::unix_millis()),
     })?;
     done(changed, format!("the backup event of {name} is recorded"))
-}
-
-/// Carries out the request of version 0.2.0, in which the time 0 stands for a run of the timer.
-pub(crate) fn backup_done(
-    settings: &Settings,
-    resource: &ResourceConfig,
-    unix_seconds: u64,
-) -> Outcome {
-    let (name, now) = (&resource.name, clock::unix_millis());
-    let changed = update(settings, name, |log| match unix_seconds {
-        0 if log.is_scheduled() => {}
-        0 => log.record(default_schedule(name), now),
-        _ => log.record(BackupEvent::Succeeded { unix_seconds }, now),
-    })?;
-    done(changed, format!("the backup of {name} is recorded"))
 }
 
 /// Keeps a later resource of this name from inheriting the backups, also from a peer that is away now.
@@ -223,8 +208,6 @@ impl BackupSender {
                     stamp,
                 };
                 match peers.ask(rpc::command(command)) {
-                    // It gets them after its upgrade.
-                    Err(RpcError::Older(_)) => return false,
                     Err(RpcError::Unknown(..)) => return true,
                     Err(RpcError::Refused(_)) => is_delivered = false,
                     Ok(_) => {}

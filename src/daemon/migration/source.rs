@@ -37,8 +37,6 @@ pub(crate) enum TunnelError {
     Local(#[from] io::Error),
     #[error("{}: {}", .0.what, .0.why)]
     Refused(Box<ErrorReport>),
-    #[error("the daemon of {0} is older, and has no tunnel: upgrade twinblk there")]
-    OlderPeer(String),
     #[error("the tunnel broke: {}", dial::words(.0))]
     Broken(io::Error),
     #[error(
@@ -179,7 +177,6 @@ impl Tunnel<'_> {
             .map(|_| open())
             .find(|opened| !matches!(opened, Err(RpcError::Unknown(Silence::Unreachable, _))));
         reached.unwrap_or_else(open).map_err(|error| match error {
-            RpcError::Older(_) => TunnelError::OlderPeer(self.settings.peer_name().to_owned()),
             RpcError::Unknown(Silence::Broken, report) => {
                 TunnelError::Broken(io::Error::other(report.why))
             }

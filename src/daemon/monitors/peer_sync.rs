@@ -5,8 +5,6 @@
 
 use std::time::Duration;
 
-use replicator::admin::PowerReport;
-
 use super::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::commands::guest::probe::end_stop_if_running;
 use crate::daemon::commands::guest::switched_off::record_switch_off;
@@ -17,7 +15,7 @@ use crate::daemon::operations::{
     Operations, incomplete, record_half_written, store, unlock_in_use,
 };
 use crate::daemon::state::board::BoardState;
-use crate::daemon::state::power::{merge_intents, save_intents};
+use crate::daemon::state::power::save_intents;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::Input;
 
@@ -106,12 +104,7 @@ impl PeerSync {
                 .any(|record| record.is_running() && record.node != node.settings.name())
         };
         match self.records {
-            Records::Power => exchange(power(node)).inspect_err(|error| {
-                // Such a peer knows no stops, so it would never restore a lost intent.
-                if matches!(error, PeerError::Older) {
-                    merge_intents(&node.settings, &node.board, &PowerReport::default());
-                }
-            }),
+            Records::Power => exchange(power(node)),
             Records::Operations if is_peer_seen || runs_there() => {
                 reconcile::exchange(operations(node)).map(drop)
             }

@@ -24,7 +24,7 @@ use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::Condition;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::qemu_disks::{READS_TO_CONNECT, nbd_nodes, read_node};
-use twinblk_host::rpc::{self, RpcError};
+use twinblk_host::rpc::{self};
 use twinblk_host::wait::Timeout;
 
 /// Finds the pauses of a refused `reexec`, and retries those that are overdue.
@@ -143,24 +143,7 @@ impl ResumeMonitor {
             resource: resource.name.clone(),
             count,
         };
-        match node.peers.ask(rpc::command(check)) {
-            // It tells only the number of all its clients.
-            Err(RpcError::Older(_)) => {}
-            answer => return answer.is_ok(),
-        }
-        node.peers
-            .view(Some(&resource.name))
-            .status()
-            .is_ok_and(|status| {
-                let volumes = status
-                    .resources
-                    .iter()
-                    .flat_map(|resource| &resource.volumes);
-                volumes
-                    .map(|volume| volume.nbd_clients as usize)
-                    .sum::<usize>()
-                    >= count
-            })
+        node.peers.ask(rpc::command(check)).is_ok()
     }
 
     fn resume(&self, node: &Node, pause: &Pause) -> Result<(), Obstacle> {

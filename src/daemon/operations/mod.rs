@@ -47,7 +47,6 @@ pub(crate) use self::admission::check_unpinned;
 pub(crate) use self::lock::{
     complete, enforce, forget, import, incomplete, record_half_written, unlock_in_use,
 };
-pub(crate) use self::reconcile::is_peer_older;
 pub(crate) use self::undo::owe;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::PeerClient;

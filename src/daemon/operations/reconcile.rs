@@ -19,17 +19,11 @@ use twinblk_host::wait::{Timeout, Wait};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
-    #[error("its version records no operations")]
-    Older,
     #[error("it is unreachable")]
     Away,
     /// It sends beacons, so its operations may still run.
     #[error("{0}")]
     NoAnswer(String),
-}
-
-pub(crate) fn is_peer_older(board: &Board) -> bool {
-    board.read(|board| board.operations.is_peer_older)
 }
 
 pub(crate) fn is_peer_seen(settings: &Settings, board: &BoardState) -> bool {
@@ -67,8 +61,8 @@ pub(super) fn list(settings: &Settings, board: &Board) -> OperationList {
     list
 }
 
-/// The resources of the `move` commands among `starting`. A daemon of version 0.3.0 reports no other moves.
-pub(super) fn announced_moves(starting: &[Operation]) -> impl Iterator<Item = String> {
+/// The resources of the `move` commands among `starting`.
+fn announced_moves(starting: &[Operation]) -> impl Iterator<Item = String> {
     let moves = starting
         .iter()
         .filter(|task| task.kind == OperationKind::Move);
@@ -93,8 +87,8 @@ fn ask(context: Operations<'_>, request: OperationRequest) -> Result<OperationLi
     let Operations {
         settings, board, ..
     } = context;
-    let answer = match context.peers.ask(rpc::operations(request)) {
-        Ok(theirs) => Ok(theirs),
+    let theirs = match context.peers.ask(rpc::operations(request)) {
+        Ok(theirs) => theirs,
         Err(RpcError::Refused(report) | RpcError::Unknown(_, report)) => {
             if board.read(|board| is_peer_seen(settings, board)) {
                 return Err(PeerError::NoAnswer(report.what));
@@ -102,12 +96,7 @@ fn ask(context: Operations<'_>, request: OperationRequest) -> Result<OperationLi
             note_peer_away(settings, board);
             return Err(PeerError::Away);
         }
-        Err(RpcError::Older(_)) => Err(PeerError::Older),
     };
-    if is_peer_older(board) != answer.is_err() {
-        settings.operations().note_peer_older(answer.is_err());
-    }
-    let theirs = answer.inspect_err(|_| note_peer_away(settings, board))?;
     store::learn(settings, board, theirs.version, |own| {
         merge(settings.name(), own, &theirs.operations, |name| {
             authority(context, &theirs, name)
@@ -164,13 +153,13 @@ pub(crate) fn may_peer_take_over(settings: &Settings, board: &BoardState, id: Re
     is_deciding || counts_on_peer(settings, board, id)
 }
 
-/// Has the peer store the incomplete volumes of a resource. An older peer is told by the operation itself.
+/// Has the peer store the incomplete volumes of a resource.
 pub(crate) fn send_lock(context: Operations<'_>, name: &str) -> Result<(), PeerError> {
     match exchange(context) {
         Ok(theirs) if !covers(&theirs.operations, &store::records(context.board), name) => Err(
             PeerError::NoAnswer("it does not follow this node".to_owned()),
         ),
-        Ok(_) | Err(PeerError::Older) => Ok(()),
+        Ok(_) => Ok(()),
         Err(error) => Err(error),
     }
 }

@@ -33,8 +33,6 @@ pub(crate) fn answer(
             let theirs = reconcile::pull(it);
             let mut list = list();
             let merge = |theirs: OperationList| {
-                list.moving
-                    .extend(reconcile::announced_moves(&theirs.starting));
                 list.moving.extend(theirs.moving);
                 list.deliveries.extend(theirs.deliveries);
             };

@@ -11,7 +11,7 @@ use twinblk_control::guests::definition::needs::Footprint;
 use twinblk_control::policy::readiness::guest::{Finding, assess_clock};
 use twinblk_control::policy::readiness::migration::{Migration, Route};
 use twinblk_host::config::MigrationConfig;
-use twinblk_host::rpc::{self, RpcError};
+use twinblk_host::rpc::{self};
 
 /// Most domains in one request, which has 16 KiB.
 const DOMAINS_MAX: usize = 32;
@@ -23,7 +23,7 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    /// `None` without `domains`, or if the peer is too old to answer. `time` replaces the timeout that suits a monitor.
+    /// `None` without `domains`. `time` replaces the timeout that suits a monitor.
     pub(super) fn fetch(
         settings: &Settings,
         peers: &PeerClient,
@@ -35,10 +35,7 @@ impl Comparison {
             let domains = chunk.iter().map(|&it| it.to_owned()).collect();
             peers.ask(rpc::migration_source(domains).with_time(time))
         });
-        let mut parts = match Result::<Vec<_>, _>::from_iter(parts) {
-            Err(RpcError::Older(_)) => return Ok(None),
-            parts => parts?.into_iter(),
-        };
+        let mut parts = Result::<Vec<_>, _>::from_iter(parts)?.into_iter();
         let Some(mut peer) = parts.next() else {
             return Ok(None);
         };
@@ -83,13 +80,11 @@ mod tests {
     use crate::daemon::tests::{Peer, pair};
 
     #[test]
-    fn a_silent_peer_is_not_taken_for_an_old_one() {
+    fn a_silent_peer_is_an_error() {
         let (host, peer) = pair();
         let (settings, peers) = (host.settings(), host.peers());
         let check = HostCheck::new(&settings);
         let fetch = || Comparison::fetch(&settings, &peers, &check, &["web"], None);
-        peer.set(Peer::Older);
-        assert!(matches!(fetch(), Ok(None)));
         peer.set(Peer::Silent);
         assert!(fetch().is_err());
     }

@@ -12,20 +12,18 @@ use replicator::admin::{Code, Problem, Severity};
 use replicator::io::clock;
 use replicator::types::{DiskState, Instant, ResourceId};
 
-use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::readiness::Subject;
 use crate::daemon::state::board::{Board, GuestBoard, Presence};
-use crate::daemon::state::guest_state::{is_heard, primary_of};
+use crate::daemon::state::guest_state::primary_of;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::readiness::guest::Guest;
 use twinblk_control::policy::readiness::transport::{
-    ALL_SOCKETS_SINCE, Conflict, GuestQemu, QEMU_RECONNECTS_SINCE, Surroundings, conflicts,
-    has_stopped_devices,
+    Conflict, GuestQemu, QEMU_RECONNECTS_SINCE, Surroundings, conflicts, has_stopped_devices,
 };
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::files::try_reflink;
 use twinblk_host::libvirt::{Libvirt, release};
-use twinblk_host::{lvm, rpc};
+use twinblk_host::lvm;
 
 /// The guests of one pass share the requests for the versions of the peer and of QEMU.
 const VERSION_AGE_MAX: Duration = Duration::from_secs(2);
@@ -67,10 +65,8 @@ pub(crate) struct TransportCheck {
     has_reflinks: BTreeMap<(u64, u64), bool>,
     guest_qemus: BTreeMap<ResourceId, GuestQemu>,
     version_asked_at: Option<Instant>,
-    /// This and the next fields have the last answer, since silence ends no conflict.
+    /// The last answer, since silence ends no conflict.
     qemu: Option<(u32, u32)>,
-    is_peer_older: bool,
-    peer_has_key: BTreeMap<ResourceId, bool>,
 }
 
 impl TransportCheck {
@@ -78,7 +74,6 @@ impl TransportCheck {
         &mut self,
         settings: &Settings,
         board: &Board,
-        peers: &PeerClient,
         resource: &ResourceConfig,
         guest: &Guest,
     ) -> Vec<Problem> {
@@ -92,11 +87,7 @@ impl TransportCheck {
         let Some(table) = resource.guest.as_ref().filter(|_| is_used) else {
             return Vec::new();
         };
-        let peers = Some(peers).filter(|_| board.read(|board| is_heard(board, settings.peer())));
-        self.ask_versions(settings, peers);
-        if let Some(peers) = peers {
-            self.ask_for_key(peers, resource);
-        }
+        self.ask_qemu_version(settings);
         let id = resource.id();
         let has_disk = board.engine(resource, |engine| engine.disk == DiskState::UpToDate);
         let is_private = |socket: &&String| {
@@ -113,8 +104,6 @@ impl TransportCheck {
         let qemu = self.qemu.map(|installed| guest_qemu.oldest(pid, installed));
         let around = Surroundings {
             private_socket: defined.sockets.iter().find(is_private).cloned(),
-            is_peer_older: self.is_peer_older,
-            has_key: self.peer_has_key.get(&id) == Some(&true),
             lacks_snapshots: has_disk && disks.any(|disk| self.can_snapshot(disk) == Some(false)),
             qemu,
         };
@@ -129,33 +118,15 @@ impl TransportCheck {
             .collect()
     }
 
-    /// `peers` is `None` while the peer is silent.
-    fn ask_versions(&mut self, settings: &Settings, peers: Option<&PeerClient>) {
+    fn ask_qemu_version(&mut self, settings: &Settings) {
         let is_recent = |at| clock::now().since(at) <= VERSION_AGE_MAX;
         if self.version_asked_at.is_some_and(is_recent) {
             return;
-        }
-        if let Some(Ok(peer)) = peers.map(|it| it.ask(rpc::version())) {
-            self.is_peer_older = release(&peer.version) < Some(ALL_SOCKETS_SINCE);
         }
         let libvirt = (settings.config().node(settings.node())).map(Libvirt::for_checks);
         let qemu = libvirt.and_then(|it| release(&it.versions().ok()?.qemu?));
         self.qemu = qemu.or(self.qemu);
         self.version_asked_at = Some(clock::now());
-    }
-
-    fn ask_for_key(&mut self, peers: &PeerClient, resource: &ResourceConfig) {
-        if self.is_peer_older
-            && let Ok(status) = peers.ask(rpc::status(Some(&resource.name)))
-            && let Some(there) = status.resources.first()
-        {
-            let is_open = there
-                .volumes
-                .iter()
-                .any(|volume| volume.export_vhost_user.is_some());
-            self.peer_has_key
-                .insert(resource.id(), is_open || !there.up && resource.vhost_user);
-        }
     }
 
     /// `None` if the disk does not tell, for example because it is full.
@@ -189,7 +160,7 @@ fn problem(
     domain: &str,
     home: &str,
 ) -> Problem {
-    let (here, peer, typed) = (settings.name(), settings.peer_name(), quoted(domain));
+    let (here, typed) = (settings.name(), quoted(domain));
     let repair = format!("on {home}: twinadm guest transport {typed} vhost-user");
     let restart = format!("then, if it runs: twinadm restart {name}");
     let problem = match conflict {
@@ -211,15 +182,6 @@ fn problem(
             Problem::new(Code::TransportUnfit, what)
                 .why("access to its NBD socket is restricted, so QEMU's group gets this one only with `vhost-user = true`")
                 .steps([format!("twinadm set {name}.vhost-user true"), format!("then, on {here}: twinadm reexec")])
-        }
-        Conflict::OlderPeer => {
-            let what = format!(
-                "{peer} cannot start {domain}: its older daemon lacks the vhost-user socket"
-            );
-            Problem::new(Code::PeerLacksSocket, what).steps([
-                format!("{repair} --queue long"),
-                format!("or upgrade twinblk on {peer}"),
-            ])
         }
         Conflict::OldQemu((major, minor)) => {
             let what =

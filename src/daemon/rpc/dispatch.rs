@@ -222,7 +222,7 @@ impl Dispatcher {
                     Ok(Response::Status(status)) => {
                         send_status(settings, board, *status, resource, answers)
                     }
-                    // A daemon before 0.4.0 passes the steps on as they are.
+                    // The steps are read on the node that has relayed the request.
                     Err(report) if asker.relayed_by.is_some() => {
                         answers.send(&Response::Error(report.read_elsewhere(settings.name())))
                     }

@@ -9,7 +9,6 @@ use replicator::types::ViewNumber;
 use super::access::caller;
 use super::dispatch::Dispatcher;
 use crate::daemon::commands::Outcome;
-use crate::daemon::commands::backup::backup_done;
 use crate::daemon::commands::checks::{check_peer, check_volume, find_resource};
 use crate::daemon::commands::disk::attach::{attach, detach};
 use crate::daemon::commands::guest::migrate::migrate_or;
@@ -196,7 +195,6 @@ fn run(
             Ok(demoted)
         }
         Verb::GuestState { step, .. } => handles.guest_states().run(resource, &step, asker),
-        Verb::BackupDone { unix_seconds, .. } => backup_done(settings, resource, unix_seconds),
         Verb::Move { to, restart, .. } => {
             let voice = &mut Voice::new(answers);
             if !restart && to == settings.peer_name() {

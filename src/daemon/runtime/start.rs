@@ -16,7 +16,6 @@ use super::running::{End, Prepared, Running};
 use crate::daemon::Program;
 use crate::daemon::commands::node::reexec::collect_children;
 use crate::daemon::net::security::Security;
-use crate::daemon::operations::guest_pause::upgrade::pause_for_older;
 use crate::daemon::os::listeners::InheritedSockets;
 use crate::daemon::os::log::{self, Log};
 use crate::daemon::preflight::prepare::{self, log_level, log_refusal};
@@ -24,7 +23,6 @@ use crate::daemon::preflight::rehearsal::{self, Predecessor, Setback};
 use crate::daemon::preflight::resource_files::{self, Record, log_unused};
 use crate::daemon::preflight::start::{Local, Site, Start, acquire};
 use crate::daemon::report::errors;
-use crate::daemon::rpc::control_socket::CONTROL_SOCKET;
 use crate::daemon::workloads::watchdog::stop_orphan;
 use twinblk_host::config::canonical::key_text;
 use twinblk_host::config::{self, Checked, Config, Diagnostic, LogConfig, NodeRole, Tls};
@@ -164,13 +162,15 @@ pub(crate) fn rehearse(program: Program, flags: &Flags) -> Result<(), Failure> {
         return Err(refusal(&resources.errors));
     }
     let predecessor = Predecessor::from_variables(|name| std::env::var(name).ok());
-    let setbacks = rehearsal::rehearse(site(flags), checked.config.clone(), node, &predecessor);
+    if node.is_data() && predecessor.is_too_old() {
+        let why = "the running daemon is older than version 0.5.0, and would not pause its guests";
+        let refusal = ErrorReport::new(ErrorId::BadRequest, "the restart is not safe", why);
+        return Err(refusal
+            .next("upgrade all nodes to version 0.5.0 first")
+            .into());
+    }
+    let setbacks = rehearsal::rehearse(site(flags), checked.config, node, &predecessor);
     match setbacks.into_iter().next() {
-        None if node.is_data() && predecessor.leaves_guests_running() => {
-            let control_socket = flags.run_dir.join(CONTROL_SOCKET);
-            pause_for_older(&checked.config, node, &flags.run_dir, &control_socket)
-                .map_err(|failure| failure.report("the restart is not safe".to_owned()).into())
-        }
         None => Ok(()),
         Some(Setback::NoStart(cause)) => Err(cause.into()),
         Some(Setback::Shortfall(lack)) => Err(ErrorReport {

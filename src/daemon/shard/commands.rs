@@ -13,7 +13,6 @@ use super::disk::VolumeChange;
 use super::event_loop::Shard;
 use super::handover::{Moved, MovedTo};
 use super::resources::Resource;
-use crate::daemon::net::forward::ClientKind;
 
 impl Shard {
     /// Breaks for [`ShardCommand::Stop`]. A command for a resource that was just removed is too late, and is dropped.

@@ -75,8 +75,10 @@ use nbd::SharedNbd;
 use reactor::ShardGroup;
 pub(crate) use reactor::ShardQueue;
 pub(super) use reactor::{SHARDS_MAX, shards_for};
-pub(crate) use resources::{EngineFactory, ReplicationEngine, engines};
-pub(crate) use router::{Spread, start};
+pub(crate) use resources::EngineFactory;
+#[cfg(test)]
+use resources::{ReplicationEngine, engines};
+pub(crate) use router::start;
 
 /// A running shard.
 #[derive(Debug)]

@@ -96,7 +96,7 @@ impl Link {
         self.terms = None;
         let send = |until: Instant| self.socket.send(&until.0.to_le_bytes());
         let sent = match released {
-            // A guardian of version 0.1.0 ignores the release, and stays without a deadline.
+            // The guest has no deadline, even if the release is lost.
             true => send(Instant::NEVER).and_then(|_| self.socket.send(RELEASE)),
             false => send(until),
         };

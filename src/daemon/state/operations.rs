@@ -25,8 +25,6 @@ pub(crate) struct OperationBoard {
     pub(crate) backups_held_until: Option<Instant>,
     /// Why `records` are not durable.
     pub(crate) store_error: Option<String>,
-    /// The peer knew no operations when it last answered.
-    pub(crate) is_peer_older: bool,
 }
 
 /// Locks and claims, and the owner of the [`OperationBoard`].
@@ -87,10 +85,5 @@ impl OperationClaims {
     /// The peer has something to learn.
     pub(crate) fn add_news(&self) {
         self.publisher.publish(|step| step.operations().news += 1);
-    }
-
-    pub(crate) fn note_peer_older(&self, is_older: bool) {
-        self.publisher
-            .publish(|step| step.operations().is_peer_older = is_older);
     }
 }

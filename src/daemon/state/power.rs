@@ -223,12 +223,6 @@ impl PowerState {
             *step.news() += 1;
         });
     }
-
-    /// The peer runs a version that sends no reports.
-    pub(crate) fn forget_peer_report(&self) {
-        self.publisher
-            .publish(|step| *step.peer() = PowerReport::default());
-    }
 }
 
 fn change_stop(step: &mut Step<'_, subject::Power>, change: impl FnOnce(&mut ClusterStop)) {

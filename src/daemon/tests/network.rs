@@ -26,8 +26,6 @@ pub(crate) enum Peer {
     Away,
     /// Its beacons arrive, but requests to it time out, and do so at once.
     Silent,
-    /// It runs version 0.2.0, which knows only the released verbs.
-    Older,
     /// Its hook `pre-promote` vetoes every move to it.
     VetoesPromotion,
     /// The function answers in its place. The daemon gets the requests for which that returns `None`.
@@ -109,8 +107,6 @@ impl Callee {
         self.cluster.lock().network.received[self.index].push(command.clone());
         let refusal = |id, why| Some(Response::Error(ErrorReport::new(id, "refused", why)));
         match (self.condition, command) {
-            (Peer::Older, Command::Verb(_)) => None,
-            (Peer::Older, _) => refusal(ErrorId::BadRequest, "unknown verb"),
             (Peer::VetoesPromotion, Command::Verb(Verb::PrePromote { .. })) => {
                 refusal(ErrorId::HookRefused, "the hook says no")
             }

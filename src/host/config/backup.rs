@@ -128,7 +128,7 @@ impl BackupTable {
 mod tests {
     use std::path::Path;
 
-    use crate::config::{Configuration, Diagnostic, Extensions, FileKind, SourceFile};
+    use crate::config::{Configuration, Diagnostic, FileKind, SourceFile};
 
     fn text(cluster: &str, own: &str) -> String {
         format!(
@@ -174,8 +174,6 @@ mod tests {
             words.contains("--keep-hourly 6 --keep-weekly 4 --time-zone Asia/Tokyo"),
             "{words}"
         );
-        assert_eq!(Extensions::first_in("[resource.r.backup]"), Some("backup"));
-        assert_eq!(Extensions::first_in("[resource.backup]"), None);
     }
 
     #[test]

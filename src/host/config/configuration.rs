@@ -260,29 +260,6 @@ impl Extensions {
         super::parse_all(files).map(|it| it.1).unwrap_or_default()
     }
 
-    /// The name of such a table in the text of a file.
-    pub fn first_in(text: &str) -> Option<&'static str> {
-        let top = text.parse::<toml::Table>().ok()?;
-        let mut added = keys::TABLES.iter().filter(|table| table.since.is_some());
-        Some(
-            added
-                .find(|table| !occurrences(&top, table).is_empty())?
-                .path,
-        )
-    }
-
-    /// Whether the text of a file has a key or table that version 0.3.0 or a later one refuses whatever its value.
-    pub fn has_newer_key(text: &str) -> bool {
-        let top = text.parse::<toml::Table>().unwrap_or_default();
-        let is_newer = |release| release > Some((0, 3));
-        keys::TABLES.iter().any(|table| {
-            occurrences(&top, table).iter().any(|written| {
-                let mut newer = table.added().filter(|key| is_newer(key.release()));
-                is_newer(table.since) || newer.any(|key| written.get(key.name()).is_some())
-            })
-        })
-    }
-
     /// These tables, with those of `new` for the selected owners.
     pub fn with(&self, new: &Self, is_selected: impl Fn(Option<&str>) -> bool) -> Self {
         let (mut tables, mut taken) = (self.tables.clone(), new.tables.clone());
@@ -301,20 +278,6 @@ impl Extensions {
             }))
         };
         super::difference::changed_keys(&tables(self), &tables(new))
-    }
-}
-
-/// Where a file has `table`, at its top or within its resources.
-fn occurrences<'t>(top: &'t toml::Table, table: &TableKeys) -> Vec<&'t toml::Value> {
-    let resources = top.get("resource").and_then(toml::Value::as_table);
-    let resources = resources.into_iter().flat_map(|all| all.values());
-    match table.path.trim_start_matches("resource.") {
-        "resource" => resources.collect(),
-        name => Vec::from_iter(
-            resources
-                .filter_map(|own| own.get(name))
-                .chain(top.get(name)),
-        ),
     }
 }
 
@@ -382,14 +345,6 @@ mod tests {
     }
 
     #[test]
-    fn unmanaged_is_kept_from_older_nodes() {
-        assert!(Extensions::has_newer_key(
-            "[resource.db]\nunmanaged = false"
-        ));
-        assert!(!Extensions::has_newer_key("[resource.unmanaged]"));
-    }
-
-    #[test]
     fn compression_is_dumped_with_net_and_adjusted_with_the_cluster() {
         let with = |value: &str| with_guest(&format!("[net]\ncompression = '{value}'"));
         let (usual, lz4) = (with_guest("").unwrap(), with("lz4").unwrap());
@@ -398,8 +353,6 @@ mod tests {
         assert_eq!(read(lz4.to_toml(false)).unwrap(), lz4);
         assert!(!usual.to_toml(false).contains("compression"));
         assert!(usual.to_toml(true).contains("compression = \"off\""));
-        assert!(Extensions::has_newer_key(&usual.to_toml(true)));
-        assert!(!Extensions::has_newer_key(&usual.to_toml(false)));
         let (old, new) = (&usual.extensions, &lz4.extensions);
         assert_eq!(new.compression(), Compression::Lz4);
         assert_eq!(old.differences(new).len(), 1);
@@ -408,14 +361,13 @@ mod tests {
     }
 
     #[test]
-    fn fua_is_on_by_default_and_its_key_is_kept_from_older_nodes() {
+    fn fua_is_on_by_default() {
         let with = |value: &str| with_guest(&format!("[disk]\nfua = {value}"));
         let (usual, off) = (with_guest("").unwrap(), with("false").unwrap());
         assert_eq!(with("true").unwrap(), usual);
         with("'never'").unwrap_err();
         assert!(usual.tables().iter().all(|table| table.path != ["disk"]));
         assert_eq!(read(off.to_toml(false)).unwrap(), off);
-        assert!(Extensions::has_newer_key(&off.to_toml(false)));
         let (old, new) = (&usual.extensions, &off.extensions);
         assert!(old.allows_fua() && !new.allows_fua());
         assert_eq!(old.differences(new).len(), 1);
@@ -424,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn the_timeout_scale_is_bounded_adjusted_and_kept_from_older_nodes() {
+    fn the_timeout_scale_is_bounded_and_adjusted() {
         let usual = with_guest("").unwrap();
         let with = |value: &str| {
             let table = format!("[cluster]\ntimeout-scale = {value}");
@@ -436,7 +388,6 @@ mod tests {
         }
         let slow = with("4").unwrap();
         assert_eq!(read(slow.to_toml(false)).unwrap(), slow);
-        assert!(Extensions::has_newer_key(&slow.to_toml(false)));
         let (old, new) = (&usual.extensions, &slow.extensions);
         assert_eq!((old.timeout_scale(), new.timeout_scale()), (1, 4));
         assert_eq!(old.differences(new).len(), 1);

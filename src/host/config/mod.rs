@@ -72,8 +72,7 @@ pub use nbd::sparse_marker;
 pub use notify::NotifyTable;
 pub use quantity::{parse_duration, parse_rate, parse_size};
 pub use schedule::{
-    Schedule, VerifySchedule, last_due, needs_newer_version, next_due, parse_schedule,
-    shortest_interval, zone_of,
+    Schedule, VerifySchedule, last_due, next_due, parse_schedule, shortest_interval, zone_of,
 };
 pub use service::ServiceConfig;
 pub use service::{Address, Mac, Mount, ServiceDefinition, service_of};

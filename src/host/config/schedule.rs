@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::Offset;
-use replicator::types::{Failback, Window, Zone};
+use replicator::types::{Window, Zone};
 
-use super::failback::{days_text, parse_clock, parse_days, parse_failback};
+use super::failback::{days_text, parse_clock, parse_days};
 use super::zone::{split_zone, with_zone};
 
 /// The accepted forms, for hints.
@@ -148,36 +148,6 @@ pub fn shortest_interval(schedule: Schedule) -> Duration {
 /// The zone of its days and hours.
 pub fn zone_of(schedule: Schedule) -> Zone {
     schedule.zone
-}
-
-/// The first key with a value about times that an earlier version refuses, and that value.
-pub fn needs_newer_version(file: &str) -> Option<String> {
-    fn search(table: &toml::Table) -> Option<String> {
-        table
-            .iter()
-            .find_map(|(key, value)| match (key.as_str(), value) {
-                (_, toml::Value::Table(inner)) => search(inner),
-                ("keep-hourly", toml::Value::Integer(count)) => Some(format!("{key} = {count}")),
-                (_, toml::Value::String(text)) if is_newer(key, text) => {
-                    Some(format!("{key} = {text:?}"))
-                }
-                _ => None,
-            })
-    }
-    search(&file.parse::<toml::Table>().ok()?)
-}
-
-fn is_newer(key: &str, text: &str) -> bool {
-    match key {
-        "on-demote" => text.contains("kill-at-host-shutdown"),
-        "schedule" if text == "auto" => true,
-        "schedule" => (parse_schedule(text).ok().flatten())
-            .is_some_and(|it| it.zone != Zone::UTC || it.times().count() > 1),
-        "failback" => {
-            matches!(parse_failback(text), Ok(Failback::Window(it)) if it.zone() != Zone::UTC)
-        }
-        _ => false,
-    }
 }
 
 /// Parses a schedule; `None` for an empty text: never. The error is a hint for the user.
@@ -456,25 +426,6 @@ mod tests {
         for (text, hours) in [("weekly", 24), ("hourly", 1), ("01:00,12:00,22:00", 3)] {
             assert_eq!(shortest_interval(schedule(text)).as_secs(), hours * 3600);
         }
-    }
-
-    #[test]
-    fn older_versions_read_one_time_in_utc() {
-        for (key, value, is_newer) in [
-            ("verify.schedule", "Sun 03:00 UTC", false),
-            ("verify.schedule", "hourly", true),
-            ("verify.schedule", "auto", true),
-            ("guest.on-demote", "shutdown:1m,destroy", false),
-            ("guest.on-demote", "shutdown:1m,kill-at-host-shutdown", true),
-            ("resource.r.backup.schedule", "03:00 Asia/Tokyo", true),
-            ("resource.r.failback", "Sat 02:00", false),
-            ("resource.r.failback", "Sat 02:00 Asia/Tokyo", true),
-        ] {
-            let found = needs_newer_version(&format!("{key} = '{value}'"));
-            assert_eq!(found.is_some(), is_newer, "{key} = {value}");
-        }
-        let found = needs_newer_version("[backup]\nkeep-hourly = 24");
-        assert_eq!(found.as_deref(), Some("keep-hourly = 24"));
     }
 
     #[test]

@@ -37,8 +37,6 @@ pub struct Done {
 pub enum RpcError {
     /// The node has answered with an error.
     Refused(ErrorReport),
-    /// The node's version does not know the request.
-    Older(ErrorReport),
     /// No usable answer came. A command may or may not have taken effect.
     Unknown(Silence, ErrorReport),
 }
@@ -122,21 +120,18 @@ impl RpcError {
     /// The error as users see it.
     #[must_use]
     pub fn report(&self) -> &ErrorReport {
-        let (Self::Refused(report) | Self::Older(report) | Self::Unknown(_, report)) = self;
+        let (Self::Refused(report) | Self::Unknown(_, report)) = self;
         report
+    }
+
+    /// Whether the node has answered that it does not know the request, as one of the previous release may.
+    pub fn is_unsupported(&self) -> bool {
+        matches!(self, Self::Refused(_)) && self.is(Code::BadRequest)
     }
 
     /// Whether its report has this id.
     pub fn is(&self, id: impl Into<Code>) -> bool {
         self.report().id == id.into().code()
-    }
-
-    /// Its report. `explain` replaces that of an older node, which only says that the request is not understood.
-    pub fn explain_older(self, explain: impl FnOnce(ErrorReport) -> ErrorReport) -> ErrorReport {
-        match self {
-            Self::Older(report) => explain(report),
-            Self::Refused(report) | Self::Unknown(_, report) => report,
-        }
     }
 }
 
@@ -150,7 +145,10 @@ impl std::fmt::Display for RpcError {
 impl From<ErrorReport> for RpcError {
     fn from(report: ErrorReport) -> Self {
         match Code::from_code(&report.id) {
-            Some(Code::BadRequest) => Self::Older(report),
+            // Its own advice may be that of an older version.
+            Some(Code::BadRequest) => {
+                Self::Refused(ErrorReport::new(Code::BadRequest, report.what, report.why))
+            }
             Some(Code::NodeUnreachable | Code::DaemonUnreachable) => {
                 Self::Unknown(Silence::Unreachable, report)
             }
@@ -162,7 +160,8 @@ impl From<ErrorReport> for RpcError {
 
 impl From<RpcError> for ErrorReport {
     fn from(error: RpcError) -> Self {
-        error.explain_older(|report| report)
+        let (RpcError::Refused(report) | RpcError::Unknown(_, report)) = error;
+        report
     }
 }
 

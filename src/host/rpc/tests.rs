@@ -6,14 +6,14 @@ use super::*;
 use crate::wait::Timeout;
 
 #[test]
-fn an_error_is_refused_older_or_unknown() {
+fn an_error_is_refused_unsupported_or_unknown() {
     let read = |id| {
         version().read(Reply::Response(Response::Error(ErrorReport::new(
             id, "", "",
         ))))
     };
     assert!(matches!(read(Code::NotUp), Err(RpcError::Refused(_))));
-    assert!(matches!(read(Code::BadRequest), Err(RpcError::Older(_))));
+    assert!(read(Code::BadRequest).is_err_and(|error| error.is_unsupported()));
     for id in [
         Code::NodeUnreachable,
         Code::DaemonUnreachable,

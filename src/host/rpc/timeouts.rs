@@ -99,9 +99,7 @@ fn of_verb(verb: &Verb) -> Duration {
         },
         Verb::Snapshot { step, .. } => match step {
             SnapshotStep::Follow => Peer.get(),
-            SnapshotStep::Show | SnapshotStep::Record(_) | SnapshotStep::GuestState { .. } => {
-                Cluster.get()
-            }
+            SnapshotStep::Show | SnapshotStep::GuestState { .. } => Cluster.get(),
             SnapshotStep::Commit(_) => Peer + Cluster + Change,
             SnapshotStep::Prepare(..) => Storage + Storage + Change,
             // Both hosts prepare, and a guest is frozen or stopped.

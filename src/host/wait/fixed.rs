@@ -43,14 +43,11 @@ pub const EXIT_STEP: Duration = Duration::from_millis(500);
 /// A task that was killed exits. During a cluster stop, the hosts may run on battery.
 pub const TASK_EXIT: Duration = seconds(1);
 
-/// A step of the rehearsal for `reexec`. A daemon of an older release gives all of it 4 s.
+/// A step of the rehearsal for `reexec`. The daemon that runs it waits 4 s for all steps.
 pub const REHEARSAL_STEP: Duration = Duration::from_millis(3300);
 
 /// A rehearsal retries one address, which another rehearsal may have for a moment.
 pub const REHEARSAL_BIND: Duration = Duration::from_millis(100);
-
-/// A daemon of an older release has certainly decided on its restart.
-pub const REHEARSAL_VERDICT: Duration = seconds(8);
 
 /// The administrator reaches the plug for a power cut. The votes meanwhile fill the files of `history`.
 pub const PULL_THE_PLUG: Duration = seconds(5 * 60);

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use replicator::admin::Severity;
-use test_common::files::{sparse_file, write_with_mode};
+use test_common::files::sparse_file;
 
 use super::libvirts_of;
 use crate::alone::qemu_guest::{initramfs, kernel};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
-use crate::support::programs::{am_root, built, have, program, wait_until};
+use crate::support::programs::{am_root, have, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const DOMAIN: &str = "shop";
@@ -338,67 +338,6 @@ fn a_forwarded_guest_writes_on_when_the_primary_stops_for_good() {
     };
     site.0.terminate(A, LIMIT);
     site.assert_writes("SIGTERM");
-}
-
-#[test]
-#[ignore = "needs the released programs: cargo xtask mixed"]
-fn a_guest_that_an_older_peer_forwards_is_not_interrupted() {
-    let released = std::env::var_os("TWINBLK_TEST_RELEASED").unwrap();
-    let Some(site) = Site::on(B, false, Some(released.as_ref())) else {
-        return;
-    };
-    let cluster = &site.0;
-    cluster.adm(A, &["reexec"]).ok();
-    site.assert_writes("a restart of the Primary");
-    site.virsh(&["destroy", DOMAIN]);
-    cluster.wait_status(B, "it has left", |status| {
-        status["volumes"][0]["nbd_clients"] == 0
-    });
-    cluster.adm(A, &["move", RES, NAMES[B]]).ok();
-    // The older node takes a forwarded client, too.
-    cluster.wait_both_up_to_date(B);
-    program(
-        "qemu-io",
-        &["-f", "raw", &cluster.nbd_uri(A), "-c", "write 0 4k"],
-    )
-    .ok();
-}
-
-#[test]
-#[ignore = "needs the released programs: cargo xtask mixed"]
-fn an_upgrade_makes_a_guest_safe_that_was_protected_while_it_ran() {
-    let released = std::env::var_os("TWINBLK_TEST_RELEASED").unwrap();
-    let Some(mut site) = Site::begin(true, Some(released.as_ref())) else {
-        return;
-    };
-    site.protect();
-    // The old daemon refuses after the rehearsal.
-    let (new, dir) = (built("twinblkd"), site.0.dir.to_path_buf());
-    write_with_mode(
-        &dir.join("twinblkd"),
-        format!("#!/bin/sh\n{new:?} \"$@\"\nexit 1\n"),
-        0o755,
-    );
-    site.0.install(A, &dir).unwrap();
-    assert_ne!(site.0.adm(A, &["reexec"]).code, Some(0));
-    site.assert_writes("a refusal");
-
-    site.0.install_packages(A, new.parent().unwrap()).unwrap();
-    site.survives(B, "reexec --all");
-    site.crash_after_delay(A);
-    site.0.install(A, released.as_ref()).unwrap();
-
-    // A guest that is safe holds up no upgrade, even if the program starts slowly and libvirt does not answer.
-    site.survives(A, "restart vm-shop --force");
-    site.0.adm(A, &["reexec"]).ok();
-    let slow = format!("#!/bin/sh\nsleep 1.2\nexec {new:?} \"$@\"\n");
-    write_with_mode(&dir.join("twinblkd"), slow, 0o755);
-    site.0.install(A, &dir).unwrap();
-    site.0.libvirt(A).signal(Signal::SIGSTOP);
-    let upgrade = site.0.adm(A, &["reexec"]);
-    site.0.libvirt(A).signal(Signal::SIGCONT);
-    upgrade.ok();
-    site.assert_writes("an upgrade beside a hung libvirt");
 }
 
 #[test]

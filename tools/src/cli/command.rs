@@ -58,12 +58,6 @@ pub(crate) enum Command {
     /// new disk on the other node while the guest runs again. Never overwrites data on the other node. If it
     /// fails halfway, fix the cause and run the command again: it continues where it stopped.
     Adopt(Adopt),
-    /// One node's part of `create` or `adopt`, run by its daemon
-    #[command(hide = true)]
-    MakeHalf,
-    /// One node's part of `volume add --size`, run by its daemon
-    #[command(hide = true)]
-    DisksHalf,
     /// Remove a resource permanently from both nodes: erase its metadata, take it out of the files, free its
     /// name
     ///
@@ -71,9 +65,6 @@ pub(crate) enum Command {
     /// that is away now will never serve the resource again. If it fails halfway, fix the cause and run the
     /// command again: it continues where it stopped.
     Remove(Remove),
-    /// One node's part of `remove`, run by its daemon
-    #[command(hide = true)]
-    RemoveHalf(RemoveHalf),
     /// Translate DRBD's configuration into twinblk's, and report what happens to each setting
     ///
     /// Reads `.res` files or the output of `drbdadm dump-xml`, and changes nothing in DRBD. Run it on one of
@@ -247,9 +238,6 @@ pub(crate) enum Command {
     /// since the resync began is lost unless the source comes back; the command says so first. Afterwards
     /// run: `primary RES --force`.
     UndoResync(UndoResync),
-    /// Run by the daemon: snapshots of this node's replica around a resync
-    #[command(hide = true)]
-    KeepReplica(KeepReplica),
     /// Give a voter its vote back after its store was lost, or pass the vote on to a replacement
     #[command(subcommand)]
     Voter(VoterVerb),

@@ -46,8 +46,8 @@ pub(crate) enum GuestSubcommand {
     Unbind(ToPath),
     /// Switch a guest's volumes to vhost-user or to NBD, or change their queue, from its next start on
     ///
-    /// The guest may run, and keeps running. For vhost-user its memory becomes shared. Only a daemon before 0.5.0
-    /// is restarted for that. A reboot from within the guest is no new start.
+    /// The guest may run, and keeps running. For vhost-user its memory becomes shared. A reboot from within the guest
+    /// is no new start.
     Transport(GuestTransport),
     /// List, restore or reset a protected guest's definition, UEFI variables and TPM state
     ///

@@ -44,7 +44,7 @@ pub(crate) use self::{
     qualify::*, repair::*, role::*, tasks::*, volumes::*,
 };
 
-pub(crate) use self::provision::CreateArgs;
+pub(crate) use self::provision::{Adopt, Create, CreateArgs, ImportDrbd, Pool, Remove};
 
 pub(crate) use self::bench::{Bench, BenchCompare, BenchDisk, BenchExport, BenchNet, BenchVolume};
 pub(crate) use self::config::{Adjust, Check, Dump, DumpFormat};
@@ -52,7 +52,7 @@ pub(crate) use self::diagnosis::SupportBundle;
 pub(crate) use self::drill::{Drill, DrillIsolate};
 pub(crate) use self::globals::{ColorChoice, Globals, OutputForm};
 pub(crate) use self::guest::{
-    CopyInto, CopyTo, GuestDisk, IntoResource, Over, Protect, Release, ToPath, Transport,
+    CopyInto, CopyTo, GuestDisk, IntoResource, Protect, Release, ToPath, Transport,
 };
 pub(crate) use self::help::Help;
 pub(crate) use self::identity::{IdentityVerb, Init, Join, Leave, StateDir};
@@ -62,16 +62,12 @@ pub(crate) use self::node::{ConfirmFenced, Move, OnOff, Switch, WhichNode};
 pub(crate) use self::observe::{
     Events2, History, Quorum, Status, StatusSchema, Top, WhatIfKill, Why,
 };
-pub(crate) use self::provision::{
-    Adopt, Create, ImportDrbd, Pool, Remove, RemoveHalf, RemoveHalfStep, Source, VolumeSize,
-};
-pub(crate) use self::repair::{KeepReplica, KeepStep, NodeDisk, UndoResync, VoterVerb, WhichVoter};
+pub(crate) use self::repair::{NodeDisk, UndoResync, VoterVerb};
 pub(crate) use self::resync::{Invalidate, InvalidateRemote, Resync, Verify};
 pub(crate) use self::role::{Forceable, Resolve, SplitBrain};
 pub(crate) use self::selecting::{OneResource, Peers, Resources, Selected, Volumes};
 pub(crate) use self::snapshot::{
-    SnapshotClone, SnapshotCreate, SnapshotName, SnapshotRemove, SnapshotResource,
-    SnapshotRollback, SnapshotVerb,
+    SnapshotClone, SnapshotCreate, SnapshotName, SnapshotRemove, SnapshotRollback, SnapshotVerb,
 };
 pub(crate) use self::volumes::{Resize, Unmap, VolumeDel};
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 
 /// `import-drbd`.
 #[derive(Clone, Debug, Args)]
@@ -153,25 +153,6 @@ pub(crate) struct Remove {
     /// its name
     #[arg(long, conflicts_with = "yes_lose")]
     pub(crate) left_over: bool,
-}
-
-/// `remove-half`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct RemoveHalf {
-    /// What goes.
-    #[arg(value_enum)]
-    pub(crate) step: RemoveHalfStep,
-    /// Of which resource.
-    pub(crate) resource: String,
-}
-
-/// Steps of `remove-half`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum RemoveHalfStep {
-    /// Down, and its metadata.
-    Erase,
-    /// Out of the files.
-    Forget,
 }
 
 /// Where existing data are.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 
 use super::provision::{Decrypt, Pool, pool};
 
@@ -90,29 +90,4 @@ pub(crate) struct UndoResync {
     /// Confirms the loss of everything written since then: the resource and the time, as printed
     #[arg(long, value_name = "RES@TIME")]
     pub(crate) yes_lose: Option<String>,
-}
-
-/// `keep-replica`, the daemon's errand.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct KeepReplica {
-    /// What to do with the snapshots
-    #[arg(value_enum)]
-    pub(crate) step: KeepStep,
-    /// The disks of the replica
-    #[arg(required = true)]
-    pub(crate) disks: Vec<PathBuf>,
-    /// How much a resync will copy
-    #[arg(long, default_value_t = 0)]
-    pub(crate) bytes: u64,
-}
-
-/// What to do with the snapshots of a replica's volumes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum KeepStep {
-    /// Take them, in the place of older ones.
-    Take,
-    /// Say whether they are of use.
-    Look,
-    /// Remove them.
-    Drop,
 }

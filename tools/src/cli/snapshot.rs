@@ -29,12 +29,6 @@ pub(crate) enum SnapshotVerb {
     ///
     /// It is a full copy on both hosts. It has a guest only with --guest. If the copy is interrupted, run the command again.
     Clone(SnapshotClone),
-    /// One node's work on LVM or files, run by its daemon
-    #[command(hide = true)]
-    Storage,
-    /// Finish an interrupted rollback, run by the Primary's daemon
-    #[command(hide = true)]
-    Finish(SnapshotResource),
 }
 
 /// The resource of a snapshot.

@@ -3,10 +3,9 @@
 mod advice;
 mod statuses;
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 
-use clap::{CommandFactory, FromArgMatches, Parser};
+use clap::{CommandFactory, Parser};
 use replicator::admin::MaxRate;
 
 use super::*;

@@ -94,8 +94,7 @@ fn resources(
 
 fn send(context: &Context, resource: Option<&str>, request: PowerRequest) -> Result<u8, Failure> {
     let request = rpc::command(Command::Power(request)).with_callee_timeout(context.timeout);
-    let Done { changed, message } =
-        client::query(context, request).map_err(|error| error.explain_older(|_| too_old()))?;
+    let Done { changed, message } = client::query(context, request)?;
     if context.dry_run {
         return put_plan(context, changed.then_some(message).as_slice());
     }
@@ -104,12 +103,6 @@ fn send(context: &Context, resource: Option<&str>, request: PowerRequest) -> Res
         record["resource"] = resource.into();
     }
     context.tell_as(&record, message.trim_end())
-}
-
-fn too_old() -> ErrorReport {
-    let why = "the daemon that would carry it out runs an older version";
-    ErrorReport::new(ErrorId::BadRequest, "the command has changed nothing", why)
-        .next("upgrade twinblk on both hosts, then on each: twinadm reexec")
 }
 
 fn millis(time: Duration) -> u64 {

@@ -17,7 +17,6 @@ use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
 use crate::operations::task::{background, request};
 use crate::render::tasks::{task_status, tasks_text};
-use twinblk_host::rpc::RpcError;
 
 const SCHEMA: &str = "twinblk.tasks/1";
 
@@ -60,14 +59,10 @@ pub(crate) fn tasks(context: &Context, arguments: &cli::Tasks) -> Result<u8, Fai
 /// The operations and the background tasks of both hosts.
 fn list_all(context: &Context) -> Result<(OperationList, Vec<Operation>), ErrorReport> {
     let node = context.node.as_deref();
-    let list = request(context, node, OperationRequest::Refresh)
-        .map_err(|error| error.explain_older(|_| too_old()))?;
+    let list = request(context, node, OperationRequest::Refresh)?;
     let with_peer = list.peer_error.is_none();
     let started = OperationRequest::Background(BackgroundRequest::List { with_peer });
-    match request(context, node, started) {
-        Err(RpcError::Older(_)) => Ok((list, Vec::new())),
-        started => Ok((list, started?.operations)),
-    }
+    Ok((list, request(context, node, started)?.operations))
 }
 
 fn with_started(mut list: OperationList, started: Vec<Operation>) -> OperationList {
@@ -158,7 +153,6 @@ fn cancel(context: &Context, list: OperationList, id: &str) -> Result<u8, Failur
 /// `task` is its record after the daemon has answered.
 fn tell_cancelled(context: &Context, id: &str, task: Option<&Operation>) {
     context.tell_result(&match task.map(|it| &it.state) {
-        // An older daemon does not wait for the end.
         Some(OperationState::Running) => {
             format!("task {id} is being interrupted; what it has changed stays")
         }
@@ -171,15 +165,6 @@ fn tell_cancelled(context: &Context, id: &str, task: Option<&Operation>) {
     if let Some(task) = task.filter(|it| it.is_interrupted()) {
         context.tell(task_status(task).trim_end());
     }
-}
-
-fn too_old() -> ErrorReport {
-    ErrorReport::new(
-        ErrorId::BadRequest,
-        "the daemon records no tasks",
-        "it runs an older version",
-    )
-    .next("upgrade it, then: twinadm reexec")
 }
 
 fn find<'a>(list: &'a OperationList, id: &str) -> Result<&'a Operation, ErrorReport> {

@@ -59,7 +59,8 @@ fn check_on(
     paths.chunks(PATHS_MAX).try_for_each(|paths| {
         match client::send(context, Some(node), rpc::check_unused(paths.to_vec(), own)) {
             // A daemon before 0.6.0 cannot tell, and its snapshots must stay removable during an upgrade.
-            Ok(()) | Err(RpcError::Older(_)) => Ok(()),
+            Err(error) if error.is_unsupported() => Ok(()),
+            Ok(()) => Ok(()),
             Err(RpcError::Refused(report)) => {
                 let what = what.to_owned();
                 Err(said_of(node, ErrorReport { what, ..report }))

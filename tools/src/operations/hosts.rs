@@ -51,16 +51,8 @@ impl<'a> Hosts<'a> {
         resource: &str,
         part: GuestPart,
     ) -> Result<Vec<String>, ErrorReport> {
-        let explain = |report| ErrorReport {
-            what: format!("the daemon of {node} is too old for this command"),
-            why: "it does not know the request".to_owned(),
-            next: vec![format!(
-                "upgrade twinblk on {node}, then there: twinadm reexec"
-            )],
-            ..report
-        };
         let report = client::send(self.context, Some(node), rpc::guest_part(resource, part));
-        Ok(report.map_err(|error| error.explain_older(explain))?.steps)
+        Ok(report?.steps)
     }
 
     /// Returns once the peer has the guest's present definition, UEFI variables and TPM state.

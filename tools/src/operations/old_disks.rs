@@ -14,7 +14,7 @@ use replicator::admin::{Code, ErrorReport, Operation};
 use twinblk_control::policy::readiness::guest::Remedy;
 use twinblk_host::disk_guard::{DiskUser, unknown_users, users_of};
 use twinblk_host::disk_users::{is_device, is_same};
-use twinblk_host::rpc::{self, RpcError};
+use twinblk_host::rpc::{self};
 use twinblk_host::{files, lvm, mounts};
 
 use super::hosts::Hosts;
@@ -215,7 +215,9 @@ fn user_on_peer(
         Err(error) if error.is(Code::DiskOfOthers) || error.is(Code::DeviceInUse) => {
             Ok(Some(format!("a guest of {peer}")))
         }
-        Err(RpcError::Older(_)) => Ok(Some(format!("{peer} is too old to say whether a guest"))),
+        Err(error) if error.is_unsupported() => {
+            Ok(Some(format!("{peer} is too old to say whether a guest")))
+        }
         Err(error) => Err(error.into()),
     }
 }

@@ -3,12 +3,10 @@
 use std::io;
 
 use replicator::admin::{
-    ErrorId, ErrorReport, GuestPart, Job, Operation, OperationKind, PartReport, RemoveStep,
-    Response, ResyncSnapshotStep, exit,
+    ErrorId, ErrorReport, GuestPart, Job, Operation, OperationKind, PartReport, Response, exit,
 };
-use serde::de::DeserializeOwned;
 
-use crate::cli::{self, KeepStep, RemoveHalfStep};
+use crate::cli;
 use crate::client::read_job;
 use crate::context::{Context, Failure, Output};
 use crate::operations::provision::new_replica::run_replica_part;
@@ -19,20 +17,12 @@ use crate::operations::{backup, protect, provision, qualify, remove, resync_snap
 pub(crate) fn worker(context: &Context, arguments: &cli::Worker) -> Result<u8, Failure> {
     match &arguments.job {
         Some(text) => carry_out(context, read_job(text.as_bytes())?),
-        None => from_stdin(context, |job| job),
-    }
-}
-
-/// Carries out the job on standard input. A daemon of version 0.2.0 names its kind by a verb, and sends only the rest.
-pub(crate) fn from_stdin<T: DeserializeOwned>(
-    context: &Context,
-    job: fn(T) -> Job,
-) -> Result<u8, Failure> {
-    match read_job(io::stdin().lock()) {
-        Ok(input) => carry_out(context, job(input)),
-        Err(report) => context
-            .put_json(&Response::Error(report), true)
-            .map(|()| exit::OK),
+        None => match read_job(io::stdin().lock()) {
+            Ok(job) => carry_out(context, job),
+            Err(report) => context
+                .put_json(&Response::Error(report), true)
+                .map(|()| exit::OK),
+        },
     }
 }
 
@@ -61,21 +51,8 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
         } => answer(context, |quiet| {
             remove::delete_part(quiet, &resource, &domain, dry_run)
         }),
-        Job::Remove { resource, step } => {
-            let step = match step {
-                RemoveStep::Erase => RemoveHalfStep::Erase,
-                RemoveStep::Forget => RemoveHalfStep::Forget,
-            };
-            remove::run_remove_part(context, &cli::RemoveHalf { step, resource })
-        }
-        Job::ResyncSnapshot { step, disks } => {
-            let (step, bytes) = match step {
-                ResyncSnapshotStep::Take { bytes } => (KeepStep::Take, bytes),
-                ResyncSnapshotStep::Look => (KeepStep::Look, 0),
-                ResyncSnapshotStep::Drop => (KeepStep::Drop, 0),
-            };
-            resync_snapshot::keep_replica(context, &cli::KeepReplica { step, disks, bytes })
-        }
+        Job::Remove { resource, step } => remove::run_remove_part(context, &resource, step),
+        Job::ResyncSnapshot { step, disks } => resync_snapshot::run_step(context, step, &disks),
         Job::Command {
             words,
             is_query,

@@ -8,21 +8,7 @@ use crate::run::succeed;
 use crate::{Outcome, Result, files, run, version};
 
 /// The versions from which an upgrade can start, and their commits; the latest first.
-pub const RELEASES: [(&str, &str); 5] = [
-    ("0.5.0", "b95788af39d1"),
-    ("0.4.0", "be1735840139"),
-    ("0.3.0", "ec7e6a635b5a"),
-    ("0.2.0", "f4bc128ea7b2"),
-    ("0.1.0", "42b3211952ea"),
-];
-
-/// For releases before the latest, which serve only as the start of an upgrade: their speed does not matter.
-const QUICK_BUILD: [(&str, &str); 4] = [
-    ("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1"),
-    ("CARGO_PROFILE_RELEASE_LTO", "off"),
-    ("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16"),
-    ("CARGO_PROFILE_RELEASE_DEBUG", "false"),
-];
+pub const RELEASES: [(&str, &str); 1] = [("0.5.0", "b95788af39d1")];
 
 /// The directory with the programs of the latest release, which are built if need be.
 pub(crate) fn programs() -> Result<PathBuf> {
@@ -44,9 +30,6 @@ pub fn packages(commit: &str) -> Result<PathBuf> {
         run::tool("tar -xf", &[&archive, &"-C", &source])?;
         let mut cargo = run::cargo("run --quiet --locked --package xtask -- deb");
         cargo.env(version::COMMIT_VARIABLE, commit);
-        if commit != RELEASES[0].1 {
-            cargo.envs(QUICK_BUILD);
-        }
         succeed(cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target))
     })?;
     Ok(target.join("deb"))
@@ -58,8 +41,6 @@ pub(crate) fn mixed(arguments: &[String]) -> Outcome {
         [_, dir] => std::path::absolute(dir)?,
         _ => programs()?,
     };
-    let mut tests = run::xtask(
-        "test released:: risks::a_guest_that_an_older_peer risks::an_upgrade_makes --ignored",
-    );
+    let mut tests = run::xtask("test released:: --ignored");
     run::passes(tests.env("TWINBLK_TEST_RELEASED", dir).env("CI", "true"))
 }

@@ -66,8 +66,6 @@ pub enum QueueObstacle {
     OldMachine,
     #[error("a short one is tested only with Linux on x86, and some other drivers refuse it")]
     Driver,
-    #[error("with vhost-user, both hosts' daemons must answer, and run version 0.5.0 or newer")]
-    OlderDaemon,
     #[error("the path of the socket for a short one would be too long")]
     SocketPath,
 }

@@ -5,10 +5,6 @@
 
 use crate::guests::condition::Condition;
 use crate::guests::definition::VhostUse;
-use crate::guests::definition::queue::SHORT_SOCKET_SUFFIX;
-
-/// The first release that serves vhost-user without the key `vhost-user`, and has sockets for short queues.
-pub const ALL_SOCKETS_SINCE: (u32, u32) = (0, 5);
 
 /// The first QEMU that handles the end of a vhost-user connection while the device is stopped. An older one takes the
 /// next connection for the old one, so it never shares its memory there, and it ignores every later end.
@@ -19,10 +15,6 @@ pub const QEMU_RECONNECTS_SINCE: (u32, u32) = (9, 1);
 pub struct Surroundings {
     /// A socket of the definition that no group may open.
     pub private_socket: Option<String>,
-    /// The peer runs a release before [`ALL_SOCKETS_SINCE`].
-    pub is_peer_older: bool,
-    /// That peer was started with `vhost-user = true` for the resource.
-    pub has_key: bool,
     /// A disk of this host's replica cannot have snapshots.
     pub lacks_snapshots: bool,
     /// See [`GuestQemu::oldest`]; `None` until libvirt has told a release.
@@ -51,18 +43,10 @@ pub enum Conflict {
     Memory,
     /// Only a QEMU of its owner can open this socket.
     PrivateSocket(String),
-    /// The guest cannot start on the peer.
-    OlderPeer,
     /// Neither a snapshot nor QEMU can hold the disks still for a backup.
     NoLiveBackup,
     /// This QEMU is older than [`QEMU_RECONNECTS_SINCE`].
     OldQemu((u32, u32)),
-}
-
-/// Whether a daemon before [`ALL_SOCKETS_SINCE`] would lack a socket that `text` names: a path or a command line.
-#[must_use]
-pub fn is_unserved_by_older(text: &str, has_key: bool) -> bool {
-    text.contains("/vhost/") && (!has_key || text.contains(SHORT_SOCKET_SUFFIX))
 }
 
 /// The conflicts of a guest at its next start, and as it runs on this host.
@@ -73,14 +57,11 @@ pub fn conflicts(
     around: &Surroundings,
 ) -> Vec<Conflict> {
     let either = |holds: fn(&VhostUse) -> bool| holds(defined) || live.is_some_and(holds);
-    let mut sockets = defined.sockets.iter();
-    let needs_newer = sockets.any(|socket| is_unserved_by_older(socket, around.has_key));
     let old_qemu = around.qemu.filter(|it| *it < QEMU_RECONNECTS_SINCE);
     let all = [
         either(VhostUse::lacks_reconnect).then_some(Conflict::NoReconnect),
         either(|used| used.lacks_memory).then_some(Conflict::Memory),
         around.private_socket.clone().map(Conflict::PrivateSocket),
-        (needs_newer && around.is_peer_older).then_some(Conflict::OlderPeer),
         (either(VhostUse::is_used) && around.lacks_snapshots).then_some(Conflict::NoLiveBackup),
         (old_qemu.filter(|_| either(VhostUse::is_used))).map(Conflict::OldQemu),
     ];
@@ -108,26 +89,16 @@ mod tests {
     fn a_conflict_stands_while_the_definition_or_the_running_guest_has_it() {
         let with = |from, to| VhostUse::of(&FIT.replace(from, to));
         let (fit, foreign) = (VhostUse::of(FIT), with("yes", "no").on("web"));
-        let around = |is_peer_older, has_key, lacks_snapshots| Surroundings {
-            is_peer_older,
-            has_key,
-            lacks_snapshots,
+        let plain = Surroundings::default();
+        let worst = Surroundings {
+            lacks_snapshots: true,
             ..Surroundings::default()
         };
-        let (plain, keyed) = (around(false, false, false), around(true, true, false));
-        let worst = around(true, false, true);
         for (defined, live, around, expected) in [
             (&fit, None, &plain, &[][..]),
-            (&fit, None, &keyed, &[]),
             (&foreign, None, &worst, &[]),
-            (&fit, None, &worst, &[OlderPeer, NoLiveBackup]),
+            (&fit, None, &worst, &[NoLiveBackup]),
             (&foreign, Some(&fit), &worst, &[NoLiveBackup]),
-            (
-                &with(".sock", ".sock+short.sock"),
-                None,
-                &keyed,
-                &[OlderPeer],
-            ),
             (&with("memfd", "file"), None, &plain, &[Memory]),
             (&fit, Some(&with("yes", "no")), &plain, &[NoReconnect]),
         ] {

@@ -4,7 +4,6 @@
 //! The sender then records the applied texts as offers, and asks each other node to fetch them. That node decides for itself
 //! whether it takes them. An offer stays until its node has it, so a crash on either side only delays it.
 
-mod compat;
 pub(crate) mod files;
 pub(crate) mod receive;
 mod replica_check;

@@ -8,7 +8,6 @@ use replicator::admin::{
 };
 use replicator::types::NodeId;
 
-use super::compat::is_unknown_table;
 use super::files::{self, Texts};
 use super::receive::conflict;
 use crate::daemon::commands::Outcome;
@@ -18,7 +17,6 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::file_ledger::{Direction, FileStates, digest, note_agreed};
 use crate::daemon::state::settings::Settings;
-use twinblk_host::config::{Extensions, needs_newer_version};
 use twinblk_host::rpc::{self, RpcError};
 
 /// The handles that `apply` needs.
@@ -84,16 +82,7 @@ impl Apply<'_> {
         resource: Option<&str>,
         force: bool,
     ) -> Result<(), ErrorReport> {
-        // That node takes all offers or none, so those that it is still owed count, too.
-        let mut files = self.adjuster.settings.ledger().of(plan.other);
-        for (name, offer) in &plan.offers {
-            files.entry(name.clone()).or_default().offer = Some(offer.clone());
-        }
-        let newer = newer_table(&files);
-        let schedule = offered_texts(&files).find_map(needs_newer_version);
-        let has_newer_key = offered_texts(&files).any(Extensions::has_newer_key);
-        let is_needed = !plan.offers.is_empty() || newer.is_some();
-        if plan.report.delivery != Delivery::Reached || !is_needed {
+        if plan.report.delivery != Delivery::Reached || plan.offers.is_empty() {
             return Ok(());
         }
         let command = Command::CheckFiles {
@@ -104,14 +93,8 @@ impl Apply<'_> {
             .peers
             .ask_as(Asker::DAEMON, plan.other, rpc::command(command))
         {
-            Err(RpcError::Older(_)) => {
-                newer.map_or(Ok(()), |table| Err(too_old(&plan.report.node, table)))
-            }
             Err(RpcError::Refused(it)) if it.id == Code::WouldNotStart.code() => Err(it),
-            Err(RpcError::Refused(it)) if is_wrong_value(&it) && schedule.is_some() => Err(
-                unread_schedule(&plan.report.node, &schedule.unwrap_or_default(), &it),
-            ),
-            Err(RpcError::Refused(it)) if it.id == ErrorId::UnknownKey.code() && has_newer_key => {
+            Err(RpcError::Refused(it)) if is_unreadable(&it) => {
                 Err(refusal_of(&plan.report.node, it))
             }
             // The arbitrator's other reasons do not hold the data nodes up.
@@ -195,15 +178,8 @@ impl Apply<'_> {
             Ok(theirs) => return Ok((Delivery::Reached, theirs)),
             Err(report) => report,
         };
-        let name = self.adjuster.settings.node_name(other);
         let delivery = match ErrorId::from_code(&report.id) {
             Some(ErrorId::NodeUnreachable | ErrorId::DaemonGone) => Delivery::Away,
-            Some(ErrorId::BadRequest) if !other.is_data() => Delivery::Unsupported,
-            Some(ErrorId::BadRequest) => {
-                let why = format!("{name} runs a version that cannot receive them");
-                return Err(cannot_receive(why)
-                .next("upgrade that node; or copy the files by hand, then on both data nodes: twinadm adjust"));
-            }
             _ => return Err(report),
         };
         Ok((delivery, FileStates::new()))
@@ -227,61 +203,24 @@ impl Apply<'_> {
     }
 }
 
-fn offered_texts(files: &FileStates) -> impl Iterator<Item = &str> {
-    let offers = files.values().filter_map(|file| file.offer.as_ref());
-    offers.filter_map(|offer| offer.text.as_deref())
-}
-
-/// A table in the offered files that version 0.2.0 cannot read.
-fn newer_table(files: &FileStates) -> Option<&'static str> {
-    offered_texts(files).find_map(Extensions::first_in)
-}
-
-fn cannot_receive(why: String) -> ErrorReport {
-    let what = "the files are not applied";
-    ErrorReport::new(ErrorId::CannotReceiveFiles, what, why)
-}
-
-/// Version 0.3.0 also reports a schedule that it cannot read as missing.
-fn is_wrong_value(report: &ErrorReport) -> bool {
-    let ids = [ErrorId::BadValue, ErrorId::MissingKey, ErrorId::UnknownKey];
+/// Whether a node cannot read files that this one has read.
+fn is_unreadable(report: &ErrorReport) -> bool {
+    let ids = [ErrorId::BadValue, ErrorId::UnknownKey];
     ids.iter().any(|id| report.id == id.code())
 }
 
-/// The refusal does not tell the node's version, and may also be about one of its own files. So its words are kept.
-fn unread_schedule(node: &str, schedule: &str, refusal: &ErrorReport) -> ErrorReport {
-    let why = format!(
-        "{node} refuses them ({}: {}), and earlier versions cannot read `{schedule}`",
-        refusal.what, refusal.why
-    );
-    cannot_receive(why)
-    .next(format!(
-        "if {node} runs such a version: upgrade twinblk there, restart its daemon, and repeat the command"
-    ))
-    .next("or do without that value until then")
-    .next(format!("otherwise correct what {node} names"))
-}
-
-fn too_old(node: &str, table: &str) -> ErrorReport {
-    let why = format!("{node} runs a version that cannot read a [{table}] table");
-    cannot_receive(why).next(format!(
-        "upgrade twinblk on {node}, or remove the table; then: twinadm apply"
-    ))
-}
-
-/// Explains why `node` refuses files. This node has read them, so a key that is unknown there is a newer one.
+/// Explains why `node` refuses files. The refusal may also be about one of its own files, so its words are kept.
 fn refusal_of(node: &str, report: ErrorReport) -> ErrorReport {
-    if report.id != ErrorId::UnknownKey.code() {
+    if !is_unreadable(&report) {
         return report;
     }
     let why = format!(
-        "{node} runs a version that does not know one of their keys: {}",
-        report.why
+        "{node} refuses them, perhaps because it runs an older version: {}: {}",
+        report.what, report.why
     );
-    cannot_receive(why)
-    .next(format!(
-        "upgrade twinblk on {node}, run `twinadm reexec` there, and repeat the command; or leave the key out"
-    ))
+    ErrorReport::new(ErrorId::CannotReceiveFiles, "the files are not applied", why)
+        .next(format!("upgrade twinblk on {node}, run `twinadm reexec` there, and repeat the command; or leave the key out"))
+        .next(format!("if it has this version, correct what {node} names"))
 }
 
 /// The nodes that refuse the files which they are owed.
@@ -331,11 +270,7 @@ pub(crate) fn deliver(
     let mut fetched = Ok(Vec::new());
     if offered.values().any(|it| it.offer.is_some()) {
         fetched = match peers.ask_as(Asker::DAEMON, other, rpc::fetch_files()) {
-            Err(RpcError::Refused(report) | RpcError::Older(report)) => {
-                let table = newer_table(&offered).filter(|table| is_unknown_table(&report, table));
-                let node = settings.node_name(other);
-                Err(table.map_or_else(|| refusal_of(node, report), |it| too_old(node, it)))
-            }
+            Err(RpcError::Refused(report)) => Err(refusal_of(settings.node_name(other), report)),
             Err(RpcError::Unknown(_, report)) => Err(report),
             Ok(changes) => Ok(changes),
         };
@@ -395,10 +330,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_beside_a_new_schedule_keeps_its_own_cause() {
+    fn a_refusal_of_a_value_keeps_its_own_cause() {
         let refusal = ErrorReport::new(ErrorId::BadValue, "db.toml: `size`", "no unit");
-        let report = unread_schedule("kvm-b", "hourly", &refusal);
-        for cause in ["db.toml: `size`: no unit", "cannot read `hourly`"] {
+        let report = refusal_of("kvm-b", refusal);
+        for cause in ["db.toml: `size`: no unit", "older version"] {
             assert!(report.why.contains(cause), "{}", report.why);
         }
     }

@@ -58,8 +58,6 @@ pub(super) enum MigrationError {
     VhostDisconnected,
     #[error("a vhost-user connection was interrupted meanwhile")]
     VhostInterrupted,
-    #[error("the daemon of {0} is older, and cannot receive it")]
-    PeerOlder(String),
     #[error("{0} awaits it no longer: it was drained or stopped, or a link has failed")]
     NotAwaited(String),
     #[error("libvirt on {0} has not resumed it yet")]

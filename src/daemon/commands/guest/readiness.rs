@@ -1,8 +1,6 @@
 //! The commands that ask whether a host could run a guest: the check before a `move`, and the steps of `guest protect`.
 
-use replicator::admin::{
-    Code, ErrorId, ErrorReport, Problem, ReadinessReport, ReadinessStep, Reply,
-};
+use replicator::admin::{ErrorId, ErrorReport, Problem, ReadinessReport, ReadinessStep, Reply};
 
 use super::libvirt_hook::libvirt_domain;
 use super::migrate::is_alive;
@@ -38,15 +36,7 @@ pub(crate) fn check_nothing_stays_behind(
         return Ok(());
     }
     let (name, here, domain) = (local.name(), local.node_name(), &guest.domain);
-    // An older peer does not report this itself.
-    let mut lacks = local.read(|known| known.guest.readiness.warnings.clone());
-    lacks.retain(|problem| problem.is(Code::PeerLacksSocket));
     let report = match assess_now(local.settings, local.board, None, local.resource) {
-        _ if !lacks.is_empty() => refusal_for(
-            ErrorId::PeerCannotRunGuest,
-            format!("{name} stays on {here}"),
-            &lacks,
-        ),
         Ok(own) if own.ties.is_empty() => return Ok(()),
         Ok(own) => {
             let what = format!("{name} stays on {here}: data of {domain} would stay behind");

@@ -46,22 +46,19 @@ enum Answer {
 }
 
 impl<'a> Target<'a> {
-    /// Asks the other node to await the guest, and to leave it paused if `is_paused` and it can.
+    /// Asks the other node to await the guest, and to leave it paused if `is_paused`.
     pub(super) fn have_await(
         settings: &'a Settings,
         peers: &'a PeerClient,
         resource: &'a str,
         is_paused: bool,
     ) -> Result<Self, MigrationError> {
-        let (peer, ticket) = (settings.peer_name(), clock::now().0);
+        let ticket = clock::now().0;
         let verb = Verb::AwaitGuest {
             resource: resource.to_owned(),
             ticket,
         };
-        let awaited = match peers.open(&rpc::stream(Command::Verb(verb))) {
-            Err(RpcError::Older(_)) => Err(MigrationError::PeerOlder(peer.to_owned())),
-            opened => opened.map_err(MigrationError::from),
-        }?;
+        let awaited = peers.open(&rpc::stream(Command::Verb(verb)))?;
         let mut target = Self {
             settings,
             peers,
@@ -70,10 +67,8 @@ impl<'a> Target<'a> {
             awaited,
             leaves_paused: None,
         };
-        match target.set_paused(is_paused) {
-            Ok(()) | Err(RpcError::Older(_)) => Ok(target),
-            Err(error) => Err(error.into()),
-        }
+        target.set_paused(is_paused)?;
+        Ok(target)
     }
 
     pub(super) fn ticket(&self) -> u64 {

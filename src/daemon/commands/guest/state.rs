@@ -38,7 +38,7 @@ use twinblk_control::guests::{Fault, Stop};
 use twinblk_control::policy::guest_state::{Parts, Plan, Receiver, Step, may_install};
 use twinblk_host::config::vhost_path;
 use twinblk_host::config::{ResourceConfig, is_no_domain_name};
-use twinblk_host::rpc::{self, Rpc, RpcError};
+use twinblk_host::rpc::{self, Rpc};
 use twinblk_host::wait::Timeout;
 
 /// The transfer of one guest's state.
@@ -462,9 +462,7 @@ impl<'a> Transfer<'a> {
     }
 
     pub(super) fn ask<R>(&self, request: Rpc<R>) -> Result<R, ErrorReport> {
-        let peer = self.settings.peer_name();
         self.peers.ask(request).map_err(|error| match error {
-            RpcError::Older(_) => self.refusal(format!("{peer} runs an older version: upgrade it")),
             _ if error.is(ErrorId::GuestStateRefused) => error.into(),
             _ => self.refusal(error.to_string()),
         })

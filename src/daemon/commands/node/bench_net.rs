@@ -208,20 +208,10 @@ fn open_way(way: Way<'_>, load: Load) -> Result<Wire, ErrorReport> {
     match greeted {
         Ok(Response::Progress { .. }) if clear => Ok(Wire::Clear(wire.into_parts().1)),
         Ok(Response::Progress { .. }) => Ok(wire),
-        Ok(Response::Error(report)) => {
-            Err(RpcError::from(report).explain_older(|_| does_not_know(way)))
-        }
-        Ok(_) => Err(does_not_know(way)),
+        Ok(Response::Error(report)) => Err(report),
+        Ok(_) => Err(RpcError::garbled("it has not confirmed the measurement").into()),
         Err(error) => Err(cut(way, &error)),
     }
-}
-
-fn does_not_know(way: Way<'_>) -> ErrorReport {
-    let name = way.settings.node_name(way.target);
-    let what = format!("the connection to {name} cannot be measured");
-    let why = format!("the daemon of {name} is older and does not support this");
-    ErrorReport::new(ErrorId::BadRequest, what, why)
-        .next(format!("install this version of twinblk on {name}, too"))
 }
 
 fn cut(way: Way<'_>, error: &io::Error) -> ErrorReport {

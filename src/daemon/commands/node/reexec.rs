@@ -35,10 +35,10 @@ use crate::daemon::commands::volume::add::size_in_force;
 use crate::daemon::net::request::Answers;
 use crate::daemon::operations::claims::Claims;
 use crate::daemon::operations::guest_pause::forwarded::ForwardedPause;
-use crate::daemon::operations::guest_pause::{Scope, VolumeUse, pause_guests};
+use crate::daemon::operations::guest_pause::{Scope, pause_guests};
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::preflight::rehearsal::Predecessor;
+use crate::daemon::preflight::rehearsal::{PREDECESSOR, Predecessor};
 use crate::daemon::preflight::restart_changes::{Harm, Runs, harms};
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::quorum::store::StoreRequest;
@@ -50,10 +50,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::daemon::state::shutdown::Shutdown;
 use twinblk_control::guests::Stop;
-use twinblk_control::guests::definition::VhostUse;
-use twinblk_control::policy::readiness::transport::is_unserved_by_older;
 use twinblk_host::config::{Config, ResourceConfig};
-use twinblk_host::libvirt::{Libvirt, Xml, if_defined};
 use twinblk_host::program::{Program, ProgramError};
 use twinblk_host::wait::{Timeout, Wait, within};
 
@@ -84,6 +81,8 @@ enum RehearsalError {
     NoPath,
     #[error("{0}: No such file or directory")]
     Missing(PathBuf),
+    #[error("{0} is older than version 0.5.0, and would not resume paused guests")]
+    TooOld(PathBuf),
     #[error("{0} does not say whether it would start")]
     Silent(PathBuf),
     #[error("{0}: {1}")]
@@ -112,12 +111,12 @@ pub(crate) fn reexec(
     guest_memory::prepare_for_exec(|| voice.remind_after(SPEAKS_AFTER, progress));
     // The rehearsal may need most of the client's timeout.
     voice.remind_after(WORTH_TELLING, progress);
-    let prepared = check_reexec(settings, board, claims, quorum).and_then(|(passings, scope)| {
+    let prepared = check_reexec(settings, board, claims, quorum).and_then(|passings| {
         let progress = || format!("{} is pausing the guests that need it", settings.name());
         voice.remind_after(WORTH_TELLING, progress);
         let mut forwarded = ForwardedPause::new(settings, board);
         forwarded.on_peer(peers, None, &not_again(settings), &mut voice)?;
-        let paused = pause_guests(settings, board, scope, &mut || {
+        let paused = pause_guests(settings, board, Scope::All, &mut || {
             voice.remind_after(SPEAKS_AFTER, progress)
         });
         let paused = paused.map_err(|failure| failure.report(not_again(settings)))?;
@@ -164,7 +163,7 @@ fn check_reexec<'a>(
     board: &'a Board,
     claims: &'a Claims,
     quorum: &'a QuorumHandle,
-) -> Result<(Vec<Passing<'a>>, Scope), ErrorReport> {
+) -> Result<Vec<Passing<'a>>, ErrorReport> {
     let resources = settings.resources().all();
     // Snapshots that an operator is taking depend on the writes that are held here.
     let passings = resources
@@ -185,71 +184,13 @@ fn check_reexec<'a>(
         let (answer, written) = sync_channel(1);
         let begun = quorum.store().push(StoreRequest::Rehearse(answer));
         begun.map_err(|_| RehearsalError::StoreHangs)?;
-        let scope = rehearse(settings.program_path(), &Predecessor::of(settings, board))?;
-        await_votes(&written, Timeout::Disk.get()).map(|()| scope)
+        rehearse(settings.program_path(), &Predecessor::of(settings, board))?;
+        await_votes(&written, Timeout::Disk.get())
     });
-    let scope = rehearsed.map_err(|error| refusal(settings, error.to_string()))?;
-    // The programs that resume no guests are those before 0.5.0.
-    if scope == Scope::Nobody {
-        check_older_sockets(settings, board)?;
-    }
+    rehearsed.map_err(|error| refusal(settings, error.to_string()))?;
     check_changes(settings, board)?;
     check_no_stop(settings, board)?;
-    Ok((passings, scope))
-}
-
-/// Refuses a downgrade while a guest needs a socket that the older program would not open: now, or after a failover.
-fn check_older_sockets(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
-    // The older program reads the files, whatever is in force.
-    let files = load_usable(settings)
-        .ok()
-        .map(|usable| usable.checked.config);
-    let has_key = |name: &str| {
-        files
-            .iter()
-            .filter_map(|config| config.resource(name))
-            .any(|own| own.vhost_user)
-    };
-    let uses_one = |guest: &VolumeUse| {
-        let line = std::fs::read(format!("/proc/{}/cmdline", guest.pid)).unwrap_or_default();
-        let own = format!("/vhost/{}.", guest.resource.name);
-        let is_lost = |word: &str| {
-            word.contains(&own) && is_unserved_by_older(word, has_key(&guest.resource.name))
-        };
-        String::from_utf8_lossy(&line).split('\0').any(is_lost)
-    };
-    let running = VolumeUse::all(settings, board).into_iter().find(uses_one);
-    let mut needed = running.map(|guest| guest.resource.name.clone());
-    let libvirt = Libvirt::of(settings.config().node(settings.node()))
-        .with_timeout(Timeout::Brief + Timeout::Brief);
-    for resource in settings.resources().all() {
-        let is_lost = |socket: &String| is_unserved_by_older(socket, has_key(&resource.name));
-        if let Some(guest) = &resource.guest
-            && guest.qemu.is_none()
-            && guest.service.is_none()
-        {
-            for kind in [Xml::Next, Xml::Live] {
-                let xml = if_defined(libvirt.domain(&guest.domain).xml(kind))?.unwrap_or_default();
-                if VhostUse::of(&xml)
-                    .on(&resource.name)
-                    .sockets
-                    .iter()
-                    .any(is_lost)
-                {
-                    needed = Some(resource.name.clone());
-                }
-            }
-        }
-    }
-    let Some(name) = needed else { return Ok(()) };
-    let why = format!(
-        "the guest of {name} would lose its disk: the older program serves vhost-user only with `vhost-user = true`, and with no short queue"
-    );
-    Err(refusal(settings, why)
-        .next(
-            "with this version's packages: twinadm guest transport DOMAIN vhost-user --queue long",
-        )
-        .next("then shut the guest down, start it, and downgrade again"))
+    Ok(passings)
 }
 
 fn check_still_possible(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
@@ -481,17 +422,13 @@ pub(crate) fn collect_children() {
     }
 }
 
-/// Runs the program that would be started, and has it report whether it would start. Returns the guests that it
-/// would resume.
-fn rehearse(program: &Path, predecessor: &Predecessor) -> Result<Scope, RehearsalError> {
+/// Runs the program that would be started, and has it report whether it would start.
+fn rehearse(program: &Path, predecessor: &Predecessor) -> Result<(), RehearsalError> {
     if program.as_os_str().is_empty() {
         return Err(RehearsalError::NoPath);
     }
-    let variables = predecessor.variables().into_iter();
-    let output = variables
-        .fold(Program::new(program), |it, (name, value)| {
-            it.env(name, value)
-        })
+    let output = Program::new(program)
+        .env(PREDECESSOR, predecessor.to_json())
         .arg(REHEARSAL)
         .args(std::env::args_os().skip(1))
         .output_limit(REHEARSAL_WORDS_MAX)
@@ -503,10 +440,10 @@ fn rehearse(program: &Path, predecessor: &Predecessor) -> Result<Scope, Rehearsa
     })?;
     let status = output.status;
     if status.success() && output.stdout == WOULD_START.as_bytes() {
-        return Ok(Scope::Nobody);
+        return Err(RehearsalError::TooOld(program.into()));
     }
     if status.success() && output.stdout == WOULD_RESUME.as_bytes() {
-        return Ok(Scope::All);
+        return Ok(());
     }
     output.stderr.truncate(REHEARSAL_WORDS_MAX);
     let words = String::from_utf8_lossy(&output.stderr);

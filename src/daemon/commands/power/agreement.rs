@@ -52,8 +52,7 @@ pub(super) fn end_stop(
         (!board.power.has_unheard_start(name) || !may_peer_take_over(settings, board, id))
             .then_some(())
     };
-    // An older peer knows no stops.
-    while let Err(error @ (PeerError::Away | PeerError::NoAnswer(_))) = exchange(power) {
+    while let Err(error) = exchange(power) {
         if board.read(is_safe).is_some() {
             break;
         }
@@ -86,9 +85,6 @@ pub(super) fn caveat(power: Power<'_>, resource: &str, shared: Result<(), PeerEr
         let (own, theirs) = (&board.power, &board.power.peer);
         let of_peer = match (own.intents.receipt(resource, theirs), shared) {
             (Receipt::InMemory, _) => in_memory(peer, theirs.unsaved_files.get(FILE)),
-            (_, Err(PeerError::Older)) if own.stays_off(resource) => {
-                format!("\nwarning: {peer} runs an older version, which starts it after a failover")
-            }
             (Receipt::Missing, Err(error)) => {
                 format!("; {peer} learns that when it answers ({error})")
             }

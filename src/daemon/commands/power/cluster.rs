@@ -11,7 +11,7 @@ use replicator::types::{GuestPhase, InSync};
 use super::Power;
 use super::exchange::{exchange, pull};
 use crate::daemon::commands::{Outcome, done};
-use crate::daemon::operations::reconcile::{PeerError, is_peer_seen};
+use crate::daemon::operations::reconcile::is_peer_seen;
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
@@ -58,17 +58,8 @@ pub(super) fn stop(
     voice: &mut Voice<'_>,
 ) -> Outcome {
     let (settings, board, began) = (it.settings, it.board, clock::now());
-    if matches!(pull(it), Err(PeerError::Older)) {
-        let peer = settings.peer_name();
-        let why = format!("{peer} runs an older version, which would take the guests over");
-        return Err(
-            ErrorReport::new(Code::PowerRefused, "the cluster is not stopped", why)
-                .next(format!(
-                    "upgrade twinblk on {peer}, then there: twinadm reexec"
-                ))
-                .next("or, until both hosts are back: twinadm maintenance on"),
-        );
-    }
+    // The peer may have begun a stop already.
+    pull(it).ok();
     let changes = !board.read(|board| board.power.stop.is_on());
     let step = format!("stop the cluster within {}", duration(within.as_secs()));
     if dry_run {

@@ -11,7 +11,7 @@ use crate::daemon::operations::reconcile::{PeerError, is_peer_seen};
 use crate::daemon::state::power::{FILE, merge_intents};
 use twinblk_control::guests::footprint::MemoryUse;
 use twinblk_control::policy::run_intents::Intents;
-use twinblk_host::rpc::{self, RpcError};
+use twinblk_host::rpc::{self};
 use twinblk_host::wait::{self, Timeout};
 
 pub(super) fn report(power: Power<'_>) -> Reply {
@@ -99,16 +99,8 @@ fn check_seen(power: Power<'_>) -> Result<(), PeerError> {
 }
 
 fn ask(power: Power<'_>, request: PowerRequest) -> Result<(), PeerError> {
-    let theirs = match power.peers.ask(rpc::power_report(request)) {
-        Ok(theirs) => theirs,
-        Err(RpcError::Refused(report) | RpcError::Unknown(_, report)) => {
-            return Err(PeerError::NoAnswer(report.what));
-        }
-        Err(RpcError::Older(_)) => {
-            power.settings.power().forget_peer_report();
-            return Err(PeerError::Older);
-        }
-    };
+    let theirs = power.peers.ask(rpc::power_report(request));
+    let theirs = theirs.map_err(|error| PeerError::NoAnswer(error.report().what.clone()))?;
     // Before the write, so that a cluster stop waits for no disk.
     power.settings.power().merge_peer_report(&theirs);
     for (resource, &bytes) in &theirs.memory_use {

@@ -10,7 +10,7 @@ mod workload;
 
 use std::time::Duration;
 
-use replicator::admin::{Call, Command, ErrorId, ErrorReport, PowerRequest, Reply};
+use replicator::admin::{Call, Command, ErrorReport, PowerRequest, Reply};
 
 use self::workload::Workload;
 use super::checks::{find_resource, holds_no_data};

@@ -200,15 +200,6 @@ fn a_host_that_cannot_know_where_the_guest_is_says_so_and_its_advice_stops_it() 
 }
 
 #[test]
-fn an_older_peer_prevents_a_stop_but_not_a_restart() {
-    let (a, b) = pair();
-    b.set(Peer::Older);
-    a.run("stop web").assert_refused(Code::PowerRefused);
-    assert_eq!(a.take_events(), NOTHING);
-    a.run("restart web").assert_changed();
-}
-
-#[test]
 fn a_stop_that_cannot_be_stored_leaves_the_guest_alone() {
     let (a, b) = pair();
     a.set_writable(INTENTS, false);
@@ -469,7 +460,7 @@ fn a_forced_stop_ends_a_restart_that_waits_and_the_guest_stays_off() {
 }
 
 #[test]
-fn a_forced_stop_passes_a_migration_a_full_disk_and_an_older_peer() {
+fn a_forced_stop_passes_a_migration_and_a_full_disk() {
     let stop = |host: &Host| {
         let message = host.run("stop web --force").assert_changed();
         assert_eq!(host.take_events(), ["kvm-a: kill guest"]);
@@ -482,8 +473,4 @@ fn a_forced_stop_passes_a_migration_a_full_disk_and_an_older_peer() {
     let (a, _b) = pair();
     a.set_writable(INTENTS, false);
     assert!(stop(&a).contains("kvm-a cannot store that"));
-
-    let (a, b) = pair();
-    b.set(Peer::Older);
-    assert!(stop(&a).contains("starts it after a failover"));
 }

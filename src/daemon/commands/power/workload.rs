@@ -27,7 +27,7 @@ use crate::daemon::commands::guest::stop::{
 use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::change_role::clients_leave;
 use crate::daemon::commands::{Outcome, done};
-use crate::daemon::operations::reconcile::{PeerError, is_peer_seen};
+use crate::daemon::operations::reconcile::is_peer_seen;
 use crate::daemon::operations::undo::wait_until_thawed;
 use crate::daemon::operations::{check_unpinned, incomplete};
 use crate::daemon::report::errors::directory_refusal;
@@ -272,26 +272,13 @@ impl<'a> Workload<'a> {
         if !is_harmless {
             check_unpinned(board, name).map_err(|it| self.blocked_by(it))?;
         }
-        let is_peer_older = matches!(pull(self.power), Err(PeerError::Older));
+        pull(self.power).ok();
         if self.local.resource.forward && board.read(|board| self.runs_on_peer(board)) {
             let report = self.refusal(
                 ErrorId::GuestStays,
                 format!("it runs on {peer}, apart from its volume"),
             );
             return Err(report.next(format!("first: twinadm move {name} {peer}")));
-        }
-        if is_stop && is_peer_older && !self.force {
-            let why =
-                format!("{peer} runs an older version, which would start it after a failover");
-            return Err(self
-                .refusal(Code::PowerRefused, why)
-                .next(format!(
-                    "upgrade twinblk on {peer}, then there: twinadm reexec"
-                ))
-                .next(format!(
-                    "or stop it together with its volume: twinadm secondary {name} --node {}",
-                    settings.name()
-                )));
         }
         if is_stop {
             Ok(())

@@ -24,7 +24,7 @@ use crate::daemon::commands::local::Local;
 use crate::daemon::commands::resync::control::resyncs_take_turns;
 use crate::daemon::commands::role::change_role::{clients_leave, tools_leave};
 use crate::daemon::commands::role::majority::check_majority;
-use crate::daemon::commands::snapshot::compat;
+use crate::daemon::commands::snapshot::lock;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
 use crate::daemon::operations;
@@ -338,7 +338,7 @@ fn add(local: Local<'_>, shards: &Shards) -> Result<(), ErrorReport> {
     shards.send(ShardCommand::Add(Box::new(setup)));
     drop(resync);
     // Before a disk is attached, and so before any client can be served.
-    compat::import_file(local, shards);
+    lock::import_file(local, shards);
     operations::enforce(local.settings, local.board, shards, local.name());
     // An `adjust` at the same moment may have sent its change before this engine existed.
     let now = terms_of(local);

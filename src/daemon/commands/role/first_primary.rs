@@ -34,10 +34,6 @@ fn peer_disks(answer: Result<RoomReport, RpcError>, is_alive: impl Fn() -> bool)
         Ok(room) => PeerDisks::Listed(room.new_disks),
         Err(error) if error.is(ErrorId::NoSuchResource) => PeerDisks::Absent,
         Err(RpcError::Unknown(..)) if !is_alive() => PeerDisks::Absent,
-        Err(RpcError::Older(report)) => PeerDisks::Unknown(format!(
-            "its daemon may have another version: {}",
-            report.why
-        )),
         Err(RpcError::Refused(report) | RpcError::Unknown(_, report)) => {
             PeerDisks::Unknown(format!("{} ({})", report.what, report.why))
         }

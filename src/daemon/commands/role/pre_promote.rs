@@ -215,7 +215,7 @@ pub(super) fn ask_peer_hook(
         resource: name.to_owned(),
     };
     let (result, answer) = match peers.ask(rpc::verb(verb)) {
-        Ok(_) | Err(RpcError::Older(_)) => ("does not refuse", Ok(())),
+        Ok(_) => ("does not refuse", Ok(())),
         Err(error) if error.is(ErrorId::HookRefused) => return Err(error),
         Err(error) => ("has not said whether its hook agrees", Err(error)),
     };

@@ -13,7 +13,7 @@ use replicator::admin::{
 
 use super::content::attached_disk;
 use super::records::{self, Records};
-use super::{Subject, compat, step_done};
+use super::{Subject, lock, step_done};
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::operations::{store, worker};
@@ -157,7 +157,7 @@ pub(super) fn remove(it: Subject<'_>, name: &str, id: Option<&str>, timeout: Dur
                 .next("wait until that has ended: twinadm tasks"),
         );
     }
-    let origin = compat::replacement(it).map(|it| it.origin);
+    let origin = lock::replacement(it).map(|it| it.origin);
     if matches!(origin, Some(ContentOrigin::Snapshot { name: needed }) if needed == name)
         && inspect(it.settings, resource, timeout)?
             .iter()

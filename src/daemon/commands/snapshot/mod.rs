@@ -11,14 +11,14 @@
 //! | `generations.rs` | tells a volume from earlier ones with its number |
 //! | `reserve.rs` | gives the resource to one process |
 //! | `replace.rs` | the daemon's steps of a rollback or restore |
-//! | `compat.rs` | the locks of version 0.2.0 |
+//! | `lock.rs` | keeps clients off a half-written resource |
 
-pub(crate) mod compat;
 pub(crate) mod content;
 mod create;
 mod freeze;
 pub(crate) mod generations;
 pub(crate) mod local;
+pub(crate) mod lock;
 mod omissions;
 pub(crate) mod records;
 mod replace;
@@ -86,18 +86,17 @@ pub(crate) fn snapshot(
         SnapshotStep::GuestState { name } => local::guest_state(it, &name, asker),
         SnapshotStep::Reserve => reserve::reserve(it, asker, answers),
         SnapshotStep::Begin {
-            origin,
             resumes,
             has_guest_files,
+            ..
         } => {
             replace::check_guest(it, has_guest_files)?;
-            replace::begin(it, &origin, resumes, asker)
+            replace::begin(it, resumes, asker)
         }
-        SnapshotStep::Record(replacement) => compat::record_for_primary(it, &replacement),
         SnapshotStep::Sync => replace::sync(it),
         SnapshotStep::RestoreGuest { file } => replace::restore_guest(it, file.as_deref()),
         SnapshotStep::End => replace::end(it),
-        SnapshotStep::Follow => compat::follow_primary(it),
+        SnapshotStep::Follow => lock::follow_primary(it),
     }
 }
 
@@ -188,7 +187,7 @@ impl<'a> Subject<'a> {
 
     fn report(self) -> SnapshotReport {
         let (settings, name) = (self.settings, &self.resource.name);
-        let replacement = compat::replacement(self);
+        let replacement = lock::replacement(self);
         let socket = (settings.config()).nbd_socket(settings.node(), settings.run_dir(), name);
         let socket = std::path::absolute(&socket).unwrap_or(socket);
         SnapshotReport {
@@ -227,11 +226,6 @@ impl<'a> Subject<'a> {
                 report.what,
                 "its daemon or its LVM hangs",
             ),
-            RpcError::Older(_) => {
-                let peer = self.settings.peer_name();
-                let what = format!("the daemon of {peer} is too old for this command");
-                ErrorReport::new(ErrorId::BadRequest, what, "it does not know the request")
-            }
             error => error.into(),
         })
     }

@@ -3,13 +3,11 @@
 
 use std::path::Path;
 
-use replicator::admin::{
-    ContentOrigin, ContentQuery, ErrorId, ErrorReport, GuestStateReport, SnapshotStep,
-};
+use replicator::admin::{ContentQuery, ErrorId, ErrorReport, GuestStateReport, SnapshotStep};
 use twinblk_host::wait::Timeout;
 
 use super::reserve::{is_replacing, refusal};
-use super::{Subject, compat, step_done};
+use super::{Subject, step_done};
 use crate::daemon::commands::guest::state::Transfer;
 use crate::daemon::commands::resource::suspend_io::{resume_io, suspend_io};
 use crate::daemon::commands::{Outcome, done};
@@ -34,39 +32,22 @@ pub(super) fn check_guest(it: Subject<'_>, has_guest_files: bool) -> Result<(), 
 }
 
 /// One that `resumes` goes on whatever the peer says, since the resource is half written.
-pub(super) fn begin(
-    it: Subject<'_>,
-    origin: &ContentOrigin,
-    resumes: bool,
-    asker: Asker,
-) -> Outcome {
-    let is_older = !is_replacing(it, asker);
-    if is_older {
-        compat::import(it, origin)?;
+pub(super) fn begin(it: Subject<'_>, resumes: bool, asker: Asker) -> Outcome {
+    if !is_replacing(it, asker) {
+        return Err(refusal(
+            it,
+            ErrorId::NotReplaced,
+            "the process has no task that replaces its content",
+        ));
     }
-    match it.is_connected().then(|| prepare_peer(it, is_older)) {
+    match it.is_connected().then(|| prepare_peer(it)) {
         Some(Err(report)) if !resumes => end(it).and(Err(report)),
         _ => done(true, "begun"),
     }
 }
 
-/// `needs_lock`: no operation has shared its lock with the peer.
-fn prepare_peer(it: Subject<'_>, needs_lock: bool) -> Outcome {
-    if needs_lock || operations::is_peer_older(it.board) {
-        // It looks for the marker only there.
-        if operations::incomplete(it.board, &it.resource.name)
-            .is_some_and(|it| !it.incomplete.contains(&0))
-        {
-            let why = format!(
-                "{} is too old for a restore without volume 0",
-                it.settings.peer_name()
-            );
-            return Err(refusal(it, ErrorId::BadRequest, why));
-        }
-        compat::send_record(it)?;
-    } else {
-        it.query_peer(ContentQuery::CheckUnused)?;
-    }
+fn prepare_peer(it: Subject<'_>) -> Outcome {
+    it.query_peer(ContentQuery::CheckUnused)?;
     // A peer that cannot take the guest's state would keep the wrong one.
     send_guest_state(it)
 }

@@ -336,16 +336,7 @@ fn uses(
 ) -> Result<[VolumeUse; 2], ErrorReport> {
     let (settings, board) = (replicas.local.settings, replicas.local.board);
     let (name, volume) = (&leaving.resource.name, leaving.volume);
-    let peer = replicas.local.peer_name();
-    let explain = |report: ErrorReport| {
-        let what = format!("{peer} does not say which guests have {}", leaving.label);
-        let why = format!("its daemon does not support this: {}", report.why);
-        ErrorReport::new(ErrorId::BadRequest, what, why)
-            .next(format!("install this version of twinblk on {peer}, too"))
-    };
-    let there = replicas
-        .ask_peer(rpc::volume_use(name, volume, may_leave))
-        .map_err(|error| error.explain_older(explain))?;
+    let there = replicas.ask_peer(rpc::volume_use(name, volume, may_leave))?;
     Ok([volume_use(settings, board, name, volume, may_leave)?, there])
 }
 

@@ -177,15 +177,11 @@ impl Replicas<'_> {
 
     /// Measures the devices of this node, then those of its peer. See [`room_here`] for `size`.
     pub(super) fn rooms(&self, size: Option<u64>) -> Result<[RoomReport; 2], ErrorReport> {
-        let (name, peer) = (self.local.name(), self.local.peer_name());
         let here = room_here(self.local, self.shards, size)?;
-        let explain = |report: ErrorReport| {
-            let why = format!("the daemon of {peer} does not support this: {}", report.why);
-            ErrorReport::new(ErrorId::BadRequest, format!("{name} is not resized"), why)
-                .next(format!("install this version of twinblk on {peer}, too"))
-        };
-        let there = self.ask_peer(rpc::room(name, size, false));
-        Ok([here, there.map_err(|error| error.explain_older(explain))?])
+        Ok([
+            here,
+            self.ask_peer(rpc::room(self.local.name(), size, false))?,
+        ])
     }
 
     pub(super) fn ask_peer<R>(&self, request: Rpc<R>) -> Result<R, RpcError> {

@@ -1,16 +1,15 @@
-//! Brings a peer up to date that has been away: about removed volumes and, if it runs version 0.2.0, about locks.
+//! Tells a peer that has been away which volumes were removed meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
-use replicator::types::{ConnectionState, ResourceId, Role};
+use replicator::types::{ConnectionState, ResourceId};
 
-use crate::daemon::commands::snapshot::{Subject, compat, generations};
+use crate::daemon::commands::snapshot::{Subject, generations};
 use crate::daemon::monitors::scheduler::{IDLE, Monitor, Node};
 use crate::daemon::operations::claims::Claims;
-use crate::daemon::operations::{self, is_peer_older};
 use crate::daemon::state::board::BoardState;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::snapshot_board::SnapshotWork;
@@ -20,8 +19,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct SnapshotPeer {
     claims: Arc<Claims>,
     snapshots: Arc<SnapshotWork>,
-    /// The [`news`] of the last pass.
-    seen: Option<(u64, bool)>,
+    /// The count of changes to the snapshots' records at the last pass.
+    seen: Option<u64>,
     /// The resources that the peer must hear of, each with whether it was connected then.
     watched: BTreeMap<ResourceId, bool>,
     has_work: bool,
@@ -53,7 +52,7 @@ impl Monitor for SnapshotPeer {
                 .shard_state(id)
                 .is_some_and(|it| it.engine.connection == ConnectionState::Connected)
         };
-        self.seen != Some(news(board))
+        self.seen != Some(board.snapshot_changes)
             || self
                 .watched
                 .iter()
@@ -61,7 +60,7 @@ impl Monitor for SnapshotPeer {
     }
 
     fn run(&mut self, node: &Node) {
-        self.seen = Some(node.board.read(news));
+        self.seen = Some(node.board.read(|board| board.snapshot_changes));
         self.watched.clear();
         self.has_work = false;
         for resource in node.settings.resources().all() {
@@ -78,35 +77,14 @@ impl Monitor for SnapshotPeer {
                 .records()
                 .generations()
                 .is_ok_and(|known| known.newest() == 0);
-            let has_lock = is_peer_older(it.board)
-                && operations::incomplete(it.board, &resource.name).is_some();
             let is_connected = it.is_connected();
-            if has_removals || has_lock {
+            if has_removals {
                 self.watched.insert(resource.id(), is_connected);
             }
             if has_removals && is_connected {
                 let may_pass = |it: ErrorReport| it.id == ErrorId::NodeUnreachable.code();
                 self.has_work |= generations::exchange(it).is_err_and(may_pass);
             }
-            if has_lock && is_connected {
-                self.has_work |= share_lock(it);
-            }
         }
     }
-}
-
-/// Returns whether that has to be repeated.
-fn share_lock(it: Subject<'_>) -> bool {
-    if it.board.engine(it.resource, |it| it.role == Role::Primary) {
-        return compat::send_record(it).is_err();
-    }
-    compat::follow_primary(it).ok();
-    true
-}
-
-/// The count of changes to the records, and whether a lock concerns an older peer.
-fn news(board: &BoardState) -> (u64, bool) {
-    let known = &board.operations;
-    let has_lock = known.is_peer_older && known.records.iter().any(|it| !it.incomplete.is_empty());
-    (board.snapshot_changes, has_lock)
 }

@@ -59,15 +59,6 @@ impl<'a> ForwardedPause<'a> {
         let why = match peers.hold(&request, &mut self.request, |line| voice.tell(line)) {
             Ok(_) => return Ok(()),
             Err(RpcError::Refused(report)) => format!("on {peer}, {}", report.why),
-            Err(RpcError::Older(_)) => match resources
-                .iter()
-                .find(|name| !is_unused_on_peer(peers, name))
-            {
-                Some(name) => format!(
-                    "{peer} may forward a guest on {name}, and its version cannot pause that"
-                ),
-                None => return Ok(()),
-            },
             Err(RpcError::Unknown(_, report)) => {
                 let why = format!(
                     "{peer} may forward guests, and has not confirmed their pause: {}",
@@ -137,19 +128,6 @@ impl<'a> ForwardedPause<'a> {
             .map(|resource| resource.name.clone())
             .collect()
     }
-}
-
-/// Whether the peer confirms that no process there has the resource, with or without a connection.
-fn is_unused_on_peer(peers: &PeerClient, resource: &str) -> bool {
-    peers.view(Some(resource)).status().is_ok_and(|status| {
-        status.resources.iter().all(|resource| {
-            resource.idle_clients.is_empty()
-                && resource
-                    .volumes
-                    .iter()
-                    .all(|volume| volume.nbd_clients == 0)
-        })
-    })
 }
 
 /// Answers [`Command::CheckForwarded`]. Local clients, such as a backup, do not count.

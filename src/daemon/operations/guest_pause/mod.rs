@@ -4,7 +4,6 @@
 //! Invariant: from before such a pause until after the resume, a [`Pause`] names the guest.
 
 pub(crate) mod forwarded;
-pub(crate) mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -89,8 +88,6 @@ pub(crate) enum Scope {
     Forwarded,
     /// Only those that even a short one would hurt.
     Fragile,
-    /// None, because the next program would not resume them. A fragile guest is then an error.
-    Nobody,
 }
 
 /// A guest that needs a pause, and may still run.
@@ -106,7 +103,6 @@ enum Cause {
     Hypervisor(Fault),
     System(io::Error),
     TimedOut,
-    Downgrade,
 }
 
 impl NotPaused {
@@ -118,9 +114,6 @@ impl NotPaused {
             Cause::Hypervisor(fault) => guest_fault(fault),
             Cause::System(error) => {
                 format!("the pause cannot be recorded in the run directory: {error}")
-            }
-            Cause::Downgrade => {
-                "the installed program is older, and would not resume it".to_owned()
             }
             Cause::TimedOut => "libvirt or QEMU has not answered in time".to_owned(),
         };
@@ -217,7 +210,6 @@ fn pause(
     match scope {
         Scope::All | Scope::Forwarded if needs_pause => {}
         Scope::Fragile if is_fragile => {}
-        Scope::Nobody if is_fragile => return Err(Cause::Downgrade),
         _ => return Ok(()),
     }
     let paused = reachable

@@ -147,16 +147,6 @@ fn a_task_of_an_unreachable_host_is_preempted_and_cannot_continue_later() {
 }
 
 #[test]
-fn tasks_exclude_each_other_locally_beside_an_older_peer() {
-    let (a, b) = pair();
-    b.set(Peer::Older);
-    let _resize = a.begin(Resize, "data");
-    a.task(Backup, "data")
-        .try_begin()
-        .assert_refused(Code::OperationRunning);
-}
-
-#[test]
 fn a_task_needs_a_new_and_well_formed_id() {
     let (a, _b) = pair();
     let first = a.begin(Backup, "data");

@@ -33,7 +33,6 @@ fn a_task_of_the_peer_counts_as_interrupted_only_while_its_beacons_are_missing()
         (Peer::Silent, "running", true),
         (Peer::Away, "interrupted", true),
         (Peer::Healthy, "running", false),
-        (Peer::Older, "interrupted", true),
     ] {
         b.set(condition);
         let list = a.run("tasks").assert_accepted();

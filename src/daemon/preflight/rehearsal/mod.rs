@@ -3,7 +3,7 @@
 //! A key such as `nbd.socket-dir` takes effect at the next start, which may follow a power cut months later, on both
 //! hosts at once. A rehearsal finds out now.
 
-use std::net::{Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::{fs, io};
 
@@ -24,9 +24,9 @@ use twinblk_host::libvirt::Libvirt;
 use twinblk_host::wait::fixed;
 
 /// Environment variable with the [`Predecessor`] as JSON, for a rehearsal by the program that `reexec` would start.
-const PREDECESSOR: &str = "TWINBLK_PREDECESSOR";
+pub(crate) const PREDECESSOR: &str = "TWINBLK_PREDECESSOR";
 
-/// The same for versions up to 0.3.0, which pass and read only the numbers of the ports.
+/// Set instead by daemons up to version 0.3.0.
 const HELD_PORTS: &str = "TWINBLK_HELD_PORTS";
 
 /// What a rehearsal needs to know of the daemon that runs.
@@ -66,36 +66,22 @@ impl Predecessor {
         }
     }
 
-    /// Whether it is a daemon that is about to restart without pausing guests. A rehearsal by hand knows no addresses.
-    pub(crate) fn leaves_guests_running(&self) -> bool {
+    /// Whether it is a daemon before version 0.5.0. A rehearsal by hand knows no addresses.
+    pub(crate) fn is_too_old(&self) -> bool {
         self.tcp.is_some() && !self.pauses_guests
     }
 
-    /// The environment variables that describe it to another program.
-    pub(crate) fn variables(&self) -> [(&'static str, String); 2] {
-        let ports: Vec<_> = self
-            .tcp
-            .iter()
-            .flatten()
-            .map(|it| it.port().to_string())
-            .collect();
-        let json = serde_json::to_string(self).unwrap_or_default();
-        [(PREDECESSOR, json), (HELD_PORTS, ports.join(","))]
+    /// The value of [`PREDECESSOR`].
+    pub(crate) fn to_json(&self) -> String {
+        serde_json::to_string(self).unwrap_or_default()
     }
 
-    /// The reverse of [`Self::variables`].
+    /// Reads the environment of a rehearsal.
     pub(crate) fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Self {
-        let described = variable(PREDECESSOR).and_then(|it| serde_json::from_str(&it).ok());
-        described.unwrap_or_else(|| {
-            let held = variable(HELD_PORTS).map(|ports| {
-                let ports = ports.split(',').filter_map(|it| it.parse::<u16>().ok());
-                Vec::from_iter(ports.map(|port| SocketAddr::from((Ipv6Addr::UNSPECIFIED, port))))
-            });
-            Self {
-                tcp: held.clone(),
-                udp: held,
-                ..Self::default()
-            }
+        let described = variable(PREDECESSOR).and_then(|json| serde_json::from_str(&json).ok());
+        described.unwrap_or_else(|| Self {
+            tcp: variable(HELD_PORTS).map(|_| Vec::new()),
+            ..Self::default()
         })
     }
 }

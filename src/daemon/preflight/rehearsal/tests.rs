@@ -240,7 +240,7 @@ fn programs_of_this_and_of_earlier_versions_learn_the_held_ports() {
         lacking: vec![Need::Watchdog],
         ..holding(&[own], &[own])
     };
-    let variables = predecessor.variables();
+    let variables = [(PREDECESSOR, predecessor.to_json())];
     let read = |variables: &[(&str, String)]| {
         Predecessor::from_variables(|name| {
             variables
@@ -250,8 +250,7 @@ fn programs_of_this_and_of_earlier_versions_learn_the_held_ports() {
         })
     };
     assert_eq!(read(&variables), predecessor);
-    assert_eq!(variables[1], ("TWINBLK_HELD_PORTS", "7790".to_owned()));
-    let any = ["[::]:7790".parse().unwrap()];
-    assert_eq!(read(&variables[1..]), holding(&any, &any));
+    assert!(read(&[(HELD_PORTS, "7790".to_owned())]).is_too_old());
+    assert!(!read(&[]).is_too_old());
     assert_eq!(read(&[]), Predecessor::default());
 }

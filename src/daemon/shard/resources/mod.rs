@@ -22,7 +22,9 @@ use replicator::types::{Instant, ResourceId};
 
 use super::api::{ResourceSetup, ShardSetup};
 use super::reactor::Place;
-pub(crate) use engine::{EngineFactory, ReplicationEngine, engines};
+#[cfg(test)]
+pub(crate) use engine::ReplicationEngine;
+pub(crate) use engine::{EngineFactory, engines};
 pub(super) use resource::Resource;
 
 /// The resources of a shard, by key.

@@ -46,7 +46,7 @@ use replicator::engine::Snapshot;
 use replicator::types::ResourceId;
 
 pub(crate) use self::guest::Received;
-pub(crate) use self::guest::{ActivationBoard, GuestBoard, GuestShown, Incoming, WayBackShown};
+pub(crate) use self::guest::{GuestBoard, GuestShown, Incoming, WayBackShown};
 pub(crate) use self::publisher::{Publisher, Step};
 pub(crate) use self::rate::RateMeter;
 pub(crate) use self::state::Probed;

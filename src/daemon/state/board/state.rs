@@ -16,7 +16,6 @@ use crate::daemon::state::disks::DiskReport;
 use crate::daemon::state::hook_state::HookBoard;
 use crate::daemon::state::lease_margin::LeaseMargin;
 use crate::daemon::state::operations::OperationBoard;
-use crate::daemon::state::outcomes::Outcomes;
 use crate::daemon::state::passage::Passage;
 use crate::daemon::state::power::PowerBoard;
 use crate::daemon::state::process_status::Lack;

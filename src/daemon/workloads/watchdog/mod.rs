@@ -161,7 +161,7 @@ impl Warden {
         }
     }
 
-    /// Makes the warden let go of the guest of `resource`. One of version 0.1.0 keeps it, without a deadline.
+    /// Makes the warden let go of the guest of `resource`.
     pub(super) fn release(&self, resource: ResourceId) {
         self.tell(&[(resource, Instant::NEVER)]);
         self.send(&Word::Release(resource)).ok();

@@ -267,7 +267,7 @@ tables! {
         READ_ONLY_EXPORT "read-only-export": bool = Flag, default(|| false) => resource.read_only_export;
         /// Several guests of one host may write to it: a cluster filesystem.
         SHAREABLE "shareable": bool = Flag, default(|| false) => resource.shareable;
-        /// Daemons before 0.5.0 serve vhost-user only with this; newer ones always do.
+        /// Lets QEMU's group open the vhost-user sockets even if access to the NBD socket is restricted.
         VHOST_USER "vhost-user": bool = Flag, default(|| false), live() => resource.vhost_user;
         /// lvm: snapshot the logical volumes before each resync.
         RESYNC_SNAPSHOT "resync-snapshot": ResyncSnapshot =

@@ -3,6 +3,7 @@
 use super::{Lab, Victim, advance, content};
 use crate::support::cluster::{A, B, RES, Setup};
 use crate::support::programs::have;
+use serde_json::{Value, json};
 
 const ROLLBACK: [&str; 5] = ["snapshot", "rollback", RES, "s", "--yes-lose=vm-web"];
 
@@ -73,8 +74,12 @@ fn of_two_snapshots_with_one_name_only_the_administrator_chooses() {
     lab.cluster.wait_problem(B, "W0311", "twinadm move");
     lab.snapshot(B, "rollback", "s").exits(7);
     // What the daemon tries by itself.
+    let tasks: Value = serde_json::from_str(&lab.run(B, "tasks -o json").ok()).unwrap();
+    let mut tasks = tasks["operations"].as_array().unwrap().iter();
+    let locked = tasks.rfind(|task| task["incomplete"].get(0).is_some());
+    let job = json!({ "recover": locked }).to_string();
     assert_contains!(
-        lab.run(B, "snapshot finish vm-web").exits(7),
+        lab.cluster.adm(B, &["worker", &job]).exits(7),
         "two snapshots have that name"
     );
     lab.heal(Some(A));

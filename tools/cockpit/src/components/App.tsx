@@ -11,9 +11,6 @@ import { reduce } from "../model/state";
 import { Console } from "./Console";
 import { Loading, Unavailable } from "./Unavailable";
 
-/** A daemon of an older version runs nothing in the background. */
-const UNKNOWN_REQUEST = "E1004";
-
 export function App() {
   const [state, dispatch] = useReducer(reduce, { kind: "loading" });
   const [jobs, dispatchJob] = useReducer(reduceJobs, []);
@@ -29,16 +26,13 @@ export function App() {
     return () => started.stop();
   }, [isAdmin]);
 
-  async function start({ args, host, isPortable }: Invocation) {
+  async function start({ args, host }: Invocation) {
     const id = ++lastJob.current;
     dispatchJob({ kind: "start", id, args });
     if (host !== null) {
       const { data, failure } = await query<{ task: string }>(inBackground(host, args));
-      // An upgrade begins with a drain, so that must work with the older daemon.
-      if (!isPortable || failure?.error.id !== UNKNOWN_REQUEST) {
-        dispatchJob(data ? { kind: "task", id, task: data.task } : { kind: "end", id, failure });
-        return;
-      }
+      dispatchJob(data ? { kind: "task", id, task: data.task } : { kind: "end", id, failure });
+      return;
     }
     const failure = await run(args, (lines) => dispatchJob({ kind: "output", id, lines }));
     dispatchJob({ kind: "end", id, failure });

@@ -39,8 +39,6 @@ export interface Invocation {
   args: string[];
   /** The host whose daemon runs it in the background; `null` for a command that ends at once. */
   host: string | null;
-  /** Whether it would work on any node. */
-  isPortable: boolean;
 }
 
 const INSTANT: Command["kind"][] = [
@@ -144,7 +142,6 @@ export function invocationOf(command: Command, cluster: Cluster, values: Values)
   return {
     args: argumentsOf(command, cluster.local, values),
     host: INSTANT.includes(command.kind) ? null : host,
-    isPortable: !needsHost(command),
   };
 }
 

@@ -32,7 +32,7 @@ export interface ClusterStatus {
   voters: number;
   voters_seen: number;
   node_problems?: NodeProblem[];
-  other_nodes?: NodeStatus[];
+  other_nodes: NodeStatus[];
   arbitrator: { node: string; seen: boolean } | null;
   standby: boolean;
   maintenance: boolean;

@@ -23,27 +23,15 @@ export interface Topology {
   arbitrator: ClusterNode | null;
 }
 
-/** The other nodes, as this one sees them. A daemon of version 0.1.0 names them only beside its resources. */
-function neighboursOf({ cluster, resources }: Status): NodeStatus[] {
-  if (cluster.other_nodes?.length) return cluster.other_nodes;
-  const peers = resources.flatMap((it) => it.peers);
-  const hosts = [...new Set(peers.map((it) => it.node))].map((node) => ({
-    node,
-    seen: peers.some((it) => it.node === node && it.paths.some((path) => path.up)),
-  }));
-  const all = cluster.arbitrator ? [...hosts, cluster.arbitrator] : hosts;
-  return all.map(({ node, seen }) => ({ node, seen, udp_blocked: false, tcp_error: null }));
-}
-
 /** The other nodes to which this one can relay a request. */
 export function reachableFrom(status: Status): string[] {
-  const reachable = neighboursOf(status).filter((it) => it.seen || it.udp_blocked);
+  const reachable = status.cluster.other_nodes.filter((it) => it.seen || it.udp_blocked);
   return reachable.map((it) => it.node).filter((node) => node !== status.node);
 }
 
 export function topologyOf(reports: Reports, resources: Resource[]): Topology {
   const [local] = reports;
-  const names = new Set([local.node, ...neighboursOf(local).map((it) => it.node)]);
+  const names = new Set([local.node, ...local.cluster.other_nodes.map((it) => it.node)]);
   const nodes = [...names].sort().map((name) => ({
     name,
     isLocal: name === local.node,
@@ -64,7 +52,7 @@ function stateOf(name: string, reports: Reports): ClusterNode["state"] {
 export function linkBetween(a: string, b: string, reports: Reports): Link {
   const ends = reports.filter((it) => it.node === a || it.node === b);
   const far = (status: Status) => (status.node === a ? b : a);
-  const views = ends.flatMap((end) => neighboursOf(end).filter((it) => it.node === far(end)));
+  const views = ends.flatMap((end) => end.cluster.other_nodes.filter((it) => it.node === far(end)));
   if (views.length === 0) return { state: "unknown" };
   if (views.some((it) => it.udp_blocked)) return { state: "udp-blocked" };
   if (views.some((it) => !it.seen)) return { state: "down" };

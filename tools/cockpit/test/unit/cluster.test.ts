@@ -41,9 +41,3 @@ test("standby and modes of another node appear", () => {
   assert.equal(cluster.hosts[1]?.state, "standby");
   assert.deepEqual(cluster.modes, ["maintenance"]);
 });
-
-test("the nodes of a daemon that does not list them come from its resources", () => {
-  const old = status("kvm-a", [resource("kvm-a")]);
-  old.cluster.other_nodes = [];
-  assert.deepEqual(clusterOf([old]).unreported, ["kvm-b", "arb"]);
-});

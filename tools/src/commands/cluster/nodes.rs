@@ -26,14 +26,7 @@ pub(crate) fn drain(context: &Context, arguments: &cli::NodeDrain) -> Result<u8,
         return order(&there, &arguments.which, Verb::NodeDrain);
     }
     let done = client::query(&there, with_user_timeout(context, Command::DrainRestarting));
-    let explain = |_| {
-        let node = &arguments.which;
-        let why = "a daemon runs an older version, which does not know --restart";
-        ErrorReport::new(ErrorId::BadRequest, format!("{node} is not drained"), why)
-            .next(format!("twinadm node drain {node}"))
-            .next("for each guest that stays: twinadm move RES NODE --restart")
-    };
-    let done = done.map_err(|error| error.explain_older(explain))?;
+    let done = done?;
     context.tell_done("node", &arguments.which, &done)
 }
 

@@ -68,13 +68,7 @@ pub(crate) fn test(context: &Context) -> Result<u8, Failure> {
 }
 
 fn test_node(context: &Context, node: &str) -> Result<Vec<TestDelivery>, ErrorReport> {
-    let explain = |_| {
-        let what = format!("{node} cannot notify");
-        ErrorReport::new(Code::NotNotified, what, "it runs an older version")
-            .next(format!("upgrade it, then: twinadm reexec --node {node}"))
-    };
-    client::send(context, Some(node), rpc::notify_test())
-        .map_err(|error| error.explain_older(explain))
+    Ok(client::send(context, Some(node), rpc::notify_test())?)
 }
 
 fn line(delivery: &TestDelivery) -> String {

@@ -48,7 +48,7 @@ pub(super) fn xml(context: &Context, GuestXml { over, queue }: &GuestXml) -> Res
     if over.transport == Transport::VhostUser {
         QemuVersions::ask(context, &config).refuse_old()?;
     }
-    let policy = QueuePolicy::new(context, &config, queue.unwrap_or(QueueChoice::Auto));
+    let policy = QueuePolicy::new(&config, queue.unwrap_or(QueueChoice::Auto));
     let fitted = policy.fit("", &(disks + CONTROLLER), &targets);
     policy.check(&fitted, &targets)?;
     let (disks, controller) = fitted.xml.rsplit_once('\n').unwrap_or_default();

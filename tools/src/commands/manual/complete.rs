@@ -250,7 +250,7 @@ mod tests {
         assert!(script(Shell::Bash).contains("complete -F _twinadm_names "));
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             for line in script(shell).lines() {
-                let offered = ["-a \"make-half\"", "'make-half:", " make-half "];
+                let offered = ["-a \"worker\"", "'worker:", " worker "];
                 let as_option = line.contains("opts=") && line.contains(offered[2]);
                 let offers = offered[..2].iter().any(|it| line.contains(it));
                 assert!(!(offers || as_option), "{line}");

@@ -80,7 +80,7 @@ fn fate(host: &StatusReport, resource: &ResourceStatus, policy: Option<OnNoQuoru
         Outage::Killed(reason) => (format!("{guest} is killed"), Some(reason.words())),
         Outage::Unknown => (
             format!("{guest} may be killed"),
-            Some("its host does not report that it can freeze it; versions before 0.5.0 cannot"),
+            Some("its host does not report that it can freeze it"),
         ),
     };
     let is_served = outage == Outage::Unaffected;

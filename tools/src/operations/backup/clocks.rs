@@ -15,7 +15,7 @@ use twinblk_host::rpc;
 /// Far more than a query takes, and less than the shortest period of a schedule.
 const SKEW_SECONDS_MAX: u64 = 600;
 
-/// `None` if the peer is away, or runs an older version.
+/// `None` if the peer is away.
 fn peer_unix_millis(context: &Context, resource: &ResourceStatus) -> Option<u64> {
     let mut peers = resource.peers.iter();
     let peer = peers.find(|it| it.connection == ConnectionState::Connected)?;

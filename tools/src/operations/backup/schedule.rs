@@ -6,13 +6,12 @@ use std::{fs, io};
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
-    BackupEvent, BackupPlan, Command, ErrorId, ErrorReport, OperationKind, Response, Status, Verb,
-    exit,
+    BackupEvent, BackupPlan, Command, ErrorId, ErrorReport, OperationKind, Response, Status, exit,
 };
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use twinblk_control::policy::operations::stall::STALL_TIMEOUT;
 use twinblk_host::config::{Configuration, parse_zone};
-use twinblk_host::rpc::{self, RpcError};
+use twinblk_host::rpc::{self};
 use twinblk_host::system_error;
 use twinblk_host::wait::Deadline;
 
@@ -192,22 +191,11 @@ fn record(context: &Context, status: &Status, event: &BackupEvent) -> Result<()>
 }
 
 fn send(context: &Context, node: &str, resource: &str, event: &BackupEvent) -> Result<()> {
-    let call = |command| client::send(context, Some(node), rpc::command(command)).map(drop);
-    let resource = resource.to_owned();
-    let sent = call(Command::BackupEvent {
-        resource: resource.clone(),
+    let command = Command::BackupEvent {
+        resource: resource.to_owned(),
         event: event.clone(),
         stamp: None,
-    });
-    let is_older = matches!(sent, Err(RpcError::Older(_)));
-    let unix_seconds = match event {
-        BackupEvent::Scheduled { .. } if is_older => 0,
-        BackupEvent::Succeeded { unix_seconds } if is_older => *unix_seconds,
-        BackupEvent::Verified { .. } if is_older => return Ok(()),
-        _ => return Ok(sent?),
     };
-    Ok(call(Command::Verb(Verb::BackupDone {
-        resource,
-        unix_seconds,
-    }))?)
+    client::send(context, Some(node), rpc::command(command))?;
+    Ok(())
 }

@@ -172,9 +172,6 @@ fn text_of(applied: &NodeApplied, dry_run: bool) -> String {
     let mut text = match applied.delivery {
         Delivery::Reached => String::new(),
         Delivery::Away => format!("{node}: is away, and gets the files when it returns\n"),
-        Delivery::Unsupported => {
-            format!("{node}: its version cannot receive files; copy twinblk.toml there by hand\n")
-        }
     };
     for file in &applied.files {
         let is = if dry_run { "would be" } else { "is" };

@@ -31,8 +31,7 @@ const WATCH_TIME_FIRST: Duration = Duration::from_secs(8);
 
 /// Warnings about a host's setup, which no program causes. If one appears with another version, that version checks
 /// more, and to stop for it would only leave the cluster with two versions.
-const OF_SETUP: [Code; 9] = [
-    Code::PeerLacksSocket,
+const OF_SETUP: [Code; 8] = [
     Code::QemuLosesDisks,
     Code::CacheNotFlushed,
     Code::HostNotReady,

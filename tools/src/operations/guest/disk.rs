@@ -234,7 +234,7 @@ impl<'a> Found<'a> {
     fn define_fitted(&self, context: &Context, new: &str) -> Result<(), ErrorReport> {
         let target = &self.disk.target;
         let is_volume = matches!(behind(new, target), Some(Behind::Export(..)));
-        let policy = QueuePolicy::new(context, &self.config, QueueChoice::Auto);
+        let policy = QueuePolicy::new(&self.config, QueueChoice::Auto);
         let fitted = policy.fit(
             &self.definition,
             new,

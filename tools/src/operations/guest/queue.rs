@@ -4,15 +4,14 @@
 use replicator::admin::ErrorReport;
 use replicator::admin::text::quoted;
 use replicator::types::NodeId;
+use twinblk_control::guests::definition::Inventory;
 use twinblk_control::guests::definition::queue::{
     Queue, QueueObstacle, queue_obstacle, queue_of, safe_queue, with_queue,
 };
-use twinblk_control::guests::definition::{Inventory, disk_of};
 use twinblk_host::config::Config;
 use twinblk_host::interfaces::{interface_with, megabits_per_second};
 
 use super::disk::unfit;
-use super::vhost_user::is_older;
 use crate::cli::QueueChoice;
 use crate::context::Context;
 
@@ -20,11 +19,10 @@ use crate::context::Context;
 const SLOW_LINK_MAX: u32 = 2500;
 
 /// What decides about queues on this host.
-pub(crate) struct QueuePolicy<'a> {
+pub(crate) struct QueuePolicy {
     choice: QueueChoice,
     /// The link's rate in Mbit/s, if it is known to be slow.
     pub(crate) slow_link: Option<u32>,
-    has_short_sockets: Box<dyn Fn() -> bool + 'a>,
 }
 
 /// A definition after [`QueuePolicy::fit`].
@@ -37,17 +35,15 @@ pub(crate) struct Fitted {
     skipped: Vec<(String, QueueObstacle)>,
 }
 
-impl<'a> QueuePolicy<'a> {
-    pub(crate) fn new(context: &'a Context, config: &'a Config, choice: QueueChoice) -> Self {
+impl QueuePolicy {
+    pub(crate) fn new(config: &Config, choice: QueueChoice) -> Self {
         let nodes = [NodeId::A, NodeId::B];
         let interface = |id| interface_with(config.node(id)?.addresses.first()?.ip());
         let interface = nodes.into_iter().find_map(interface);
         let rate = interface.and_then(|name| megabits_per_second(&name));
-        let is_new = move |id| matches!(is_older(context, config.node_name(id)), Ok(false));
         Self {
             choice,
             slow_link: rate.filter(|rate| *rate <= SLOW_LINK_MAX),
-            has_short_sockets: Box::new(move || nodes.into_iter().all(is_new)),
         }
     }
 
@@ -70,10 +66,7 @@ impl<'a> QueuePolicy<'a> {
                 ),
                 _ => continue,
             };
-            let lacks_socket = queue == Queue::Short
-                && disk_of(xml, target).is_some_and(|disk| disk.is_vhost_user)
-                && !(self.has_short_sockets)();
-            let new = match obstacle.or(lacks_socket.then_some(QueueObstacle::OlderDaemon)) {
+            let new = match obstacle {
                 Some(obstacle) => Err(obstacle),
                 None => with_queue(&fitted.xml, target, queue).ok_or(QueueObstacle::Bus),
             };
@@ -175,11 +168,10 @@ mod tests {
 
     const SHORT: &str = " queue_size='16' queues='1'";
 
-    fn fit(choice: QueueChoice, is_slow: bool, is_new: bool, before: &str, xml: &str) -> Fitted {
+    fn fit(choice: QueueChoice, is_slow: bool, before: &str, xml: &str) -> Fitted {
         let policy = QueuePolicy {
             choice,
             slow_link: is_slow.then_some(1000),
-            has_short_sockets: Box::new(move || is_new),
         };
         policy.fit(before, xml, &["a".to_owned()])
     }
@@ -210,12 +202,9 @@ mod tests {
             (Long, true, " queues='1'", " queues='1' queue_size='256'"),
         ] {
             let old = disk("virtio", old);
-            assert_eq!(
-                fit(choice, is_slow, true, &old, &old).xml,
-                disk("virtio", new)
-            );
+            assert_eq!(fit(choice, is_slow, &old, &old).xml, disk("virtio", new));
         }
-        let auto = |xml: String| fit(Auto, true, true, "", &xml).xml;
+        let auto = |xml: String| fit(Auto, true, "", &xml).xml;
         assert_eq!(
             auto(scsi("")),
             scsi("<driver cmd_per_lun='32' max_sectors='1024'/>")
@@ -229,7 +218,7 @@ mod tests {
         assert!(system("http://debian.org/debian/12").contains(SHORT));
         let unknown = system("http://libosinfo.org/unknown");
         assert!(unknown.contains("queue_size='32' queues='1'"));
-        assert!(fit(Short, true, true, "", &unknown).xml.contains(SHORT));
+        assert!(fit(Short, true, "", &unknown).xml.contains(SHORT));
         let threads = disk("virtio", "").replace("<driver/>", "<driver><iothreads/></driver>");
         assert!(auto(threads).contains("<driver queue_size='16'>"));
     }
@@ -274,7 +263,7 @@ mod tests {
                 None,
             ),
         ] {
-            let fitted = fit(Auto, true, true, "", &xml);
+            let fitted = fit(Auto, true, "", &xml);
             assert_eq!(
                 fitted.skipped.first().map(|skipped| skipped.1),
                 obstacle,
@@ -287,31 +276,15 @@ mod tests {
     #[test]
     fn a_short_queue_follows_the_transport_and_ends_with_the_volume() {
         let (socket, raw) = (Path::new("/run/vhost/db.sock"), || driver("raw", ""));
-        let switch = |old: &str, backing, is_new| {
-            fit(
-                Auto,
-                false,
-                is_new,
-                old,
-                &with_storage(old, "a", &backing).unwrap(),
-            )
-            .xml
+        let switch = |old: &str, backing| {
+            fit(Auto, false, old, &with_storage(old, "a", &backing).unwrap()).xml
         };
         let nbd = disk("virtio", SHORT);
-        let vhost = switch(
-            &nbd,
-            Endpoint::VhostUser(socket.into()).backing("raw", ""),
-            true,
-        );
+        let vhost = switch(&nbd, Endpoint::VhostUser(socket.into()).backing("raw", ""));
         assert!(vhost.contains("queue_size='32'") && vhost.contains("db.sock+short.sock"));
-        assert!(switch(&vhost, export("/db").backing("raw", ""), true).contains(SHORT));
-        assert!(!fit(Long, true, true, "", &vhost).xml.contains("short"));
+        assert!(switch(&vhost, export("/db").backing("raw", "")).contains(SHORT));
+        assert!(!fit(Long, true, "", &vhost).xml.contains("short"));
         // The usual socket allows requests that would not fit a short queue.
-        let beside_older = switch(
-            &nbd,
-            Endpoint::VhostUser(socket.into()).backing("raw", ""),
-            false,
-        );
         let file = with_storage(&nbd, "a", &backing_of_path(socket, raw())).unwrap();
         let note = removal_note(&nbd, "a").unwrap();
         assert!(note.contains(&format!("({})", SHORT.trim())), "{note}");
@@ -319,8 +292,6 @@ mod tests {
             removal_note(&disk("virtio", " queue_size='256'"), "a"),
             None
         );
-        for xml in [beside_older, file] {
-            assert!(!xml.contains("queue") && !xml.contains("short"), "{xml}");
-        }
+        assert!(!file.contains("queue") && !file.contains("short"), "{file}");
     }
 }

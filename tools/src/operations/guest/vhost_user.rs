@@ -5,13 +5,10 @@ use replicator::admin::text::quoted;
 use twinblk_control::guests::definition::{
     VhostUse, disk_of, is_virtio, shares_memory, vhost_user_obstacle,
 };
-use twinblk_control::policy::readiness::transport::ALL_SOCKETS_SINCE;
 use twinblk_host::config::{Config, ResourceConfig};
-use twinblk_host::libvirt::{Libvirt, Xml, if_defined, release};
-use twinblk_host::rpc;
+use twinblk_host::libvirt::{Libvirt, Xml, if_defined};
 
 use super::disk::{Found, unfit};
-use crate::client;
 use crate::client::orders::snapshot;
 use crate::context::Context;
 use crate::operations::resource::{find, status_of};
@@ -69,12 +66,6 @@ pub(crate) fn check_disk(
     }
 }
 
-/// Whether the daemon of `node` opens the sockets only at its start, only with the key, and none for short queues.
-pub(crate) fn is_older(context: &Context, node: &str) -> Result<bool, ErrorReport> {
-    let daemon = client::send(context, Some(node), rpc::version())?;
-    Ok(release(&daemon.version) < Some(ALL_SOCKETS_SINCE))
-}
-
 /// Whether the guest of `resource` uses vhost-user from its next start on.
 pub(crate) fn is_defined(
     libvirt: &Libvirt,
@@ -115,14 +106,14 @@ pub(crate) fn check_copy(found: &Found<'_>) -> Result<(), ErrorReport> {
     )))
 }
 
-/// Refuses to unset `vhost-user` while a guest may need the sockets: an older daemon would close them at its next start.
+/// Refuses to unset `vhost-user` while a guest may need the sockets: without the key, QEMU's group may lose access to them.
 pub(crate) fn check_unused(
     context: &Context,
     config: &Config,
     resource: &ResourceConfig,
 ) -> Result<(), ErrorReport> {
     let (name, here) = (&resource.name, snapshot(context, None)?);
-    let what = format!("{name} keeps `vhost-user`, by which daemons before 0.5.0 open its sockets");
+    let what = format!("{name} keeps `vhost-user`, which gives QEMU's group access to its sockets");
     if let Some(guest) = super::libvirt_table(resource) {
         let libvirt = Libvirt::of(config.node_id(&here.node).and_then(|it| config.node(it)));
         if is_defined(&libvirt, resource)? {

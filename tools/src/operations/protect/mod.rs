@@ -52,7 +52,7 @@ use crate::operations::guest::queue::{QueuePolicy, removal_note};
 use crate::operations::hosts::Hosts;
 use crate::operations::provision::lines_of;
 use crate::operations::task::Task;
-use crate::operations::transport::{check_peer, like_other_disks};
+use crate::operations::transport::like_other_disks;
 
 /// `guest protect`.
 ///
@@ -73,10 +73,8 @@ fn run_protect(
     let (context, name) = (hosts.context, &arguments.domain);
     survey::for_intake(hosts, &mut facts)?;
     let mut preparation = Preparation::survey(hosts, name)?;
-    if preparation.is_supported() {
-        let requirements = &mut facts.domain.defined.requirements;
-        requirements.retain(|it| matches!(it, HostRequirement::Identity { .. }));
-    }
+    let requirements = &mut facts.domain.defined.requirements;
+    requirements.retain(|it| matches!(it, HostRequirement::Identity { .. }));
     let (more, no_migration) = survey::for_protect(
         hosts,
         &mut facts,
@@ -90,13 +88,12 @@ fn run_protect(
         executor.check_encryption()?;
     }
     let resource = &plan.checkpoint.resource;
-    check_peer(hosts, resource, name, &facts.domain.definition)?;
     if let Some(why) = why_no_failover(&hosts.config, resource) {
         context.tell_result(&format!(
             "{name}: it will not fail over automatically: {why}"
         ));
     }
-    let policy = QueuePolicy::new(context, &hosts.config, QueueChoice::Auto);
+    let policy = QueuePolicy::new(&hosts.config, QueueChoice::Auto);
     let disks = facts.domain.all_disks().filter(|_| !plan.steps.is_empty());
     let targets = Vec::from_iter(disks.map(|disk| disk.target.clone()));
     if !facts.is_managed_by(resource) {
@@ -149,7 +146,7 @@ fn run_protect(
 /// Comes last, since the guest is safe with any queue and transport. If it is interrupted, `doctor` notes a long queue.
 fn fit_disks(
     hosts: &Hosts<'_>,
-    policy: &QueuePolicy<'_>,
+    policy: &QueuePolicy,
     domain: &Domain,
     resource: &str,
     targets: &[String],

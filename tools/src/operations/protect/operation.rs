@@ -53,12 +53,6 @@ pub(super) fn run(
     let resource = resource_of(&early)?;
     let intent = Intent::new(kind, &resource).subject(&subject);
     task::run(context, intent, |task| {
-        if !context.dry_run && !task.is_recorded() {
-            let what = format!("the daemon of {} is too old for this command", hosts.here);
-            let report =
-                ErrorReport::new(ErrorId::BadRequest, what, "it cannot record an operation");
-            return Err(report.next("twinadm reexec").into());
-        }
         if let Some(checkpoint) = legacy.read()? {
             checkpoint.save(task)?;
             if !context.dry_run {

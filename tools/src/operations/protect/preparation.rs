@@ -15,17 +15,13 @@ type Reports = [ReadinessReport; 2];
 pub(super) struct Preparation<'a> {
     hosts: &'a Hosts<'a>,
     domain: &'a str,
-    /// `None` if a daemon is of version 0.2.0.
-    reports: Option<Reports>,
+    reports: Reports,
 }
 
 impl<'a> Preparation<'a> {
     /// Changes nothing.
     pub(super) fn survey(hosts: &'a Hosts<'a>, domain: &'a str) -> Result<Self, ErrorReport> {
-        let reports = match ask_both(hosts, domain, &[]) {
-            Err(RpcError::Older(_)) => None,
-            reports => Some(reports?),
-        };
+        let reports = ask_both(hosts, domain, &[])?;
         Ok(Self {
             hosts,
             domain,
@@ -34,24 +30,18 @@ impl<'a> Preparation<'a> {
     }
 
     fn reports(&self) -> impl Iterator<Item = &ReadinessReport> {
-        self.reports.iter().flatten()
+        self.reports.iter()
     }
 
-    pub(super) fn is_supported(&self) -> bool {
-        self.reports.is_some()
-    }
-
-    /// Why live migration should stay off; `None` if a daemon is too old to tell.
+    /// Why live migration should stay off; `None` if that is unknown.
     pub(super) fn migration_blockers(&self) -> Option<&[Problem]> {
-        let [_, there] = self.reports.as_ref()?;
+        let [_, there] = &self.reports;
         there.migration_blockers.as_deref()
     }
 
     /// The directories and devices that keep the guest on this host, although its disks are replicated.
     pub(super) fn local_storage(&self) -> &[String] {
-        self.reports
-            .as_ref()
-            .map_or(&[], |[here, _]| &here.local_storage)
+        &self.reports[0].local_storage
     }
 
     /// The remedies, as the first steps of the plan.
@@ -60,7 +50,7 @@ impl<'a> Preparation<'a> {
     /// If the peer could not start the guest even after them.
     pub(super) fn steps(&self) -> Result<Vec<String>, ErrorReport> {
         match &self.reports {
-            Some([_, there]) if there.needs_operator => Err(self.refusal(there, None)),
+            [_, there] if there.needs_operator => Err(self.refusal(there, None)),
             _ => Ok(self.reports().flat_map(|it| it.remedies.clone()).collect()),
         }
     }
@@ -90,11 +80,11 @@ impl<'a> Preparation<'a> {
                 ));
                 break;
             }
-            self.reports = Some(ask_both(self.hosts, self.domain, &steps)?);
+            self.reports = ask_both(self.hosts, self.domain, &steps)?;
             offered = steps;
         }
         match &self.reports {
-            Some([_, there]) if !there.obstacles.is_empty() => Err(self.refusal(there, declined)),
+            [_, there] if !there.obstacles.is_empty() => Err(self.refusal(there, declined)),
             _ => Ok(()),
         }
     }

@@ -186,16 +186,11 @@ fn check(
     node: &str,
     requirements: Vec<HostRequirement>,
 ) -> Result<GuestCheckReport, ErrorReport> {
-    let explain = |report| ErrorReport {
-        what: format!("the daemon of {node} cannot check a guest"),
-        why: "it does not know the request, so it is of an older version".to_owned(),
-        next: vec![format!(
-            "upgrade twinblk on {node}, then there: twinadm reexec"
-        )],
-        ..report
-    };
-    client::send(hosts.context, Some(node), rpc::guest_check(requirements))
-        .map_err(|error| error.explain_older(explain))
+    Ok(client::send(
+        hosts.context,
+        Some(node),
+        rpc::guest_check(requirements),
+    )?)
 }
 
 pub(super) fn for_release(

@@ -6,7 +6,7 @@ use replicator::admin::text::quoted;
 use replicator::admin::{
     DiskOrigin, ErrorId, ErrorReport, OperationKind, PartOrder, PartStep, ResourceStatus, exit,
 };
-use replicator::types::{BLOCK_LEN, NodeId};
+use replicator::types::NodeId;
 use twinblk_host::config::{Config, is_no_domain_name, size_text};
 use twinblk_host::lvm;
 
@@ -14,7 +14,7 @@ use super::part::{has_history, meta_len};
 use super::parts::Parts;
 use super::plan::{self, Step};
 use super::pool::{self, Place};
-use super::{answering, disk_order, first_disk, is_soon, known, request_disks};
+use super::{answering, first_disk, is_soon, known};
 use crate::cli;
 use crate::cli::{Pool, Transport};
 use crate::client::local;
@@ -126,12 +126,7 @@ impl Creation {
     }
 
     fn check_replica(&self, part: usize) -> Result<String, ErrorReport> {
-        let (node, order) = &self.parts.orders[part];
-        if order.thin_pool.is_some() {
-            // An older daemon would ignore the pool, and make a thick volume. It refuses this request.
-            let nothing = disk_order(&order.resource, BLOCK_LEN);
-            request_disks(&self.parts.context, node, nothing, |_| ())?;
-        }
+        let (node, _) = &self.parts.orders[part];
         // Debian's installer names each host's volume group after the host.
         let assumed = self.assumed.as_ref().filter(|_| *node != self.here);
         let checked = self.parts.check(Step::Make(part));

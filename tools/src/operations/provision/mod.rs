@@ -114,16 +114,8 @@ fn request_disks(
     warn: impl FnMut(&str),
 ) -> Result<Vec<String>, ErrorReport> {
     let order = Box::new(order);
-    let explain = |_| {
-        let what = format!("the daemon of {node} is too old for this command");
-        ErrorReport::new(ErrorId::BadRequest, what, "it does not know the request").next(format!(
-            "install this version of twinblk on {node}, and run there: twinadm reexec"
-        ))
-    };
     let pending = client::begin(context, Some(node), rpc::part(Verb::Disks { order }))?;
-    let report = pending
-        .finish(warn)
-        .map_err(|error| error.explain_older(explain))?;
+    let report = pending.finish(warn)?;
     Ok(steps_of(node, &report))
 }
 

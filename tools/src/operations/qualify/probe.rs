@@ -14,7 +14,7 @@ use super::scratch::{self, NAME};
 use super::{failures, guest, hardware, hosts, last, power_cut, readiness, speed};
 use crate::client;
 use crate::context::{Context, Failure};
-use twinblk_host::rpc::{self, RpcError};
+use twinblk_host::rpc::{self};
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -62,15 +62,7 @@ pub(super) fn send(
     let payload = serde_json::to_string(probe).map_err(|error| misunderstood(&error))?;
     let request = rpc::command_output(OperationRequest::Probe { payload });
     let host = context.node.as_deref().unwrap_or("this host");
-    let output = match client::query(context, request.with_time(Some(timeout))) {
-        Err(RpcError::Older(_)) => {
-            let what = format!("{host} cannot take part in qualify");
-            let why = "its daemon has an older version";
-            return Err(ErrorReport::new(Code::CannotQualify, what, why)
-                .next("upgrade twinblk on both hosts, then: twinadm reexec --all"));
-        }
-        output => output?,
-    };
+    let output = client::query(context, request.with_time(Some(timeout)))?;
     serde_json::from_str::<Result<Value, ErrorReport>>(&output.stdout).unwrap_or_else(|_| {
         let what = format!("twinadm on {host} has given no answer");
         let why = output.stderr.lines().next().unwrap_or("it printed nothing");

@@ -434,12 +434,12 @@ fn disks_left(resource: &ResourceConfig, node: NodeId) -> String {
 /// If nobody reads the answer.
 pub(crate) fn run_remove_part(
     context: &Context,
-    arguments: &cli::RemoveHalf,
+    name: &str,
+    step: RemoveStep,
 ) -> Result<u8, Failure> {
-    let name = &arguments.resource;
-    let step = match arguments.step {
-        cli::RemoveHalfStep::Erase => erase,
-        cli::RemoveHalfStep::Forget => forget,
+    let step = match step {
+        RemoveStep::Erase => erase,
+        RemoveStep::Forget => forget,
     };
     let explain = |failure| match failure {
         Failure::Report(report) => *report,

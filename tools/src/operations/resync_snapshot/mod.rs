@@ -10,23 +10,26 @@ mod undo;
 
 use std::path::PathBuf;
 
-use replicator::admin::{ErrorReport, Response, exit};
+use replicator::admin::{ErrorReport, Response, ResyncSnapshotStep, exit};
 use twinblk_host::config::Config;
 use twinblk_host::snapshot::{SnapshotError, resync};
 
-use crate::cli::{self, KeepStep};
 use crate::client::local;
 use crate::context::{Context, Failure};
 
 pub(crate) use undo::undo_resync;
 
-/// `keep-replica`, which the daemon runs: takes, drops or checks the snapshots. The answer has the form of
+/// A job of the daemon: takes, drops or checks the snapshots. The answer has the form of
 /// the control socket.
 ///
 /// # Errors
 /// If nobody reads the answer.
-pub(crate) fn keep_replica(context: &Context, arguments: &cli::KeepReplica) -> Result<u8, Failure> {
-    let answer = match keep(arguments) {
+pub(crate) fn run_step(
+    context: &Context,
+    step: ResyncSnapshotStep,
+    disks: &[PathBuf],
+) -> Result<u8, Failure> {
+    let answer = match carry_out(step, disks) {
         Ok(word) => Response::Done {
             changed: true,
             message: word.to_owned(),
@@ -37,12 +40,12 @@ pub(crate) fn keep_replica(context: &Context, arguments: &cli::KeepReplica) -> R
     Ok(exit::OK)
 }
 
-fn keep(arguments: &cli::KeepReplica) -> Result<&'static str, SnapshotError> {
-    let volumes = resync::volumes_of(&arguments.disks)?;
-    match arguments.step {
-        KeepStep::Take => resync::take(&volumes, arguments.bytes).map(|()| "taken"),
-        KeepStep::Drop => resync::remove_all(&volumes).map(|()| "dropped"),
-        KeepStep::Look => resync::health(&volumes).map(resync::Health::word),
+fn carry_out(step: ResyncSnapshotStep, disks: &[PathBuf]) -> Result<&'static str, SnapshotError> {
+    let volumes = resync::volumes_of(disks)?;
+    match step {
+        ResyncSnapshotStep::Take { bytes } => resync::take(&volumes, bytes).map(|()| "taken"),
+        ResyncSnapshotStep::Drop => resync::remove_all(&volumes).map(|()| "dropped"),
+        ResyncSnapshotStep::Look => resync::health(&volumes).map(resync::Health::word),
     }
 }
 

@@ -40,7 +40,7 @@ pub(crate) use self::source::{ReadChunk, SavedVolume, Source};
 pub(crate) use self::verbs::snapshot;
 use crate::client;
 use crate::context::Context;
-use twinblk_host::rpc::{self, Rpc, RpcError};
+use twinblk_host::rpc::{self, Rpc};
 
 pub(crate) fn list(context: &Context, resource: &str) -> Result<Listing, ErrorReport> {
     list_on(context, resource, &Nodes::of(context, resource)?)
@@ -151,31 +151,19 @@ pub(crate) fn check_none(context: &Context, node: &str, resource: &str) -> Resul
     Err(ErrorReport::new(ErrorId::SnapshotExists, what, why).steps(steps))
 }
 
-/// Tells the resource's volumes from earlier ones with their numbers. An older daemon knows of none.
+/// Tells the resource's volumes from earlier ones with their numbers.
 pub(crate) fn generations(context: &Context, resource: &str) -> Result<Generations, ErrorReport> {
-    let report = query_if_known(context, resource, ContentQuery::Generations(None))?;
-    Ok(report.map(|report| report.generations).unwrap_or_default())
+    let request = rpc::content(resource, ContentQuery::Generations(None));
+    Ok(client::send(context, None, request)?.generations)
 }
 
-/// Tells the resource from others of its name. An older daemon knows only names.
+/// Tells the resource from others of its name.
 pub(crate) fn identity(
     context: &Context,
     resource: &str,
 ) -> Result<Option<ResourceIdentity>, ErrorReport> {
-    let report = query_if_known(context, resource, ContentQuery::Identity)?;
-    Ok(report.and_then(|report| report.identity))
-}
-
-/// `None` if the daemon is too old for `query`.
-fn query_if_known(
-    context: &Context,
-    resource: &str,
-    query: ContentQuery,
-) -> Result<Option<ContentReport>, RpcError> {
-    match client::send(context, None, rpc::content(resource, query)) {
-        Err(RpcError::Older(_)) => Ok(None),
-        answer => answer.map(Some),
-    }
+    let request = rpc::content(resource, ContentQuery::Identity);
+    Ok(client::send(context, None, request)?.identity)
 }
 
 fn show(context: &Context, resource: &str) -> Result<SnapshotReport, ErrorReport> {
@@ -222,8 +210,7 @@ fn ask<R>(
     resource: &str,
     request: Rpc<R>,
 ) -> Result<R, ErrorReport> {
-    let upgrade = "install this version of twinblk on both hosts, and run on each: twinadm reexec";
     client::begin(context, node, with_timeout(context, request))?
         .finish(|message| context.tell_result(&format!("{resource}: {message}")))
-        .map_err(|error| error.explain_older(|report| report.next(upgrade)))
+        .map_err(Into::into)
 }

@@ -2,7 +2,7 @@
 
 use replicator::admin::text::quoted;
 use replicator::admin::{Code, ContentQuery, ErrorReport, OmittedStorage, Status};
-use twinblk_host::rpc::{self, RpcError};
+use twinblk_host::rpc::{self};
 
 use super::guest::domain;
 use crate::client;
@@ -32,7 +32,7 @@ impl Coverage {
             primary,
             rpc::content(name, ContentQuery::Omissions),
         ) {
-            Err(RpcError::Older(_)) => Self::ask_older(context, primary, name),
+            Err(error) if error.is_unsupported() => Self::ask_older(context, primary, name),
             answer => Self::of(
                 answer.map(|report| report.omissions).map_err(Into::into),
                 domain,

@@ -98,23 +98,6 @@ pub(crate) fn recover(context: &Context, operation: &Operation) -> Result<u8, Fa
     finish(context, &operation.resource, Intent::recovery(operation))
 }
 
-/// [`recover`], as a daemon of version 0.2.0 asks for it.
-pub(super) fn recover_resource(context: &Context, resource: &str) -> Result<u8, Failure> {
-    let unfinished = task::unfinished(context).unwrap_or_default();
-    match unfinished
-        .iter()
-        .rfind(|it| it.resource == resource && !it.incomplete.is_empty())
-    {
-        Some(operation) => recover(context, operation),
-        None if show(context, resource)?.replacement.is_none() => Ok(exit::OK),
-        None => finish(
-            context,
-            resource,
-            Intent::new(OperationKind::Rollback, resource),
-        ),
-    }
-}
-
 fn finish(context: &Context, resource: &str, intent: Intent) -> Result<u8, Failure> {
     task::run(context, intent, |task| {
         let target = Target::survey(context, task, resource)?;

@@ -9,7 +9,7 @@ use replicator::admin::{
     VERIFY_DONE, Verb,
 };
 use twinblk_host::image::{CHUNK_LEN, chunk_len, digest};
-use twinblk_host::rpc::{self, RpcError};
+use twinblk_host::rpc::{self};
 use twinblk_host::wait::{Timeout, Wait};
 
 use super::compare::{Chunks, NodeVolume, Remote, each_chunk};
@@ -257,7 +257,7 @@ pub(super) fn record_check(
         digests: digests.to_vec(),
     };
     match client::send(context, Some(node), rpc::content(resource, query)) {
-        Err(RpcError::Older(_)) => return Ok(()),
+        Err(error) if error.is_unsupported() => return Ok(()),
         answer => drop(answer?),
     }
     for (volume, digest) in info.volumes.iter_mut().zip(digests) {

@@ -6,8 +6,8 @@ use replicator::admin::{
 use serde_json::json;
 
 use super::clone::{check_none_unfinished, clone};
-use super::rollback::{recover_resource, rollback};
-use super::{Coverage, Listing, Nodes, list, list_own, remove_on, storage};
+use super::rollback::rollback;
+use super::{Coverage, Listing, Nodes, list, list_own, remove_on};
 use crate::cli::{self, SnapshotName, SnapshotVerb};
 use crate::client::orders;
 use crate::context::{Context, Failure};
@@ -30,10 +30,6 @@ pub(crate) fn snapshot(context: &Context, verb: &SnapshotVerb) -> Result<u8, Fai
         }
         SnapshotVerb::Rollback(arguments) => rollback(context, arguments),
         SnapshotVerb::Clone(arguments) => clone(context, arguments),
-        SnapshotVerb::Storage => {
-            storage::run(context, crate::client::read_job(std::io::stdin().lock())?)
-        }
-        SnapshotVerb::Finish(it) => recover_resource(context, &it.resource),
     }
 }
 

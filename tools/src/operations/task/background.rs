@@ -71,9 +71,7 @@ pub(crate) fn request(
     request: BackgroundRequest,
 ) -> Result<Vec<Operation>, ErrorReport> {
     let list = super::request(context, node, OperationRequest::Background(request));
-    Ok(list
-        .map_err(|error| error.explain_older(|_| too_old(node)))?
-        .operations)
+    Ok(list?.operations)
 }
 
 /// Sends a request that the output of a command answers.
@@ -83,15 +81,7 @@ pub(crate) fn output(
     request: BackgroundRequest,
 ) -> Result<CommandOutput, ErrorReport> {
     let request = rpc::command_output(OperationRequest::Background(request));
-    client::send(context, node, request.with_time(context.timeout))
-        .map_err(|error| error.explain_older(|_| too_old(node)))
-}
-
-fn too_old(node: Option<&str>) -> ErrorReport {
-    let host = node.unwrap_or("this host");
-    let what = format!("the daemon of {host} does not run the command");
-    ErrorReport::new(ErrorId::BadRequest, what, "a daemon has an older version")
-        .next(format!("upgrade, or run the command directly on {host}"))
+    client::send(context, node, request.with_time(context.timeout)).map_err(Into::into)
 }
 
 /// Adds background tasks to operations. A task and the operation that it has begun are one entry.

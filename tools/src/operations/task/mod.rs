@@ -340,11 +340,6 @@ impl Task {
         self.shared.record.lock_handle()
     }
 
-    /// Whether a daemon keeps the record.
-    pub(crate) fn is_recorded(&self) -> bool {
-        matches!(self.shared.record, Record::Kept { .. })
-    }
-
     fn change(&self, change: OperationChange) -> Result<(), ErrorReport> {
         let (mut state, mut changes) = (self.state(), Vec::new());
         if !state.has_taken_over {

@@ -21,7 +21,7 @@ pub(super) enum Record {
         context: Context,
         lock: LockFile,
     },
-    /// A dry run, an arbitrator, or a daemon of an older version.
+    /// A dry run, or an arbitrator.
     Unsupported,
     /// No daemon could be asked. The verb still checks its input, but nothing can be recorded.
     Unavailable(ErrorReport),
@@ -55,7 +55,6 @@ impl Record {
                 lock.map_or(Self::Unsupported, |lock| Self::Kept { context, lock }),
                 list.operations,
             )),
-            Err(RpcError::Older(_)) => Ok((Self::Unsupported, Vec::new())),
             Err(error) if dry_run && error.is(ErrorId::Permission) => {
                 Ok((Self::Unsupported, Vec::new()))
             }
@@ -127,10 +126,7 @@ pub(crate) fn of_both_hosts(context: &Context) -> Result<OperationList, ErrorRep
     if !context.run_dir.join(OPERATION_LOCKS).is_dir() {
         return Ok(OperationList::default());
     }
-    match request(context, None, OperationRequest::Refresh) {
-        Err(RpcError::Older(_)) => Ok(OperationList::default()),
-        list => Ok(list?),
-    }
+    Ok(request(context, None, OperationRequest::Refresh)?)
 }
 
 pub(super) struct LockFile {

@@ -1,7 +1,7 @@
 //! `guest transport`: switches a guest's volumes between NBD and vhost-user, and sets their queue, for its next start.
 //!
-//! Invariant: at each step both hosts can run the old definition and the new one. A daemon before 0.5.0 opens the
-//! vhost-user sockets only at its start, and only with a key. So that is set first, also for a downgrade, and stays.
+//! Invariant: at each step both hosts can run the old definition and the new one. So the key that gives QEMU's
+//! group access to the vhost-user sockets is set first, and stays.
 
 mod definition;
 
@@ -9,7 +9,6 @@ use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, OperationKind, ResourceStatus, exit};
 use serde_json::json;
 use twinblk_control::guests::definition::{VhostUse, is_same_definition};
-use twinblk_control::policy::readiness::transport::is_unserved_by_older;
 use twinblk_host::config::canonical::Value;
 use twinblk_host::config::{Configuration, ResourceConfig, is_no_domain_name};
 use twinblk_host::libvirt::Xml;
@@ -22,10 +21,9 @@ use crate::context::{Context, Failure, Output};
 use crate::operations::backup::can_snapshot;
 use crate::operations::config::apply::{apply_resource, check_resource};
 use crate::operations::config::edit::{ConfigFile, Table};
-use crate::operations::config::rolling;
 use crate::operations::guest::disk::unfit;
 use crate::operations::guest::queue::QueuePolicy;
-use crate::operations::guest::vhost_user::{Unfit, is_defined, is_older};
+use crate::operations::guest::vhost_user::{Unfit, is_defined};
 use crate::operations::guest::{Endpoint, QemuVersions};
 use crate::operations::hosts::Hosts;
 use crate::operations::resource::is_primary;
@@ -33,8 +31,6 @@ use crate::operations::task::{self, Executed, Intent};
 
 enum Action {
     SetKey,
-    /// The older daemons of these nodes open the sockets at their start.
-    Restart(Vec<String>),
     Define,
 }
 
@@ -90,38 +86,6 @@ fn is_closed(status: &ResourceStatus) -> bool {
         .volumes
         .iter()
         .all(|volume| volume.export_vhost_user.is_none())
-}
-
-/// Refuses a guest on the resource `name` whose vhost-user sockets an older peer lacks.
-pub(super) fn check_peer(
-    hosts: &Hosts<'_>,
-    name: &str,
-    domain: &str,
-    definition: &str,
-) -> Result<(), ErrorReport> {
-    let (used, peer) = (VhostUse::of(definition).on(name), &hosts.peer);
-    if !used.is_used() || !is_older(hosts.context, peer)? {
-        return Ok(());
-    }
-    let has_key = !is_closed(&hosts.status_on(peer, name)?);
-    if !used
-        .sockets
-        .iter()
-        .any(|socket| is_unserved_by_older(socket, has_key))
-    {
-        return Ok(());
-    }
-    let what = format!("{peer} could not run {domain}");
-    Err(ErrorReport::new(
-        ErrorId::PeerCannotRunGuest,
-        what,
-        "its older daemon lacks the vhost-user socket",
-    )
-    .next(format!(
-        "twinadm guest transport {} vhost-user --queue long",
-        quoted(domain)
-    ))
-    .next("then run the command again"))
 }
 
 /// `definition` with vhost-user for the new volumes `targets`, if the guest's other disks use that. QEMU can copy a disk
@@ -191,7 +155,7 @@ impl Switch<'_> {
 
     fn run(&self) -> Result<u8, Failure> {
         let (context, name) = (self.hosts.context, self.resource.name.as_str());
-        let policy = QueuePolicy::new(context, &self.hosts.config, self.queue);
+        let policy = QueuePolicy::new(&self.hosts.config, self.queue);
         let new_definition = || -> Result<_, ErrorReport> {
             self.check_host()?;
             let defined = self.hosts.libvirt.domain(self.domain).xml(Xml::Editable)?;
@@ -209,7 +173,7 @@ impl Switch<'_> {
         let intent = Intent::new(OperationKind::Transport, name);
         task::run(context, intent, |task| {
             let (switches, changes, mut fitted) = new_definition()?;
-            let (steps, mut restarted) = (self.plan(switches, changes)?, Vec::new());
+            let steps = self.plan(switches, changes)?;
             let executed = task.execute(&steps, |(action, text)| {
                 context.tell(text);
                 match action {
@@ -219,11 +183,7 @@ impl Switch<'_> {
                         file.save()?;
                         apply_resource(context, name)?;
                     }
-                    Action::Restart(nodes) => {
-                        restarted =
-                            rolling::restart(context, |node| nodes.iter().any(|it| it == node))?
-                    }
-                    // Somebody may have edited the guest during the restarts.
+                    // Somebody may have edited the guest meanwhile.
                     Action::Define => {
                         (_, _, fitted) = new_definition()?;
                         self.define(&fitted.xml)?;
@@ -239,7 +199,7 @@ impl Switch<'_> {
             if context.output == Output::Json {
                 let done = json!({
                     "domain": self.domain, "resource": name, "transport": self.word(),
-                    "changed": !steps.is_empty(), "restarted": restarted,
+                    "changed": !steps.is_empty(), "restarted": [],
                 });
                 context.put_json(&done, true)?;
             }
@@ -311,22 +271,8 @@ impl Switch<'_> {
                 check_resource(self.hosts.context, name)?;
                 steps.push((
                     Action::SetKey,
-                    format!("{name}: set vhost-user = true on both hosts, which daemons before 0.5.0 need"),
+                    format!("{name}: set vhost-user = true on both hosts"),
                 ));
-            }
-            let mut closed = Vec::new();
-            for (node, status) in nodes.into_iter().zip(&statuses) {
-                if status.up && is_closed(status) && is_older(self.hosts.context, node)? {
-                    closed.push(node.clone());
-                }
-            }
-            if !closed.is_empty() {
-                let planning = Context {
-                    dry_run: true,
-                    ..self.hosts.context.clone()
-                };
-                let lines = rolling::plan(&planning, |node| closed.iter().any(|it| it == node))?;
-                steps.push((Action::Restart(closed), lines.join("\n")));
             }
         }
         if needs_definition {

@@ -146,10 +146,6 @@ pub(super) const JOBS: &[Job] = &[
     job("hosts-services",   "soak machines", "packages",          20, Alone, Command("hosts --story services")),
     job("hosts-nfs",        "soak machines", "packages",          10, Alone, Command("hosts --story nfs")),
     job("hosts-backup-lvm", "soak machines", "packages",          10, Alone, Command("hosts --story backup-lvm")),
-    job("hosts-from-0.4.0", "soak machines", "packages",          20, Alone, Command("hosts --story upgrade --from 0.4.0")),
-    job("hosts-from-0.3.0", "soak machines", "packages",          20, Alone, Command("hosts --story upgrade --from 0.3.0")),
-    job("hosts-from-0.2.0", "soak machines", "packages",          20, Alone, Command("hosts --story upgrade --from 0.2.0")),
-    job("hosts-from-0.1.0", "soak machines", "packages",          20, Alone, Command("hosts --story upgrade --from 0.1.0")),
     job("arm64",            "soak machines", "tests",             12, Alone, Command("arm64")),
     job("image-arm64",      "soak machines", "",                  10, Alone, Command("image --arch arm64 --test")),
 

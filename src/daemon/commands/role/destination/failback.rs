@@ -21,7 +21,7 @@ pub(super) fn away(
         Some("flap-limit") => Some(Away::LeftOften),
         Some("not-here") if same_failback => None,
         Some("not-here") => Some(Away::OtherWish),
-        // It believes that it serves, or it is of an older version.
+        // It believes that it serves.
         _ => Some(Away::Unknown),
     }
 }

@@ -142,11 +142,7 @@ impl<'a> Destination<'a> {
         };
         voice.remind_after(WORTH_TELLING, step);
         let request = rpc::assess(&self.resource.name);
-        self.readiness = Some(match peers.ask_reporting(request, || voice.remind(step)) {
-            // Its status is all that such a version can tell, and an upgrade begins with a drain.
-            Err(RpcError::Older(_)) => Ok(ReadinessReport::default()),
-            answer => answer,
-        });
+        self.readiness = Some(peers.ask_reporting(request, || voice.remind(step)));
         self.check(load)
     }
 

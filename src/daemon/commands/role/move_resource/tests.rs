@@ -515,7 +515,6 @@ fn a_hook_that_was_not_heard_has_not_agreed() {
 fn a_host_without_its_network_stops_a_guest_only_for_a_peer_that_is_ready() {
     for (peer, stops) in [
         (Peer::Healthy, true),
-        (Peer::Older, true),
         (Peer::Silent, false),
         (Peer::VetoesPromotion, false),
         (LIBVIRT_HANGS, false),

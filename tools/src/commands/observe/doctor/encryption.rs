@@ -19,7 +19,6 @@ struct Host<'a> {
 pub(super) fn check(context: &Context, facts: &Facts) -> Option<Check> {
     let hosts = data_hosts(&facts.answers()).into_iter().map(|host| {
         let name = host.daemon.node.as_str();
-        // An older daemon does not know the question.
         let volumes = client::send(context, Some(name), rpc::encryption()).unwrap_or_default();
         Host { name, volumes }
     });

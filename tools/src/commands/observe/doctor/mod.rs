@@ -57,7 +57,6 @@ pub(super) fn names_of(status: &Status) -> Vec<String> {
         .map(|it| &it.node);
     let arbitrator = status.cluster.arbitrator.iter().map(|it| &it.node);
     let configured = status.cluster.other_nodes.iter().map(|it| &it.node);
-    // An older daemon does not list the configured nodes.
     for name in configured.chain(peers).chain(arbitrator) {
         if !names.contains(name) {
             names.push(name.clone());

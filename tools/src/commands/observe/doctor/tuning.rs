@@ -21,7 +21,7 @@ const SHMEM_ENABLED: &str = "/sys/kernel/mm/transparent_hugepage/shmem_enabled";
 pub(super) fn check(context: &Context, status: &Status) -> Option<Check> {
     let (config, node) = this_host(context)?;
     let libvirt = Libvirt::for_checks(config.node(node)?);
-    let policy = QueuePolicy::new(context, &config, QueueChoice::Auto);
+    let policy = QueuePolicy::new(&config, QueueChoice::Auto);
     let (mut findings, mut in_memfd) = (Vec::new(), Vec::new());
     for resource in &config.resources {
         let Some(guest) = libvirt_table(resource) else {

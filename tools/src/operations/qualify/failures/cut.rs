@@ -239,7 +239,6 @@ impl Cut {
                 time,
                 begins: now() + DRILL_DELAY,
             })),
-            Err(RpcError::Older(_)) => no_cut(too_old(id, node, scope)),
             // For example, another drill is running.
             Err(RpcError::Refused(report)) if report.id == ErrorId::DrillRefused.code() => {
                 let why = format!("the drill was refused: {}", report.why);
@@ -260,16 +259,6 @@ impl Cut {
     pub(super) fn until_end(&self) -> Duration {
         (self.begins + self.time).saturating_duration_since(now())
     }
-}
-
-fn too_old(id: &str, node: &str, scope: Scope) -> Check {
-    let why = "its version cannot cut off the scratch resource alone";
-    Check::skipped(id, why).next(match scope {
-        Scope::Scratch(Reason::OtherResources) => format!(
-            "upgrade {node}, or let the other resources take part: twinadm qualify --only failures --disturb"
-        ),
-        _ => format!("upgrade {node}"),
-    })
 }
 
 #[cfg(test)]
@@ -318,15 +307,5 @@ mod tests {
         assert_eq!(scope(Role::Primary, ReplicationProtocol::A), spared);
         assert_eq!(scope(Role::Secondary, ReplicationProtocol::A), Scope::Node);
         assert_eq!(scope(Role::Primary, ReplicationProtocol::C), Scope::Node);
-    }
-
-    #[test]
-    fn disturb_is_advised_only_where_it_would_help() {
-        let advises = |reason| {
-            let check = too_old("failover", "nas", Scope::Scratch(reason));
-            check.next.unwrap().contains("--disturb")
-        };
-        let all = [Reason::OtherResources, Reason::FenceHook, Reason::Harm];
-        assert_eq!(all.map(advises), [true, false, false]);
     }
 }

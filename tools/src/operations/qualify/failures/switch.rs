@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use replicator::admin::{Command, DRILL_DELAY, ResourceStatus};
 use replicator::types::GuestPhase;
-use twinblk_host::rpc::{self, RpcError};
+use twinblk_host::rpc::{self};
 use twinblk_host::wait::{Deadline, Timeout};
 
 use super::failover::cut_time;
@@ -66,8 +66,7 @@ pub(super) fn check(
             return record(Check::warning(ID, why).next("twinadm what-if switch"));
         }
         _ => {
-            let why =
-                "it does not report that it can freeze the guest; versions before 0.5.0 cannot";
+            let why = "it does not report that it can freeze the guest";
             return record(Check::skipped(ID, why).next("twinadm what-if switch"));
         }
     }
@@ -96,10 +95,6 @@ pub(super) fn check(
     };
     let was_frozen = wait_for_scratch(run, host, end.left(), is_frozen)?;
     run.pause(end.left())?;
-    if let Err(RpcError::Older(_)) = begun {
-        let why = "the version of a node cannot cut off the scratch resource alone";
-        return record(Check::skipped(ID, why).next("upgrade all nodes"));
-    }
     begun?;
     let finding = Finding::of(was_frozen, writes()?, guest::ledger(run)?.boots() > boots);
     record(finding.check(host, time))?;

@@ -284,7 +284,7 @@ fn check_taken(name: &str, changes: &[ConfigChange]) -> Result<(), ErrorReport> 
     };
     let what = format!("the new disk of {name} is not used yet");
     let why = format!(
-        "the daemon still has the old {}: another command is changing {name}, or the daemon is of an earlier version",
+        "the daemon still has the old {}: another command is changing {name}",
         kept.key
     );
     Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why))

@@ -85,8 +85,6 @@ impl<'a> Nodes<'a> {
     }
 
     pub(super) fn ask<R>(&self, node: &str, request: Rpc<R>) -> Result<R, ErrorReport> {
-        let upgrade = format!("install this version of twinblk on {node}, and restart its daemon");
-        client::send(self.context, Some(node), request)
-            .map_err(|error| error.explain_older(|report| report.next(upgrade)))
+        Ok(client::send(self.context, Some(node), request)?)
     }
 }

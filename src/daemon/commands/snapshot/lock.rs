@@ -1,12 +1,10 @@
-//! Translates between operations and the [`Replacement`] by which version 0.2.0 locks a half-written resource: in its
-//! state directory, from its `twinadm`, and to and from its daemon.
+//! The lock that keeps clients off a resource while a rollback or restore has left it half written.
+//!
+//! A task's record holds the lock. Version 0.2.0 stored it in a file of its own, which is converted when it is found.
 
-use replicator::admin::{
-    ContentOrigin, ErrorId, ErrorReport, Operation, OperationKind, Replacement, SnapshotStep,
-};
+use replicator::admin::{ContentOrigin, Operation, OperationKind, Replacement};
 
 use super::records::{self, Records};
-use super::reserve::{check_unused, refusal};
 use super::{Subject, step_done};
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::local::Local;
@@ -16,7 +14,7 @@ use twinblk_host::config::ResourceConfig;
 use twinblk_host::rpc;
 use twinblk_host::wait::{self, Timeout};
 
-/// The operation that locks the resource here, in the old form.
+/// The operation that locks the resource here.
 pub(super) fn replacement(it: Subject<'_>) -> Option<Replacement> {
     let lock = operations::incomplete(it.board, &it.resource.name)?;
     let origin = match lock.kind {
@@ -31,7 +29,7 @@ pub(super) fn replacement(it: Subject<'_>) -> Option<Replacement> {
     })
 }
 
-/// The old form does not say which volumes are written. `None`: it cannot be read.
+/// The stored file does not say which volumes are written. `None`: it cannot be read.
 fn operation(resource: &ResourceConfig, origin: Option<&ContentOrigin>) -> Operation {
     let mut operation = Operation::new(OperationKind::Restore, &resource.name);
     operation.incomplete = resource.volumes.iter().map(|it| it.id.0).collect();
@@ -89,33 +87,8 @@ pub(crate) fn import_file(local: Local<'_>, shards: &Shards) {
     }
 }
 
-pub(super) fn import(it: Subject<'_>, origin: &ContentOrigin) -> Result<(), ErrorReport> {
-    let _lock = records::lock();
-    operations::import(
-        it.settings,
-        it.board,
-        it.shards,
-        operation(it.resource, Some(origin)),
-    )
-}
-
-pub(super) fn record_for_primary(it: Subject<'_>, replacement: &Replacement) -> Outcome {
-    // The request may be older than a failover.
-    if it.local().is_primary() {
-        return Err(refusal(it, ErrorId::NotReplaced, "it has changed hosts"));
-    }
-    check_unused(it)?;
-    import(it, &replacement.origin).and_then(|()| step_done())
-}
-
-/// Has an older peer lock the resource, if it is locked here.
-pub(crate) fn send_record(it: Subject<'_>) -> Outcome {
-    let send = |own| it.ask(it.settings.peer(), SnapshotStep::Record(own), None);
-    replacement(it).map_or_else(step_done, send)
-}
-
 /// On a Secondary: unlocks the resource once the Primary has, and this replica has all of the Primary's data.
-pub(crate) fn follow_primary(it: Subject<'_>) -> Outcome {
+pub(super) fn follow_primary(it: Subject<'_>) -> Outcome {
     let Some(own) = replacement(it) else {
         return step_done();
     };
