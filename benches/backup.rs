@@ -6,7 +6,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 #![allow(clippy::cast_precision_loss, reason = "figures for people")]
-#![allow(missing_docs, reason = "a program, not a library")]
 
 use std::fs::{self, File};
 use std::io::Read;

@@ -3,7 +3,6 @@
 //! The benchmarks have a package of their own, so that the fast tier does not compile their dependencies.
 
 #![allow(clippy::cast_precision_loss, reason = "figures for people")]
-#![allow(missing_docs, reason = "only this package uses it")]
 
 pub mod flags;
 pub mod pair;

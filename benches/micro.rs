@@ -1,7 +1,5 @@
 //! Micro-benchmarks of the pure path: no I/O, so their figures mean something on any machine.
 
-#![allow(missing_docs, reason = "a program, not a library")]
-
 use std::hint::black_box;
 use std::time::Duration;
 

@@ -8,7 +8,6 @@
     unsafe_code,
     reason = "tokio-uring asks for memory through an unsafe trait"
 )]
-#![allow(missing_docs, reason = "a program, not a library")]
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;

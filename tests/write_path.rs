@@ -3,7 +3,6 @@
 //! Only allocations of the engines themselves are counted. Anything that creeps onto the path shows here, such as a snapshot for each
 //! input or a list for each turn.
 
-#![allow(missing_docs, reason = "a test")]
 #![allow(clippy::unwrap_used, reason = "a test")]
 
 use replicator::types::ReplicationProtocol;

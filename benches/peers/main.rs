@@ -16,7 +16,6 @@
     reason = "a benchmark reads the clock and waits"
 )]
 #![allow(clippy::cast_precision_loss, reason = "figures for people")]
-#![allow(missing_docs, reason = "a program, not a library")]
 
 mod cases;
 mod drbd;

@@ -11,7 +11,6 @@
     clippy::disallowed_methods,
     reason = "a benchmark reads the clock and waits"
 )]
-#![allow(missing_docs, reason = "a program, not a library")]
 
 mod marks;
 mod options;

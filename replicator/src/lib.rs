@@ -13,12 +13,10 @@
 //! * [`protocol`]: frames and messages between the two data nodes; bytes ↔ values.
 //! * [`meta`]: on-disk structures (superblock, activity log, bitmap); bytes ↔ values.
 //! * [`engine`]: the state machine of one resource, Primary and Secondary alike.
-//! * [`admin`]: what the control socket speaks (status snapshot, requests).
 //! * [`marks`]: names of rare branches, for the simulator (feature `marks`).
 //! * [`choices`]: unusual ways that the rules allow, for the simulator (feature `choices`).
 //! * [`io`] (feature `io`): rings, disks, links, clock: the only place with file descriptors.
 
-pub mod admin;
 pub mod choices;
 pub mod engine;
 #[cfg(feature = "io")]

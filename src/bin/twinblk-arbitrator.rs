@@ -2,9 +2,7 @@
 
 use std::process::ExitCode;
 
-use twinblk::daemon;
-
 fn main() -> ExitCode {
-    replicator::admin::version::set_commit(option_env!("TWINBLK_COMMIT"));
-    daemon::arbitrator_main()
+    twinblk_api::version::set_commit(option_env!("TWINBLK_COMMIT"));
+    twinblk_daemon::arbitrator_main()
 }

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use crate::qemu_disks::delay::DELAY_SECS;
 use crate::qemu_disks::names_without_delay;
-use twinblk_control::guests::definition::queue::usual_socket;
-use twinblk_control::guests::definition::{Connection, ConnectionKind, connections};
-use twinblk_control::guests::risk::OnDisconnect;
+use twinblk_policy::guests::definition::queue::usual_socket;
+use twinblk_policy::guests::definition::{Connection, ConnectionKind, connections};
+use twinblk_policy::guests::risk::OnDisconnect;
 
 /// The connection and behaviour of each disk of `definition` that uses a volume of `resource`; `None` if it is no XML.
 /// The target of a block job does not count, since its errors end only the job.

@@ -5,8 +5,8 @@
 
 use std::path::PathBuf;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport};
 
 use crate::disk_users::{how_to_end, machine_or_loop};
 use crate::libvirt::defined::{definitions, used_among};

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use nix::sys::statfs::statfs;
-use replicator::admin::rfc3339_seconds;
 use replicator::types::DeviceIdentity;
+use twinblk_api::rfc3339_seconds;
 
 use crate::program::Program;
 

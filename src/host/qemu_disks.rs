@@ -15,8 +15,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 pub use self::invitation::Invitation;
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::definition::{Connection, ConnectionKind, connections};
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::definition::{Connection, ConnectionKind, connections};
 
 /// Reads after which QEMU has begun to connect: one may take up a connection that has been closed since, or find the
 /// old one closed, and the next one starts a new one.

@@ -3,7 +3,7 @@
 use std::io;
 
 use nix::errno::Errno;
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::{ErrorId, ErrorReport};
 
 /// What to do about `errno` if no device is to blame for it; `None` if one may be.
 #[must_use]

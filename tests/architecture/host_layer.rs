@@ -102,5 +102,6 @@ fn one_function_renames_a_file_into_place() {
 /// Only the daemon enables that feature, so `cargo install --path tools` would not compile.
 #[test]
 fn only_the_daemon_uses_the_engines_io() {
-    assert_only_in(&["src/daemon/"], &["replicator::io"]);
+    let daemon = ["src/daemon/", "src/datapath/", "src/net/", "src/os/"];
+    assert_only_in(&daemon, &["replicator::io"]);
 }

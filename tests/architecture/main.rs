@@ -34,7 +34,9 @@ const PURE: &[&str] = &[
     "replicator/src/protocol/",
     "replicator/src/meta/",
     "replicator/src/engine/",
-    "src/control/",
+    "src/bridge/",
+    "src/policy/",
+    "src/quorum/",
     "nbd-frontend/src/",
 ];
 
@@ -83,55 +85,37 @@ const ARROWS: &[Arrow] = &[
         "crate",
         &["engine", "protocol", "meta", "types", "buggify", "rare"],
     ),
-    arrow("replicator/src/admin", "crate", &["admin", "types"]),
+    arrow("src/api/", "replicator", &["types"]),
     arrow(
         "replicator/src/io/",
         "crate",
         &["io", "engine", "protocol", "meta", "types"],
     ),
-    arrow("src/control/controller/", "crate", &["controller"]),
+    arrow("src/quorum/controller/", "crate", &["controller"]),
     arrow(
-        "src/control/controller/",
+        "src/quorum/controller/",
         "replicator",
         &["types", "buggify", "rare"],
     ),
+    arrow("src/quorum/explorer/", "crate", &["explorer", "controller"]),
+    arrow("src/quorum/explorer/", "replicator", &["types"]),
+    arrow("src/policy/guests/", "crate", &["guests"]),
+    arrow("src/policy/guests/", "twinblk_api", &[]),
+    arrow("src/policy/", "twinblk_quorum", &["controller"]),
+    arrow("src/policy/", "replicator", &["types"]),
+    arrow("src/bridge/", "replicator", &["engine", "types"]),
+    arrow("src/quorum/engine_adapter.rs", "crate", &["controller"]),
     arrow(
-        "src/control/explorer/",
-        "crate",
-        &["explorer", "controller"],
-    ),
-    arrow("src/control/explorer/", "replicator", &["types"]),
-    arrow("src/control/guests/", "crate", &["guests", "controller"]),
-    arrow("src/control/guests/", "replicator", &["types"]),
-    arrow(
-        "src/control/policy/",
-        "crate",
-        &["policy", "guests", "controller"],
-    ),
-    arrow("src/control/policy/", "replicator", &["types", "admin"]),
-    arrow("src/control/bridge.rs", "crate", &[]),
-    arrow("src/control/bridge.rs", "replicator", &["engine", "types"]),
-    arrow("src/control/engine_adapter.rs", "crate", &["controller"]),
-    arrow(
-        "src/control/engine_adapter.rs",
+        "src/quorum/engine_adapter.rs",
         "replicator",
         &["engine", "types"],
     ),
     arrow("src/host/identity/", "replicator", &["types", "protocol"]),
-    arrow("src/host/identity/", "twinblk_control", &[]),
-    arrow("src/host/config/", "twinblk_control", &[]),
-    arrow(
-        "src/host/config/",
-        "replicator",
-        &["types", "admin", "meta"],
-    ),
-    arrow("tools/src/", "replicator", &["types", "meta", "admin"]),
-    arrow(
-        "tools/src/",
-        "twinblk_control",
-        &["controller", "explorer", "guests", "policy"],
-    ),
-    arrow("src/daemon/", "crate", &["daemon"]),
+    arrow("src/host/identity/", "twinblk_policy", &[]),
+    arrow("src/host/config/", "twinblk_policy", &[]),
+    arrow("src/host/config/", "replicator", &["types", "meta"]),
+    arrow("tools/src/", "replicator", &["types", "meta"]),
+    arrow("tools/src/", "twinblk_quorum", &["controller"]),
     arrow(
         "tests/sim/src/",
         "replicator",
@@ -143,21 +127,17 @@ const fn arrow(from: &'static str, root: &'static str, to: &'static [&'static st
     Arrow { from, root, to }
 }
 
-/// The folders of `src/daemon`, from the bottom up, and which others each may use. All may use `os`, and all above
-/// `state` may use that and `net`.
+/// The folders of `src/daemon`, from the bottom up, and which others each may use. All may use `state`.
 const DAEMON: &[(&str, &[&str])] = &[
-    ("os", &[]),
-    ("net", &[]),
     ("state", &[]),
     ("report", &[]),
     ("peer", &[]),
     ("hooks", &[]),
-    ("shard", &[]),
-    ("mapping", &["shard"]),
+    ("mapping", &[]),
     ("workloads", &["report", "mapping"]),
-    ("quorum", &["report", "workloads", "shard"]),
-    ("preflight", &["report", "shard", "workloads"]),
-    ("operations", &["report", "peer", "workloads", "shard"]),
+    ("quorum", &["report", "workloads"]),
+    ("preflight", &["report", "workloads"]),
+    ("operations", &["report", "peer", "workloads"]),
     ("notifications", &["peer"]),
     ("readiness", &["report", "peer", "workloads"]),
     ("migration", &["report", "peer", "workloads"]),
@@ -171,7 +151,6 @@ const DAEMON: &[(&str, &[&str])] = &[
             "peer",
             "hooks",
             "workloads",
-            "shard",
             "mapping",
             "quorum",
             "preflight",
@@ -187,7 +166,6 @@ const DAEMON: &[(&str, &[&str])] = &[
             "report",
             "peer",
             "hooks",
-            "shard",
             "mapping",
             "quorum",
             "preflight",
@@ -202,7 +180,6 @@ const DAEMON: &[(&str, &[&str])] = &[
             "operations",
             "report",
             "peer",
-            "shard",
             "mapping",
             "quorum",
             "commands",
@@ -216,7 +193,6 @@ const DAEMON: &[(&str, &[&str])] = &[
             "report",
             "peer",
             "workloads",
-            "shard",
             "mapping",
             "quorum",
             "preflight",
@@ -260,48 +236,129 @@ const CLOCKS: &str = "replicator/src/io/clock.rs";
 const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
     (
         "Cargo.toml",
+        &["twinblk-api", "twinblk-daemon", "twinblk-host"],
         &[
-            "twinblk-control",
+            "twinblk-quorum",
+            "twinblk-policy",
+            "replicator",
+            "nbd-frontend",
+            "testkit",
+            "test-common",
+            "crc32c",
+            "nix",
+            "rcgen",
+            "rustix",
+            "rustls",
+            "serde",
+            "serde_json",
+            "virtio-driver",
+            "vhost-blk",
+        ],
+    ),
+    (
+        "src/api/Cargo.toml",
+        &["replicator", "serde", "schemars", "time"],
+        &[],
+    ),
+    (
+        "src/bridge/Cargo.toml",
+        &["replicator", "nbd-frontend"],
+        &[],
+    ),
+    (
+        "src/daemon/Cargo.toml",
+        &[
+            "twinblk-api",
+            "twinblk-quorum",
+            "twinblk-policy",
+            "twinblk-os",
+            "twinblk-net",
+            "twinblk-datapath",
             "twinblk-host",
             "replicator",
             "nbd-frontend",
             "base64",
             "crc32c",
             "netlink-packet-core",
-            "netlink-packet-generic",
             "netlink-packet-route",
-            "netlink-packet-sock-diag",
-            "netlink-sys",
             "nix",
             "ring",
             "rustix",
             "rustls",
-            "rustls-webpki",
             "serde",
             "serde_json",
-            "socket2",
             "thiserror",
             "toml",
             "tracing",
-            "tracing-subscriber",
-            "vhost-blk",
         ],
-        &[
-            "proptest",
-            "rcgen",
-            "roxmltree",
-            "test-common",
-            "testkit",
-            "vhost-blk",
-            "virtio-driver",
-        ],
+        &["test-common", "roxmltree", "proptest"],
     ),
     (
-        "src/control/Cargo.toml",
+        "src/datapath/Cargo.toml",
         &[
+            "twinblk-api",
+            "twinblk-quorum",
+            "twinblk-policy",
+            "twinblk-bridge",
+            "twinblk-os",
+            "twinblk-net",
+            "twinblk-host",
             "replicator",
             "nbd-frontend",
-            "crc32c",
+            "vhost-blk",
+            "nix",
+            "rustls",
+            "serde",
+            "thiserror",
+            "tracing",
+        ],
+        &["twinblk-net", "test-common", "rcgen", "proptest"],
+    ),
+    (
+        "src/net/Cargo.toml",
+        &[
+            "twinblk-api",
+            "twinblk-quorum",
+            "twinblk-os",
+            "twinblk-host",
+            "replicator",
+            "netlink-packet-sock-diag",
+            "netlink-sys",
+            "nix",
+            "rustix",
+            "socket2",
+            "rustls",
+            "rustls-webpki",
+            "serde_json",
+            "thiserror",
+            "tracing",
+        ],
+        &["test-common", "rcgen", "proptest"],
+    ),
+    (
+        "src/os/Cargo.toml",
+        &[
+            "twinblk-host",
+            "replicator",
+            "netlink-packet-core",
+            "netlink-packet-generic",
+            "netlink-sys",
+            "nix",
+            "rustix",
+            "serde",
+            "serde_json",
+            "thiserror",
+            "tracing",
+            "tracing-subscriber",
+        ],
+        &["test-common"],
+    ),
+    (
+        "src/policy/Cargo.toml",
+        &[
+            "twinblk-api",
+            "twinblk-quorum",
+            "replicator",
             "roxmltree",
             "serde",
             "thiserror",
@@ -309,9 +366,16 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
         &["proptest", "serde_json"],
     ),
     (
+        "src/quorum/Cargo.toml",
+        &["replicator", "crc32c", "thiserror"],
+        &["proptest"],
+    ),
+    (
         "src/host/Cargo.toml",
         &[
-            "twinblk-control",
+            "twinblk-api",
+            "twinblk-policy",
+            "twinblk-quorum",
             "replicator",
             "base64",
             "blake3",
@@ -339,15 +403,14 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "bytes",
             "crc32c",
             "hdrhistogram",
-            "io-uring",
             "lz4_flex",
-            "nix",
-            "schemars",
             "serde",
             "thiserror",
-            "time",
             "tracing",
             "zerocopy",
+            "schemars",
+            "io-uring",
+            "nix",
         ],
         &["proptest", "tempfile"],
     ),
@@ -367,7 +430,10 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
     (
         "tools/Cargo.toml",
         &[
-            "twinblk-control",
+            "twinblk-api",
+            "twinblk-policy",
+            "twinblk-quorum",
+            "testkit",
             "twinblk-host",
             "replicator",
             "nbd-frontend",
@@ -385,7 +451,6 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "serde",
             "serde_json",
             "tar",
-            "testkit",
             "thiserror",
             "toml_edit",
         ],
@@ -394,6 +459,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
     (
         "tools/testkit/Cargo.toml",
         &[
+            "twinblk-api",
             "blake3",
             "nbd-frontend",
             "nix",
@@ -430,28 +496,31 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
     (
         "tests/sim/Cargo.toml",
         &[
-            "twinblk-control",
+            "twinblk-bridge",
+            "twinblk-policy",
+            "twinblk-quorum",
+            "crc32c",
             "replicator",
             "nbd-frontend",
-            "crc32c",
             "serde",
             "toml",
         ],
-        &["proptest"],
+        &[],
     ),
     (
         "tests/fuzz/Cargo.toml",
         &[
+            "twinblk-api",
+            "twinblk-quorum",
             "crc32c",
             "nbd-frontend",
             "replicator",
             "serde_json",
             "sim",
-            "twinblk-control",
+            "test-common",
             "twinblk-host",
             "twinblk-tools",
             "vhost-blk",
-            "test-common",
         ],
         &["xtask"],
     ),
@@ -507,9 +576,7 @@ fn the_host_layer_uses_neither_keys_nor_the_voter_store() {
             _ => &["identity", "voter_store"],
         };
         let own = used_modules(&code, "crate").into_iter();
-        let own = own.filter(|used| forbidden.contains(&used.as_str()));
-        let pure = used_modules(&code, "twinblk_control").into_iter();
-        let wrong = own.chain(pure.filter(|used| used != "guests" && used != "policy"));
+        let wrong = own.filter(|used| forbidden.contains(&used.as_str()));
         found.extend(wrong.map(|used| format!("{}: {used}", source.path)));
     }
     assert_none(&found, "see the arrows in docs/dev/ARCHITECTURE.md");
@@ -530,12 +597,14 @@ fn the_folders_of_the_daemon_use_each_other_one_way() {
             continue;
         };
         let code = source.production();
-        for used in used_modules(&code, "crate::daemon") {
+        for used in used_modules(&code, "crate") {
             let used = used.as_str();
             let is_below = DAEMON[..row].iter().any(|(name, _)| *name == used);
-            let has_arrow = ["os", "net", "state"].contains(&used) || DAEMON[row].1.contains(&used);
-            if used != folder && !(is_below && has_arrow) {
-                found.push(format!("{}: crate::daemon::{used}", source.path));
+            let has_arrow = used == "state" || DAEMON[row].1.contains(&used);
+            // An item of `lib.rs` has a capital.
+            let is_folder = used.starts_with(char::is_lowercase);
+            if is_folder && used != folder && !(is_below && has_arrow) {
+                found.push(format!("{}: crate::{used}", source.path));
             }
         }
         // A relative path that leaves the folder would hide an arrow.
@@ -551,6 +620,8 @@ fn the_folders_of_the_daemon_use_each_other_one_way() {
 #[test]
 fn the_folders_of_the_shard_use_only_those_before_them() {
     let order = [
+        "snapshot",
+        "save_watch",
         "api",
         "offline_metadata",
         "reactor",
@@ -565,7 +636,7 @@ fn the_folders_of_the_shard_use_only_those_before_them() {
     ];
     let mut found = Vec::new();
     for source in sources() {
-        let inner = source.path.strip_prefix("src/daemon/shard/");
+        let inner = source.path.strip_prefix("src/datapath/");
         let inner = inner.and_then(|it| it.split_once('/'));
         let Some((folder, rest)) = inner.filter(|(folder, _)| *folder != "tests") else {
             continue;
@@ -576,7 +647,7 @@ fn the_folders_of_the_shard_use_only_those_before_them() {
         };
         let depth = rest.split('/').filter(|it| *it != "mod.rs").count();
         let relative = vec!["super"; depth + 1].join("::");
-        for root in ["crate::daemon::shard", &relative] {
+        for root in ["crate", &relative] {
             for used in used_modules(&source.production(), root) {
                 if !order[..=row].contains(&used.as_str()) {
                     found.push(format!("{}: {used}", source.path));
@@ -745,7 +816,7 @@ fn the_map_has_a_place_for_every_file_and_no_place_for_none() {
 #[test]
 fn the_reading_maps_name_every_module() {
     let mut missing = Vec::new();
-    for path in ["replicator/src/engine/mod.rs", "src/daemon/mod.rs"] {
+    for path in ["replicator/src/engine/mod.rs", "src/daemon/lib.rs"] {
         let text = read(&root().join(path));
         let map: String = text
             .lines()
@@ -826,7 +897,7 @@ fn production_code_goes_on_below_the_declaration_of_its_tests() {
     assert_eq!(production("a();\n#[cfg(test)]\nmod tests {}\n"), "a();\n");
     for (path, word) in [
         ("replicator/src/engine/mod.rs", "fn handle("),
-        ("src/control/controller/mod.rs", "fn handle("),
+        ("src/quorum/controller/mod.rs", "fn handle("),
     ] {
         let source = sources().iter().find(|it| it.path == path).unwrap();
         assert!(source.production().contains(word), "{path}");

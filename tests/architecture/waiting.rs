@@ -4,14 +4,12 @@
 
 use crate::{assert_none, sources};
 
-const MANAGEMENT: [&str; 3] = ["src/daemon/", "src/host/", "tools/src/"];
+const MANAGEMENT: [&str; 4] = ["src/daemon/", "src/host/", "src/os/", "tools/src/"];
 
 /// The places that keep times of their own.
 const OWN_TIMES: &[&str] = &[
     "src/host/wait/",
     // The data path and its configuration.
-    "src/daemon/shard/",
-    "src/daemon/net/",
     "src/daemon/mapping/mod.rs",
     "src/host/config/",
     "src/host/disk_identity.rs",

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use test_common::files::{edit, write_with_mode};
 use testkit::writer::Writer;
-use twinblk_control::controller::restart::RESTART_GRANT;
+use twinblk_quorum::controller::restart::RESTART_GRANT;
 
 use crate::guests::LIMIT;
 use crate::guests::plain::run_plain;

@@ -8,7 +8,6 @@ use std::process::{Command, ExitCode};
 use std::sync::mpsc;
 
 use serde_json::Value;
-use twinblk::daemon;
 
 use crate::faults::{Door, Fault, Injector};
 use crate::libvirt::Libvirt;
@@ -35,8 +34,8 @@ impl Hooks for World {
             "virsh" => self.virsh(&words),
             "qemu-system-x86_64" => self.libvirt.qemu(),
             _ if is_call && !self.faults.admits(Door::Program, program) => 1,
-            "twinblkd" => code(daemon::data_node_main()),
-            "twinblk-arbitrator" => code(daemon::arbitrator_main()),
+            "twinblkd" => code(twinblk_daemon::data_node_main()),
+            "twinblk-arbitrator" => code(twinblk_daemon::arbitrator_main()),
             "twinadm" => {
                 let main = std::thread::Builder::new().name(program.to_owned());
                 main.spawn(|| tools::run::main(std::env::args_os().collect()))

@@ -1,8 +1,6 @@
 //! Reads values that released messages and records carry only as sentences. Their key words never change.
 
-use replicator::admin::{
-    ErrorId, ErrorReport, HistoryEntry, NOT_FROZEN, OUTSIDE_WRITES, Operation,
-};
+use twinblk_api::{ErrorId, ErrorReport, HistoryEntry, NOT_FROZEN, OUTSIDE_WRITES, Operation};
 
 /// The daemon's reason for a resource of which it knows nothing.
 pub(crate) const NOT_CONFIGURED: &str = "it is not configured";

@@ -8,7 +8,8 @@ use std::slice::from_ref;
 
 use clap::CommandFactory;
 use clap::error::ErrorKind;
-use replicator::admin::{self, ErrorId, ErrorReport, exit};
+use twinblk_api as admin;
+use twinblk_api::{ErrorId, ErrorReport, exit};
 use twinblk_host::config::Extensions;
 use twinblk_host::wait::set_scale;
 

@@ -119,7 +119,6 @@ pub struct GuestRequest {
 
 /// What a guest can ask for. Offsets and lengths are in bytes, any alignment, inside the volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "NBD's own words: offset, len, FUA, NO_HOLE")]
 pub enum GuestKind {
     Read {
         offset: ByteOffset,

@@ -416,7 +416,6 @@ pub enum VerifyEnd {
 
 /// Counters for status and metrics. They count since this engine was made, and only grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names say it")]
 pub struct Counters {
     pub reads: u64,
     pub read_bytes: u64,

@@ -188,7 +188,6 @@ pub enum DiskKind {
 
 /// Number by which the kernel knows a file or device, under any path. No other one has it while this one is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names say it")]
 pub enum DiskNumber {
     File { device: u64, inode: u64 },
     BlockDevice(u64),

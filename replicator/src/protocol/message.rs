@@ -430,7 +430,6 @@ impl From<DiskErrorCode> for DiskError {
 
 /// The kind of a message, without its content: for counters, logs and the codec.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[allow(missing_docs, reason = "each is the message of the same name")]
 pub enum MessageKind {
     Hello,
     Refused,

@@ -6,34 +6,32 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use nix::fcntl::Flock;
-use replicator::admin::ErrorReport;
 use replicator::io::clock;
 use replicator::types::Instant;
+use twinblk_api::ErrorReport;
 
 use super::control::Entrance;
 use super::ports::{Port, Ports};
 use super::shared::lock;
-use crate::daemon::Program;
-use crate::daemon::monitors::key_rotation::KeyMonitor;
-use crate::daemon::monitors::listeners::ListenerMonitor;
-use crate::daemon::monitors::problems::self_check::SelfCheck;
-use crate::daemon::monitors::scheduler::Monitor;
-use crate::daemon::net::binding::How;
-use crate::daemon::net::udp::Carrier;
-use crate::daemon::os::listeners::{InheritedSockets, KeptListeners};
-use crate::daemon::os::log;
-use crate::daemon::preflight::start::{Acquired, Site, Start, acquire};
-use crate::daemon::quorum::beacon::Beacon;
-use crate::daemon::quorum::store::Watched;
-use crate::daemon::report::errors;
-use crate::daemon::rpc::control_socket::CONTROL_SOCKET;
-use crate::daemon::runtime::args::Flags;
-use crate::daemon::runtime::handles::Handles;
-use crate::daemon::runtime::running::{
-    addresses_of_others, controller_settings, failed, make_controller,
-};
-use crate::daemon::runtime::start::{NodeFiles, log_warnings, site};
-use crate::daemon::state::board::{Publisher, subject};
+use crate::Program;
+use crate::monitors::key_rotation::KeyMonitor;
+use crate::monitors::listeners::ListenerMonitor;
+use crate::monitors::problems::self_check::SelfCheck;
+use crate::monitors::scheduler::Monitor;
+use crate::preflight::start::{Acquired, Site, Start, acquire};
+use crate::quorum::beacon::Beacon;
+use crate::quorum::store::Watched;
+use crate::report::errors;
+use crate::rpc::control_socket::CONTROL_SOCKET;
+use crate::runtime::args::Flags;
+use crate::runtime::handles::Handles;
+use crate::runtime::running::{addresses_of_others, controller_settings, failed, make_controller};
+use crate::runtime::start::{NodeFiles, log_warnings, site};
+use crate::state::board::{Publisher, subject};
+use twinblk_net::binding::How;
+use twinblk_net::udp::Carrier;
+use twinblk_os::listeners::{InheritedSockets, KeptListeners};
+use twinblk_os::log;
 
 /// A cluster that is served.
 pub(super) struct Cluster {

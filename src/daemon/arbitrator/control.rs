@@ -10,24 +10,24 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
 use nix::poll::{PollFd, PollFlags};
-use replicator::admin::{Call, ErrorId, ErrorReport, Request, Response, Verb};
 use replicator::protocol::ForwardPreamble;
+use twinblk_api::{Call, ErrorId, ErrorReport, Request, Response, Verb};
 
 use super::cluster::Cluster;
 use super::ports::ports_of;
 use super::shared::Shared;
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::net::wire::Wire;
-use crate::daemon::os::log::about_cluster;
-use crate::daemon::os::polling::poll_until;
-use crate::daemon::os::threads::STACK_LEN;
-use crate::daemon::rpc::control_socket::{ControlHandler, accepted, admit, listen, spawn_client};
-use crate::daemon::rpc::dispatch::Dispatcher;
-use crate::daemon::rpc::incoming_calls::IncomingCalls;
-use crate::daemon::runtime::handles::Handles;
-use crate::daemon::runtime::running::call_policy;
-use crate::daemon::state::settings::Settings;
+use crate::rpc::control_socket::{ControlHandler, accepted, admit, listen, spawn_client};
+use crate::rpc::dispatch::Dispatcher;
+use crate::rpc::incoming_calls::IncomingCalls;
+use crate::runtime::handles::Handles;
+use crate::runtime::running::call_policy;
+use crate::state::settings::Settings;
 use twinblk_host::config::FurtherCluster;
+use twinblk_net::request::{Answers, Asker};
+use twinblk_net::wire::Wire;
+use twinblk_os::log::about_cluster;
+use twinblk_os::polling::poll_until;
+use twinblk_os::threads::STACK_LEN;
 
 /// How requests reach one cluster. The limits on their number are its own.
 pub(super) struct Entrance {

@@ -13,27 +13,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags};
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::cluster::Cluster;
 use super::ports::Ports;
 use super::shared::{CLUSTERS_MAX, Shared};
 use super::stores::try_if_due;
-use crate::daemon::Program;
-use crate::daemon::monitors::disks::Disks;
-use crate::daemon::net::security::LogRateLimiter;
-use crate::daemon::os::log::about_cluster;
-use crate::daemon::os::polling::poll_until;
-use crate::daemon::os::threads::STACK_LEN;
-use crate::daemon::report::errors;
-use crate::daemon::runtime::args::Flags;
-use crate::daemon::runtime::running::{log_running, read_files_again};
-use crate::daemon::runtime::start::{Failure, NodeFiles};
-use twinblk_control::policy::notify::findings;
-use twinblk_control::policy::notify::incidents::Observation;
+use crate::Program;
+use crate::monitors::disks::Disks;
+use crate::report::errors;
+use crate::runtime::args::Flags;
+use crate::runtime::running::{log_running, read_files_again};
+use crate::runtime::start::{Failure, NodeFiles};
 use twinblk_host::config::FurtherCluster;
+use twinblk_net::security::LogRateLimiter;
+use twinblk_os::log::about_cluster;
+use twinblk_os::polling::poll_until;
+use twinblk_os::threads::STACK_LEN;
+use twinblk_policy::notify::findings;
+use twinblk_policy::notify::incidents::Observation;
 
 /// How often the directories and the keys are checked.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@
 //!
 //! Invariant: the cluster that a message names only chooses whose keys judge it. No state is shared behind that.
 //!
-//! [`Handles`]: crate::daemon::runtime::handles::Handles
+//! [`Handles`]: crate::runtime::handles::Handles
 
 mod cluster;
 mod control;
@@ -29,18 +29,18 @@ use std::sync::atomic::Ordering;
 use nix::poll::{PollFd, PollFlags};
 use nix::sys::signal::Signal;
 use nix::sys::signalfd::SignalFd;
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::{ErrorId, ErrorReport};
 
 use self::keeper::Keeper;
 use self::shared::Shared;
-use crate::daemon::Program;
-use crate::daemon::os::polling::poll_until;
-use crate::daemon::os::threads::are_gone;
-use crate::daemon::runtime::args::Flags;
-use crate::daemon::runtime::running::{End, failed, tell_ready};
-use crate::daemon::runtime::start::{Failure, NodeFiles, begin_process, program_path};
+use crate::Program;
+use crate::runtime::args::Flags;
+use crate::runtime::running::{End, failed, tell_ready};
+use crate::runtime::start::{Failure, NodeFiles, begin_process, program_path};
 use twinblk_host::config::{FurtherCluster, LogConfig, LogTarget};
 use twinblk_host::wait::Timeout;
+use twinblk_os::polling::poll_until;
+use twinblk_os::threads::are_gone;
 
 /// Runs the arbitrator until a signal or an order ends it.
 pub(super) fn run(flags: &Flags) -> Result<End, Failure> {

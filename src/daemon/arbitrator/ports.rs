@@ -5,11 +5,11 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::{Arc, Weak};
 
 use nix::sys::socket::{setsockopt, sockopt};
-use replicator::admin::ErrorReport;
+use twinblk_api::ErrorReport;
 
 use super::cluster::Cluster;
-use crate::daemon::net::binding;
-use crate::daemon::preflight::prepare;
+use crate::preflight::prepare;
+use twinblk_net::binding;
 
 /// Room in the kernel for datagrams of each direction, in bytes: some thousand. The usual 200 KiB would not hold what
 /// 200 pairs send in one moment. Answers to one host that is off would fill them, too, while they wait for ARP.

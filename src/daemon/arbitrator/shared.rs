@@ -9,10 +9,10 @@ use std::thread::JoinHandle;
 use super::cluster::Cluster;
 use super::stores::Stores;
 use super::voting::Change;
-use crate::daemon::os::mailbox::Mailbox;
-use crate::daemon::os::threads::spawn_named;
-use crate::daemon::quorum::beacon::Beacon;
-use crate::daemon::rpc::control_socket;
+use crate::quorum::beacon::Beacon;
+use crate::rpc::control_socket;
+use twinblk_os::mailbox::Mailbox;
+use twinblk_os::threads::spawn_named;
 
 /// Most clusters of one arbitrator. Each has eight descriptors.
 pub(super) const CLUSTERS_MAX: usize = 1024;

@@ -16,9 +16,9 @@ use replicator::io::clock;
 
 use super::cluster::Cluster;
 use super::shared::{Shared, lock};
-use crate::daemon::os::mailbox::Mailbox;
-use crate::daemon::quorum::store::{self, STACK_LEN};
-use crate::daemon::runtime::sinks::NodeSink;
+use crate::quorum::store::{self, STACK_LEN};
+use crate::runtime::sinks::NodeSink;
+use twinblk_os::mailbox::Mailbox;
 
 /// Most threads, and so most flushes at a time: a vote in each of 100 clusters takes as long as seven flushes.
 const THREADS_MAX: usize = 16;

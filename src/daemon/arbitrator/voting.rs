@@ -16,12 +16,12 @@ use replicator::types::Instant;
 use super::cluster::Cluster;
 use super::ports::{Port, ports_of};
 use super::shared::Shared;
-use crate::daemon::net::udp::DATAGRAM_LEN_MAX;
-use crate::daemon::os::polling::timeout_until;
-use crate::daemon::os::threads::STACK_LEN;
-use crate::daemon::quorum::beacon::{Beacon, take_priority};
-use crate::daemon::runtime::running::lock_memory;
+use crate::quorum::beacon::{Beacon, take_priority};
+use crate::runtime::running::lock_memory;
 use twinblk_host::identity::sealing::named_cluster;
+use twinblk_net::udp::DATAGRAM_LEN_MAX;
+use twinblk_os::polling::timeout_until;
+use twinblk_os::threads::STACK_LEN;
 
 /// Most datagrams that are taken from one socket at a time: 2 MiB at worst.
 const DATAGRAMS_PER_SOCKET: usize = 1024;
@@ -70,7 +70,7 @@ struct Voter {
 struct Voting {
     /// A cluster's mailbox reports its key. Sockets and changes report 0: they are looked at in every round.
     ready: Epoll,
-    /// See [`BoardState::refused`](crate::daemon::state::board::BoardState::refused).
+    /// See [`BoardState::refused`](crate::state::board::BoardState::refused).
     refused: Vec<&'static str>,
     voters: BTreeMap<u64, Voter>,
     ports: BTreeMap<SocketAddr, Arc<Port>>,

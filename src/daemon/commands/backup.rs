@@ -12,20 +12,20 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
-use replicator::admin::{BackupEvent, Command, ErrorReport, Problem};
 use replicator::io::clock;
+use twinblk_api::{BackupEvent, Command, ErrorReport, Problem};
 
 pub(crate) use self::log::Pending;
 use self::log::{BackupLog, Entry};
 use super::checks::find_resource;
 use super::{Outcome, done};
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::state_files::unreadable;
-use crate::daemon::state::settings::Settings;
+use crate::peer::relay::PeerClient;
+use crate::report::state_files::unreadable;
+use crate::state::settings::Settings;
 use twinblk_host::config::Schedule;
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::system_error;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 
 const ENABLED_TIMERS: &str = "/etc/systemd/system/timers.target.wants";
 

@@ -3,23 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, PairWork, Unmet};
 use replicator::engine::Snapshot;
 use replicator::types::{DiskState, NodeId, ResourceId};
+use twinblk_api::{ErrorId, ErrorReport, PairWork, Unmet};
 
 use super::role::pre_promote::quote_hook;
-use crate::daemon::commands::local::Local;
-use crate::daemon::net::request::Asker;
-use crate::daemon::report::current::board_status;
-use crate::daemon::report::decisions::note_history;
-use crate::daemon::report::errors;
-use crate::daemon::report::no_good_copy::steps_without_copy;
-use crate::daemon::state::board::Presence;
-use crate::daemon::state::history::History;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::{Done, Order, OrderRefusal};
-use twinblk_control::policy::preconditions;
+use crate::commands::local::Local;
+use crate::report::current::board_status;
+use crate::report::decisions::note_history;
+use crate::report::errors;
+use crate::report::no_good_copy::steps_without_copy;
+use crate::state::board::Presence;
+use crate::state::history::History;
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
+use twinblk_net::request::Asker;
+use twinblk_policy::preconditions;
+use twinblk_quorum::controller::{Done, Order, OrderRefusal};
 
 pub(crate) fn no_such_resource(name: &str) -> ErrorReport {
     let what = format!("there is no resource {name}");

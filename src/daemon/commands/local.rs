@@ -7,16 +7,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::Snapshot;
 use replicator::types::{ResourceId, Role, View};
+use twinblk_api::{ErrorId, ErrorReport};
 
-use crate::daemon::report::errors::names_of;
-use crate::daemon::report::refusals::Names;
-use crate::daemon::state::board::{Board, GuestShown, Presence, ResourceBoard};
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::shard_snapshot::NbdClient;
-use crate::daemon::state::workload_handle::WorkloadHandle;
+use crate::report::errors::names_of;
+use crate::report::refusals::Names;
+use crate::state::board::{Board, GuestShown, Presence, ResourceBoard};
+use crate::state::settings::Settings;
+use crate::state::workload_handle::WorkloadHandle;
+use twinblk_datapath::snapshot::NbdClient;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::wait::Timeout;
 

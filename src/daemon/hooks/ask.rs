@@ -7,14 +7,14 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use replicator::admin::{ResourceStatus, Status};
 use serde::Serialize;
+use twinblk_api::{ResourceStatus, Status};
 
 use super::run::{STDIN_LEN_MAX, cannot_run, is_there};
 use super::{DIRECTORY, SCHEMA, defect};
-use crate::daemon::os::subprocess;
-use crate::daemon::state::settings::Settings;
+use crate::state::settings::Settings;
 use twinblk_host::program::{Program, ProgramError};
+use twinblk_os::subprocess;
 
 /// How much of the end of a hook's output is kept, in bytes: enough for its last line.
 const OUTPUT_LEN_MAX: usize = 4096;

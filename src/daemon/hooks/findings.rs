@@ -1,10 +1,10 @@
 //! Finds hooks that are installed, but cannot be run.
 
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::{DIRECTORY, Hook, defect, run};
-use crate::daemon::state::hook_state::{FENCE, PRE_PROMOTE};
-use crate::daemon::state::settings::Settings;
+use crate::state::hook_state::{FENCE, PRE_PROMOTE};
+use crate::state::settings::Settings;
 
 /// The hooks of this node that cannot be run, for `doctor`: otherwise that shows only when they are needed.
 pub(crate) fn hook_findings(settings: &Settings) -> Vec<ErrorReport> {

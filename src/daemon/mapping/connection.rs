@@ -12,7 +12,8 @@ use replicator::types::{ResourceId, VolumeId};
 use twinblk_host::wait::{Timeout, Wait};
 
 use super::MapError;
-use crate::daemon::shard::api::{DeviceAction, ShardCommand, Shards};
+use crate::state::shards::Shards;
+use twinblk_datapath::api::{DeviceAction, ShardCommand};
 
 /// Lets several large requests or replies wait in the socket. With the default of about 200 KiB, the driver and the shard
 /// wake each other in the middle of each.

@@ -14,18 +14,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{MappedDevice, MappingState};
 use replicator::types::{ResourceId, Role, VolumeId};
+use twinblk_api::{MappedDevice, MappingState};
 
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::nbd_device::{self, Device, stable_path};
-use crate::daemon::os::nbd_driver::Driver;
-use crate::daemon::shard::api::{DeviceAction, DeviceRefusal, Shards};
-use crate::daemon::state::board::{Board, BoardState, Presence, Publisher, subject};
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::mapping::{Service, Step, Volume, next_step};
+use crate::state::board::{Board, BoardState, Presence, Publisher, subject};
+use crate::state::settings::Settings;
+use crate::state::shards::Shards;
+use twinblk_datapath::api::{DeviceAction, DeviceRefusal};
 use twinblk_host::config::OnNoQuorum;
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_os::guarded::Guarded;
+use twinblk_os::nbd_device::{self, Device, stable_path};
+use twinblk_os::nbd_driver::Driver;
+use twinblk_policy::mapping::{Service, Step, Volume, next_step};
 
 /// How long requests wait for a new connection: almost as long as a 32-bit kernel can count.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20 * 24 * 3600);

@@ -1,4 +1,4 @@
-//! What has to open a device, and so runs in a child process: see [`nbd_device`](crate::daemon::os::nbd_device).
+//! What has to open a device, and so runs in a child process: see [`nbd_device`](twinblk_os::nbd_device).
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -9,11 +9,11 @@ use std::process::ExitCode;
 
 use nix::fcntl::OFlag;
 
-use crate::daemon::os::nbd_device::Device;
-use crate::daemon::os::subprocess;
 use twinblk_host::disk_users;
 use twinblk_host::program::{Output, Program, ProgramError};
 use twinblk_host::wait::Timeout;
+use twinblk_os::nbd_device::Device;
+use twinblk_os::subprocess;
 
 /// First argument of a daemon process that only opens the next one exclusively, and syncs the further ones.
 pub(crate) const PROBE: &str = "--probe-device";

@@ -13,7 +13,7 @@
 use std::io;
 use std::thread::{Builder, Scope, ScopedJoinHandle};
 
-use crate::daemon::os::threads::STACK_LEN;
+use twinblk_os::threads::STACK_LEN;
 
 pub(crate) mod source;
 pub(crate) mod target;

@@ -10,17 +10,17 @@ use std::{fs, io};
 use nix::poll::{PollFd, PollFlags};
 use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::Uid;
-use replicator::admin::{Command, ErrorReport, TunnelStream};
+use twinblk_api::{Command, ErrorReport, TunnelStream};
 
 use super::spawn;
-use crate::daemon::net::dial;
-use crate::daemon::net::duplex::{self, Broken};
-use crate::daemon::net::wire::Wire;
-use crate::daemon::os::polling::poll_until;
-use crate::daemon::peer::relay::{PeerClient, RELAYS_MAX};
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::sockets::{MemorySocket, SocketDir, libvirt_uri};
+use crate::peer::relay::{PeerClient, RELAYS_MAX};
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::sockets::{MemorySocket, SocketDir, libvirt_uri};
 use twinblk_host::rpc::{self, RpcError, Silence};
+use twinblk_net::duplex::Broken;
+use twinblk_net::wire::Wire;
+use twinblk_net::{dial, duplex};
+use twinblk_os::polling::poll_until;
 
 /// Most connections of one migration, which `--parallel` multiplies. The peer needs its other slots for commands.
 const STREAMS_MAX: usize = RELAYS_MAX;

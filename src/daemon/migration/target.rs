@@ -5,19 +5,19 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 use std::{io, mem, thread};
 
-use replicator::admin::{ErrorId, ErrorReport, Response, TunnelStream};
 use replicator::types::ResourceId;
+use twinblk_api::{ErrorId, ErrorReport, Response, TunnelStream};
 
 use super::spawn;
-use crate::daemon::net::request::Answers;
-use crate::daemon::net::wire::Wire;
-use crate::daemon::net::{dial, duplex};
-use crate::daemon::report::outcome::{Outcome, done};
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::sockets::{MemorySocket, SocketDir, connect_libvirt};
-use twinblk_control::guests::Arrival;
+use crate::report::outcome::{Outcome, done};
+use crate::state::board::{Board, BoardState};
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::sockets::{MemorySocket, SocketDir, connect_libvirt};
 use twinblk_host::config::{MigrationConfig, Tls};
+use twinblk_net::request::Answers;
+use twinblk_net::wire::Wire;
+use twinblk_net::{dial, duplex};
+use twinblk_policy::guests::Arrival;
 
 /// How soon the end of a stream frees its slot.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::scheduler::{Monitor, Node};
-use crate::daemon::commands::apply::files::{note_versions, others};
-use crate::daemon::commands::apply::send::deliver;
-use crate::daemon::commands::backup::BackupSender;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::guest_state::is_heard;
-use crate::daemon::state::settings::Settings;
+use crate::commands::apply::files::{note_versions, others};
+use crate::commands::apply::send::deliver;
+use crate::commands::backup::BackupSender;
+use crate::state::board::BoardState;
+use crate::state::guest_state::is_heard;
+use crate::state::settings::Settings;
 
 /// Time between tries while a node lacks an applied file, or a conflict is shown.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);

@@ -11,18 +11,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{BackupEvent, BackupPlan, ErrorReport, Job, Operation, OperationKind};
 use replicator::io::clock;
 use replicator::types::{DiskState, GuestPhase, Instant, Role, ViewNumber};
+use twinblk_api::{BackupEvent, BackupPlan, ErrorReport, Job, Operation, OperationKind};
 
 use self::worker::{BackupWorker, WorkerState};
 use super::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::commands::backup::{self, Pending};
-use crate::daemon::operations::report::is_scratch;
-use crate::daemon::operations::store;
-use crate::daemon::state::board::{BoardState, GuestBoard};
-use crate::daemon::state::replicas::serves;
-use crate::daemon::state::settings::Settings;
+use crate::commands::backup::{self, Pending};
+use crate::operations::report::is_scratch;
+use crate::operations::store;
+use crate::state::board::{BoardState, GuestBoard};
+use crate::state::replicas::serves;
+use crate::state::settings::Settings;
 use twinblk_host::config::{Extensions, ResourceConfig, shortest_interval};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -325,7 +325,7 @@ impl Monitor for BackupMonitor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::state::board::GuestShown;
+    use crate::state::board::GuestShown;
 
     #[test]
     fn a_backup_waits_for_a_guest_that_is_about_to_start() {
@@ -370,7 +370,7 @@ mod tests {
     #[test]
     fn a_cancelled_backup_is_repeated_after_an_hour_or_at_its_next_time() {
         let mut backup = backup_of_web_on_a();
-        backup.state = replicator::admin::OperationState::Failed;
+        backup.state = twinblk_api::OperationState::Failed;
         (backup.is_cancelled, backup.ended_unix_millis) = (true, Some(1_100_000));
         let records = [backup];
         let waits = |due, seconds: u64| must_wait(&records, "b", due, seconds * 1000);

@@ -11,16 +11,16 @@ use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
 
 use super::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::threads::in_parallel;
-use crate::daemon::report::decisions::note_local;
-use crate::daemon::report::errors::guest_fault;
-use crate::daemon::shard::is_guest;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::guest_disks::halt_of;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::guest_clock::advance_clock;
-use crate::daemon::workloads::hypervisor::running_guest::Control;
+use crate::report::decisions::note_local;
+use crate::report::errors::guest_fault;
+use crate::state::board::BoardState;
+use crate::state::guest_disks::halt_of;
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::guest_clock::advance_clock;
+use crate::workloads::hypervisor::running_guest::Control;
+use twinblk_datapath::is_guest;
+use twinblk_os::guarded::Guarded;
+use twinblk_os::threads::in_parallel;
 
 /// Each failure adds this to the delay, so that all attempts together span five minutes.
 const RETRY_STEP: Duration = Duration::from_secs(1);

@@ -8,21 +8,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{Problem, rfc3339_seconds};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId, ViewNumber};
+use twinblk_api::{Problem, rfc3339_seconds};
 
 use super::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::commands::guest::start_guard::record_state;
-use crate::daemon::commands::guest::state::{GuestState, Stamp, Transfer};
-use crate::daemon::os::file_watch::FileWatch;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::guest_state::{StateCopies, is_heard, primary_of};
-use crate::daemon::state::history::History;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::guests::definition::{StateFiles, state_files};
-use twinblk_control::guests::{PrimaryChange, Stop};
-use twinblk_control::policy::guest_state::Schedule;
+use crate::commands::guest::start_guard::record_state;
+use crate::commands::guest::state::{GuestState, Stamp, Transfer};
+use crate::state::board::BoardState;
+use crate::state::guest_state::{StateCopies, is_heard, primary_of};
+use crate::state::history::History;
+use crate::state::settings::Settings;
+use twinblk_os::file_watch::FileWatch;
+use twinblk_policy::guest_state::Schedule;
+use twinblk_policy::guests::definition::{StateFiles, state_files};
+use twinblk_policy::guests::{PrimaryChange, Stop};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

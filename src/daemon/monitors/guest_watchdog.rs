@@ -13,11 +13,11 @@ use replicator::types::{GuestPhase, Instant, ResourceId};
 use serde_json::json;
 
 use super::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::os::threads::in_parallel;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::running_guest::Control;
+use crate::state::board::BoardState;
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::running_guest::Control;
 use twinblk_host::qemu_disks::QemuMonitor;
+use twinblk_os::threads::in_parallel;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -1,4 +1,4 @@
-//! Pauses the managed guests whose requests get no answer, by [`twinblk_control::policy::held_io`].
+//! Pauses the managed guests whose requests get no answer, by [`twinblk_policy::held_io`].
 //!
 //! QEMU's pause stops the processors at once, but then waits for the requests, and libvirt reports the guest as running
 //! meanwhile. That cannot be told from a libvirt that hangs, so the process also gets SIGSTOP. It gets SIGCONT when the
@@ -11,28 +11,28 @@ use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use replicator::admin::UndoAction;
-use replicator::admin::text::duration;
 use replicator::engine::HeldReason;
 use replicator::io::clock;
 use replicator::io::pidfd::PidFd;
 use replicator::types::{GuestPhase, Instant, ResourceId, Role};
+use twinblk_api::UndoAction;
+use twinblk_api::text::duration;
 
 use super::guest_clock::ClockChecks;
 use super::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::os::log::message_ids;
-use crate::daemon::os::threads::{STACK_LEN, in_parallel, spawn_named};
-use crate::daemon::report::decisions::note_local;
-use crate::daemon::state::board::{BoardState, Publisher, subject};
-use crate::daemon::state::guest_disks::{Unconnected, waiting_since};
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::late_reply;
-use crate::daemon::workloads::hypervisor::running_guest::Control;
-use crate::daemon::workloads::pause_record::{Pause, Pauses};
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::policy::held_io::{Facts, PAUSE_AFTER, PAUSE_TIME_MAX, Step, next_step};
+use crate::report::decisions::note_local;
+use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::guest_disks::{Unconnected, waiting_since};
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::late_reply;
+use crate::workloads::hypervisor::running_guest::Control;
+use crate::workloads::pause_record::{Pause, Pauses};
 use twinblk_host::config::GuestConfig;
 use twinblk_host::wait::{Deadline, Timeout, Wait, within};
+use twinblk_os::log::message_ids;
+use twinblk_os::threads::{STACK_LEN, in_parallel, spawn_named};
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::held_io::{Facts, PAUSE_AFTER, PAUSE_TIME_MAX, Step, next_step};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -6,14 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::scheduler::{Monitor, Node};
-use crate::daemon::net::security::{LogRateLimiter, Security};
-use crate::daemon::state::board::{Publisher, subject};
-use crate::daemon::state::settings::Settings;
+use crate::state::board::{Publisher, subject};
+use crate::state::settings::Settings;
 use twinblk_host::identity::files::{self, KeysError};
+use twinblk_net::security::{LogRateLimiter, Security};
 
 /// How often to check.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

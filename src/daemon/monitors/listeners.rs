@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{Code, Problem, Severity};
 use replicator::types::Role;
+use twinblk_api::{Code, Problem, Severity};
 
 use super::scheduler::{Monitor, Node};
-use crate::daemon::net::binding;
-use crate::daemon::preflight::listener::{OptionalListener, Purpose, Shortfall};
-use crate::daemon::preflight::start::Optional;
-use crate::daemon::report::metrics::{Audience, Server};
-use crate::daemon::state::process_status::{Lack, ProcessStatus};
+use crate::preflight::listener::{OptionalListener, Purpose, Shortfall};
+use crate::preflight::start::Optional;
+use crate::report::metrics::{Audience, Server};
+use crate::state::process_status::{Lack, ProcessStatus};
+use twinblk_net::binding;
 
 /// The first pause between attempts: a killed predecessor releases its addresses within moments. It doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(25);

@@ -6,10 +6,10 @@ use std::time::Duration;
 use replicator::types::{ResourceId, VolumeId};
 
 use super::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::mapping::{Mapper, claims};
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::mapping::Volume;
+use crate::mapping::{Mapper, claims};
+use crate::state::board::BoardState;
+use crate::state::settings::Settings;
+use twinblk_policy::mapping::Volume;
 
 /// For what the board does not show: a step that failed, or a device that was closed or disconnected by others.
 const INTERVAL: Duration = Duration::from_secs(1);

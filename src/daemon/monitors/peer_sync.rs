@@ -6,18 +6,18 @@
 use std::time::Duration;
 
 use super::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::commands::guest::probe::end_stop_if_running;
-use crate::daemon::commands::guest::switched_off::record_switch_off;
-use crate::daemon::commands::power::Power;
-use crate::daemon::commands::power::exchange::exchange;
-use crate::daemon::operations::reconcile::{self, PeerError, is_peer_seen};
-use crate::daemon::operations::{
-    Operations, incomplete, record_half_written, store, unlock_in_use,
+use crate::commands::guest::probe::end_stop_if_running;
+use crate::commands::guest::switched_off::record_switch_off;
+use crate::commands::power::Power;
+use crate::commands::power::exchange::exchange;
+use crate::operations::reconcile::{PeerError, is_peer_seen};
+use crate::operations::{
+    Operations, incomplete, reconcile, record_half_written, store, unlock_in_use,
 };
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::power::save_intents;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::Input;
+use crate::state::board::BoardState;
+use crate::state::power::save_intents;
+use crate::state::settings::Settings;
+use twinblk_quorum::controller::Input;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

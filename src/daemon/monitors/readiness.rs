@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use replicator::admin::{Code, Problem};
 use replicator::io::clock;
 use replicator::types::ResourceId;
+use twinblk_api::{Code, Problem};
 
 use super::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::commands::guest::check::reaches_peer;
-use crate::daemon::readiness::transport::TransportCheck;
-use crate::daemon::readiness::{Assessment, HostCheck, assess_all};
-use crate::daemon::state::board::{BoardState, Publisher, subject};
-use crate::daemon::state::guest_state::primary_of;
-use crate::daemon::state::readiness::{self, FailedMigration};
-use crate::daemon::state::settings::Settings;
+use crate::commands::guest::check::reaches_peer;
+use crate::readiness::transport::TransportCheck;
+use crate::readiness::{Assessment, HostCheck, assess_all};
+use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::guest_state::primary_of;
+use crate::state::readiness::{self, FailedMigration};
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 
 /// With the copy of a changed definition before it, and the peer's probe after it, a change shows within 30 s. A pass

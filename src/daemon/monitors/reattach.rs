@@ -11,27 +11,25 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
-use replicator::admin::{Code, Problem, rfc3339_seconds};
 use replicator::engine::{AdminRequest, HeldReason};
 use replicator::io::{clock, probe};
 use replicator::types::{DiskError, DiskState, InSync, NodeId, ResourceId, Role};
+use twinblk_api::{Code, Problem, rfc3339_seconds};
 
 use super::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::commands::disk::attach::release_failed_disk;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::resource::up_down::{
-    Claim, add_and_attach, attach_disk, may_be_there_later,
-};
-use crate::daemon::operations::claims::Claims;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::report::decisions::note_history;
-use crate::daemon::state::attachments::Returns;
-use crate::daemon::state::board::{BoardState, Presence, Publisher, subject};
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::notify::exits::ExitReport;
-use twinblk_control::policy::reattach::{Outcome, RETURNS_MAX, Reattach, Replica, Stake, Step};
+use crate::commands::disk::attach::release_failed_disk;
+use crate::commands::local::Local;
+use crate::commands::resource::up_down::{Claim, add_and_attach, attach_disk, may_be_there_later};
+use crate::operations::claims::Claims;
+use crate::report::decisions::note_history;
+use crate::state::attachments::Returns;
+use crate::state::board::{BoardState, Presence, Publisher, subject};
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_policy::notify::exits::ExitReport;
+use twinblk_policy::reattach::{Outcome, RETURNS_MAX, Reattach, Replica, Stake, Step};
 
 /// Time between passes while a replica is out.
 const INTERVAL: Duration = Duration::from_millis(500);

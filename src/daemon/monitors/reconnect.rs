@@ -12,19 +12,19 @@ use replicator::io::clock;
 use replicator::types::{DiskIndex, GuestPhase, Instant, ResourceId, Role, VolumeId};
 
 use super::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::os::threads::in_parallel;
-use crate::daemon::report::errors::guest_fault;
-use crate::daemon::state::board::{BoardState, Publisher, subject};
-use crate::daemon::state::guest_disks::{Unconnected, halt_of};
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::running_guest::Control;
-use twinblk_control::guests::Fault;
+use crate::report::errors::guest_fault;
+use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::guest_disks::{Unconnected, halt_of};
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::running_guest::Control;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::{Libvirt, Xml};
 use twinblk_host::qemu_disks::{
     Export, READS_TO_CONNECT, exports_without_delay, names_without_delay, nbd_nodes, read_node,
 };
 use twinblk_host::wait::Timeout;
+use twinblk_os::threads::in_parallel;
+use twinblk_policy::guests::Fault;
 
 /// A QEMU that exits closes its connections first. It is asked nothing in this time.
 const FIRST_DELAY: Duration = Duration::from_millis(100);

@@ -5,27 +5,27 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use replicator::admin::{Code, Command, Problem, Severity};
 use replicator::io::clock;
 use replicator::types::{ConnectionState, GuestPhase, Instant, ResourceId, Role, VolumeId};
+use twinblk_api::{Code, Command, Problem, Severity};
 
 use super::guest_clock::ClockChecks;
 use super::reconnect::may_reconnect;
 use super::scheduler::{Monitor, Node};
-use crate::daemon::operations::guest_pause::PARALLEL_MAX;
-use crate::daemon::os::threads::in_parallel;
-use crate::daemon::report::errors::guest_fault;
-use crate::daemon::state::board::{BoardState, Publisher, subject};
-use crate::daemon::state::guest_disks::waiting_since;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::late_reply;
-use crate::daemon::workloads::pause_record::{Pause, Pauses};
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::condition::Condition;
+use crate::operations::guest_pause::PARALLEL_MAX;
+use crate::report::errors::guest_fault;
+use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::guest_disks::waiting_since;
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::late_reply;
+use crate::workloads::pause_record::{Pause, Pauses};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::qemu_disks::{READS_TO_CONNECT, nbd_nodes, read_node};
 use twinblk_host::rpc::{self};
 use twinblk_host::wait::Timeout;
+use twinblk_os::threads::in_parallel;
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::condition::Condition;
 
 /// Finds the pauses of a refused `reexec`, and retries those that are overdue.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

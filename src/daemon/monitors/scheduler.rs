@@ -12,15 +12,15 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::Instant;
 
-use crate::daemon::commands::query::status::Reporter;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::history::History;
-use crate::daemon::state::placement::PlacementFile;
-use crate::daemon::state::settings::Settings;
+use crate::commands::query::status::Reporter;
+use crate::peer::relay::PeerClient;
+use crate::quorum::handle::QuorumHandle;
+use crate::state::board::{Board, BoardState};
+use crate::state::history::History;
+use crate::state::placement::PlacementFile;
+use crate::state::settings::Settings;
+use crate::state::shards::Shards;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
 
 /// Longest sleep of the loop. It is woken for everything that it waits for.
 pub(super) const IDLE: Duration = Duration::from_secs(3600);
@@ -149,7 +149,7 @@ mod tests {
     use std::sync::mpsc::RecvTimeoutError;
 
     use super::*;
-    use crate::daemon::tests::pair;
+    use crate::tests::pair;
 
     const TIMEOUT: Duration = Duration::from_secs(60);
     const OFTEN: Duration = Duration::from_millis(1);

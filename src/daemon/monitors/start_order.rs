@@ -8,13 +8,13 @@ use replicator::io::clock;
 use replicator::types::{GuestPhase, Instant, ResourceId};
 
 use super::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::peer::view::PeerView;
-use crate::daemon::state::board::{BoardState, Publisher, subject};
-use crate::daemon::state::guest_rules::is_held;
-use crate::daemon::state::replicas::serves;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::workloads::{Progress, waits};
+use crate::peer::view::PeerView;
+use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::guest_rules::is_held;
+use crate::state::replicas::serves;
+use crate::state::settings::Settings;
 use twinblk_host::config::{ResourceConfig, Workloads};
+use twinblk_policy::workloads::{Progress, waits};
 
 pub(crate) struct StartOrderMonitor {
     publisher: Publisher<subject::StartOrder>,

@@ -7,8 +7,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use replicator::admin::Severity;
 use serde_json::{Value, json};
+use twinblk_api::Severity;
 
 use super::mail::header_text;
 use super::message::{Message, cut, with_entities};

@@ -1,13 +1,13 @@
 //! Puts a notice into words. The result is the body of a webhook, and the source of a mail.
 
-use replicator::admin::{Code, Problem, Severity, Topic, rfc3339_seconds};
 use replicator::io::clock;
 use replicator::types::NodeId;
 use serde::{Deserialize, Serialize};
+use twinblk_api::{Code, Problem, Severity, Topic, rfc3339_seconds};
 
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::notify::exits::ExitReport;
-use twinblk_control::policy::notify::incidents::{Incident, Notice};
+use crate::state::settings::Settings;
+use twinblk_policy::notify::exits::ExitReport;
+use twinblk_policy::notify::incidents::{Incident, Notice};
 
 const SCHEMA: &str = "twinblk.notification/1";
 

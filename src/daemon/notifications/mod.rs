@@ -15,28 +15,26 @@ use std::io;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, LazyLock, MutexGuard};
 
-use replicator::admin::{
-    Code, ErrorReport, NodeIntent, NotifyDigest, Problem, Reply, TestDelivery,
-};
 use replicator::io::clock;
 use replicator::types::NodeId;
 use serde::{Deserialize, Serialize};
+use twinblk_api::{Code, ErrorReport, NodeIntent, NotifyDigest, Problem, Reply, TestDelivery};
 
 use self::message::Message;
 use self::receiver::{DeliveryError, Receiver};
-use crate::daemon::net::accept::ConnectionPermit;
-use crate::daemon::net::request::Asker;
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
-use crate::daemon::os::stored::Stored;
-use crate::daemon::os::threads::{STACK_LEN, are_gone, in_parallel, spawn_named};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::notify::incidents::{Incidents, Ledger, Notice, Observation};
-use twinblk_control::policy::notify::outbox::{Attempt, Failure, Outbox};
+use crate::peer::relay::PeerClient;
+use crate::state::board::{Board, BoardState, Publisher, subject};
+use crate::state::settings::Settings;
 use twinblk_host::rpc;
 use twinblk_host::wait::Timeout;
+use twinblk_net::accept::ConnectionPermit;
+use twinblk_net::request::Asker;
+use twinblk_os::guarded::Guarded;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
+use twinblk_os::stored::Stored;
+use twinblk_os::threads::{STACK_LEN, are_gone, in_parallel, spawn_named};
+use twinblk_policy::notify::incidents::{Incidents, Ledger, Notice, Observation};
+use twinblk_policy::notify::outbox::{Attempt, Failure, Outbox};
 
 const STATE_FILE: &str = "notifications";
 

@@ -7,12 +7,12 @@ use super::format::FormatAdvice;
 use super::mail::{self, Envelope};
 use super::message::Message;
 use super::webhook::{Webhook, curl_failure};
-use crate::daemon::os::subprocess::tied_command;
-use twinblk_control::policy::notify::outbox::Failure;
 use twinblk_host::config::NotifyTable;
 use twinblk_host::input_file::ReadError;
 use twinblk_host::program::{Output, Program, ProgramError};
 use twinblk_host::wait::fixed;
+use twinblk_os::subprocess::tied_command;
+use twinblk_policy::notify::outbox::Failure;
 
 pub(super) const OUTPUT_LEN_MAX: usize = 4096;
 

@@ -6,16 +6,16 @@
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, LazyLock};
 
-use replicator::admin::{REQUEST_LEN_MAX, Reply};
 use replicator::types::NodeId;
+use twinblk_api::{REQUEST_LEN_MAX, Reply};
 
 use super::message::Message;
 use super::receiver::Receiver;
-use crate::daemon::net::accept::ConnectionPermit;
-use crate::daemon::net::request::Asker;
-use crate::daemon::peer::relay::{PeerClient, RELAYS_MAX};
-use twinblk_control::policy::notify::outbox::Failure;
+use crate::peer::relay::{PeerClient, RELAYS_MAX};
 use twinblk_host::rpc;
+use twinblk_net::accept::ConnectionPermit;
+use twinblk_net::request::Asker;
+use twinblk_policy::notify::outbox::Failure;
 
 /// Receivers that hang must leave room for the requests of commands to other nodes.
 const REQUESTS_MAX: usize = RELAYS_MAX / 2;
@@ -73,8 +73,8 @@ pub(super) fn answer(node: &str, receivers: &[Receiver], name: &str, message: &s
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{Call, Code, Command, Problem};
     use serde_json::{Value, json};
+    use twinblk_api::{Call, Code, Command, Problem};
 
     use super::super::format::tests::message;
     use super::*;

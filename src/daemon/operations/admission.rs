@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorReport, Operation, OperationKind, Response};
 use replicator::io::clock;
 use replicator::types::NodeId;
+use twinblk_api::{ErrorReport, Operation, OperationKind, Response};
 use twinblk_host::wait::{Timeout, Wait};
 
 use super::reconcile::{self, PeerError};
 use super::{Operations, store, text};
-use crate::daemon::net::request::Answers;
-use crate::daemon::os::process_stat::ProcessStat;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::operations::exclusion::{Obstacle, obstacle};
-use twinblk_control::policy::operations::lifecycle;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use twinblk_net::request::Answers;
+use twinblk_os::process_stat::ProcessStat;
+use twinblk_policy::operations::exclusion::{Obstacle, obstacle};
+use twinblk_policy::operations::lifecycle;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -8,21 +8,21 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replicator::admin::{
-    BackgroundRequest, CommandOutput, ErrorId, ErrorReport, Job, Operation, OperationList,
-    OperationRequest, OperationState, Reply, TASK_RESULT_VARIABLE, TaskResult, exit,
-};
 use replicator::io::clock;
 use rustix::fs::{FlockOperation, flock};
 use serde::de::DeserializeOwned;
+use twinblk_api::{
+    BackgroundRequest, CommandOutput, ErrorId, ErrorReport, Job, Operation, OperationList,
+    OperationRequest, OperationState, Reply, TASK_RESULT_VARIABLE, TaskResult, exit,
+};
 
 use super::cancel::{Cause, cancel};
 use super::{Operations, store, text, worker};
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::settings::Settings;
+use crate::report::progress::Voice;
+use crate::state::settings::Settings;
 use twinblk_host::wait::Timeout;
 use twinblk_host::{files, rpc};
+use twinblk_net::request::{Answers, Asker};
 
 const DIRECTORY: &str = "tasks";
 

@@ -14,17 +14,17 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgid};
-use replicator::admin::{ErrorReport, Operation, OperationKind};
 use replicator::io::clock;
+use twinblk_api::{ErrorReport, Operation, OperationKind};
 use twinblk_host::wait::{Timeout, Wait, fixed};
 
 use super::background::Tasks;
 use super::running::{Runner, RunningTask, is_backup, running_tasks};
 use super::{store, text};
-use crate::daemon::os::process_activity::{MainThread, lock_holders};
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
+use crate::report::progress::Voice;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use twinblk_os::process_activity::{MainThread, lock_holders};
 
 const REMINDER_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use replicator::types::ResourceId;
 use twinblk_host::wait::Wait;
 
-use crate::daemon::state::board::{Publisher, subject};
-use crate::daemon::state::passage::Passage;
+use crate::state::board::{Publisher, subject};
+use crate::state::passage::Passage;
 
 type Table<'a> = MutexGuard<'a, BTreeMap<ResourceId, Held>>;
 
@@ -88,7 +88,7 @@ impl Claims {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::state::board::Board;
+    use crate::state::board::Board;
 
     #[test]
     fn a_claim_excludes_others_on_its_resource_and_the_board_shows_it() {

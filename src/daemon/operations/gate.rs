@@ -19,7 +19,7 @@
 use std::io;
 use std::time::Duration;
 
-use replicator::admin::{
+use twinblk_api::{
     ErrorReport, Operation, OperationChange, OperationKind, OperationState, Request, Response,
     SnapshotStep, Verb,
 };
@@ -29,8 +29,8 @@ use super::admission::{Announcement, Mode, admit};
 use super::running::REQUEST;
 use super::store::{self, Hold};
 use super::{Operations, Serve, reconcile, text};
-use crate::daemon::net::request::{Answers, Asker};
-use twinblk_control::policy::operations::exclusion::preemptor;
+use twinblk_net::request::{Answers, Asker};
+use twinblk_policy::operations::exclusion::preemptor;
 
 /// Calls `serve` once no other task conflicts with `request`, or sends the client a refusal.
 ///

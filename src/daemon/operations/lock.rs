@@ -2,17 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use replicator::admin::{ErrorReport, Operation, OperationKind, OperationState};
 use replicator::types::{ResourceId, Role};
+use twinblk_api::{ErrorReport, Operation, OperationKind, OperationState};
 
 use super::store;
-use crate::daemon::shard::api::{ShardCommand, Shards};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::workload_handle::WorkloadRequest;
-use twinblk_control::guests::Stop;
-use twinblk_control::policy::operations::exclusion::lock_of;
-use twinblk_control::policy::operations::lifecycle;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use crate::state::shards::Shards;
+use crate::state::workload_handle::WorkloadRequest;
+use twinblk_datapath::api::ShardCommand;
+use twinblk_policy::guests::Stop;
+use twinblk_policy::operations::exclusion::lock_of;
+use twinblk_policy::operations::lifecycle;
 
 /// The record that locks the resource on this node.
 pub(crate) fn incomplete(board: &Board, resource: &str) -> Option<Operation> {

@@ -1,4 +1,4 @@
-//! The records of long changes to resources. [`twinblk_control::policy::operations`] makes the decisions.
+//! The records of long changes to resources. [`twinblk_policy::operations`] makes the decisions.
 //!
 //! | file | job |
 //! |---|---|
@@ -41,18 +41,18 @@ pub(crate) mod worker;
 use std::io;
 use std::time::Duration;
 
-use replicator::admin::{ErrorReport, OperationRequest, Reply, Request};
+use twinblk_api::{ErrorReport, OperationRequest, Reply, Request};
 
 pub(crate) use self::admission::check_unpinned;
 pub(crate) use self::lock::{
     complete, enforce, forget, import, incomplete, record_half_written, unlock_in_use,
 };
 pub(crate) use self::undo::owe;
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
+use crate::peer::relay::PeerClient;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use crate::state::shards::Shards;
+use twinblk_net::request::{Answers, Asker};
 
 /// The handles for work that involves the peer.
 #[derive(Clone, Copy)]

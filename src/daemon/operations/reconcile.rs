@@ -3,19 +3,19 @@
 //! Invariant: a node that may be promoted without force knows the incomplete volumes of its replica. The Primary waits
 //! for it before it writes to them, before the peer joins `in_sync`, and before a replaced peer gets its vote.
 
-use replicator::admin::{
+use replicator::types::{ConnectionState, DiskState, ResourceId, Role};
+use twinblk_api::{
     ErrorId, ErrorReport, Operation, OperationKind, OperationList, OperationRequest,
 };
-use replicator::types::{ConnectionState, DiskState, ResourceId, Role};
 
 use super::{Operations, lock, store};
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::EngineReport;
-use twinblk_control::policy::operations::lifecycle;
-use twinblk_control::policy::operations::merge::{Authority, Standing, covers, merge};
+use crate::state::board::{Board, BoardState};
+use crate::state::settings::Settings;
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_policy::operations::lifecycle;
+use twinblk_policy::operations::merge::{Authority, Standing, covers, merge};
+use twinblk_quorum::controller::EngineReport;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {

@@ -2,18 +2,18 @@
 
 use std::io;
 
-use replicator::admin::{Event, EventKind, Operation, Status, StatusReport};
 use serde::Serialize;
+use twinblk_api::{Event, EventKind, Operation, Status, StatusReport};
 
 use super::store;
-use crate::daemon::net::request::Answers;
-use crate::daemon::report::status::compression::compression;
-use crate::daemon::report::status::durability::durability;
-use crate::daemon::report::status::path_quality;
-use crate::daemon::report::status::power::{sort_in_start_order, workloads};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::operations::exclusion::scratch_resource;
+use crate::report::status::compression::compression;
+use crate::report::status::durability::durability;
+use crate::report::status::path_quality;
+use crate::report::status::power::{sort_in_start_order, workloads};
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use twinblk_net::request::Answers;
+use twinblk_policy::operations::exclusion::scratch_resource;
 
 /// A client of version 0.2.0 reads this as `Response::Status`.
 #[derive(Serialize)]

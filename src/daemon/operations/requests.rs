@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use replicator::admin::{
+use replicator::types::{ResourceId, Role};
+use twinblk_api::{
     ErrorId, ErrorReport, Operation, OperationChange, OperationList, OperationRequest,
     OperationState, Reply, UndoAction,
 };
-use replicator::types::{ResourceId, Role};
 use twinblk_host::wait::{Timeout, Wait};
 
 use super::admission::{Mode, admit};
 use super::{Operations, background, lock, reconcile, store, text};
-use crate::daemon::net::request::{Answers, Asker};
-use twinblk_control::policy::operations::exclusion::{is_freezing, is_midway, preemptor};
-use twinblk_control::policy::operations::lifecycle::repeated;
+use twinblk_net::request::{Answers, Asker};
+use twinblk_policy::operations::exclusion::{is_freezing, is_midway, preemptor};
+use twinblk_policy::operations::lifecycle::repeated;
 
 pub(crate) fn answer(
     it: Operations<'_>,

@@ -4,12 +4,12 @@
 
 use std::path::PathBuf;
 
-use replicator::admin::{Operation, OperationKind};
+use twinblk_api::{Operation, OperationKind};
 
 use super::background::Tasks;
 use super::store;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
 
 /// The subject of an operation that stands for a single request.
 pub(super) const REQUEST: &str = "request";

@@ -8,17 +8,17 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
-use replicator::admin::Operation;
 use replicator::io::clock;
 use replicator::types::Instant;
+use twinblk_api::Operation;
 
 use super::background::Tasks;
 use super::running::{Runner, RunningTask, running_tasks};
 use super::{store, text};
-use crate::daemon::os::process_activity::MainThread;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::operations::stall::{Signs, StallTimer, ThreadState};
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use twinblk_os::process_activity::MainThread;
+use twinblk_policy::operations::stall::{Signs, StallTimer, ThreadState};
 
 /// The background tasks that only wait for a command of the daemon. That has its own timeouts, and its own problems.
 const WAITING_KINDS: [&str; 6] = [

@@ -8,17 +8,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use nix::fcntl::{Flock, FlockArg};
-use replicator::admin::{
+use replicator::io::clock;
+use twinblk_api::{
     ErrorId, ErrorReport, OPERATION_LOCKS, Operation, OperationChange, OperationKind,
     OperationState,
 };
-use replicator::io::clock;
 
 use super::text;
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::operations::lifecycle;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
+use twinblk_policy::operations::lifecycle;
 
 const FILE: &str = "operations.json";
 

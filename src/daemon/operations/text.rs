@@ -1,14 +1,14 @@
 //! Refusals and problems that are about operations.
 
-use replicator::admin::text::quoted;
-use replicator::admin::{
+use twinblk_api::text::quoted;
+use twinblk_api::{
     Code, ErrorId, ErrorReport, Operation, OperationKind, Problem, Severity, UndoAction,
     rfc3339_seconds,
 };
 
 use super::cancel::Cause;
 use super::running::{is_backup, is_run_by_daemon};
-use twinblk_control::policy::operations::exclusion::{is_half_done, lock_of};
+use twinblk_policy::operations::exclusion::{is_half_done, lock_of};
 
 pub(super) fn name(it: &Operation) -> String {
     format!("{} on {} (task {})", title(it), it.node, it.id)
@@ -271,7 +271,7 @@ fn not_undone(record: &Operation) -> Option<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::OperationState;
+    use twinblk_api::OperationState;
 
     use super::*;
 

@@ -4,24 +4,24 @@
 
 use std::fs;
 
-use replicator::admin::{
+use replicator::types::{ResourceId, Role};
+use twinblk_api::{
     ErrorId, ErrorReport, Operation, OperationChange, OperationKind, Undo, UndoAction,
 };
-use replicator::types::{ResourceId, Role};
 
 use super::store::{self, Hold};
 use super::text;
-use crate::daemon::os::process_stat::ProcessStat;
-use crate::daemon::os::state_file;
-use crate::daemon::report::errors::guest_fault;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::guest_disks::{halt_of, is_disconnected};
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::running_guest::Control;
-use twinblk_control::guests::Fault;
-use twinblk_control::policy::operations::exclusion::is_freezing;
+use crate::report::errors::guest_fault;
+use crate::state::board::Board;
+use crate::state::guest_disks::{halt_of, is_disconnected};
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::running_guest::Control;
 use twinblk_host::qemu_disks::QemuMonitor;
 use twinblk_host::wait::Timeout;
+use twinblk_os::process_stat::ProcessStat;
+use twinblk_os::state_file;
+use twinblk_policy::guests::Fault;
+use twinblk_policy::operations::exclusion::is_freezing;
 
 const SETTLED: [OperationChange; 2] = [OperationChange::Undo(Vec::new()), OperationChange::Discard];
 

@@ -4,13 +4,13 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use replicator::admin::{ErrorId, ErrorReport, Job, Operation, REQUEST_LEN_MAX, Response};
+use twinblk_api::{ErrorId, ErrorReport, Job, Operation, REQUEST_LEN_MAX, Response};
 
-use crate::daemon::net::request::Answers;
-use crate::daemon::os::subprocess;
-use crate::daemon::state::settings::Settings;
+use crate::state::settings::Settings;
 use twinblk_host::program::{NO_TIMEOUT, Program, Running};
 use twinblk_host::wait::Timeout;
+use twinblk_net::request::Answers;
+use twinblk_os::subprocess;
 
 /// Longest answer line that is passed on: steps and paths.
 const LINE_LEN_MAX: u64 = 4 * REQUEST_LEN_MAX as u64;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Call, Command, ContentQuery, GenerationStep, ReadinessStep, Verb};
+use twinblk_api::{Call, Command, ContentQuery, GenerationStep, ReadinessStep, Verb};
 
 use twinblk_host::wait::Timeout;
 
@@ -37,10 +37,10 @@ fn is_question(command: &Command) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{Code, ErrorReport, Response};
+    use twinblk_api::{Code, ErrorReport, Response};
 
     use super::*;
-    use crate::daemon::tests::{Peer, pair};
+    use crate::tests::{Peer, pair};
     use twinblk_host::rpc;
     use twinblk_host::wait::{Deadline, within};
 

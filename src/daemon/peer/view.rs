@@ -3,10 +3,10 @@
 //! A peer whose daemon hangs still sends beacons, and may be about to shut down. So a question to this view, such as
 //! whether the peer is in standby, yields a [`Fact`], and silence is neither yes nor no.
 
-use replicator::admin::{GuestStatus, ResourceStatus, Status};
+use twinblk_api::{GuestStatus, ResourceStatus, Status};
 
-use twinblk_control::policy::evidence::Fact;
 use twinblk_host::rpc::RpcError;
+use twinblk_policy::evidence::Fact;
 
 /// The result of [`PeerClient::view`](super::relay::PeerClient::view).
 pub(crate) struct PeerView(pub(super) Result<Status, RpcError>);

@@ -3,11 +3,11 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use nix::net::if_::if_nametoindex;
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
+use twinblk_api::{ErrorId, ErrorReport};
 
-use crate::daemon::net::{binding, scopes};
 use twinblk_host::config::Config;
+use twinblk_net::{binding, scopes};
 
 /// Resolves interface names, and lets an arbitrator behind NAT listen. Returns what the operator should be told.
 ///

@@ -7,15 +7,15 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::prepare::bind_refusal;
-use crate::daemon::net::binding;
-use crate::daemon::net::certificates::Certificates;
-use crate::daemon::shard::api::NbdTcp;
-use crate::daemon::state::process_status::Need;
+use crate::state::process_status::Need;
+use twinblk_datapath::api::NbdTcp;
 use twinblk_host::config::{Config, MetricsConfig};
+use twinblk_net::binding;
+use twinblk_net::certificates::Certificates;
 
 /// Something that a daemon lacks, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]

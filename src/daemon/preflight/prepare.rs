@@ -10,21 +10,21 @@ use std::time::Duration;
 
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::stat::{Mode, SFlag, mknod};
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
 use replicator::types::{NodeId, VoterId};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::restart_changes::of_place;
-use crate::daemon::net::binding::{self, How};
-use crate::daemon::net::scopes;
-use crate::daemon::os::listeners::InheritedSockets;
-use crate::daemon::os::{log, socket_group};
-use crate::daemon::report::errors::directory_refusal;
+use crate::report::errors::directory_refusal;
 use twinblk_host::config::{Config, LogConfig, parse_log_level};
 use twinblk_host::system_error;
 use twinblk_host::voter_store::{OpenStoreError, RESOURCES_MAX, StoreIdentity, VoterStore};
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_net::binding::How;
+use twinblk_net::{binding, scopes};
+use twinblk_os::listeners::InheritedSockets;
+use twinblk_os::{log, socket_group};
 
 /// A voter store with more names than this causes a warning, while there is still time to reuse old names.
 const NAMES_MANY: usize = RESOURCES_MAX / 8 * 7;

@@ -5,12 +5,13 @@
 
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport, UnusedFile, text::quoted};
 use replicator::io::clock;
 use serde::{Deserialize, Serialize};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport, UnusedFile};
 
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
 use twinblk_host::config::{self, Diagnostic, Earlier, FileKind, RefusedFile, SourceFile, Usable};
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
 
 /// Name of the record in the state directory.
 const NAME: &str = "resource-files";

@@ -6,8 +6,8 @@
 
 use std::path::Path;
 
-use replicator::admin::text::quoted;
 use replicator::types::{BlockCount, NodeId};
+use twinblk_api::text::quoted;
 
 use twinblk_host::config::service_of;
 use twinblk_host::config::{Config, Difference, ResourceConfig};

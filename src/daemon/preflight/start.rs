@@ -11,19 +11,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 use nix::fcntl::Flock;
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::listener::{OptionalListener, Shortfall};
 use super::{addresses, prepare};
-use crate::daemon::net::binding::{self, How};
-use crate::daemon::net::security::Security;
-use crate::daemon::os::listeners::InheritedSockets;
-use crate::daemon::report::errors::directory_refusal;
-use crate::daemon::state::process_status::Need;
-use crate::daemon::workloads::watchdog;
+use crate::report::errors::directory_refusal;
+use crate::state::process_status::Need;
+use crate::workloads::watchdog;
 use twinblk_host::config::Config;
 use twinblk_host::voter_store::VoterStore;
+use twinblk_net::binding::{self, How};
+use twinblk_net::security::Security;
+use twinblk_os::listeners::InheritedSockets;
 
 /// What a start is told beside the configuration.
 #[derive(Clone, Copy, Debug)]

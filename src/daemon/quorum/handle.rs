@@ -6,20 +6,20 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use replicator::admin::Problem;
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId, OpId, ResourceId};
+use twinblk_api::Problem;
 
 use super::store::{STORE_REQUESTS_MAX, StoreRequest};
-use crate::daemon::os::mailbox::Mailbox;
-use crate::daemon::state::board::{Publisher, subject};
-use crate::daemon::state::outcomes::Outcomes;
-use crate::daemon::state::shutdown::Shutdown;
-use twinblk_control::controller::{
-    Automation, Done, Fate, Input, NodeSnapshot, Order, OrderId, OrderRefusal, VotersSnapshot, Why,
-};
+use crate::state::board::{Publisher, subject};
+use crate::state::outcomes::Outcomes;
+use crate::state::shutdown::Shutdown;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Deadline, Timeout, Wait};
+use twinblk_os::mailbox::Mailbox;
+use twinblk_quorum::controller::{
+    Automation, Done, Fate, Input, NodeSnapshot, Order, OrderId, OrderRefusal, VotersSnapshot, Why,
+};
 
 /// How many inputs may wait for the controller. It empties its mailbox many times a second: if this many wait, its
 /// thread is stuck, and this process must not go on.

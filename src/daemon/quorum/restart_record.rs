@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use super::handle::{ControllerRequest, QuorumHandle};
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use twinblk_control::controller::restart::RESTART_GRANT;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_quorum::controller::restart::RESTART_GRANT;
 
 /// The file, under the state directory. It is empty.
 const NAME: &str = "peer-restarts";

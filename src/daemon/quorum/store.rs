@@ -15,11 +15,11 @@ use nix::poll::{PollFd, PollFlags};
 use replicator::io::clock;
 use replicator::types::{Instant, OpId, ReplicaMark, ResourceId};
 
-use crate::daemon::os::mailbox::Mailbox;
-use crate::daemon::os::polling::poll_until;
-use crate::daemon::os::threads::spawn_named;
-use twinblk_control::controller::VoterRecord;
 use twinblk_host::voter_store::VoterStore;
+use twinblk_os::mailbox::Mailbox;
+use twinblk_os::polling::poll_until;
+use twinblk_os::threads::spawn_named;
+use twinblk_quorum::controller::VoterRecord;
 
 /// How many requests may wait. The controller has one outstanding per resource: if there are more, the root disk
 /// hangs, and then a voter must refuse.

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorReport, HostProfile, MigrationSource};
+use twinblk_api::{ErrorReport, HostProfile, MigrationSource};
 
 use super::{HostCheck, libvirt_failed};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::guests::definition::needs::Footprint;
-use twinblk_control::policy::readiness::guest::{Finding, assess_clock};
-use twinblk_control::policy::readiness::migration::{Migration, Route};
+use crate::peer::relay::PeerClient;
+use crate::state::settings::Settings;
 use twinblk_host::config::MigrationConfig;
 use twinblk_host::rpc::{self};
+use twinblk_policy::guests::definition::needs::Footprint;
+use twinblk_policy::readiness::guest::{Finding, assess_clock};
+use twinblk_policy::readiness::migration::{Migration, Route};
 
 /// Most domains in one request, which has 16 KiB.
 const DOMAINS_MAX: usize = 32;
@@ -77,7 +77,7 @@ pub(super) fn route(how: &MigrationConfig) -> Route {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::tests::{Peer, pair};
+    use crate::tests::{Peer, pair};
 
     #[test]
     fn a_silent_peer_is_an_error() {

@@ -9,22 +9,22 @@ use std::path::Path;
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
-use replicator::admin::text::{resync_line, size};
-use replicator::admin::{
+use replicator::io::clock;
+use twinblk_api::text::{resync_line, size};
+use twinblk_api::{
     Command, ErrorId, ErrorReport, GuestDescription, ReadinessStep, Response, ResyncStatus,
 };
-use replicator::io::clock;
 
 use super::permissions::{QemuAccess, create_directories, imitate, is_easier_to_reach};
-use crate::daemon::net::request::Answers;
-use crate::daemon::net::wire::Wire;
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::outcome::{Outcome, done};
-use crate::daemon::report::progress::Voice;
+use crate::peer::relay::PeerClient;
+use crate::report::outcome::{Outcome, done};
+use crate::report::progress::Voice;
 use twinblk_host::files::check_not_wider;
 use twinblk_host::rpc;
 use twinblk_host::wait::Timeout;
+use twinblk_net::request::Answers;
+use twinblk_net::wire::Wire;
+use twinblk_os::guarded::Guarded;
 
 const CHUNK_LEN: usize = 1 << 20;
 

@@ -7,27 +7,27 @@ mod permissions;
 pub(crate) mod prepare;
 pub(crate) mod transport;
 
-use replicator::admin::{ErrorId, ErrorReport, Problem, ReadinessReport};
+use twinblk_api::{ErrorId, ErrorReport, Problem, ReadinessReport};
 
 use self::comparison::{Comparison, route};
 use self::own_storage::OwnStorage;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::errors::guest_fault;
-use crate::daemon::report::readiness::{Subject, migration, problem, step_to_allow, step_to_share};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::guest_state::{is_heard, primary_of};
-use crate::daemon::state::settings::Settings;
-pub(crate) use crate::daemon::workloads::hypervisor::host_check::HostCheck;
-use crate::daemon::workloads::hypervisor::host_check::fingerprint;
-use crate::daemon::workloads::service;
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::definition::needs::{Need, StoreKind};
-use twinblk_control::policy::readiness::guest::{Fact, Finding, Guest, Host, Lack, Supply, assess};
-use twinblk_control::policy::readiness::migration::Migration;
+use crate::peer::relay::PeerClient;
+use crate::report::errors::guest_fault;
+use crate::report::readiness::{Subject, migration, problem, step_to_allow, step_to_share};
+use crate::state::board::Board;
+use crate::state::guest_state::{is_heard, primary_of};
+use crate::state::settings::Settings;
+pub(crate) use crate::workloads::hypervisor::host_check::HostCheck;
+use crate::workloads::hypervisor::host_check::fingerprint;
+use crate::workloads::service;
 use twinblk_host::config::service_of;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::rpc;
 use twinblk_host::wait::SCALE_KEY;
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::definition::needs::{Need, StoreKind};
+use twinblk_policy::readiness::guest::{Fact, Finding, Guest, Host, Lack, Supply, assess};
+use twinblk_policy::readiness::migration::Migration;
 
 /// Most paths in one request, which has 16 KiB.
 const PATHS_MAX: usize = 16;
@@ -281,7 +281,7 @@ pub(crate) fn libvirt_failed(settings: &Settings, fault: &Fault) -> ErrorReport 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::tests::pair;
+    use crate::tests::pair;
     use twinblk_host::libvirt::Libvirt;
 
     #[test]

@@ -1,5 +1,5 @@
 //! Keeps this host's record of who has the data of a guest's unreplicated disks and directories, and refuses a start on
-//! those of another host. [`twinblk_control::policy::readiness::storage`] decides.
+//! those of another host. [`twinblk_policy::readiness::storage`] decides.
 //!
 //! Invariant: a store is recorded before a definition with it leaves the Primary, and before that is installed on the
 //! peer. So a failover at any moment finds both records.
@@ -7,24 +7,24 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use replicator::admin::{Code, ErrorReport};
-use twinblk_control::guests::definition::needs::Footprint;
-use twinblk_control::guests::{Fault, PrimaryChange};
-use twinblk_control::policy::readiness::guest::{Guest, Host};
-use twinblk_control::policy::readiness::storage::{
+use twinblk_api::{Code, ErrorReport};
+use twinblk_host::config::{ResourceConfig, keys};
+use twinblk_policy::guests::definition::needs::Footprint;
+use twinblk_policy::guests::{Fault, PrimaryChange};
+use twinblk_policy::readiness::guest::{Guest, Host};
+use twinblk_policy::readiness::storage::{
     Owner, Owners, Residence, local_stores, may_be_local, owners_after_probe,
     owners_after_transfer, with_peers_disks,
 };
-use twinblk_host::config::{ResourceConfig, keys};
 
 use super::HostCheck;
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull, StateFile, is_damage};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::readiness::{foreign_storage, steps_past_foreign_storage};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::guest_state::primary_of;
-use crate::daemon::state::settings::Settings;
+use crate::peer::relay::PeerClient;
+use crate::report::readiness::{foreign_storage, steps_past_foreign_storage};
+use crate::state::board::Board;
+use crate::state::guest_state::primary_of;
+use crate::state::settings::Settings;
+use twinblk_os::guarded::Guarded;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile, is_damage};
 
 const WORDS: [(Owner, &str); 4] = [
     (Owner::PeersDisk, "peers-disk"),
@@ -299,7 +299,7 @@ fn parse(text: &str) -> Option<Owners> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::tests::pair;
+    use crate::tests::pair;
 
     const DEFINITION: &str = "<domain><name>web</name><uuid>6ba7b810-9dad-41d1-80b4-00c04fd43000</uuid><devices>\
         <filesystem><source dir='/srv/share'/></filesystem></devices></domain>";

@@ -10,8 +10,8 @@ use std::path::Path;
 
 use nix::fcntl::OFlag;
 use nix::unistd::{Group, User};
-use replicator::admin::GuestFile;
 use rustix::fs::XattrFlags;
+use twinblk_api::GuestFile;
 use twinblk_host::files::{check_not_wider, sync_parent};
 
 const ACL: &str = "system.posix_acl_access";

@@ -4,24 +4,24 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::slice::from_ref;
 
-use replicator::admin::text::size;
-use replicator::admin::{Code, ErrorId, ErrorReport, GuestDescription, Problem, ReadinessReport};
+use twinblk_api::text::size;
+use twinblk_api::{Code, ErrorId, ErrorReport, GuestDescription, Problem, ReadinessReport};
 
 use super::comparison::Comparison;
 use super::{Assessment, copy, libvirt_failed, libvirt_guest, own_storage, permissions};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::errors::guest_fault;
-use crate::daemon::report::progress::Voice;
-use crate::daemon::report::readiness::{Subject, migration, step};
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::host_check::{HostCheck, fingerprint};
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::definition::needs::{Footprint, Need, StoreKind};
-use twinblk_control::policy::readiness::guest::{Finding, Guest, Lack, Remedy, Supply, assess};
-use twinblk_control::policy::readiness::migration::{Migration, Route};
+use crate::peer::relay::PeerClient;
+use crate::report::errors::guest_fault;
+use crate::report::progress::Voice;
+use crate::report::readiness::{Subject, migration, step};
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::host_check::{HostCheck, fingerprint};
 use twinblk_host::libvirt::qemu_uid_in;
 use twinblk_host::rpc;
 use twinblk_host::wait::Timeout;
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::definition::needs::{Footprint, Need, StoreKind};
+use twinblk_policy::readiness::guest::{Finding, Guest, Lack, Remedy, Supply, assess};
+use twinblk_policy::readiness::migration::{Migration, Route};
 
 pub(crate) fn describe(settings: &Settings, domain: &str) -> Result<GuestDescription, ErrorReport> {
     let (mut check, mut description) = (HostCheck::patient(settings), GuestDescription::default());

@@ -1,4 +1,4 @@
-//! Collects the facts for [`twinblk_control::policy::readiness::transport`], and words its conflicts. Only the monitor
+//! Collects the facts for [`twinblk_policy::readiness::transport`], and words its conflicts. Only the monitor
 //! has a [`TransportCheck`], since a look at a hung disk must not delay a move away from it.
 
 use std::collections::BTreeMap;
@@ -7,23 +7,23 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, Problem, Severity};
 use replicator::io::clock;
 use replicator::types::{DiskState, Instant, ResourceId};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, Problem, Severity};
 
-use crate::daemon::report::readiness::Subject;
-use crate::daemon::state::board::{Board, GuestBoard, Presence};
-use crate::daemon::state::guest_state::primary_of;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::readiness::guest::Guest;
-use twinblk_control::policy::readiness::transport::{
-    Conflict, GuestQemu, QEMU_RECONNECTS_SINCE, Surroundings, conflicts, has_stopped_devices,
-};
+use crate::report::readiness::Subject;
+use crate::state::board::{Board, GuestBoard, Presence};
+use crate::state::guest_state::primary_of;
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::files::try_reflink;
 use twinblk_host::libvirt::{Libvirt, release};
 use twinblk_host::lvm;
+use twinblk_policy::readiness::guest::Guest;
+use twinblk_policy::readiness::transport::{
+    Conflict, GuestQemu, QEMU_RECONNECTS_SINCE, Surroundings, conflicts, has_stopped_devices,
+};
 
 /// The guests of one pass share the requests for the versions of the peer and of QEMU.
 const VERSION_AGE_MAX: Duration = Duration::from_secs(2);

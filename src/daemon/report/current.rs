@@ -1,11 +1,11 @@
 //! The status at this moment, as far as the settings and the board have it.
 
-use replicator::admin::Status;
 use replicator::io::clock;
+use twinblk_api::Status;
 
 use super::status::{Moment, StatusContext, assemble};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
 
 pub(crate) fn moment() -> Moment {
     Moment {

@@ -1,17 +1,17 @@
 //! Puts the controller's events and changes of states into words: one sentence each, for the log and for `history`.
 
-use replicator::admin::HistoryEntry;
 use replicator::io::clock;
 use replicator::types::{BLOCK_LEN, ResourceId, View, ViewCause};
 use tracing::Level;
+use twinblk_api::HistoryEntry;
 
 use super::transitions::Transition;
-use crate::daemon::os::log::message_ids;
-use crate::daemon::state::history::History;
-use crate::daemon::state::hook_state::FENCE;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::{ControllerEvent, Evidence, StepDownReason};
-use twinblk_control::policy::fencing::Witness;
+use crate::state::history::History;
+use crate::state::hook_state::FENCE;
+use crate::state::settings::Settings;
+use twinblk_os::log::message_ids;
+use twinblk_policy::fencing::Witness;
+use twinblk_quorum::controller::{ControllerEvent, Evidence, StepDownReason};
 
 /// Logs an event, and adds it to `history` if it is a decision.
 #[deny(clippy::wildcard_enum_match_arm)]

@@ -4,27 +4,27 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::text::{quoted, size};
-use replicator::admin::{
-    Code, ErrorId, ErrorReport, GuestStatus, NEWEST_ELSEWHERE, NO_SPACE, NOT_FENCED,
-};
 use replicator::engine::AttachError;
 use replicator::io::OpenError;
 use replicator::protocol::PreambleStatus;
 use replicator::types::{DiskError, NodeId, ResourceId};
+use twinblk_api::text::{quoted, size};
+use twinblk_api::{
+    Code, ErrorId, ErrorReport, GuestStatus, NEWEST_ELSEWHERE, NO_SPACE, NOT_FENCED,
+};
 
 use super::refusals::{MAY_TAKE_EFFECT, Names};
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::shard_snapshot::AttachFailure;
-use twinblk_control::controller::{Blocker, Done, Order, OrderRefusal};
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::{Blocked, Fault, KillReason, State};
+use crate::state::board::BoardState;
+use crate::state::settings::Settings;
+use twinblk_datapath::snapshot::AttachFailure;
 use twinblk_host::config::{ResourceConfig, duration_text};
 use twinblk_host::disk_users;
 use twinblk_host::system_error::remedy;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::{Blocked, Fault, KillReason, State};
+use twinblk_quorum::controller::{Blocker, Done, Order, OrderRefusal};
 
-pub(crate) use replicator::admin::STILL_LEAVING;
+pub(crate) use twinblk_api::STILL_LEAVING;
 
 /// Last line of advice about disks that are lost or another one's.
 const MORE_ABOUT_DISKS: &str = "more: /usr/share/doc/twinblk/recovery.md";
@@ -555,7 +555,7 @@ pub(crate) fn guest_fault(fault: &Fault) -> String {
         Fault::StaleMemory { domain } => format!(
             "its saved memory may be older than its disks, and would then corrupt its filesystems; to discard that \
              memory: virsh managedsave-remove {}",
-            replicator::admin::text::quoted(domain)
+            twinblk_api::text::quoted(domain)
         ),
         Fault::NoRoom(shortage) if shortage.is_measured => format!(
             "it needs about {} of memory, and only {} are available",
@@ -644,7 +644,7 @@ pub(crate) fn directory_refusal(dir: &Path, error: &io::Error) -> ErrorReport {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::exit;
+    use twinblk_api::exit;
 
     use super::*;
 

@@ -1,12 +1,12 @@
 //! Puts the exits of guests and services into words: for `history`, for notifications, and for the warning about a
 //! guest that stays off.
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, Problem};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, Problem};
 
-use crate::daemon::state::board::BoardState;
-use twinblk_control::guests::exit::{Exit, Kill};
+use crate::state::board::BoardState;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
+use twinblk_policy::guests::exit::{Exit, Kill};
 
 /// Why twinblk has killed a guest or service.
 pub(crate) fn kill_reason(kill: Kill) -> &'static str {
@@ -110,9 +110,9 @@ pub(crate) fn stays_off(
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::Code;
+    use twinblk_api::Code;
 
-    use crate::daemon::tests::{Guest, pair, pair_with_guest_keys};
+    use crate::tests::{Guest, pair, pair_with_guest_keys};
 
     #[test]
     fn each_step_of_the_warning_ends_it() {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use twinblk_control::guests::freeze::FreezeObstacle;
 use twinblk_host::config::duration_text;
+use twinblk_policy::guests::freeze::FreezeObstacle;
 
 /// What a frozen guest waits for.
 pub(crate) fn outlook(limit: Duration) -> String {

@@ -6,10 +6,10 @@ use replicator::types::{NodeId, View};
 
 use super::errors::names_of;
 use super::refusals::Names;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::{Blocker, PeerClaim};
+use crate::state::board::Board;
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
+use twinblk_quorum::controller::{Blocker, PeerClaim};
 
 /// The steps in place of those for `blockers`, which keep this node from serving; `None` if the other node may be
 /// able to serve.
@@ -71,7 +71,7 @@ mod tests {
     use replicator::types::InSync;
 
     use super::*;
-    use crate::daemon::report::status;
+    use crate::report::status;
 
     #[test]
     fn a_peer_is_unfit_only_if_that_is_known() {

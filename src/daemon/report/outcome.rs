@@ -1,6 +1,6 @@
 //! The result of a command, as its client receives it.
 
-use replicator::admin::{ErrorReport, Response};
+use twinblk_api::{ErrorReport, Response};
 
 /// How a command ended, as the client sees it.
 pub(crate) type Outcome = Result<Response, ErrorReport>;

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use replicator::admin::{PlacementStatus, rfc3339_seconds};
 use replicator::types::{Failback, Instant};
+use twinblk_api::{PlacementStatus, rfc3339_seconds};
 
-use crate::daemon::report::refusals::Names;
-use crate::daemon::state::board::PlacementShown;
-use crate::daemon::state::placement::{Chosen, Mark};
-use twinblk_control::controller::Automation;
-use twinblk_control::controller::placement::{
+use crate::report::refusals::Names;
+use crate::state::board::PlacementShown;
+use crate::state::placement::{Chosen, Mark};
+use twinblk_host::config::{duration_text, failback_text};
+use twinblk_quorum::controller::Automation;
+use twinblk_quorum::controller::placement::{
     Away, Busy, FAILBACKS_MAX, PlacementState, Stay, Wish, flap_limit,
 };
-use twinblk_host::config::{duration_text, failback_text};
 
 /// The facts that the description uses.
 pub(crate) struct Told<'a> {
@@ -268,7 +268,7 @@ pub(crate) fn wish_text(wish: &Wish) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use twinblk_control::controller::Blocker;
+    use twinblk_quorum::controller::Blocker;
 
     const NAMES: Names<'_> = Names {
         workload: "guest",

@@ -6,11 +6,11 @@
 use std::io;
 use std::time::Duration;
 
-use replicator::admin::Response;
 use replicator::io::clock;
 use replicator::types::Instant;
+use twinblk_api::Response;
 
-use crate::daemon::net::request::Answers;
+use twinblk_net::request::Answers;
 
 /// The longest silence of an order that waits.
 pub(crate) const SPEAKS_EVERY: Duration = Duration::from_secs(10);

@@ -1,15 +1,15 @@
-//! The sentences and the advice for the findings of [`twinblk_control::policy::readiness::guest`].
+//! The sentences and the advice for the findings of [`twinblk_policy::readiness::guest`].
 
 pub(crate) mod migration;
 
 use std::collections::BTreeSet;
 
-use replicator::admin::text::{quoted, size};
-use replicator::admin::{Code, Problem};
+use twinblk_api::text::{quoted, size};
+use twinblk_api::{Code, Problem};
 
-use twinblk_control::guests::definition::needs::{Need, StoreKind};
-use twinblk_control::policy::readiness::guest::{Finding, Lack, Remedy};
 use twinblk_host::libvirt::remedy_words;
+use twinblk_policy::guests::definition::needs::{Need, StoreKind};
+use twinblk_policy::readiness::guest::{Finding, Lack, Remedy};
 
 /// Whom a finding is about.
 pub(crate) struct Subject<'a> {

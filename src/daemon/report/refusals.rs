@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use replicator::types::ViewNumber;
 
-use twinblk_control::controller::{Blocker, Keeper, Order, OrderRefusal, Precondition};
+use twinblk_quorum::controller::{Blocker, Keeper, Order, OrderRefusal, Precondition};
 
 /// The first reason of every undecided command. Commands that pass on only the reasons of a step keep it.
 pub(crate) const MAY_TAKE_EFFECT: &str = "it may still take effect";

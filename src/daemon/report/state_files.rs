@@ -3,8 +3,8 @@
 use std::io;
 use std::path::Path;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, Problem};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, Problem};
 
 /// A file that is still in its place.
 pub(crate) fn unreadable(node: &str, file: &Path, error: &io::Error) -> Problem {

@@ -1,13 +1,13 @@
 //! Describes the state changes of a resource, in one sentence each. Pure.
 
-use replicator::admin::text::{duration, size};
 use replicator::engine::Snapshot;
 use replicator::types::{BLOCK_LEN, ConnectionState, DiskError, DiskState, ReplicationState};
+use twinblk_api::text::{duration, size};
 
 use super::handshake;
 use super::status::{disk_words, replication, why_words};
-use crate::daemon::os::log::message_ids;
-use crate::daemon::state::shard_snapshot::ShardSnapshot;
+use twinblk_datapath::snapshot::ShardSnapshot;
+use twinblk_os::log::message_ids;
 
 /// A state that changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,7 +161,7 @@ mod tests {
     use replicator::protocol::Refusal;
 
     use super::*;
-    use crate::daemon::report::status::tests::serving;
+    use crate::report::status::tests::serving;
 
     fn sentences(old: &ShardSnapshot, new: &ShardSnapshot) -> Vec<(String, bool)> {
         let changes = transitions(old, new);

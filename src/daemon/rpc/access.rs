@@ -1,10 +1,10 @@
 //! Applies the table of [`Access`] to a request: finds out who its caller is, and words the refusal.
 
-use replicator::admin::{Access, Caller, Command, ErrorId, ErrorReport};
 use replicator::types::NodeId;
+use twinblk_api::{Access, Caller, Command, ErrorId, ErrorReport};
 
-use crate::daemon::net::request::Asker;
-use crate::daemon::state::settings::Settings;
+use crate::state::settings::Settings;
+use twinblk_net::request::Asker;
 
 /// Who `asker` is to the node `target`. A request that this node forwards is judged as it will be there, which also
 /// protects a node of an older version.
@@ -71,12 +71,12 @@ fn only_reads(settings: &Settings, asker: Asker) -> ErrorReport {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{Call, Code, OperationRequest, Verb};
     use serde_json::{Value, json};
+    use twinblk_api::{Call, Code, OperationRequest, Verb};
 
     use super::*;
-    use crate::daemon::peer::relay::RELAYS_MAX;
-    use crate::daemon::tests::pair;
+    use crate::peer::relay::RELAYS_MAX;
+    use crate::tests::pair;
 
     const READER: Asker = Asker {
         may_change: false,

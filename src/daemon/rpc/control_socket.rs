@@ -19,21 +19,22 @@ use std::time::Duration;
 use nix::poll::{PollFd, PollFlags};
 use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::Uid;
-use replicator::admin::{self, ErrorId, ErrorReport, REQUEST_LEN_MAX, Request, Response};
 use replicator::io::clock;
 use replicator::protocol::ForwardPreamble;
+use twinblk_api as admin;
+use twinblk_api::{ErrorId, ErrorReport, REQUEST_LEN_MAX, Request, Response};
 
 use super::incoming_calls::IncomingCalls;
-use crate::daemon::net::accept::{ACCEPT_PAUSE, ConnectionPermit};
-use crate::daemon::net::incoming::{Call, IncomingCall};
-use crate::daemon::net::request::{Answers, Asker, ClientStream};
-use crate::daemon::net::wire::Wire;
-use crate::daemon::os::mailbox::Mailbox;
-use crate::daemon::os::polling::poll_until;
-use crate::daemon::os::socket_group;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use twinblk_host::wait::fixed::REQUEST_MAX;
 use twinblk_host::wait::within;
+use twinblk_net::accept::{ACCEPT_PAUSE, ConnectionPermit};
+use twinblk_net::incoming::{Call, IncomingCall};
+use twinblk_net::request::{Answers, Asker, ClientStream};
+use twinblk_net::wire::Wire;
+use twinblk_os::mailbox::Mailbox;
+use twinblk_os::polling::poll_until;
+use twinblk_os::socket_group;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
 
 /// Clients served at once. Scripts ask one question at a time, but `events2` and orders that wait keep their permit
 /// for long. Further clients are refused as busy.
@@ -369,12 +370,12 @@ fn parse(line: &[u8]) -> serde_json::Result<Option<admin::Call>> {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{Verb, VersionInfo};
     use std::io::Read;
+    use twinblk_api::{Verb, VersionInfo};
 
     use super::*;
-    use crate::daemon::rpc::incoming_calls::CallPolicy;
-    use crate::daemon::rpc::join_issuer::Issuer;
+    use crate::rpc::incoming_calls::CallPolicy;
+    use crate::rpc::join_issuer::Issuer;
     use replicator::types::NodeId;
     use test_common::TestDir;
 

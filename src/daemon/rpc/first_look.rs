@@ -3,14 +3,14 @@
 //! `reexec` returns before libvirt has answered for the first time. A `node drain` right after it would take a running
 //! guest for one that is off, and reboot it instead of migrating it; a snapshot would not freeze it.
 
-use replicator::admin::{ErrorId, ErrorReport, Verb};
 use replicator::types::ResourceId;
+use twinblk_api::{ErrorId, ErrorReport, Verb};
 use twinblk_host::wait::Timeout;
 
-use crate::daemon::state::board::{Board, BoardState};
+use crate::state::board::{Board, BoardState};
 
 pub(super) fn await_first_look(board: &Board, verb: &Verb) -> Result<(), ErrorReport> {
-    use replicator::admin::SnapshotStep::{Begin, Create, Reserve, RestoreGuest};
+    use twinblk_api::SnapshotStep::{Begin, Create, Reserve, RestoreGuest};
     let depends_on_guests = matches!(
         verb,
         Verb::Move { .. }
@@ -58,11 +58,11 @@ fn has_looked(board: &BoardState, resource: Option<ResourceId>) -> bool {
 #[cfg(test)]
 mod tests {
 
-    use replicator::admin::SnapshotStep;
+    use twinblk_api::SnapshotStep;
     use twinblk_host::wait::simulated;
 
     use super::*;
-    use crate::daemon::state::board::GuestShown;
+    use crate::state::board::GuestShown;
 
     #[test]
     fn a_guest_in_an_unknown_state_blocks_a_drain_but_no_shutdown() {

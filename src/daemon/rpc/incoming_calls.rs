@@ -5,7 +5,7 @@
 //! handler as one from the control socket; an NBD client goes back to the shard.
 //!
 //! Nodes identify themselves within TLS. With `tls = "off"` it is enough to call from an address of the cluster,
-//! but not to change anything or to pass an NBD client on: see [`crate::daemon::net::origin`].
+//! but not to change anything or to pass an NBD client on: see [`twinblk_net::origin`].
 //!
 //! Invariant: a connection that has not shown which node of the cluster it comes from, by a certificate or by its
 //! address, holds a permit for at most twice [`GREETING_TIMEOUT`], and none of those for connections that have.
@@ -25,17 +25,17 @@ use rustls::Connection;
 
 use super::control_socket::{ANSWER_TIMEOUT, ControlHandler, converse};
 use super::join_issuer::Issuer;
-use crate::daemon::net::accept::ConnectionPermit;
-use crate::daemon::net::dial::{self, tune};
-use crate::daemon::net::incoming::{Call, IncomingCall};
-use crate::daemon::net::origin::Origin;
-use crate::daemon::net::request::Asker;
-use crate::daemon::net::security::{LogRateLimiter, Security};
-use crate::daemon::net::wire::Wire;
-use crate::daemon::os::mailbox::Mailbox;
-use crate::daemon::peer::relay::SERVED_MAX;
+use crate::peer::relay::SERVED_MAX;
 use twinblk_host::identity::message::ANY_CLUSTER;
 use twinblk_host::wait::scaled;
+use twinblk_net::accept::ConnectionPermit;
+use twinblk_net::dial::{self, tune};
+use twinblk_net::incoming::{Call, IncomingCall};
+use twinblk_net::origin::Origin;
+use twinblk_net::request::Asker;
+use twinblk_net::security::{LogRateLimiter, Security};
+use twinblk_net::wire::Wire;
+use twinblk_os::mailbox::Mailbox;
 
 /// How many connections may be waiting to be judged, each on its own thread. More are closed. The addresses of the
 /// other nodes have as many permits of their own, so that a flood cannot keep their orders out.
@@ -303,7 +303,7 @@ fn answer(
 ) -> io::Result<()> {
     static TOLD: LogRateLimiter = LogRateLimiter::new();
     if status != PreambleStatus::Accepted && TOLD.may_log_unknown_caller() {
-        let why = crate::daemon::report::errors::preamble_refusal(status);
+        let why = crate::report::errors::preamble_refusal(status);
         tracing::info!(%address, "a request that another node forwards is refused: {why}");
     }
     // Each preamble has had only one version so far, so the newest one is the version agreed.

@@ -16,9 +16,7 @@ use replicator::io::clock;
 use rustls::Connection;
 
 use super::incoming_calls::CallPolicy;
-use crate::daemon::net::accept::ConnectionPermit;
-use crate::daemon::net::security::LogRateLimiter;
-use crate::daemon::state::settings::Settings;
+use crate::state::settings::Settings;
 use twinblk_host::config::{FileKind, read_source};
 use twinblk_host::identity::authority::Authority;
 use twinblk_host::identity::files::{self, NodeKeys};
@@ -30,6 +28,8 @@ use twinblk_host::identity::peers::join_server;
 use twinblk_host::identity::stream::SecureStream;
 use twinblk_host::identity::tokens::{Redeemed, present};
 use twinblk_host::wait::Timeout;
+use twinblk_net::accept::ConnectionPermit;
+use twinblk_net::security::LogRateLimiter;
 
 /// Most nodes that may join at the same time: a cluster has only two others.
 const JOINS_MAX: usize = 4;

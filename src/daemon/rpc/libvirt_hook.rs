@@ -7,17 +7,17 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::mpsc::sync_channel;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{
+use twinblk_api::text::quoted;
+use twinblk_api::{
     Call, Code, Command, ErrorReport, LibvirtAction, LibvirtOperation, Response, exit,
 };
 use twinblk_host::wait::{Wait, fixed};
 
 use super::control_socket::CONTROL_SOCKET;
 use super::locked_replica;
-use crate::daemon::commands::guest::libvirt_hook::{action_of, refusal_without_daemon};
-use crate::daemon::os::emergency_log;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::commands::guest::libvirt_hook::{action_of, refusal_without_daemon};
+use twinblk_os::emergency_log;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
 
 /// First argument of this process. The others: configuration directory, run directory, domain, operation.
 pub(crate) const HOOK: &str = "--libvirt-hook";

@@ -8,12 +8,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use nix::fcntl::OFlag;
-use replicator::admin::{Code, ErrorReport};
 use replicator::io::qemu_lock::has_other_writer;
+use twinblk_api::{Code, ErrorReport};
 
-use twinblk_control::guests::definition::disks_needed;
 use twinblk_host::config::{self, Earlier, ResourceConfig};
 use twinblk_host::disk_users::is_same;
+use twinblk_policy::guests::definition::disks_needed;
 
 /// The refusal to start `domain`, if a disk of its `definition` is locked and belongs to a resource.
 pub(super) fn refusal(config_dir: &Path, domain: &str, definition: &str) -> Option<ErrorReport> {

@@ -1,19 +1,19 @@
 //! Decides which node carries out a request. For example, a `verify` that is typed on the Secondary goes to the Primary.
 
-use replicator::admin::{Call, ErrorId, ErrorReport, Request, Verb};
 use replicator::engine::Snapshot;
 use replicator::types::{NodeId, Role};
+use twinblk_api::{Call, ErrorId, ErrorReport, Request, Verb};
 
 use super::access::authorize;
-use crate::daemon::commands::checks::{find_node, find_resource};
-use crate::daemon::commands::query::what_if::left_by;
-use crate::daemon::commands::resync::control::is_source;
-use crate::daemon::commands::resync::invalidate::invalidate_remote;
-use crate::daemon::commands::role::move_resource::{as_promotion, node_that_moves};
-use crate::daemon::commands::volume::delete::has_left;
-use crate::daemon::net::request::Asker;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
+use crate::commands::checks::{find_node, find_resource};
+use crate::commands::query::what_if::left_by;
+use crate::commands::resync::control::is_source;
+use crate::commands::resync::invalidate::invalidate_remote;
+use crate::commands::role::move_resource::{as_promotion, node_that_moves};
+use crate::commands::volume::delete::has_left;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use twinblk_net::request::Asker;
 
 /// The other node that must carry out the request, or `None` for this one, and the request as it must be carried out.
 pub(super) fn route(

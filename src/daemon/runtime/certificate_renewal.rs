@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crate::daemon::net::certificates::Certificates;
-use crate::daemon::state::process_status::ProcessStatus;
+use crate::state::process_status::ProcessStatus;
+use twinblk_net::certificates::Certificates;
 
 /// How long after a failed attempt the files are read again.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(3600);

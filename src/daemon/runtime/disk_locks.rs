@@ -11,11 +11,11 @@ use std::path::Path;
 use nix::fcntl::OFlag;
 use replicator::io::qemu_lock;
 
-use crate::daemon::os::listeners::DISK_LOCK;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_os::listeners::DISK_LOCK;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
 
 /// Locks the disks and metadata of all attached replicas, and returns the descriptors with their names.
 pub(super) fn take(settings: &Settings, board: &Board) -> Vec<(String, OwnedFd)> {

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use replicator::engine::AdminRequest;
 use replicator::types::{NodeId, ResourceId, View, VoterSet};
 
-use crate::daemon::commands::resource::up_down::running_resources;
-use crate::daemon::commands::role::majority::votes_seen;
-use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::settings::{Settings, timing};
+use crate::commands::resource::up_down::running_resources;
+use crate::commands::role::majority::votes_seen;
+use crate::state::board::{Board, BoardState};
+use crate::state::settings::{Settings, timing};
+use crate::state::shards::Shards;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Deadline, Timeout, sleep};
 
@@ -99,8 +99,8 @@ mod tests {
     use replicator::types::{InSync, ViewNumber};
 
     use super::*;
-    use crate::daemon::report::status::tests::{known_to_the_controller, view, vm};
-    use twinblk_control::controller::{PeerClaim, ResourceSnapshot};
+    use crate::report::status::tests::{known_to_the_controller, view, vm};
+    use twinblk_quorum::controller::{PeerClaim, ResourceSnapshot};
 
     #[test]
     fn a_peer_that_is_stopping_too_is_not_waited_for() {

@@ -1,13 +1,13 @@
 //! The daemon's side of a planned restart, which keeps resources and guests on this host although it may take longer
-//! than a lease. [`twinblk_control::controller::restart`] has the rules.
+//! than a lease. [`twinblk_quorum::controller::restart`] has the rules.
 
 use std::path::Path;
 
-use crate::daemon::os::listeners::is_reexecuted;
-use crate::daemon::quorum::handle::{Answer, ControllerRequest, Question, QuorumHandle};
-use crate::daemon::quorum::restart_record;
-use twinblk_control::controller::{Controller, restart};
+use crate::quorum::handle::{Answer, ControllerRequest, Question, QuorumHandle};
+use crate::quorum::restart_record;
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_os::listeners::is_reexecuted;
+use twinblk_quorum::controller::{Controller, restart};
 
 /// Tells a new controller about the restarts that it starts in: its own, and its peer's.
 pub(crate) fn recall(controller: &mut Controller, state_dir: &Path) {

@@ -10,21 +10,19 @@ use replicator::types::{
 };
 
 use super::handles::Handles;
-use crate::daemon::net::security::LogRateLimiter;
-use crate::daemon::operations::reconcile::defer_add;
-use crate::daemon::quorum::store::{Persisted, StoreRequest, StoreSink};
-use crate::daemon::report::decisions::note_transition;
-use crate::daemon::report::transitions::transitions;
-use crate::daemon::shard::api::{ShardEvent, ShardSink};
-use crate::daemon::state::counters::FlushReasons;
-use crate::daemon::state::disks::DiskProbes;
-use crate::daemon::state::shard_snapshot::{AttachFailure, ShardSnapshot};
-use crate::daemon::state::shutdown::PanicGuard;
-use crate::daemon::state::snapshots;
-use crate::daemon::workloads::volume_access;
-use twinblk_control::controller::{EngineReport, Input};
-use twinblk_control::engine_adapter;
-use twinblk_control::policy::volume_access::AccessRefusal;
+use crate::operations::reconcile::defer_add;
+use crate::quorum::store::{Persisted, StoreRequest, StoreSink};
+use crate::report::decisions::note_transition;
+use crate::report::transitions::transitions;
+use crate::state::shutdown::PanicGuard;
+use crate::state::snapshots;
+use crate::workloads::volume_access;
+use twinblk_datapath::api::{ShardEvent, ShardSink};
+use twinblk_datapath::snapshot::{AttachFailure, DiskProbes, FlushReasons, ShardSnapshot};
+use twinblk_net::security::LogRateLimiter;
+use twinblk_policy::volume_access::AccessRefusal;
+use twinblk_quorum::controller::{EngineReport, Input};
+use twinblk_quorum::engine_adapter;
 
 /// Passes what the shard and the store report to the controller and the board.
 pub(crate) struct NodeSink {

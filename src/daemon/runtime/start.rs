@@ -8,25 +8,25 @@ use std::sync::Arc;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use replicator::admin::{ErrorId, ErrorReport, UnusedFile, exit};
 use replicator::types::NodeId;
+use twinblk_api::{ErrorId, ErrorReport, UnusedFile, exit};
 
 use super::args::Flags;
 use super::running::{End, Prepared, Running};
-use crate::daemon::Program;
-use crate::daemon::commands::node::reexec::collect_children;
-use crate::daemon::net::security::Security;
-use crate::daemon::os::listeners::InheritedSockets;
-use crate::daemon::os::log::{self, Log};
-use crate::daemon::preflight::prepare::{self, log_level, log_refusal};
-use crate::daemon::preflight::rehearsal::{self, Predecessor, Setback};
-use crate::daemon::preflight::resource_files::{self, Record, log_unused};
-use crate::daemon::preflight::start::{Local, Site, Start, acquire};
-use crate::daemon::report::errors;
-use crate::daemon::workloads::watchdog::stop_orphan;
+use crate::Program;
+use crate::commands::node::reexec::collect_children;
+use crate::preflight::prepare::{self, log_level, log_refusal};
+use crate::preflight::rehearsal::{self, Predecessor, Setback};
+use crate::preflight::resource_files::{self, Record, log_unused};
+use crate::preflight::start::{Local, Site, Start, acquire};
+use crate::report::errors;
+use crate::workloads::watchdog::stop_orphan;
 use twinblk_host::config::canonical::key_text;
 use twinblk_host::config::{self, Checked, Config, Diagnostic, LogConfig, NodeRole, Tls};
 use twinblk_host::voter_store::store_exists;
+use twinblk_net::security::Security;
+use twinblk_os::listeners::InheritedSockets;
+use twinblk_os::log::{self, Log};
 
 /// Why a daemon did not start, or ended.
 #[derive(Debug)]

@@ -6,15 +6,15 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::Problem;
 use replicator::types::{ReplicaId, ResourceId};
+use twinblk_api::Problem;
 
 use super::board::{Presence, Publisher, subject};
 use super::engine_status::EngineStatus;
-use super::shard_snapshot::AttachFailure;
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
-use crate::daemon::os::stored::Stored;
-use twinblk_control::policy::notify::exits::ExitReport;
+use twinblk_datapath::snapshot::AttachFailure;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
+use twinblk_os::stored::Stored;
+use twinblk_policy::notify::exits::ExitReport;
 
 /// The names of the resources whose replica a command has detached. If it is damaged, all are attached: each attach has
 /// its own checks, and otherwise no guest would start.
@@ -175,8 +175,8 @@ impl Attachments {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::report::status::tests::serving;
-    use crate::daemon::state::board::Board;
+    use crate::report::status::tests::serving;
+    use crate::state::board::Board;
 
     const VM: ResourceId = ResourceId(1);
 

@@ -12,10 +12,10 @@
 use std::io;
 use std::path::Path;
 
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
-use crate::daemon::os::stored::Stored;
-use twinblk_control::controller::Automation;
+use twinblk_os::guarded::Guarded;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
+use twinblk_os::stored::Stored;
+use twinblk_quorum::controller::Automation;
 
 /// The file, under the state directory.
 const NAME: &str = "automation";

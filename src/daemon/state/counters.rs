@@ -4,16 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use replicator::engine::GuestError;
-use replicator::io::fua::FlushReason;
 use replicator::types::{
-    CompressionState, Instant, LatencyCounts, NodeId, Savings, View, ViewCause, VolumeId,
+    CompressionState, Instant, LatencyCounts, NodeId, Savings, View, ViewCause,
 };
+use twinblk_datapath::snapshot::{DiskProbes, FlushReasons};
 
-use super::disks::DiskProbes;
-use twinblk_control::controller::Evidence;
-
-/// For the disk of each volume, and for the metadata (`None`): why it does not use FUA.
-pub(crate) type FlushReasons = Vec<(Option<VolumeId>, Option<FlushReason>)>;
+use twinblk_quorum::controller::Evidence;
 
 /// Counters of one resource since this process started.
 #[derive(Clone, Debug, Default)]
@@ -87,7 +83,7 @@ impl Tally {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::report::status;
+    use crate::report::status;
 
     fn at(millis: u64) -> Instant {
         Instant::ZERO.plus(Duration::from_millis(millis))

@@ -3,12 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use replicator::admin::{DiskSpeed, Problem};
-use replicator::io::probe::DiskProbe;
-use replicator::types::{Ailment, ResourceId, VolumeId};
-
-/// For the disk of each volume, and for separate metadata (`None`).
-pub(crate) type DiskProbes = Vec<(Option<VolumeId>, DiskProbe)>;
+use replicator::types::{Ailment, ResourceId};
+use twinblk_api::{DiskSpeed, Problem};
 
 /// The result of one pass over all disks.
 #[derive(Debug, Default, PartialEq)]

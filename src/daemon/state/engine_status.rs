@@ -8,12 +8,10 @@ use replicator::engine::GuestError;
 use replicator::types::{CompressionState, Instant, ResourceId, Savings, View};
 
 use super::board::{Publisher, Step, subject};
-use super::counters::FlushReasons;
-use super::disks::DiskProbes;
-use super::shard_snapshot::ShardSnapshot;
 use super::snapshots::Question;
-use crate::daemon::os::state_file::{Format, Kind, StateFile};
-use twinblk_control::controller::Evidence;
+use twinblk_datapath::snapshot::{DiskProbes, FlushReasons, ShardSnapshot};
+use twinblk_os::state_file::{Format, Kind, StateFile};
+use twinblk_quorum::controller::Evidence;
 
 /// Publishes the reports of all shards.
 pub(crate) struct EngineStatus(Publisher<subject::Engines>);
@@ -151,7 +149,7 @@ fn client_errors_file(run_dir: &Path) -> StateFile<BTreeMap<u64, u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::state::board::Board;
+    use crate::state::board::Board;
 
     #[test]
     fn the_time_of_an_error_of_a_client_survives_restarts() {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use twinblk_control::guests::exit::Exit;
-use twinblk_control::guests::freeze::FreezeObstacle;
+use twinblk_policy::guests::exit::Exit;
+use twinblk_policy::guests::freeze::FreezeObstacle;
 
 /// The exits of one guest or service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

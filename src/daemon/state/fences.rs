@@ -5,9 +5,9 @@ use replicator::types::{Instant, ResourceId};
 
 use super::board::{BoardState, Publisher, Step, subject};
 use super::hook_state::{Installed, Waiting};
-use twinblk_control::guests::Fence;
-use twinblk_control::policy::fencing::{Method, PeerProcess, Witness};
-use twinblk_control::policy::succession::Predecessor;
+use twinblk_policy::fencing::{Method, PeerProcess, Witness};
+use twinblk_policy::guests::Fence;
+use twinblk_policy::succession::Predecessor;
 
 /// Told by the beacon thread, the thread of the hooks and `confirm-fenced`.
 pub(crate) struct Fences(Publisher<subject::Fences>);

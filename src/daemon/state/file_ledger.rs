@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use replicator::admin::{ErrorReport, FileState, Operation, OperationKind, OperationState};
 use replicator::types::NodeId;
 use ring::digest::SHA256;
+use twinblk_api::{ErrorReport, FileState, Operation, OperationKind, OperationState};
 
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
-use crate::daemon::os::stored::Stored;
+use twinblk_os::guarded::Guarded;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
+use twinblk_os::stored::Stored;
 
 /// Name of the record in the state directory.
 const NAME: &str = "applied-files";

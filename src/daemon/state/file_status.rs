@@ -1,7 +1,7 @@
 //! What the board knows about configuration files that are missing or not in force.
 
-use replicator::admin::UnusedFile;
 use replicator::types::ResourceId;
+use twinblk_api::UnusedFile;
 
 use super::board::{Publisher, subject};
 

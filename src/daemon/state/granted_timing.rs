@@ -8,9 +8,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
-use twinblk_control::controller::Timing;
 use twinblk_host::config::TimingProfile;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
+use twinblk_quorum::controller::Timing;
 
 /// The file, under the state directory.
 const NAME: &str = "timing";

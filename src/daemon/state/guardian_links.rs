@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use replicator::types::{Instant, ResourceId};
 
-use twinblk_control::guests::ProcessId;
+use twinblk_policy::guests::ProcessId;
 
-use crate::daemon::os::guarded::Guarded;
+use twinblk_os::guarded::Guarded;
 
 /// Most guardians of one resource: one for the guest's process, and those of processes that are just ending.
 const LINKS_MAX: usize = 4;

@@ -6,10 +6,10 @@
 use replicator::types::{DiskIndex, GuestPhase, Instant, ResourceId, Role};
 
 use super::board::{Board, BoardState};
-use twinblk_control::guests::ProcessId;
-use twinblk_control::guests::condition::Condition;
 use twinblk_host::qemu_disks::RECONNECT_TIMEOUT;
 use twinblk_host::wait::scaled;
+use twinblk_policy::guests::ProcessId;
+use twinblk_policy::guests::condition::Condition;
 
 /// The volumes to which a guest's process has no connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,8 +118,8 @@ pub(crate) fn await_connections(board: &Board, resource: ResourceId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::report::status::tests::serving;
-    use crate::daemon::state::shard_snapshot::{NbdClient, VolumeSnapshot};
+    use crate::report::status::tests::serving;
+    use twinblk_datapath::snapshot::{NbdClient, VolumeSnapshot};
 
     const VM: ResourceId = ResourceId(1);
     const GUEST: i32 = 40;

@@ -8,8 +8,8 @@ use super::board::{Publisher, Step, subject};
 use super::guest_rules::{Departure, load_departure, store_departure};
 use super::placement::PlacementFile;
 use super::settings::Settings;
-use twinblk_control::guests::Trial;
 use twinblk_host::config::ResourceConfig;
+use twinblk_policy::guests::Trial;
 
 /// Told by commands that move a resource, by the placement monitor, and at each activation.
 pub(crate) struct GuestMoves {

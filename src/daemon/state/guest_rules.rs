@@ -4,9 +4,9 @@ use replicator::types::ResourceId;
 
 use super::board::BoardState;
 use super::settings::Settings;
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
-use twinblk_control::policy::workloads::Separation;
 use twinblk_host::config::ResourceConfig;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
+use twinblk_policy::workloads::Separation;
 
 /// Why a guest has left this host, as long as that matters for its place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use replicator::admin::Problem;
 use replicator::types::{NodeId, ResourceId, ViewNumber};
+use twinblk_api::Problem;
 
 use super::board::{BoardState, Publisher, subject};
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use replicator::engine::HeldReason;
 use replicator::types::{Ailment, DiskError, Instant, Role};
 
-use super::shard_snapshot::ShardSnapshot;
-use crate::daemon::state::board::BoardState;
-use twinblk_control::controller::Health;
+use crate::state::board::BoardState;
+use twinblk_datapath::snapshot::ShardSnapshot;
+use twinblk_quorum::controller::Health;
 
 /// A voter store hangs if a write has taken this long: as long as a grant of the slowest timing.
 const STORE_HANGS_AFTER: Duration = Duration::from_secs(10);

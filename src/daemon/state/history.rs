@@ -8,15 +8,15 @@ use std::io;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-use replicator::admin::HistoryEntry;
 use replicator::types::ResourceId;
+use twinblk_api::HistoryEntry;
 
 use super::history_file::{HistoryFile, Line};
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::threads::spawn_named;
-use twinblk_control::controller::RESOURCES_MAX;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_os::guarded::Guarded;
+use twinblk_os::threads::spawn_named;
+use twinblk_quorum::controller::RESOURCES_MAX;
 
 /// Decisions kept of each resource: months of a quiet one, and all of a bad day.
 const ENTRIES_MAX: usize = 256;

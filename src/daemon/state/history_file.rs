@@ -12,8 +12,8 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::HistoryEntry;
 use serde::{Deserialize, Serialize};
+use twinblk_api::HistoryEntry;
 
 /// The file being written, under the state directory.
 const NAME: &str = "history.log";

@@ -1,4 +1,4 @@
-//! What the board knows about the two hooks that can veto. [`twinblk_control::policy::fencing`] decides which guests wait for the
+//! What the board knows about the two hooks that can veto. [`twinblk_policy::fencing`] decides which guests wait for the
 //! hook `fence`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,12 +9,12 @@ use std::path::Path;
 use replicator::types::{GuestPhase, Instant, ResourceId};
 
 use super::board::ResourceBoard;
-use crate::daemon::state::board::{BoardState, GuestBoard};
-use twinblk_control::controller::Blocker;
-use twinblk_control::controller::promotion::consent::Question;
-use twinblk_control::guests::Fence;
-use twinblk_control::policy::fencing::{Fencing, Witness};
-use twinblk_control::policy::succession::Predecessor;
+use crate::state::board::{BoardState, GuestBoard};
+use twinblk_policy::fencing::{Fencing, Witness};
+use twinblk_policy::guests::Fence;
+use twinblk_policy::succession::Predecessor;
+use twinblk_quorum::controller::Blocker;
+use twinblk_quorum::controller::promotion::consent::Question;
 
 /// File names of the two hooks that can veto.
 pub(crate) const FENCE: &str = "fence";
@@ -160,9 +160,9 @@ mod tests {
     use replicator::types::ViewNumber;
 
     use super::*;
-    use crate::daemon::state::board::GuestShown;
+    use crate::state::board::GuestShown;
     use test_common::TestDir;
-    use twinblk_control::guests::PrimaryChange;
+    use twinblk_policy::guests::PrimaryChange;
 
     const VM: ResourceId = ResourceId(1);
     const OWED: Fence = Fence::Owed { failure: None };

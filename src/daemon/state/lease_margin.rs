@@ -4,12 +4,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use replicator::admin::{LatencyStatus, LeasesStatus};
 use replicator::types::{Instant, LatencyCounts};
+use twinblk_api::{LatencyStatus, LeasesStatus};
 
 use super::settings::timing;
-use twinblk_control::controller::Timing;
 use twinblk_host::config::TimingProfile;
+use twinblk_quorum::controller::Timing;
 
 /// For how many hours the smallest margin of each hour is kept.
 const HOURS: u64 = 24;

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
-use twinblk_control::guests::footprint::MemoryUse;
+use twinblk_os::guarded::Guarded;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
+use twinblk_policy::guests::footprint::MemoryUse;
 
 /// By resource.
 type Uses = BTreeMap<String, MemoryUse>;

@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use replicator::admin::GuestStatus;
+use twinblk_api::GuestStatus;
 
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
-use crate::daemon::os::stored::Stored;
+use twinblk_os::guarded::Guarded;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
+use twinblk_os::stored::Stored;
 
 /// Name of the file in the state directory.
 pub(crate) const NAME: &str = "newer-there";

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use replicator::admin::{Operation, Problem};
 use replicator::types::{Instant, ResourceId, VolumeId};
+use twinblk_api::{Operation, Problem};
 
 use super::board::{Publisher, subject};
-use crate::daemon::os::guarded::Guarded;
-use twinblk_control::controller::EngineReport;
+use twinblk_os::guarded::Guarded;
+use twinblk_quorum::controller::EngineReport;
 
 /// What other threads may read without waiting for a disk.
 #[derive(Debug, Default)]

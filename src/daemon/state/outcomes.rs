@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use twinblk_control::controller::{Done, OrderId, OrderRefusal};
+use twinblk_quorum::controller::{Done, OrderId, OrderRefusal};
 
 /// Most outcomes that are kept. Some are never fetched, because the client has left.
 const OUTCOMES_MAX: usize = 256;

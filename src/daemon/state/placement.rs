@@ -28,12 +28,12 @@ use replicator::io::clock;
 use replicator::types::Instant;
 
 use super::newer_there::{self, NewerThere};
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
-use crate::daemon::os::stored::Stored;
-use twinblk_control::controller::placement::FAILBACKS_MAX;
-use twinblk_control::guests::Trial;
 use twinblk_host::config::{ResourceConfig, service_of};
+use twinblk_os::guarded::Guarded;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
+use twinblk_os::stored::Stored;
+use twinblk_policy::guests::Trial;
+use twinblk_quorum::controller::placement::FAILBACKS_MAX;
 
 /// Name of the file in the state directory.
 const NAME: &str = "placement";

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
-use replicator::admin::{PowerReport, RunIntent, StopLeftovers, StopPhase};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
+use twinblk_api::{PowerReport, RunIntent, StopLeftovers, StopPhase};
 
 use super::board::{Board, BoardState, Publisher, Step, subject};
 use super::settings::Settings;
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
-use twinblk_control::guests::Hold;
-use twinblk_control::policy::cluster_stop::ClusterStop;
-use twinblk_control::policy::run_intents::{Intents, RunIntents};
+use twinblk_os::guarded::Guarded;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
+use twinblk_policy::cluster_stop::ClusterStop;
+use twinblk_policy::guests::Hold;
+use twinblk_policy::run_intents::{Intents, RunIntents};
 
 /// In the state directory. Older versions ignore it.
 pub(crate) const FILE: &str = "run-intents.json";
@@ -352,8 +352,8 @@ fn publish(settings: &Settings, intents: RunIntents) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::tests::{Host, Peer, pair};
-    use replicator::admin::Code;
+    use crate::tests::{Host, Peer, pair};
+    use twinblk_api::Code;
 
     fn lose_intents(host: &Host) {
         std::fs::write(host.state_file(FILE), "").unwrap();

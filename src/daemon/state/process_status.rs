@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::PathBuf;
 
-use replicator::admin::Problem;
 use serde::{Deserialize, Serialize};
+use twinblk_api::Problem;
 
 use super::board::{Publisher, subject};
 

@@ -1,10 +1,10 @@
 //! What this node knows about its readiness for a guest or service, and its record of a failed live migration.
 
-use replicator::admin::{Code, Problem, ReadinessReport};
+use twinblk_api::{Code, Problem, ReadinessReport};
 
 use super::board::{Board, BoardState, Presence};
 use super::settings::Settings;
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 
 /// The problems of all resources that are up here, and those of which only the peer knows.
 pub(crate) fn problems(board: &BoardState) -> Vec<&Problem> {

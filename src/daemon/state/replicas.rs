@@ -1,8 +1,8 @@
 //! What the snapshots say about the two replicas of a resource.
 
-use replicator::admin::LastVerify;
 use replicator::engine::{Snapshot, VerifyEnd};
 use replicator::types::{Instant, ReplicationState, ResourceId, Role};
+use twinblk_api::LastVerify;
 
 use super::board::{Board, BoardState, ResourceBoard};
 use twinblk_host::config::ResourceConfig;

@@ -1,5 +1,5 @@
 //! The resources as this process has them: as the files had them at its start, with the changes that
-//! [`crate::daemon::commands::node::adjust`] has applied since.
+//! [`crate::commands::node::adjust`] has applied since.
 //!
 //! The rest of the configuration stays as it was read at the start. Readers get handles, so that an order under way
 //! keeps the configuration that it began with.
@@ -18,7 +18,7 @@ use twinblk_host::config::ResourceConfig;
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
     known: RwLock<Known>,
-    /// See [`ShardSetup::lease_changes`](crate::daemon::shard::api::ShardSetup::lease_changes).
+    /// See [`ShardSetup::lease_changes`](twinblk_datapath::api::ShardSetup::lease_changes).
     pub(crate) lease_changes: Arc<AtomicU64>,
     /// Resources whose data on this node is being discarded by an `invalidate` that a client waits for.
     pub(crate) invalidating: Mutex<BTreeSet<ResourceId>>,

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use replicator::admin::Operation;
 use replicator::io::clock;
 use replicator::types::{NodeId, ReplicationProtocol, ResourceId};
+use twinblk_api::Operation;
 
 use super::file_ledger::FileLedger;
 use super::file_status::FileStatus;
@@ -15,15 +15,15 @@ use super::memory_uses::MemoryUses;
 use super::operations::OperationClaims;
 use super::power::PowerState;
 use super::resources::Resources;
-use super::save_watch::SaveWatch;
 use super::workload_handle::WorkloadHandle;
-use crate::daemon::os::guarded::Guarded;
-use twinblk_control::controller::Timing;
+use twinblk_datapath::save_watch::SaveWatch;
 use twinblk_host::config::{
     Config, Extensions, ResourceConfig, ResyncConfig, TimingProfile, VerifyConfig,
 };
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::wait::set_scale;
+use twinblk_os::guarded::Guarded;
+use twinblk_quorum::controller::Timing;
 
 pub(crate) fn timing(profile: TimingProfile) -> Timing {
     match profile {

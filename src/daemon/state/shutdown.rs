@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::board::{Publisher, subject};
-use crate::daemon::os::mailbox::Mailbox;
+use twinblk_os::mailbox::Mailbox;
 
 /// Decides whether and how this process ends.
 pub(crate) struct Shutdown {
@@ -72,7 +72,7 @@ impl Drop for PanicGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::state::board::Board;
+    use crate::state::board::Board;
 
     #[test]
     fn a_restart_is_granted_once_and_not_during_a_stop() {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use replicator::admin::{GuestStateReport, Problem};
 use replicator::types::ResourceId;
+use twinblk_api::{GuestStateReport, Problem};
 
 use super::board::{Publisher, Step, subject};
 

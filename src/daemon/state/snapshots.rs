@@ -15,8 +15,8 @@ use std::path::Path;
 
 use replicator::types::ViewNumber;
 
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
-use crate::daemon::os::stored::Stored;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
+use twinblk_os::stored::Stored;
 
 /// Name of the file in the state directory.
 const NAME: &str = "resync-snapshots";

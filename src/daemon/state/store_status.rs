@@ -6,7 +6,7 @@ use replicator::io::clock;
 use replicator::types::{NodeId, ResourceId};
 
 use super::board::{Publisher, subject};
-use twinblk_control::controller::VoterRecord;
+use twinblk_quorum::controller::VoterRecord;
 
 /// Publishes the records and the health of the voter store.
 pub(crate) struct StoreStatus(Publisher<subject::VoterStore>);

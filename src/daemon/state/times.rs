@@ -3,7 +3,7 @@
 use replicator::engine::{HeldReason, Snapshot};
 use replicator::types::{ConnectionState, DiskState, Instant, ReplicationState, Role};
 
-use super::shard_snapshot::ShardSnapshot;
+use twinblk_datapath::snapshot::ShardSnapshot;
 
 /// Since when a resource is unserved, degraded or unchanged.
 #[derive(Debug, Default)]
@@ -69,7 +69,7 @@ impl StateTimes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::report::status::tests::serving;
+    use crate::report::status::tests::serving;
 
     #[test]
     fn each_time_counts_from_the_beginning_of_its_state() {

@@ -12,8 +12,8 @@ use replicator::types::ResourceId;
 
 use super::board::{BoardState, GuestBoard, Incoming, Publisher, Received, Step, subject};
 use super::power::PowerState;
-use crate::daemon::os::guarded::Guarded;
-use twinblk_control::guests::{Arrival, Hold, Stop};
+use twinblk_os::guarded::Guarded;
+use twinblk_policy::guests::{Arrival, Hold, Stop};
 
 /// What a command can ask of the supervisor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -236,7 +236,7 @@ impl WorkloadHandle {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::state::board::Board;
+    use crate::state::board::Board;
 
     const VM: ResourceId = ResourceId(1);
 

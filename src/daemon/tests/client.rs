@@ -5,15 +5,15 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-use replicator::admin::{
+use twinblk_api::{
     BackgroundRequest, Call, Code, Command, ErrorReport, OperationList, OperationRequest,
     PowerAction, PowerRequest, Reply, Response, Verb,
 };
 
 use super::DEADLINE;
-use crate::daemon::net::request::Asker;
-use crate::daemon::rpc::control_socket::converse;
-use crate::daemon::rpc::dispatch::Dispatcher;
+use crate::rpc::control_socket::converse;
+use crate::rpc::dispatch::Dispatcher;
+use twinblk_net::request::Asker;
 
 /// The request that stands for a `twinadm` command line. `--timeout` takes milliseconds, as in `10ms`.
 pub(super) fn parse(line: &str) -> Call {

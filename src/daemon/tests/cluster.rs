@@ -16,17 +16,17 @@ use super::controller::Controllers;
 use super::network::{self, Network};
 use super::shard::Shard;
 use super::supervisor::Supervisor;
-use crate::daemon::Program;
-use crate::daemon::operations::{self, ENTRY_POINTS};
-use crate::daemon::os::listeners::KeptListeners;
-use crate::daemon::os::polling::poll_until;
-use crate::daemon::rpc::dispatch::Dispatcher;
-use crate::daemon::rpc::resource_verbs;
-use crate::daemon::runtime::args::Flags;
-use crate::daemon::runtime::handles::Handles;
-use crate::daemon::state::power::recall_intents;
-use twinblk_control::controller::{Configured, ControllerSettings, Timing};
+use crate::operations::ENTRY_POINTS;
+use crate::rpc::dispatch::Dispatcher;
+use crate::rpc::resource_verbs;
+use crate::runtime::args::Flags;
+use crate::runtime::handles::Handles;
+use crate::state::power::recall_intents;
+use crate::{Program, operations};
 use twinblk_host::config::{Config, Extensions, FileKind, MigrationConfig, SourceFile, parse};
+use twinblk_os::listeners::KeptListeners;
+use twinblk_os::polling::poll_until;
+use twinblk_quorum::controller::{Configured, ControllerSettings, Timing};
 
 /// Nothing dials these addresses or opens these paths. The guest has no libvirt, so no command runs `virsh`. Its table
 /// comes last, so that a test can append keys.

@@ -8,14 +8,14 @@ use replicator::types::{InSync, NodeId, ResourceId, View, ViewNumber};
 
 use super::cluster::Node;
 use super::network::Network;
-use crate::daemon::quorum::handle::{Answer, ControllerRequest, Question};
-use crate::daemon::report::status::tests::{known_to_the_controller, view};
-use twinblk_control::controller::{
+use crate::quorum::handle::{Answer, ControllerRequest, Question};
+use crate::report::status::tests::{known_to_the_controller, view};
+use twinblk_host::config::Config;
+use twinblk_policy::guests::PrimaryChange;
+use twinblk_quorum::controller::{
     Blocker, Controller, Done, EngineReport, Input, NodeSnapshot, Order, OrderId, OrderRefusal,
     PeerClaim, ResourceSnapshot, VoterSnapshot, Why,
 };
-use twinblk_control::guests::PrimaryChange;
-use twinblk_host::config::Config;
 
 type OrderResult = Result<Done, OrderRefusal>;
 

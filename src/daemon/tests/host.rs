@@ -5,34 +5,34 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{
+use replicator::engine::AdminRequest;
+use replicator::types::{AddId, Instant, NodeId, ReplicaId, ResourceId, ViewNumber};
+use twinblk_api::{
     Call, Code, Command, Operation, OperationKind, OperationRequest, PowerRequest, Reply, Response,
     Undo,
 };
-use replicator::engine::AdminRequest;
-use replicator::types::{AddId, Instant, NodeId, ReplicaId, ResourceId, ViewNumber};
 
 use super::client::{Answer, Pending, parse};
 use super::cluster::{Cluster, Node};
 use super::supervisor::CHECK_INTERVAL;
 use super::task::{Task, new_pid};
 use super::{Guest, Peer, Replica};
-use crate::daemon::commands::guest::stop::ask_guest;
-use crate::daemon::commands::local::Local;
-use crate::daemon::monitors::peer_sync::{PeerSync, Records};
-use crate::daemon::monitors::placement::PlacementMonitor;
-use crate::daemon::monitors::scheduler::{self, Monitor};
-use crate::daemon::net::request::Asker;
-use crate::daemon::operations::stalls::StallWatch;
-use crate::daemon::operations::{reconcile, undo};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::runtime::handles::Handles;
-use crate::daemon::state::passage::Way;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::placement::reach;
-use twinblk_control::controller::{Blocker, EngineReport, Input};
-use twinblk_control::guests::Stop;
+use crate::commands::guest::stop::ask_guest;
+use crate::commands::local::Local;
+use crate::monitors::peer_sync::{PeerSync, Records};
+use crate::monitors::placement::PlacementMonitor;
+use crate::monitors::scheduler::{self, Monitor};
+use crate::operations::stalls::StallWatch;
+use crate::operations::{reconcile, undo};
+use crate::peer::relay::PeerClient;
+use crate::runtime::handles::Handles;
+use crate::state::passage::Way;
+use crate::state::settings::Settings;
 use twinblk_host::config::MigrationConfig;
+use twinblk_net::request::Asker;
+use twinblk_policy::guests::Stop;
+use twinblk_quorum::controller::placement::reach;
+use twinblk_quorum::controller::{Blocker, EngineReport, Input};
 
 /// The hosts kvm-a and kvm-b, in sync. kvm-a serves the resources `data` and `web`, and runs the guest of `web`.
 pub(crate) fn pair() -> (Host, Host) {

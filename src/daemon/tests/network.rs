@@ -6,16 +6,16 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Weak};
 use std::thread;
 
-use replicator::admin::{Call, Command, ErrorId, ErrorReport, Request, Response, Verb};
 use replicator::protocol::{ForwardPreamble, RelayPreamble};
+use twinblk_api::{Call, Command, ErrorId, ErrorReport, Request, Response, Verb};
 
 use super::cluster::Shared;
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::net::wire::Wire;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::rpc::control_socket::{ControlHandler, converse};
-use crate::daemon::rpc::dispatch::Dispatcher;
-use crate::daemon::runtime::handles::Handles;
+use crate::peer::relay::PeerClient;
+use crate::rpc::control_socket::{ControlHandler, converse};
+use crate::rpc::dispatch::Dispatcher;
+use crate::runtime::handles::Handles;
+use twinblk_net::request::{Answers, Asker};
+use twinblk_net::wire::Wire;
 
 /// How a host appears to the other one.
 #[derive(Clone, Copy, Debug, Default)]

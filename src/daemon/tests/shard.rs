@@ -10,11 +10,11 @@ use replicator::types::{
 
 use super::controller::Controllers;
 use super::network::Network;
-use crate::daemon::report::status::tests::serving;
-use crate::daemon::runtime::handles::Handles;
-use crate::daemon::shard::api::{DeviceClaim, ShardCommand, ShardHandle, ShardSnapshot};
-use crate::daemon::state::board::Presence;
-use crate::daemon::state::guest_disks::Unconnected;
+use crate::report::status::tests::serving;
+use crate::runtime::handles::Handles;
+use crate::state::board::Presence;
+use crate::state::guest_disks::Unconnected;
+use twinblk_datapath::api::{DeviceClaim, ShardCommand, ShardHandle, ShardSnapshot};
 
 /// The condition of a resource on one host. Without one it is up to date, and has no clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use replicator::types::{Instant, NodeId, ResourceId};
 
-use crate::daemon::report::errors;
-use crate::daemon::runtime::handles::Handles;
-use crate::daemon::state::board::{BoardState, GuestShown};
-use crate::daemon::workloads::exit_log::{ExitLog, restart_of};
-use crate::daemon::workloads::hypervisor::machine_settings::settings_of;
-use twinblk_control::controller::Timing;
-use twinblk_control::guests::condition::DomainStatus;
-use twinblk_control::guests::{
+use crate::report::errors;
+use crate::runtime::handles::Handles;
+use crate::state::board::{BoardState, GuestShown};
+use crate::workloads::exit_log::{ExitLog, restart_of};
+use crate::workloads::hypervisor::machine_settings::settings_of;
+use twinblk_policy::guests::condition::DomainStatus;
+use twinblk_policy::guests::{
     self, ActivationFacts, DomainState, Ended, Fault, GuestSettings, GuestTiming, Order, OrderId,
     PauseReason, ProcessId, ResourceRole, Seen, Shortage, State, Stop,
 };
+use twinblk_quorum::controller::Timing;
 
 const RESOURCE: &str = "web";
 

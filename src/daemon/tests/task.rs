@@ -4,7 +4,7 @@ use std::fs::File;
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use nix::fcntl::{Flock, FlockArg};
-use replicator::admin::{
+use twinblk_api::{
     Call, Command, OPERATION_LOCKS, Operation, OperationChange, OperationKind, OperationRequest,
     OperationState,
 };

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use replicator::types::Instant;
 
 use super::service::Failure;
-use twinblk_control::guests::condition::DomainStatus;
-use twinblk_control::guests::{DomainState, Ended, Fault};
+use twinblk_policy::guests::condition::DomainStatus;
+use twinblk_policy::guests::{DomainState, Ended, Fault};
 
 /// What a driver needs from whatever runs its workload. Each call may take long, and finally ends with a [`Fault`].
 pub(super) trait Backend: Send {

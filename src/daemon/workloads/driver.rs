@@ -21,16 +21,16 @@ use super::stopped::Stopped;
 use super::supervisor::Finished;
 use super::watchdog::{Ward, Warden};
 use super::{freeze_obstacle, tracer};
-use crate::daemon::os::mailbox::Mailbox;
-use crate::daemon::os::process_stat::ProcessStat;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::state::guardian_links::{GuardLinks, guests_in, socket_of};
-use crate::daemon::state::newer_there::NewerThere;
-use twinblk_control::guests::condition::{Condition, DomainStatus};
-use twinblk_control::guests::definition::{self, Build, build_of, has_huge_pages, preserves_crash};
-use twinblk_control::guests::freeze::FreezeObstacle;
-use twinblk_control::guests::{
-    Bound, DomainState, Ended, Fault, Order, OrderId, PauseReason, ProcessId, Seen,
+use crate::state::guardian_links::{GuardLinks, guests_in, socket_of};
+use crate::state::newer_there::NewerThere;
+use twinblk_os::mailbox::Mailbox;
+use twinblk_os::process_stat::ProcessStat;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_policy::guests::condition::{Condition, DomainStatus};
+use twinblk_policy::guests::definition::{Build, build_of, has_huge_pages, preserves_crash};
+use twinblk_policy::guests::freeze::FreezeObstacle;
+use twinblk_policy::guests::{
+    Bound, DomainState, Ended, Fault, Order, OrderId, PauseReason, ProcessId, Seen, definition,
 };
 
 /// A guest's state machine has at most one job under way.
@@ -479,11 +479,11 @@ mod tests {
     use nix::poll::{PollFd, PollFlags};
 
     use super::*;
-    use crate::daemon::os::polling::poll_until;
-    use crate::daemon::workloads::process::start_of;
+    use crate::workloads::process::start_of;
     use test_common::StandIn;
     use test_common::TestDir;
     use twinblk_host::config::WatchdogMode;
+    use twinblk_os::polling::poll_until;
 
     /// Counts the orders to create the guest.
     struct Counting(Arc<AtomicUsize>);

@@ -4,18 +4,18 @@
 use replicator::io::clock;
 use replicator::types::ResourceId;
 
-use crate::daemon::os::log::message_ids;
-use crate::daemon::report::decisions::note_local;
-use crate::daemon::report::exits::sentence;
-use crate::daemon::state::exits::{ExitBoard, UnexpectedExit};
-use crate::daemon::state::history::History;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::guests::Guest;
-use twinblk_control::guests::exit::{Exit, Restart};
+use crate::report::decisions::note_local;
+use crate::report::exits::sentence;
+use crate::state::exits::{ExitBoard, UnexpectedExit};
+use crate::state::history::History;
+use crate::state::settings::Settings;
 use twinblk_host::config::{GuestConfig, RestartPolicy};
+use twinblk_os::log::message_ids;
+use twinblk_policy::guests::Guest;
+use twinblk_policy::guests::exit::{Exit, Restart};
 
 /// After which exits the guest of `resource` is started again.
-pub(in crate::daemon) fn restart_of(settings: &Settings, resource: &str) -> Restart {
+pub(crate) fn restart_of(settings: &Settings, resource: &str) -> Restart {
     match settings.extensions().restart_of(resource) {
         RestartPolicy::OnFailure => Restart::OnFailure,
         RestartPolicy::Always => Restart::Always,
@@ -23,17 +23,17 @@ pub(in crate::daemon) fn restart_of(settings: &Settings, resource: &str) -> Rest
 }
 
 /// Where the exits of one guest or service go.
-pub(in crate::daemon) struct ExitLog<'a> {
-    pub(in crate::daemon) settings: &'a Settings,
-    pub(in crate::daemon) history: &'a History,
-    pub(in crate::daemon) resource: ResourceId,
-    pub(in crate::daemon) config: &'a GuestConfig,
+pub(crate) struct ExitLog<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) history: &'a History,
+    pub(crate) resource: ResourceId,
+    pub(crate) config: &'a GuestConfig,
 }
 
 impl ExitLog<'_> {
     /// Takes the new exits of `guest`, and updates `shown`. Returns whether that has changed. `failure` says why a
     /// service has failed.
-    pub(in crate::daemon) fn follow(
+    pub(crate) fn follow(
         &self,
         guest: &mut Guest,
         failure: Option<&str>,

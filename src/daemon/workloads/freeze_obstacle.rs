@@ -5,8 +5,8 @@
 
 use std::{fs, io};
 
-use twinblk_control::guests::freeze::FreezeObstacle;
 use twinblk_host::mounts::{self, MountEntry};
+use twinblk_policy::guests::freeze::FreezeObstacle;
 
 /// How the files begin through which a device or the kernel works for a guest, without a thread of QEMU.
 const DEVICES: [&str; 7] = [

@@ -14,8 +14,8 @@ use nix::sys::signal::Signal;
 
 use super::cgroup::{Cgroup, Version};
 use super::process::hold;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use twinblk_control::guests::ProcessId;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_policy::guests::ProcessId;
 
 /// What `status` says of a guest that only gets signals.
 const BY_SIGNAL: &str = "signal";

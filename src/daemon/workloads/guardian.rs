@@ -23,12 +23,12 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags};
 use nix::sys::signal::Signal;
-use replicator::admin::exit;
 use replicator::io::clock::SuspendWatch;
 use replicator::io::pidfd::PidFd;
 use replicator::io::{clock, realtime};
 use replicator::types::Instant;
 use replicator::types::time::earliest;
+use twinblk_api::exit;
 
 use super::freezer::Freezer;
 use super::kill_note::KillNote;
@@ -36,16 +36,16 @@ use super::process;
 use super::service::RecordFile;
 use super::service::fence::ServiceFence;
 use super::tracer::Tracer;
-use crate::daemon::os::greeting::{NotReady, await_greeting};
-use crate::daemon::os::polling::poll_until;
-use crate::daemon::os::program_pages;
-use crate::daemon::os::subprocess::name_process;
-use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
-use crate::daemon::report::exits::kill_reason;
-use crate::daemon::state::guardian_links::{FreezeTerms, RELEASE};
-use twinblk_control::guests::ProcessId;
-use twinblk_control::guests::exit::Kill;
-use twinblk_control::guests::freeze::{FreezeGuard, Verdict};
+use crate::report::exits::kill_reason;
+use crate::state::guardian_links::{FreezeTerms, RELEASE};
+use twinblk_os::greeting::{NotReady, await_greeting};
+use twinblk_os::polling::poll_until;
+use twinblk_os::program_pages;
+use twinblk_os::subprocess::name_process;
+use twinblk_os::threads::{WAITER_STACK_LEN, spawn_named};
+use twinblk_policy::guests::ProcessId;
+use twinblk_policy::guests::exit::Kill;
+use twinblk_policy::guests::freeze::{FreezeGuard, Verdict};
 
 /// First argument with which the daemon's program runs as a guardian.
 pub(crate) const GUARDIAN: &str = "--guardian";

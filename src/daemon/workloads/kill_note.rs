@@ -6,8 +6,8 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use twinblk_control::guests::ProcessId;
-use twinblk_control::guests::exit::Kill;
+use twinblk_policy::guests::ProcessId;
+use twinblk_policy::guests::exit::Kill;
 
 /// The reasons that a guardian has, by their words in the file.
 const REASONS: [(&str, Kill); 4] = [

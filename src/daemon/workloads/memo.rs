@@ -23,8 +23,8 @@ use std::path::Path;
 use replicator::io::clock;
 use replicator::types::Instant;
 
-use crate::daemon::os::state_file::{Format, Kind, StateFile};
-use twinblk_control::guests::{ExitMemo, Memo};
+use twinblk_os::state_file::{Format, Kind, StateFile};
+use twinblk_policy::guests::{ExitMemo, Memo};
 
 /// The file of one guest, and its content.
 pub(super) struct MemoFile {

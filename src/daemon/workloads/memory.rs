@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, MutexGuard};
 
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::guests::Room;
+use crate::state::settings::Settings;
+use twinblk_os::guarded::Guarded;
+use twinblk_policy::guests::Room;
 
 /// The one [`Room`] of this host. Nobody waits for anything while holding its lock.
 #[derive(Clone, Debug, Default)]

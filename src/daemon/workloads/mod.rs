@@ -1,4 +1,4 @@
-//! Runs workloads, which are guests and services, by their pure state machines ([`twinblk_control::guests`]). One thread decides
+//! Runs workloads, which are guests and services, by their pure state machines ([`twinblk_policy::guests`]). One thread decides
 //! and signals. Each workload has a driver thread, which may hang with its hypervisor, and a guardian process. Each host
 //! has one process that feeds the [`watchdog`].
 //!

@@ -12,11 +12,11 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use crate::daemon::os::process_stat::ProcessStat;
-use crate::daemon::os::state_file::{Format, Kind, StateFile};
-use crate::daemon::workloads::hypervisor::running_guest::Control;
-use twinblk_control::guests::Fault;
+use crate::workloads::hypervisor::running_guest::Control;
 use twinblk_host::wait::Wait;
+use twinblk_os::process_stat::ProcessStat;
+use twinblk_os::state_file::{Format, Kind, StateFile};
+use twinblk_policy::guests::Fault;
 
 /// A guest whose disks have to be connected before it runs again. The next version reads this.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -9,19 +9,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use replicator::admin::PIVOTED_EXTENSION;
 use replicator::io::clock;
 use replicator::io::pidfd::PidFd;
 use replicator::types::Instant;
+use twinblk_api::PIVOTED_EXTENSION;
 
 use super::service::RecordFile;
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::process_stat::ProcessStat;
-use crate::daemon::os::state_file;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::guests::definition::check_disk;
-use twinblk_control::guests::{Fault, ProcessId};
+use crate::state::settings::Settings;
 use twinblk_host::config::{ResourceConfig, vhost_path};
+use twinblk_os::guarded::Guarded;
+use twinblk_os::process_stat::ProcessStat;
+use twinblk_os::state_file;
+use twinblk_policy::guests::definition::check_disk;
+use twinblk_policy::guests::{Fault, ProcessId};
 
 /// Extended attribute in which Linux keeps a file's access control list.
 const ACCESS_LIST: &str = "system.posix_acl_access";

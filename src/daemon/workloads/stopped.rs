@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use twinblk_control::guests::{DomainState, Ended, Fault};
+use twinblk_policy::guests::{DomainState, Ended, Fault};
 
 /// What is remembered about one guest.
 pub(super) struct Stopped {

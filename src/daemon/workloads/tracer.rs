@@ -23,10 +23,10 @@ use replicator::io::{clock, ptrace, realtime};
 use replicator::types::Instant;
 
 use super::{freeze_obstacle, process};
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::subprocess::name_process;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use twinblk_control::guests::ProcessId;
+use twinblk_os::guarded::Guarded;
+use twinblk_os::subprocess::name_process;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_policy::guests::ProcessId;
 
 /// The name of a tracer whose guest is frozen.
 const FROZEN: &CStr = c"twinblk-frozen";

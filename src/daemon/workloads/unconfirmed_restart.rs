@@ -10,11 +10,11 @@ use replicator::types::Instant;
 use super::kill_note::KillNote;
 use super::watchdog::Warden;
 use super::{GUARDIANS, process, tracer};
-use crate::daemon::state::guardian_links::guests_in;
-use crate::daemon::state::settings::{Settings, timing};
-use twinblk_control::controller::restart::restart_lease;
-use twinblk_control::guests::ResourceRole;
-use twinblk_control::guests::exit::Kill;
+use crate::state::guardian_links::guests_in;
+use crate::state::settings::{Settings, timing};
+use twinblk_policy::guests::ResourceRole;
+use twinblk_policy::guests::exit::Kill;
+use twinblk_quorum::controller::restart::restart_lease;
 
 /// Freezes each guest that has only an ordinary lease, and postpones its kill. Call it after the controller and the
 /// guests' thread have ended, which would undo both.
@@ -92,7 +92,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use twinblk_control::guests::{ActivationFacts, PrimaryChange};
+    use twinblk_policy::guests::{ActivationFacts, PrimaryChange};
 
     #[test]
     fn only_a_guest_with_a_lease_and_current_memory_is_thawed_before_its_probe() {

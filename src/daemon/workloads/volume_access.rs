@@ -1,21 +1,21 @@
-//! Collects the evidence by which [`twinblk_control::policy::volume_access`] judges a client of this host.
+//! Collects the evidence by which [`twinblk_policy::volume_access`] judges a client of this host.
 //!
 //! This runs on a shard, once for each connection. So it starts no program, and reads no process's memory.
 
 use std::fs;
 
 use nix::unistd::geteuid;
-use replicator::admin::{OperationKind, OperationState};
+use twinblk_api::{OperationKind, OperationState};
 
 use super::hypervisor::domain_files::DomainFiles;
 use super::hypervisor::guest_state::root_of_test;
 use super::hypervisor::qmp::listener_of;
 use super::process::is_qemu;
-use crate::daemon::os::socket_group::is_qemu_user;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::volume_access::{AccessRefusal, LocalClient, check};
+use crate::state::board::Board;
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
+use twinblk_os::socket_group::is_qemu_user;
+use twinblk_policy::volume_access::{AccessRefusal, LocalClient, check};
 
 /// Parts of the names of the cgroups that libvirt makes for guests, with systemd and without. Only root can take a
 /// process out of them.

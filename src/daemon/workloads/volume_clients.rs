@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::daemon::state::shard_snapshot::NbdClient;
+use twinblk_datapath::snapshot::NbdClient;
 
 /// Remembers the clients of one guest's volume.
 #[derive(Default)]

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use replicator::admin::ErrorId;
 use replicator::types::{AheadTerms, ReplicationProtocol};
+use twinblk_api::ErrorId;
 
 use super::configuration::DraftExtensions;
 use super::diagnostic::Findings;

@@ -3,8 +3,8 @@
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::{Component, Path, PathBuf};
 
-use replicator::admin::{BackupPlan, ErrorId};
 use replicator::types::Zone;
+use twinblk_api::{BackupPlan, ErrorId};
 
 use super::diagnostic::Findings;
 use super::keys::{Values, backup as keys};

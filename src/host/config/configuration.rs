@@ -283,7 +283,7 @@ impl Extensions {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::ErrorId;
+    use twinblk_api::ErrorId;
 
     use super::*;
     use crate::config::FileKind;

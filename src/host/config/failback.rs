@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_window_in_a_zone_follows_its_summer_time() {
-        let at = |time: &str| replicator::admin::unix_seconds(&format!("{time}:00Z")).unwrap();
+        let at = |time: &str| twinblk_api::unix_seconds(&format!("{time}:00Z")).unwrap();
         // Berlin skips 02:00 to 03:00 on 2027-03-28, and repeats it on 2027-10-31.
         for (hours, opens, closes) in [
             ("Sun 02:00", "2027-03-21T01:00", "2027-03-21T02:00"),

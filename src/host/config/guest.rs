@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use replicator::admin::ErrorId;
+use twinblk_api::ErrorId;
 
 use super::configuration::DraftExtensions;
 use super::diagnostic::Findings;

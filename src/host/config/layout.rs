@@ -3,8 +3,8 @@
 //! `0@0B 1@40GiB 0@50GiB -1@60GiB` says that volume 0 goes on behind volume 1, which is then removed. Volumes that the
 //! table does not name follow it, in the order of their numbers.
 
-use replicator::admin::ErrorId;
 use replicator::types::{BLOCK_LEN, BlockCount, BlockIndex, Segment, VolumeId, VolumeRow};
+use twinblk_api::ErrorId;
 
 use super::diagnostic::Findings;
 use super::quantity::parse_size;

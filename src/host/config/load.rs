@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::ErrorId;
+use twinblk_api::ErrorId;
 
 use super::diagnostic::Diagnostic;
 use super::source::{FileKind, SourceFile};

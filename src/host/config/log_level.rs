@@ -25,7 +25,7 @@ pub fn parse_log_level(text: &str) -> Result<String, String> {
         let names = |byte: u8| byte.is_ascii_alphanumeric() || b"_:".contains(&byte);
         if target.is_empty() || !target.bytes().all(names) {
             return Err(
-                "a target is a module such as \"replicator\" or \"twinblk::daemon\"".to_owned(),
+                "a target is a module such as \"replicator\" or \"twinblk_daemon\"".to_owned(),
             );
         }
         of_targets += &format!(",{target}={word}");
@@ -56,7 +56,7 @@ mod tests {
             ("info", "info"),
             (" WARN ", "warn"),
             ("info, replicator = debug", "info,replicator=debug"),
-            ("off,twinblk::daemon=trace", "off,twinblk::daemon=trace"),
+            ("off,twinblk_daemon=trace", "off,twinblk_daemon=trace"),
             ("replicator=debug,info", "info,replicator=debug"),
             ("info,", "info"),
         ] {

@@ -1,7 +1,7 @@
 //! Rules of `[metrics]`: one address for all nodes, or one for each.
 
-use replicator::admin::ErrorId;
 use replicator::types::NodeId;
+use twinblk_api::ErrorId;
 
 use super::address::lacks_scope;
 use super::diagnostic::Findings;

@@ -46,8 +46,8 @@ mod volumes;
 mod workloads;
 mod zone;
 
-use replicator::admin::ErrorId;
 use toml::de::DeTable;
+use twinblk_api::ErrorId;
 
 pub use address::NodeAddress;
 pub use configuration::Configuration;

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use replicator::admin::ErrorId;
 use replicator::types::NodeId;
+use twinblk_api::ErrorId;
 
 use super::address::lacks_scope;
 use super::canonical::key_text;

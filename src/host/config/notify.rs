@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use replicator::admin::ErrorId;
+use twinblk_api::ErrorId;
 
 use super::Extensions;
 use super::diagnostic::Findings;

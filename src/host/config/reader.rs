@@ -2,9 +2,9 @@
 
 use std::sync::LazyLock;
 
-use replicator::admin::ErrorId;
 use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
+use twinblk_api::ErrorId;
 
 use super::diagnostic::{Findings, printable};
 use super::source::{Located, Span};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Component, Path, PathBuf};
 
-use replicator::admin::ErrorId;
 use replicator::types::{Failover, NodeId, ReplicationProtocol, ResourceId};
+use twinblk_api::ErrorId;
 
 use super::ahead;
 use super::canonical::key_text;

@@ -273,7 +273,7 @@ pub(super) fn schedule_text(schedule: Option<Schedule>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{rfc3339_seconds, unix_seconds};
+    use twinblk_api::{rfc3339_seconds, unix_seconds};
 
     use super::*;
 

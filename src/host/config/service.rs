@@ -5,8 +5,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::{Component, Path, PathBuf};
 
-use replicator::admin::ErrorId;
 use serde::{Deserialize, Serialize};
+use twinblk_api::ErrorId;
 
 use super::configuration::DraftExtensions;
 use super::diagnostic::Findings;

@@ -4,11 +4,11 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use replicator::admin::ErrorId;
 use replicator::meta::activity_log::{SLOTS_MAX, SLOTS_MIN};
 use replicator::meta::{Granularity, MetaOptions};
 use replicator::types::{ByteLen, Failback, Failover, ReplicationProtocol, VolumeRow};
 use toml::de::DeTable;
+use twinblk_api::ErrorId;
 
 use super::address::NodeAddress;
 use super::ahead::{self, DraftAhead};
@@ -286,7 +286,7 @@ fn read_quorum(
 
 /// Checks that `timing` leaves time for a watchdog. It counts whole seconds and must reset the host before its guests
 /// are started elsewhere, so the lease and the time that guests have after it must last longer
-/// (`src/control/guests/watchdog.rs`).
+/// (`src/policy/guests/watchdog.rs`).
 fn check_watchdog(watchdog: &Located<WatchdogMode>, timing: TimingProfile, found: &mut Findings) {
     if timing != TimingProfile::Fast {
         return;

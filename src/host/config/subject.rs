@@ -27,7 +27,6 @@ const KINDS: [(AttributeKind, &str); 10] = [
 
 /// Type of one attribute of a subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs, reason = "the names say it")]
 pub enum AttributeKind {
     CommonName,
     OrganizationalUnit,

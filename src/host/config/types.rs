@@ -5,12 +5,12 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replicator::admin::text::quoted;
 use replicator::meta::MetaOptions;
 use replicator::types::{
     AheadTerms, BlockCount, ByteLen, Failback, Failover, NodeId, ReplicationProtocol, ResourceId,
     ResyncRate, VolumeId, VolumeRow,
 };
+use twinblk_api::text::quoted;
 
 use super::address::NodeAddress;
 use super::guest::MigrationConfig;
@@ -108,7 +108,6 @@ pub enum OnNoQuorum {
 
 /// Whether the node fences itself by a hardware watchdog.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the words of the configuration")]
 pub enum WatchdogMode {
     /// Used only where it would not reset a healthy host that is just busy.
     #[default]

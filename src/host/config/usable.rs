@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use replicator::admin::ErrorId;
+use twinblk_api::ErrorId;
 
 use super::diagnostic::Diagnostic;
 use super::source::SourceFile;

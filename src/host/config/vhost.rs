@@ -65,7 +65,7 @@ mod tests {
     use replicator::types::BlockCount;
 
     use super::*;
-    use twinblk_control::guests::definition::export_at;
+    use twinblk_policy::guests::definition::export_at;
 
     #[test]
     fn a_socket_names_its_volume() {

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replicator::admin::ErrorId;
 use replicator::meta::MetaOptions;
 use replicator::types::{BLOCK_LEN, ByteLen, NodeId, VolumeId, VolumeRow};
+use twinblk_api::ErrorId;
 
 use super::diagnostic::Findings;
 use super::meta_place::INTERNAL;

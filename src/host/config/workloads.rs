@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use replicator::admin::ErrorId;
 use replicator::types::NodeId;
+use twinblk_api::ErrorId;
 
 use super::diagnostic::Findings;
 use super::reader::shown;

@@ -10,7 +10,7 @@ use std::fs::{self, DirEntry, Metadata};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use replicator::admin::text::quoted;
+use twinblk_api::text::quoted;
 
 pub use self::holders::{Holders, is_partition_of, may_be_scanned_by_lvm};
 pub use self::lvm_filter::lvm_filter_step;

@@ -16,7 +16,7 @@ use super::SECRET_LEN;
 /// Length of the seal behind a datagram, in bytes.
 pub const TAG_LEN: usize = 32;
 
-/// Offsets of sender, receiver and cluster in a datagram (`src/control/controller/wire/header.rs`).
+/// Offsets of sender, receiver and cluster in a datagram (`src/quorum/controller/wire/header.rs`).
 const FROM_AT: usize = 5;
 const TO_AT: usize = 6;
 const CLUSTER_AT: usize = 9;

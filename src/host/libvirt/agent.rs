@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use super::{Domain, LibvirtError, Result, Xml, if_defined};
 use crate::wait::{Timeout, detached, within};
-use twinblk_control::guests::condition::{Action, Condition, Treatment, treatment};
-use twinblk_control::guests::definition::is_agent_connected;
+use twinblk_policy::guests::condition::{Action, Condition, Treatment, treatment};
+use twinblk_policy::guests::definition::is_agent_connected;
 
 /// Why a freeze did not succeed.
 #[derive(Debug)]

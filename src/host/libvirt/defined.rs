@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use twinblk_control::guests::definition::{Source, pool_path, sources};
+use twinblk_policy::guests::definition::{Source, pool_path, sources};
 
 use super::{Libvirt, LibvirtError, Listed, Result, SYSTEM_URI, Xml, if_defined, words};
 use crate::config::NodeConfig;

@@ -12,9 +12,8 @@ use super::{Domain, Libvirt, LibvirtError, Result, field, reply, script, words};
 use crate::program::Program;
 use crate::qemu_disks::Invitation;
 use crate::wait::{Timeout, Unknown, Wait};
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::definition::for_older_libvirt;
-use twinblk_control::guests::definition::without_address;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::definition::{for_older_libvirt, without_address};
 
 /// Runs the commands `$2` with the libvirt at `$1`, then `$3` whatever became of them. libvirt replaces a definition by a
 /// rename, which it does not make durable.

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::{Launcher, Libvirt, LibvirtError, Result, field, flag, words};
 use crate::qemu_disks::QemuMonitor;
 use crate::wait::{Timeout, detached};
-use twinblk_control::guests::condition::{Condition, DomainStatus};
-use twinblk_control::guests::{DomainState, Fault, PauseReason};
+use twinblk_policy::guests::condition::{Condition, DomainStatus};
+use twinblk_policy::guests::{DomainState, Fault, PauseReason};
 
 /// Prints state and reason as numbers, which no locale or release words differently. It needs no answer from QEMU.
 pub(super) const STATUS: &str = "domstats --state";

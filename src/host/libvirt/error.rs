@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::{ErrorId, ErrorReport};
 
 use crate::program::{Output, ProgramError};
 use crate::wait::SCALE_KEY;
-use twinblk_control::guests::Fault;
+use twinblk_policy::guests::Fault;
 
 /// How `virsh` begins the lines that report a missing connection.
 const CONNECTION_ERRORS: [&str; 5] = [
@@ -22,7 +22,6 @@ const CONNECTION_ERRORS: [&str; 5] = [
 
 /// Why a command for libvirt failed. Only `NoDomain` and `Failed` are answers; after the others the result is unknown.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum LibvirtError {
     #[error("virsh cannot be run: {0}")]
     NotRun(ProgramError),
@@ -158,7 +157,7 @@ impl From<LibvirtError> for ErrorReport {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::exit;
+    use twinblk_api::exit;
 
     use super::*;
 

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{Libvirt, LibvirtError, Result, SYSTEM_URI, Xml};
-use twinblk_control::guests::definition::{as_printed, uuid_of};
+use twinblk_policy::guests::definition::{as_printed, uuid_of};
 
 /// The domains whose processes are stopped or traced. A libvirt on another host is never known to have one.
 #[derive(Default)]

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::process::{Child, Stdio};
 
-use replicator::admin::{MigrationSource, PresentGuest};
+use twinblk_api::{MigrationSource, PresentGuest};
 
 use super::domain::{STATUS, status_in};
 use super::{Launcher, Libvirt, Result, Xml, field, words};
 use crate::program::Program;
 use crate::wait::Timeout;
-use twinblk_control::guests::condition::DomainStatus;
-use twinblk_control::guests::definition::needs::migration::{MigrationProfile, host_identity};
+use twinblk_policy::guests::condition::DomainStatus;
+use twinblk_policy::guests::definition::needs::migration::{MigrationProfile, host_identity};
 
 /// The first libvirt whose schema has `<reconnect>` for NBD. Older ones drop the element, or refuse it if they validate.
 const RECONNECT_SINCE: (u32, u32) = (9, 2);

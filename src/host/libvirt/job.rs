@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::{Domain, Launcher, LibvirtError, Result, Xml, field, reply};
 use crate::program::{Program, Running};
 use crate::wait::Timeout;
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::definition::with_pending_stop;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::definition::with_pending_stop;
 
 /// Begins the names of twinblk's backup jobs. A job is known by the name of its socket.
 pub const BACKUP_PREFIX: &str = "twinblk-";

@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::Path;
 
-use twinblk_control::guests::Ended;
+use twinblk_policy::guests::Ended;
 
 use super::Domain;
 

@@ -21,7 +21,7 @@ use std::process::Command;
 use std::str::FromStr;
 use std::time::Duration;
 
-use replicator::admin::text::quoted;
+use twinblk_api::text::quoted;
 
 pub use self::agent::FreezeError;
 pub use self::disks::Scope;

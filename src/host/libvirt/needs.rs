@@ -6,9 +6,9 @@ use replicator::types::Platform;
 
 use super::{Libvirt, LibvirtError, Listed, Result, field, words};
 use crate::wait::Timeout;
-use twinblk_control::guests::definition::needs::{Need, cpu, hyperv, network_needs};
-use twinblk_control::guests::definition::{pool_path, security_label};
-use twinblk_control::policy::readiness::guest::{Fact, Lack, Remedy, Supply};
+use twinblk_policy::guests::definition::needs::{Need, cpu, hyperv, network_needs};
+use twinblk_policy::guests::definition::{pool_path, security_label};
+use twinblk_policy::readiness::guest::{Fact, Lack, Remedy, Supply};
 
 impl Libvirt {
     /// The facts about those of `needs` that are objects of libvirt.

@@ -4,9 +4,9 @@ use test_common::{TestDir, require, skip};
 
 use super::*;
 use crate::program::is_installed;
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::definition::Source;
-use twinblk_control::guests::definition::needs::Need;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::definition::Source;
+use twinblk_policy::guests::definition::needs::Need;
 
 fn has_virsh() -> bool {
     is_installed("virsh") || skip("virsh is not installed")

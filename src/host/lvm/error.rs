@@ -1,7 +1,7 @@
 //! Why LVM failed, and what the administrator can do.
 
-use replicator::admin::{ErrorId, ErrorReport};
 use serde_json::Value;
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::Volume;
 use crate::config::size_text;
@@ -9,7 +9,6 @@ use crate::program::ProgramError;
 
 /// Why a command for LVM failed.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum LvmError {
     #[error("{cause}")]
     NotRun {
@@ -41,7 +40,6 @@ pub enum LvmError {
 
 /// Why a volume cannot hold thin replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum PoolDefect {
     #[error("it is not a thin pool")]
     NotThin,

@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 use thiserror::Error;
 
 use super::QemuMonitor;
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::definition::Connection;
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::definition::Connection;
 
 /// Ten years: QEMU has no value for "for ever".
 pub const DELAY_SECS: u32 = 10 * 365 * 24 * 3600;
@@ -181,7 +181,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use test_common::TestDir;
-    use twinblk_control::guests::definition::connections;
+    use twinblk_policy::guests::definition::connections;
 
     use super::*;
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use nix::unistd::geteuid;
 
 use super::delay::{is_alive, process_key};
-use twinblk_control::guests::definition::connections;
+use twinblk_policy::guests::definition::connections;
 
 /// Lets one domain open some resources until it is dropped.
 pub struct Invitation(Vec<PathBuf>);

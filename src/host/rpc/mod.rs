@@ -10,7 +10,7 @@ mod timeouts;
 
 use std::time::Duration;
 
-use replicator::admin::{Call, Code, Command, ErrorReport, Reply, Response};
+use twinblk_api::{Call, Code, Command, ErrorReport, Reply, Response};
 
 pub use self::requests::*;
 

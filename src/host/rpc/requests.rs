@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use replicator::admin::{
+use replicator::types::HostRequirement;
+use twinblk_api::{
     ApplyReport, Command, CommandOutput, ConfigChange, ContentQuery, ContentReport, Event,
     FileState, GenerationStep, GuestCheckReport, GuestDescription, GuestPart, GuestStateReport,
     GuestStateStep, HistoryReport, HostReport, KeptState, Measurement, MigrationSource, NetReport,
@@ -12,7 +13,6 @@ use replicator::admin::{
     Response, RoomReport, SnapshotReport, SnapshotStep, Status, StatusReport, TestDelivery, Verb,
     VersionInfo, VolumeUse, VoteTimes, WhatIfReport, WhyReport,
 };
-use replicator::types::HostRequirement;
 
 use super::{Done, Rpc, millis};
 

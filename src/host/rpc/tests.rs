@@ -1,6 +1,6 @@
 //! Tests of replies, errors and timeouts.
 
-use replicator::admin::{GuestStateStep, OperationRequest, PowerRequest};
+use twinblk_api::{GuestStateStep, OperationRequest, PowerRequest};
 
 use super::*;
 use crate::wait::Timeout;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use replicator::admin::{
+use twinblk_api::{
     BackgroundRequest, Command, ContentQuery, GenerationStep, GuestStateStep, OperationRequest,
     PowerRequest, ReadinessStep, SnapshotStep, Verb,
 };

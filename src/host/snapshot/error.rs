@@ -3,15 +3,14 @@
 use std::io;
 use std::path::PathBuf;
 
-use replicator::admin::text::size;
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::text::size;
+use twinblk_api::{ErrorId, ErrorReport};
 
 use crate::config::size_text;
 use crate::lvm::{LvmError, Volume};
 
 /// Why a snapshot cannot be taken, removed or merged.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum SnapshotError {
     #[error(transparent)]
     Lvm(#[from] LvmError),
@@ -45,7 +44,6 @@ pub enum SnapshotError {
 
 /// Why a disk cannot have a named snapshot.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages explain the variants")]
 pub enum Obstacle {
     #[error("it is neither a file nor a logical volume like /dev/VG/LV")]
     PlainDevice,

@@ -3,7 +3,7 @@
 //! A thick snapshot becomes invalid when its space is used up, even beside a volume group with gigabytes free. LVM's own
 //! extension is off by default, and depends on `dmeventd`, which looks only every ten seconds.
 
-use replicator::admin::{GrowthRequest, SnapshotRoom};
+use twinblk_api::{GrowthRequest, SnapshotRoom};
 
 use super::{named, resync};
 use crate::lvm::report::{Listing, Row, Usage};

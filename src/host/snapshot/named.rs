@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 
 use nix::fcntl::{Flock, FlockArg};
-use replicator::admin::{
+use twinblk_api::{
     SnapshotInfo, SnapshotKind, SnapshotState, SnapshotVolume, StorageOrder, StorageStep,
 };
 

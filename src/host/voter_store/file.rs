@@ -19,7 +19,7 @@ use crate::bad_sectors::read_by;
 use crate::files::replace_private;
 use crate::identity::files::DAEMONS_LOCK;
 use crate::input_file;
-use twinblk_control::controller::{CodecError, VoterRecord};
+use twinblk_quorum::controller::{CodecError, VoterRecord};
 
 /// Most resources that one voter can know, including removed ones. 16 KiB each: 64 MiB of root disk.
 pub const RESOURCES_MAX: usize = 4096;

@@ -191,7 +191,7 @@ mod tests {
             assert!(document.contains(&row), "{row}");
         }
         assert!(document.contains(&format!("entries of {ENTRY_LEN} bytes")));
-        let record = twinblk_control::controller::VoterRecord::LEN;
+        let record = twinblk_quorum::controller::VoterRecord::LEN;
         assert_eq!(
             record,
             1 + 1 + 9 + 9 + 116 + 116 + 8 + 16 + 8 + 16 + 4,

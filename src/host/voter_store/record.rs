@@ -3,7 +3,7 @@
 use replicator::types::VoterId;
 use thiserror::Error;
 
-use twinblk_control::controller::wire::codec::{CodecError, Put, Reader};
+use twinblk_quorum::controller::wire::codec::{CodecError, Put, Reader};
 
 /// Version of the layout. A reader refuses a version that it does not know, since it would lose the fields that it
 /// cannot see.

@@ -12,7 +12,7 @@ use replicator::types::{ReplicaId, ResourceId, ViewNumber, VoterId};
 use super::file::{Entries, OpenStoreError, StoreFile, StoreIdentity, VoterStore, fresh_bytes};
 use super::layout::{self, ENTRY_LEN, SECTOR_LEN};
 use test_common::TestDir;
-use twinblk_control::controller::VoterRecord;
+use twinblk_quorum::controller::VoterRecord;
 
 /// A file whose writes are durable only after a sync, and which dies after a number of steps.
 struct CrashingFile {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::SCALE_KEY;
 

@@ -88,7 +88,6 @@ pub trait Pool {
 /// A request within the disk. Offsets and lengths are in bytes, multiples of [`SECTOR_LEN`], and no length is 0.
 /// `fua`: it must be durable before it is answered, since the guest's driver does not flush.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the words of every block device")]
 pub enum Request<B> {
     Read {
         offset: u64,

@@ -53,7 +53,6 @@ pub const INDIRECT: u16 = 4;
 
 /// A block request; offsets and lengths in bytes.
 #[derive(Clone, Copy, Debug)]
-#[allow(missing_docs, reason = "the words of every block device")]
 pub enum Command<'a> {
     Read(u64, usize),
     Write(u64, &'a [u8]),

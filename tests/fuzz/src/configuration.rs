@@ -8,8 +8,8 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-use replicator::admin::ErrorId;
 use tools::cli::{from_drbd, help};
+use twinblk_api::ErrorId;
 use twinblk_host::config::{Checked, Diagnostic, FileKind, SourceFile, parse};
 
 /// How a command line begins. No configuration does.

@@ -5,8 +5,6 @@
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
-use replicator::admin::text::{Detail, status_text};
-use replicator::admin::{Event, REQUEST_LEN_MAX, Request, Response, Status};
 use tools::render::drbd9::drbd9;
 use tools::render::event::{EventForm, EventPrinter};
 use tools::render::health::nagios;
@@ -15,6 +13,8 @@ use tools::render::message::{error_json, error_text};
 use tools::render::quorum::quorum_text;
 use tools::render::what_if::what_if_text;
 use tools::render::why::why_text;
+use twinblk_api::text::{Detail, status_text};
+use twinblk_api::{Event, REQUEST_LEN_MAX, Request, Response, Status};
 
 /// Fuzzes one line, in either direction.
 pub fn line(data: &[u8]) {

@@ -15,14 +15,14 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use replicator::types::{Instant, NodeId, OpId, ResourceId, VoterId};
-use twinblk_control::controller::wire::header::HEADER_LEN;
-use twinblk_control::controller::{
+use twinblk_host::identity::SECRET_LEN;
+use twinblk_host::identity::sealing::DatagramKeys;
+use twinblk_quorum::controller::wire::header::HEADER_LEN;
+use twinblk_quorum::controller::{
     Action, Configured, Controller, ControllerSettings, DATAGRAM_LEN_MAX, Datagram, Input, Order,
     OrderId, Timing, VoterRecord,
 };
-use twinblk_control::paths::Probe;
-use twinblk_host::identity::SECRET_LEN;
-use twinblk_host::identity::sealing::DatagramKeys;
+use twinblk_quorum::paths::Probe;
 
 use votes::Votes;
 

@@ -5,7 +5,6 @@
 
 use core::time::Duration;
 
-use replicator::admin::Response;
 use replicator::protocol::{
     DataKind, ForwardPreamble, Message, Preamble, Purpose, RelayPreamble, SecurePreamble,
     VersionRange, WriteId, WriteTerms, encode,
@@ -14,9 +13,10 @@ use replicator::types::{
     BlockCount, BlockIndex, BlockRange, NodeId, ReplicationProtocol, ResourceId, SessionId,
     ViewNumber,
 };
+use twinblk_api::Response;
 
-use twinblk_control::controller::VoterRecord;
 use twinblk_host::identity::message::{Admission, JoinRequest, encode_answer};
+use twinblk_quorum::controller::VoterRecord;
 
 use xtask::packed_corpus::inputs;
 

@@ -11,8 +11,8 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use replicator::types::{ResourceId, VoterId};
-use twinblk_control::controller::VoterRecord;
 use twinblk_host::voter_store::{StoreIdentity, VoterStore};
+use twinblk_quorum::controller::VoterRecord;
 
 use test_common::TestDir;
 

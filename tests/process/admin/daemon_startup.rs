@@ -6,9 +6,9 @@ use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
-use replicator::admin::{Response, Status, Verb};
 use serde_json::json;
 use test_common::files::edit;
+use twinblk_api::{Response, Status, Verb};
 
 use crate::costs::idle::{assert_arbitrator_is_small, start_arbitrator_from_copy};
 use crate::support::cluster::{A, ARBITRATOR, Cluster, PATIENCE, Setup};

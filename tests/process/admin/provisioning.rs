@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{Operation, OperationKind};
 use test_common::files::{open_for_writing, sparse_file};
 use testkit::nbd::Nbd;
+use twinblk_api::{Operation, OperationKind};
 
 use super::tasks::{interrupt, interrupt_restore, task};
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, Setup};

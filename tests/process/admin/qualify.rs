@@ -6,10 +6,10 @@ use std::process::{Child, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use replicator::admin::QUALIFY_RESOURCE as SCRATCH;
 use serde_json::{Value, json};
 use test_common::files::{edit, write_with_mode};
 use testkit::libvirt::Libvirt;
+use twinblk_api::QUALIFY_RESOURCE as SCRATCH;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{Ran, have_own_hosts, poll, wait_until};

@@ -7,11 +7,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use replicator::admin::REQUEST_LEN_MAX;
 use replicator::protocol::{PREAMBLE_REPLY_LEN, RelayPreamble, VersionRange};
 use replicator::types::{NodeId, ResourceId};
 use serde_json::Value;
 use test_common::TestDir;
+use twinblk_api::REQUEST_LEN_MAX;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{Ran, am_root, have, now, run, twinadm, wait_for};

@@ -7,9 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use nix::fcntl::{Flock, FlockArg};
-use replicator::admin::{OPERATION_LOCKS, Operation, OperationKind};
 use serde_json::{Value, json};
 use testkit::nbd::Nbd;
+use twinblk_api::{OPERATION_LOCKS, Operation, OperationKind};
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{hold_for, wait_for, wait_until};

@@ -5,10 +5,10 @@
 
 use std::fs;
 
-use replicator::admin::{Call, Job, Reply};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use twinblk_api::{Call, Job, Reply};
 
 use super::kept;
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use replicator::admin::QUALIFY_RESOURCE as SCRATCH;
 use serde_json::{Value, json};
 use testkit::cluster::WORKLOAD_BLOCKS;
 use testkit::nbd::Nbd;
 use testkit::writer::{Plan, Recovery, Writer};
+use twinblk_api::QUALIFY_RESOURCE as SCRATCH;
 
 use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::wait_for;

@@ -13,7 +13,7 @@ pub(crate) use testkit::cluster::{DOMAIN, GUEST_TIMEOUT as LIMIT};
 use testkit::libvirt::Libvirt;
 use testkit::nbd::Nbd;
 pub(crate) use testkit::process::{is_running, processes_with};
-use twinblk_control::guests::STARTS_MAX;
+use twinblk_policy::guests::STARTS_MAX;
 
 use crate::admin::adjust::write_resource;
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};

@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use replicator::admin::OperationKind;
+use twinblk_api::OperationKind;
 
 use super::{BOOT, DOMAIN, LIMIT, serve_guest};
 use crate::admin::adjust::write_resource;

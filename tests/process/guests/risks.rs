@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use replicator::admin::Severity;
 use test_common::files::sparse_file;
+use twinblk_api::Severity;
 
 use super::libvirts_of;
 use crate::alone::qemu_guest::{initramfs, kernel};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use replicator::admin::{Code, Metric};
+use twinblk_api::{Code, Metric};
 
 use crate::support::programs::{have, program};
 

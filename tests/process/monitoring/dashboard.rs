@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use replicator::admin::{Code, Metric, MetricKind, Severity};
 use serde_json::{Value, json};
 use test_common::TestDir;
+use twinblk_api::{Code, Metric, MetricKind, Severity};
 
 use crate::support::programs::{have, program};
 

@@ -7,8 +7,8 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use replicator::admin::{METRICS, Metric};
 use testkit::nbd::Nbd;
+use twinblk_api::{METRICS, Metric};
 
 use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
 use crate::support::programs::{now, occupy, program, skip, wait_for};

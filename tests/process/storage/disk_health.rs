@@ -8,11 +8,11 @@ use std::thread;
 use std::time::Duration;
 
 use nbd_frontend::ClientCommand;
-use replicator::admin::Code;
 use replicator::io::probe::read_path;
 use test_common::TestDir;
 use testkit::Random;
 use testkit::nbd::Nbd;
+use twinblk_api::Code;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, RES, Setup};
 use crate::support::fault_disks::{Fault, FaultDisk, can_run};

@@ -6,9 +6,9 @@ use std::os::unix::fs::symlink;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use replicator::admin::{Operation, OperationKind};
 use test_common::files::sparse_file;
 use testkit::nbd::Nbd;
+use twinblk_api::{Operation, OperationKind};
 
 use crate::admin::tasks::interrupt;
 use crate::storage::verify::while_guests_write;

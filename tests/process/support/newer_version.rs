@@ -10,8 +10,8 @@ use std::{fs, thread};
 use replicator::protocol::PREAMBLE_LEN;
 use testkit::ports::bind_pair;
 use testkit::scratch::system;
-use twinblk_control::controller::DATAGRAM_LEN_MAX;
-use twinblk_control::controller::wire::header::HEADER_LEN;
+use twinblk_quorum::controller::DATAGRAM_LEN_MAX;
+use twinblk_quorum::controller::wire::header::HEADER_LEN;
 
 use crate::support::cluster::{Cluster, NAMES};
 

@@ -6,8 +6,8 @@ use std::fs;
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::{PAGE_LEN, Superblock};
 use replicator::types::{ResourceId, VoterId};
-use twinblk_control::controller::VoterRecord;
 use twinblk_host::voter_store::{OpenStoreError, StoreIdentity, VoterStore};
+use twinblk_quorum::controller::VoterRecord;
 
 use crate::support::cluster::{Cluster, NAMES, PATIENCE, RES};
 use crate::support::programs::wait_for;

@@ -7,7 +7,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use replicator::admin::OPERATION_LOCKS;
+use twinblk_api::OPERATION_LOCKS;
 
 use super::cluster::{Cluster, PATIENCE};
 use super::programs::{Ran, wait_for};

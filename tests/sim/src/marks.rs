@@ -10,7 +10,7 @@ const PLACES: [&str; 4] = [
     "replicator/src/engine",
     "replicator/src/meta",
     "replicator/src/protocol",
-    "src/control/controller",
+    "src/quorum/controller",
 ];
 
 /// Every mark in the sources of the tree at `root`.

@@ -22,11 +22,11 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use replicator::admin::exit;
 use replicator::types::{NodeId, ResourceId};
 use testkit::cluster::{Cluster, NAMES, NODES, RESOURCE, Topology, own_dir};
 use testkit::error::{Result, TestError};
 use testkit::{network, parallel, wait};
+use twinblk_api::exit;
 use twinblk_host::voter_store::VoterStore;
 
 /// Which data nodes have every acknowledged write, according to the newest view that any voter has recorded. A

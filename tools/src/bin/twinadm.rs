@@ -3,6 +3,6 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    replicator::admin::version::set_commit(option_env!("TWINBLK_COMMIT"));
+    twinblk_api::version::set_commit(option_env!("TWINBLK_COMMIT"));
     ExitCode::from(tools::run::main(std::env::args_os().collect()))
 }

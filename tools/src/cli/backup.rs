@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
-use replicator::admin::unix_seconds;
 use replicator::types::Zone;
+use twinblk_api::unix_seconds;
 use twinblk_host::config::{Rate, duration_text, parse_rate, parse_size, parse_zone};
 
 use super::{BackupBoot, OneResource, duration};

@@ -52,7 +52,6 @@ pub(crate) struct BenchDisk {
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = bench_size)]
     pub(crate) size: u64,
     #[command(flatten)]
-    #[allow(missing_docs, reason = "clap would take the text for the verb's")]
     pub(crate) export: BenchExport,
 }
 
@@ -77,7 +76,6 @@ pub(crate) struct BenchNet {
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = net_time)]
     pub(crate) time: Duration,
     #[command(flatten)]
-    #[allow(missing_docs, reason = "clap would take the text for the verb's")]
     pub(crate) export: BenchExport,
 }
 
@@ -91,7 +89,6 @@ pub(crate) struct BenchVolume {
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = duration)]
     pub(crate) time: Duration,
     #[command(flatten)]
-    #[allow(missing_docs, reason = "clap would take the text for the verb's")]
     pub(crate) export: BenchExport,
 }
 

@@ -10,7 +10,7 @@ use super::*;
 
 /// Manages twinblk: replicated volumes for KVM guests.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "twinadm", version = replicator::admin::version::full(), after_help = EXIT_CODES, arg_required_else_help = true, disable_help_subcommand = true)]
+#[command(name = "twinadm", version = twinblk_api::version::full(), after_help = EXIT_CODES, arg_required_else_help = true, disable_help_subcommand = true)]
 pub(crate) struct CommandLine {
     #[command(flatten)]
     pub(crate) globals: Globals,

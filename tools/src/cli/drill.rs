@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use replicator::admin::drill_time_is_sane;
+use twinblk_api::drill_time_is_sane;
 
 /// `drill`.
 #[derive(Clone, Debug, Subcommand)]

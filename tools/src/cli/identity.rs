@@ -36,7 +36,6 @@ pub(crate) struct Init {
     #[arg(long)]
     pub(crate) no_start: bool,
     #[command(flatten)]
-    #[allow(missing_docs, reason = "clap would take the text for the verb's")]
     pub(crate) state_dir: StateDir,
 }
 
@@ -53,7 +52,6 @@ pub(crate) struct Join {
     #[arg(long)]
     pub(crate) no_start: bool,
     #[command(flatten)]
-    #[allow(missing_docs, reason = "clap would take the text for the verb's")]
     pub(crate) state_dir: StateDir,
 }
 
@@ -61,7 +59,6 @@ pub(crate) struct Join {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Leave {
     #[command(flatten)]
-    #[allow(missing_docs, reason = "clap would take the text for the verb's")]
     pub(crate) state_dir: StateDir,
 }
 

@@ -33,7 +33,6 @@ pub(crate) struct CreateMd {
     #[arg(long)]
     pub(crate) assume_clean: bool,
     #[command(flatten)]
-    #[allow(missing_docs, reason = "clap would take the text for the verb's")]
     pub(crate) state_dir: StateDir,
 }
 
@@ -47,7 +46,6 @@ pub(crate) struct WipeMd {
     #[arg(long, value_name = "RES@VIEW", require_equals = true)]
     pub(crate) yes_lose: Option<String>,
     #[command(flatten)]
-    #[allow(missing_docs, reason = "clap would take the text for the verb's")]
     pub(crate) state_dir: StateDir,
 }
 
@@ -62,6 +60,5 @@ pub(crate) struct RepairMd {
     #[arg(long, value_name = "RES@VIEW", require_equals = true)]
     pub(crate) yes_same_data: Option<String>,
     #[command(flatten)]
-    #[allow(missing_docs, reason = "clap would take the text for the verb's")]
     pub(crate) state_dir: StateDir,
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use replicator::admin::text::quoted;
+use twinblk_api::text::quoted;
 
 use super::provision::{Pool, pool};
 use crate::cli::selector::{Selector, whole_resource};

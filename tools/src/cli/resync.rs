@@ -1,7 +1,7 @@
 //! The verbs that compare the replicas, or copy one over the other.
 
 use clap::Args;
-use replicator::admin::MaxRate;
+use twinblk_api::MaxRate;
 use twinblk_host::config::Rate;
 
 use super::discard;

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use replicator::admin::{ErrorId, ErrorReport, Event, ResourceStatus, Status};
+use twinblk_api::{ErrorId, ErrorReport, Event, ResourceStatus, Status};
 
 /// A selector as typed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -250,7 +250,7 @@ mod tests {
             without(&["connection", "peer-device"])
         );
     }
-    use replicator::admin::exit;
+    use twinblk_api::exit;
 
     #[test]
     fn the_four_forms_and_all_are_read() {

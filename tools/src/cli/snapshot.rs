@@ -1,7 +1,7 @@
 //! The verbs for snapshots, and those that suspend writes for an external snapshot.
 
 use clap::{Args, Subcommand};
-use replicator::admin::{SNAPSHOT_NAME_LEN_MAX, is_snapshot_name};
+use twinblk_api::{SNAPSHOT_NAME_LEN_MAX, is_snapshot_name};
 
 use super::provision::{Pool, new_name, pool};
 
@@ -54,7 +54,6 @@ pub(crate) struct SnapshotName {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SnapshotCreate {
     #[command(flatten)]
-    #[allow(missing_docs, reason = "clap would take the text for the verb's")]
     pub(crate) snapshot: SnapshotName,
     /// Initial size of each thick snapshot, which grows while its volume group has room [default: a fifth of the volume]
     #[arg(long, value_name = "SIZE", value_parser = twinblk_host::config::parse_size)]
@@ -82,7 +81,6 @@ pub(crate) struct SnapshotRemove {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SnapshotRollback {
     #[command(flatten)]
-    #[allow(missing_docs, reason = "clap would take the text for the verb's")]
     pub(crate) snapshot: SnapshotName,
     /// Accept the loss without a question, by naming the resource again; --yes is not enough
     #[arg(long, value_name = "RES")]
@@ -93,7 +91,6 @@ pub(crate) struct SnapshotRollback {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SnapshotClone {
     #[command(flatten)]
-    #[allow(missing_docs, reason = "clap would take the text for the verb's")]
     pub(crate) snapshot: SnapshotName,
     /// The new resource
     #[arg(value_name = "NEW", value_parser = new_name)]

@@ -6,7 +6,7 @@ mod statuses;
 use std::ffi::OsString;
 
 use clap::{CommandFactory, Parser};
-use replicator::admin::MaxRate;
+use twinblk_api::MaxRate;
 
 use super::*;
 

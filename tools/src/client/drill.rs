@@ -12,7 +12,7 @@ pub(crate) fn shortest_drill(takeover: Duration) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use twinblk_control::controller::Timing;
+    use twinblk_quorum::controller::Timing;
 
     use super::*;
 

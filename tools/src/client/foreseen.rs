@@ -2,10 +2,10 @@
 //!
 //! Preconditions are the daemon's own. What its controller, mapper and disks decide is only estimated, in clear cases.
 
-use replicator::admin::text::size;
-use replicator::admin::{ErrorId, ErrorReport, PairWork, PeerStatus, ResourceStatus, Unmet, Verb};
 use replicator::types::{ConnectionState, DiskState, Role};
-use twinblk_control::policy::preconditions;
+use twinblk_api::text::size;
+use twinblk_api::{ErrorId, ErrorReport, PairWork, PeerStatus, ResourceStatus, Unmet, Verb};
+use twinblk_policy::preconditions;
 
 /// The refusal that `node` would give to an order about this resource, if it can be predicted.
 pub(crate) fn refusal(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
@@ -192,7 +192,7 @@ fn not_up(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorRep
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::exit;
+    use twinblk_api::exit;
 
     use super::*;
     use crate::render::samples::{down, healthy};

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::identity::authority::{Authority, IssueError, NodeKey};
 use twinblk_host::identity::files::{KeysError, NodeKeys};
 

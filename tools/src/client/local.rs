@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::{Config, ResourceConfig, VolumeConfig};
 use twinblk_host::rpc;
 

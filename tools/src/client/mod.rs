@@ -18,7 +18,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replicator::admin::{Call, ErrorId, ErrorReport, RESPONSE_LEN_MAX, Reply, Response};
+use twinblk_api::{Call, ErrorId, ErrorReport, RESPONSE_LEN_MAX, Reply, Response};
 
 pub(crate) use self::typed::{Pending, begin, hold, query, query_within, send};
 use crate::context::clock::POLL;

@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
-use replicator::admin::{
+use serde_json::json;
+use twinblk_api::{
     Command, ErrorId, ErrorReport, ResourceStatus, Status, StatusReport, Verb, exit,
 };
-use serde_json::json;
 
 use crate::cli;
 use crate::cli::selector::Selector;

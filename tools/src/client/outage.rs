@@ -3,8 +3,8 @@
 //! For example, the only switch reboots. Most guests are frozen and continue, but one with a passed-through network
 //! card is killed, and its administrator wants to know that beforehand.
 
-use replicator::admin::{ResourceStatus, StatusReport};
 use replicator::types::GuestPhase;
+use twinblk_api::{ResourceStatus, StatusReport};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outage {
@@ -67,7 +67,7 @@ impl Reason {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{GuestStatus, Status, WorkloadStatus};
+    use twinblk_api::{GuestStatus, Status, WorkloadStatus};
 
     use super::Outage::{Frozen, Held, Killed, Unaffected, Unknown};
     use super::*;

@@ -5,12 +5,12 @@
 
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus};
 use replicator::meta::ReplicaState;
 use replicator::types::{
     BLOCK_LEN, BlockCount, BlockIndex, BlockRange, ByteLen, DataGeneration, InSync, NodeId,
     ReplicaId, View, ViewNumber, VolumeRow,
 };
+use twinblk_api::{ErrorId, ErrorReport, ResourceStatus};
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::disk_owner::superblock_in;
 use twinblk_host::rpc;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use replicator::admin::ErrorReport;
+use twinblk_api::ErrorReport;
 use twinblk_host::rpc::{Rpc, RpcError};
 
 use super::{CONNECT_PATIENCE, Conversation};

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::ErrorReport;
+use twinblk_api::ErrorReport;
 use twinblk_host::config::IGNORED_BECAUSE;
 use twinblk_host::rpc;
 
@@ -118,7 +118,7 @@ fn completed(name: &str, names: &[&str], node: Option<&str>, report: ErrorReport
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::ErrorId;
+    use twinblk_api::ErrorId;
 
     use super::*;
     use crate::compat::NOT_CONFIGURED;

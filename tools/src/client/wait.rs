@@ -1,15 +1,14 @@
 //! `wait-connect` and `wait-sync`: wait until a state is reached.
 
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, exit};
 use replicator::types::{ConnectionState, DiskState};
+use twinblk_api::{ErrorId, ErrorReport, ResourceStatus, exit};
 use twinblk_host::wait::{FOREVER, Wait};
 
 use crate::cli;
 use crate::client::orders::selected;
 use crate::context::progress::ProgressLine;
 use crate::context::{Context, Failure};
-use replicator::admin::text::resource_line;
-use replicator::admin::text::resync_line;
+use twinblk_api::text::{resource_line, resync_line};
 
 /// What to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

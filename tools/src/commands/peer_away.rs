@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Code, ErrorReport, Status};
 use replicator::types::DiskState;
+use twinblk_api::{Code, ErrorReport, Status};
 use twinblk_host::rpc;
 
 use crate::cli::{self, Command, GuestSubcommand, NodeSubcommand, SnapshotVerb, VolumeSubcommand};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Command, ErrorId, ErrorReport, PowerAction, PowerRequest, exit};
 use serde_json::json;
+use twinblk_api::{Command, ErrorId, ErrorReport, PowerAction, PowerRequest, exit};
 
 use crate::cli::{ClusterSubcommand, PowerCommand};
 use crate::client;

@@ -5,11 +5,11 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use replicator::admin::{
+use serde_json::json;
+use twinblk_api::{
     BackgroundRequest, Code, ErrorId, ErrorReport, Operation, OperationList, OperationRequest,
     OperationState, exit,
 };
-use serde_json::json;
 
 use crate::cli;
 use crate::client::orders::{put_plan, snapshot};
@@ -293,7 +293,7 @@ fn abandon(context: &Context, list: &OperationList, task: &Operation) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::OperationKind;
+    use twinblk_api::OperationKind;
 
     use super::*;
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill};
 use nix::unistd::Pid;
-use replicator::admin::exit;
+use twinblk_api::exit;
 
 /// Whether a child process is running that reacts to Ctrl-C itself.
 static IS_LEFT_TO_CHILD: AtomicBool = AtomicBool::new(false);

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, exit};
 use serde::Serialize;
 use serde_json::json;
+use twinblk_api::{ErrorId, ErrorReport, exit};
 use twinblk_host::config::{Checked, Diagnostic, Earlier, Usable, load_usable};
 use twinblk_host::rpc::Done;
 use twinblk_host::wait::SCALE_KEY;

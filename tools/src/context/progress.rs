@@ -4,8 +4,8 @@ use std::io::IsTerminal;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use replicator::admin::text::resync_line;
-use replicator::admin::{OperationProgress, ResyncStatus};
+use twinblk_api::text::resync_line;
+use twinblk_api::{OperationProgress, ResyncStatus};
 
 use crate::context::clock::now;
 use crate::context::{Context, Output};

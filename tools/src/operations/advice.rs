@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use replicator::admin::ErrorReport;
-use replicator::admin::text::quoted;
+use twinblk_api::ErrorReport;
+use twinblk_api::text::quoted;
 
 use crate::context::Failure;
 

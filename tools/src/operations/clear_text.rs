@@ -4,9 +4,9 @@
 
 use std::path::Path;
 
-use replicator::admin::ErrorReport;
-use twinblk_control::guests::definition::{Inventory, disk_of};
+use twinblk_api::ErrorReport;
 use twinblk_host::{disk_encryption, rpc};
+use twinblk_policy::guests::definition::{Inventory, disk_of};
 
 use super::exposure::{Cipher, Location, check_stays_encrypted};
 use super::guest::defined::{is_export_of, local_export};

@@ -2,7 +2,7 @@
 //!
 //! A guest on the peer may have that host's copy of a snapshot as its backing file, which this host cannot see.
 
-use replicator::admin::{ErrorReport, SnapshotInfo};
+use twinblk_api::{ErrorReport, SnapshotInfo};
 use twinblk_host::rpc::{self, RpcError};
 
 use crate::client;

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use replicator::admin::{Code, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::{disk_encryption, rpc};
 
 use crate::client;

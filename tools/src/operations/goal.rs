@@ -8,14 +8,14 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use replicator::admin::{ErrorReport, Operation, ResourceStatus, Response, exit};
 use replicator::types::{DiskState, VolumeId};
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::definition::{Inventory, Source, WritableDisk, allows_snapshots};
+use twinblk_api::{ErrorReport, Operation, ResourceStatus, Response, exit};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::{Xml, if_defined};
 use twinblk_host::qemu_disks::smaller_nodes;
 use twinblk_host::rpc;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::definition::{Inventory, Source, WritableDisk, allows_snapshots};
 
 use super::config::{apply, set};
 use super::guest::defined::is_export_of;
@@ -36,7 +36,7 @@ use crate::context::{Context, Failure};
 /// An error means that it is unknown.
 type Holds = Result<bool, Failure>;
 
-/// The worker's part of [`Job::CheckGoal`](replicator::admin::Job::CheckGoal).
+/// The worker's part of [`Job::CheckGoal`](twinblk_api::Job::CheckGoal).
 pub(super) fn check(context: &Context, task: &Operation) -> Result<u8, Failure> {
     let words = std::iter::once("twinadm").chain(task.command.iter().map(String::as_str));
     let line = cli::help::parse_as::<CommandLine>(&Vec::from_iter(words.map(OsString::from)));

@@ -1,7 +1,7 @@
 //! This host and its peer, for an operation on local guests or disks, such as `guest protect`.
 
-use replicator::admin::{ErrorReport, GuestPart, GuestStateStep, ResourceStatus};
 use replicator::types::NodeId;
+use twinblk_api::{ErrorReport, GuestPart, GuestStateStep, ResourceStatus};
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::rpc;

@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, ErrorReport, Operation};
-use twinblk_control::policy::readiness::guest::Remedy;
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorReport, Operation};
 use twinblk_host::disk_guard::{DiskUser, unknown_users, users_of};
 use twinblk_host::disk_users::{is_device, is_same};
 use twinblk_host::rpc::{self};
 use twinblk_host::{files, lvm, mounts};
+use twinblk_policy::readiness::guest::Remedy;
 
 use super::hosts::Hosts;
 use super::replica::create_md::failed;

@@ -1,7 +1,7 @@
 //! What most operations need of the one resource that they work on: its status, and a wait for its state.
 
-use replicator::admin::{ErrorReport, ResourceStatus, Status};
 use replicator::types::{ConnectionState, Role};
+use twinblk_api::{ErrorReport, ResourceStatus, Status};
 
 use crate::cli::Selected;
 use crate::cli::selector::Selector;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use replicator::admin::{
+use twinblk_api::{
     ErrorId, ErrorReport, GuestPart, Job, Operation, OperationKind, PartReport, Response, exit,
 };
 
@@ -102,7 +102,7 @@ fn answer(
 fn recover(context: &Context, operation: &Operation) -> Result<u8, Failure> {
     match &operation.kind {
         OperationKind::Protect | OperationKind::Release => protect::recover(context, operation),
-        replicator::admin::OperationKind::Backup => super::backup::recover(context, operation),
+        twinblk_api::OperationKind::Backup => super::backup::recover(context, operation),
         OperationKind::Qualify => qualify::recover(context, operation),
         kind if kind.replaces_content() => snapshot::recover(context, operation),
         kind => Err(unknown(kind.word())),

@@ -1,11 +1,11 @@
 //! The form of `drbdsetup status --json`, so that existing checks keep working: sizes in KiB, no unknown
 //! values, and only resources that are up.
 
-use replicator::admin::{
-    Event, PeerStatus, PeerVolumeStatus, ResourceStatus, ResyncStatus, Status, VolumeStatus,
-};
 use replicator::types::{DiskState, Role};
 use serde_json::{Value, json};
+use twinblk_api::{
+    Event, PeerStatus, PeerVolumeStatus, ResourceStatus, ResyncStatus, Status, VolumeStatus,
+};
 
 use super::event::statistics_as_drbd;
 

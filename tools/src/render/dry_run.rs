@@ -1,10 +1,10 @@
 //! `--dry-run`: what an order would change, derived from the status alone. Pure. A plan says what would be
 //! tried; `foreseen` reports what is certain to be refused.
 
-use replicator::admin::{MappingState, MaxRate, ResourceStatus, Verb};
 use replicator::types::{ConnectionState, DiskState, ReplicationState, Role};
+use twinblk_api::{MappingState, MaxRate, ResourceStatus, Verb};
 
-use replicator::admin::text::size;
+use twinblk_api::text::size;
 
 /// The steps that an order would take on this resource; none if nothing would change.
 #[must_use]

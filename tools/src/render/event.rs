@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use replicator::admin::{Event, EventKind, rfc3339_millis};
 use serde_json::{Map, Value};
+use twinblk_api::{Event, EventKind, rfc3339_millis};
 
 /// What is printed besides the states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

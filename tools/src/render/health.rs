@@ -1,6 +1,6 @@
 //! `status --check` and `--nagios`: the state of everything as an exit code.
 
-use replicator::admin::{Severity, Status, exit};
+use twinblk_api::{Severity, Status, exit};
 
 /// The state of everything, from good to bad.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,7 +63,7 @@ pub fn nagios(status: &Status) -> (String, u8) {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{CertificateStatus, ClusterStatus, PingStatus};
+    use twinblk_api::{CertificateStatus, ClusterStatus, PingStatus};
 
     use super::super::samples::{healthy, quorum_lost, resyncing};
     use super::*;

@@ -1,6 +1,6 @@
 //! Decisions for people, one on each line.
 
-use replicator::admin::{HistoryEntry, HistoryReport, rfc3339_millis};
+use twinblk_api::{HistoryEntry, HistoryReport, rfc3339_millis};
 
 /// The whole report; each line ends with a newline.
 #[must_use]

@@ -1,7 +1,7 @@
 //! Error messages: what happened, why, and what to do next.
 
-use replicator::admin::ErrorReport;
 use serde_json::json;
+use twinblk_api::ErrorReport;
 use twinblk_host::config::Diagnostic;
 
 /// Most characters of a line that are quoted. Generated files may have everything on one line.
@@ -77,7 +77,7 @@ pub fn coloured(text: &str, color: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::ErrorId;
+    use twinblk_api::ErrorId;
 
     use twinblk_host::config::SourceSpan;
 
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn json_tells_an_undecided_command_from_a_refused_one() {
-        use replicator::admin::Code;
+        use twinblk_api::Code;
         for (code, flag) in [
             (Code::Undecided, json!(true)),
             (Code::NoQuorum, json!(null)),

@@ -1,6 +1,6 @@
 //! What `init` and `doctor` say about the layout of the network.
 
-use replicator::admin::{Code, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 /// The cost of hosts that reach each other only through the switch of their LAN.
 pub(crate) fn single_path() -> ErrorReport {

@@ -1,9 +1,8 @@
 //! The report about the voters, for people.
 
-use replicator::admin::{BallotReport, QuorumReport, VoterReport};
+use twinblk_api::{BallotReport, QuorumReport, VoterReport};
 
-use replicator::admin::text::duration;
-use replicator::admin::text::wrapped;
+use twinblk_api::text::{duration, wrapped};
 
 /// The whole report; each line ends with a newline.
 #[must_use]
@@ -98,7 +97,7 @@ fn push_ballot(ballot: &BallotReport, lines: &mut Vec<String>) {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{TimingReport, ViewReport};
+    use twinblk_api::{TimingReport, ViewReport};
 
     use super::*;
 

@@ -1,8 +1,7 @@
 //! Status documents for tests: the samples that the documentation shows.
 
-use replicator::admin::samples as shared;
-use replicator::admin::{GuestStatus, ResourceStatus, ResyncStatus, Status};
 use replicator::types::{ConnectionState, DiskState, ReplicationState, Role};
+use twinblk_api::{GuestStatus, ResourceStatus, ResyncStatus, Status, samples as shared};
 
 pub(crate) fn healthy() -> Status {
     let mut db = resource("vm-db", Role::Secondary, "kvm-b");

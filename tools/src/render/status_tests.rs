@@ -1,8 +1,8 @@
 //! Compares the output with the documented samples, letter by letter.
 
-use replicator::admin::text::{Detail, resource_line, status_text};
-use replicator::admin::*;
 use replicator::types::{ConnectionState, DiskState, Role};
+use twinblk_api::text::{Detail, resource_line, status_text};
+use twinblk_api::*;
 
 use super::samples::{down, healthy, quorum_lost, resyncing};
 

@@ -1,7 +1,7 @@
 //! Formats operations, for `tasks` and `status`.
 
-use replicator::admin::text::{duration, resync_line};
-use replicator::admin::{Operation, ResyncStatus, rfc3339_seconds};
+use twinblk_api::text::{duration, resync_line};
+use twinblk_api::{Operation, ResyncStatus, rfc3339_seconds};
 
 const HEAD: [&str; 7] = [
     "TASK", "KIND", "RESOURCE", "NODE", "STATE", "STARTED", "TIME",
@@ -147,7 +147,7 @@ fn details(it: &Operation, verbose: bool) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::OperationKind;
+    use twinblk_api::OperationKind;
 
     use super::*;
 

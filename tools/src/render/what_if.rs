@@ -1,8 +1,8 @@
 //! The report of `what-if`, for people.
 
-use replicator::admin::{FateReport, WhatIfReport};
+use twinblk_api::{FateReport, WhatIfReport};
 
-use replicator::admin::text::wrapped;
+use twinblk_api::text::wrapped;
 
 /// The whole report; each line ends with a newline.
 #[must_use]
@@ -35,7 +35,7 @@ fn push_fate(fate: &FateReport, lines: &mut Vec<String>) {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::FateKind;
+    use twinblk_api::FateKind;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Why a node is Primary or not, for people: the answer, the evidence, and what helps.
 
-use replicator::admin::{PreconditionReport, Verdict, ViewReport, WhyReport};
+use twinblk_api::{PreconditionReport, Verdict, ViewReport, WhyReport};
 
 use super::history::entry_line;
 use super::quorum::span;
@@ -135,8 +135,8 @@ fn votes_words(report: &WhyReport) -> String {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{GrantReport, GuestStatus, LeaseReport, VoterReport};
     use replicator::types::Failover;
+    use twinblk_api::{GrantReport, GuestStatus, LeaseReport, VoterReport};
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Single words for scripts: the output of `role`, `cstate` and `dstate`.
 
-use replicator::admin::ResourceStatus;
 use replicator::types::{DiskState, Role};
+use twinblk_api::ResourceStatus;
 
 /// The local role; `Unknown` while the resource is not up.
 #[must_use]

@@ -1,6 +1,6 @@
 //! Finds the commands in printed advice (`next`, `action`), and the nodes that they are for. Pure.
 
-use replicator::admin::command_spans;
+use twinblk_api::command_spans;
 
 use crate::cluster::{A, B, NAMES};
 

@@ -20,8 +20,6 @@
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
-#![allow(missing_docs, reason = "only this workspace uses it")]
-
 pub mod advice;
 pub mod cgroup;
 pub mod clock;

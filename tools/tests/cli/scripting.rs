@@ -5,8 +5,8 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 
-use replicator::admin::{Response, Status};
 use test_common::files::open_for_writing;
+use twinblk_api::{Response, Status};
 
 use super::support::{Ran, Scratch};
 use super::with_daemon::{answer, sample};

@@ -10,8 +10,8 @@ use std::process::{Command, Output};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use replicator::admin::{Request, Response};
 use test_common::files::sparse_file;
+use twinblk_api::{Request, Response};
 
 use test_common::TestDir;
 

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::support::Scratch;
-use replicator::admin::{
+use twinblk_api::{
     ErrorId, ErrorReport, Event, LastVerify, Request, Response, Status, VERIFY_DONE, Verb,
     VersionInfo,
 };

@@ -8,8 +8,6 @@
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
-#![allow(missing_docs, reason = "only tests use it")]
-
 mod arm64;
 pub mod cli;
 mod cockpit;

@@ -11,7 +11,7 @@ use crate::{Result, copy, files, run};
 
 /// Each file that says which versions are spoken, and the field that has the newest one.
 const NEWEST: [(&str, &str); 2] = [
-    ("src/control/controller/wire/header.rs", "newest: "),
+    ("src/quorum/controller/wire/header.rs", "newest: "),
     ("replicator/src/protocol/preamble.rs", "max: "),
 ];
 

@@ -44,10 +44,6 @@ pub struct Sync {
 
 /// The rule that led to a decision, for logs, `events2` and tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(
-    missing_docs,
-    reason = "each is explained where it is returned in `decide`"
-)]
 pub enum Rule {
     Foreign,
     SizeMismatch,

@@ -61,7 +61,6 @@ pub enum ReplicaState {
 /// Feature bits. An unknown `compat` bit is harmless, an unknown `ro_compat` or `incompat` bit
 /// makes the area [`SuperblockError::TooNew`]: an attached replica is always written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[allow(missing_docs, reason = "ext4's words, explained above")]
 pub struct Features {
     pub compat: u64,
     pub ro_compat: u64,

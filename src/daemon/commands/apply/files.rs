@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use replicator::admin::{Code, ErrorId, ErrorReport, FileOffer, FileState, exit};
 use replicator::types::NodeId;
+use twinblk_api::{Code, ErrorId, ErrorReport, FileOffer, FileState, exit};
 
 use super::replica_check;
-use crate::daemon::commands::node::adjust::{config_in_force, is_away, load_usable};
-use crate::daemon::net::request::Asker;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::preflight::rehearsal::rehearse_restart;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::file_ledger::{Direction, FileStates, decide, digest, note_version};
-use crate::daemon::state::settings::Settings;
+use crate::commands::node::adjust::{config_in_force, is_away, load_usable};
+use crate::peer::relay::PeerClient;
+use crate::preflight::rehearsal::rehearse_restart;
+use crate::state::board::Board;
+use crate::state::file_ledger::{Direction, FileStates, decide, digest, note_version};
+use crate::state::settings::Settings;
 use twinblk_host::config::{self, Config, Diagnostic, FileKind, FurtherCluster, SourceFile};
 use twinblk_host::rpc;
+use twinblk_net::request::Asker;
 
 pub(super) const CLUSTER_FILE: &str = "twinblk.toml";
 

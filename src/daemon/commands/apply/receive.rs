@@ -2,19 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use replicator::admin::{ConfigChange, ErrorId, ErrorReport, FileChange, FileOffer, Response};
 use replicator::types::{NodeId, ResourceId};
+use twinblk_api::{ConfigChange, ErrorId, ErrorReport, FileChange, FileOffer, Response};
 
 use super::files::{self, CLUSTER_FILE, Texts};
-use crate::daemon::commands::node::adjust::{Adjuster, Selection, adjust_selected};
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Asker;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::file_ledger::{Direction, FileStates, digest, note_agreed, note_version};
-use crate::daemon::state::settings::Settings;
+use crate::commands::node::adjust::{Adjuster, Selection, adjust_selected};
+use crate::commands::{Outcome, done};
+use crate::peer::relay::PeerClient;
+use crate::state::board::Board;
+use crate::state::file_ledger::{Direction, FileStates, digest, note_agreed, note_version};
+use crate::state::settings::Settings;
 use twinblk_host::config_editor::keep_copy;
 use twinblk_host::config_editor::{ConfigEditor, EditError};
+use twinblk_net::request::Asker;
 
 /// Describes this node's files to the node that asks.
 pub(crate) fn list_files(settings: &Settings, asker: Asker) -> Outcome {

@@ -6,19 +6,19 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 
-use replicator::admin::{Code, ErrorReport};
 use replicator::engine::KnownReplicas;
 use replicator::meta::{ReplicaState, Superblock};
 use replicator::types::{BlockCount, ByteLen, DiskState, NodeId, VolumeRow};
+use twinblk_api::{Code, ErrorReport};
 
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::replica_fit::{self, Disk, Facts, Metadata, Misfit, Replica};
+use crate::state::board::Board;
+use crate::state::settings::Settings;
 use twinblk_host::config::{ResourceConfig, VolumeConfig, layout_text, size_text};
 use twinblk_host::disk_owner::{Content, content_of, neighbours, owner_among, superblock_in};
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{disk_identity, disk_users, system_error};
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_policy::replica_fit::{self, Disk, Facts, Metadata, Misfit, Replica};
 
 /// Refuses definitions with which a replica of this node would not attach. Only changed ones cost any I/O.
 pub(super) fn check<'a>(

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use replicator::admin::{
+use replicator::types::NodeId;
+use twinblk_api::{
     ApplyReport, Code, Command, ConfigChange, Delivery, ErrorId, ErrorReport, FileChange,
     FileOffer, NodeApplied, Problem, Response,
 };
-use replicator::types::NodeId;
 
 use super::files::{self, Texts};
 use super::receive::conflict;
-use crate::daemon::commands::Outcome;
-use crate::daemon::commands::node::adjust::{Adjuster, adjust};
-use crate::daemon::net::request::Asker;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::file_ledger::{Direction, FileStates, digest, note_agreed};
-use crate::daemon::state::settings::Settings;
+use crate::commands::Outcome;
+use crate::commands::node::adjust::{Adjuster, adjust};
+use crate::peer::relay::PeerClient;
+use crate::state::board::Board;
+use crate::state::file_ledger::{Direction, FileStates, digest, note_agreed};
+use crate::state::settings::Settings;
 use twinblk_host::rpc::{self, RpcError};
+use twinblk_net::request::Asker;
 
 /// The handles that `apply` needs.
 pub(crate) struct Apply<'a> {

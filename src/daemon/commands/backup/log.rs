@@ -4,9 +4,9 @@
 
 use std::mem::discriminant;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{BackupEvent, BackupPlan, ErrorId, Problem, rfc3339_seconds};
 use serde::{Deserialize, Serialize};
+use twinblk_api::text::quoted;
+use twinblk_api::{BackupEvent, BackupPlan, ErrorId, Problem, rfc3339_seconds};
 
 use twinblk_host::config::{Schedule, last_due, shortest_interval};
 

@@ -2,27 +2,27 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::AdminRequest;
 use replicator::types::{ConnectionState, DiskState, InSync, NodeId, Role};
+use twinblk_api::{ErrorId, ErrorReport};
 
-use crate::daemon::commands::checks::{check_running, is_attached};
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::resource::connection::set_connected;
-use crate::daemon::commands::resource::deleted_disk::check_copy_outlasts_close;
-use crate::daemon::commands::resource::up_down::{Claim, attach_disk};
-use crate::daemon::commands::role::assumed_clean::check_compared;
-use crate::daemon::commands::role::catch_up::let_peer_catch_up;
-use crate::daemon::commands::role::move_resource::peer_claim;
-use crate::daemon::commands::volume::resize::all_volumes;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::operations::claims::Claims;
-use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::replicas;
-use twinblk_control::controller::Input;
+use crate::commands::checks::{check_running, is_attached};
+use crate::commands::local::Local;
+use crate::commands::resource::connection::set_connected;
+use crate::commands::resource::deleted_disk::check_copy_outlasts_close;
+use crate::commands::resource::up_down::{Claim, attach_disk};
+use crate::commands::role::assumed_clean::check_compared;
+use crate::commands::role::catch_up::let_peer_catch_up;
+use crate::commands::role::move_resource::peer_claim;
+use crate::commands::volume::resize::all_volumes;
+use crate::commands::{Outcome, done};
+use crate::operations::claims::Claims;
+use crate::quorum::handle::QuorumHandle;
+use crate::state::board::BoardState;
+use crate::state::replicas;
+use crate::state::shards::Shards;
 use twinblk_host::wait::{Deadline, Timeout};
+use twinblk_quorum::controller::Input;
 
 pub(crate) fn attach(
     local: Local<'_>,

@@ -5,19 +5,19 @@
 
 use std::path::PathBuf;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, ErrorReport, Problem};
 use replicator::meta::ReplicaState;
 use replicator::types::DiskState;
 use serde::{Deserialize, Serialize};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorReport, Problem};
 
-use crate::daemon::commands::local::Local;
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, StateFile};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::guest_state::is_heard;
-use crate::daemon::state::settings::Settings;
+use crate::commands::local::Local;
+use crate::state::board::Board;
+use crate::state::guest_state::is_heard;
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::disk_owner::superblock_in;
+use twinblk_os::state_file::{Format, Kind, OnDamage, StateFile};
 
 /// Number, `disk` and `meta` of each volume.
 type Paths = Vec<(u16, PathBuf, Option<PathBuf>)>;

@@ -6,19 +6,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, GuestStatus, ResourceStatus};
 use replicator::io::clock;
 use replicator::types::{GuestPhase, ResourceId};
+use twinblk_api::{ErrorId, ErrorReport, GuestStatus, ResourceStatus};
 
-use crate::daemon::commands::role::move_resource::Mover;
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::guest_moves::GuestMoves;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::guests::Stop;
-use twinblk_control::policy::workloads::START_TIME_MAX;
+use crate::commands::role::move_resource::Mover;
+use crate::report::progress::Voice;
+use crate::state::board::{Board, BoardState};
+use crate::state::guest_moves::GuestMoves;
+use crate::state::settings::Settings;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::wait::{Timeout, scaled};
+use twinblk_policy::guests::Stop;
+use twinblk_policy::workloads::START_TIME_MAX;
 
 /// How often the other node is asked.
 const ASK_EVERY: Duration = Duration::from_secs(1);

@@ -1,21 +1,21 @@
 //! Answers `guest protect`: could this host run a guest, and could it migrate one?
 
-use replicator::admin::{GuestCheckReport, Response, UnmetRequirement};
 use replicator::types::HostRequirement;
+use twinblk_api::{GuestCheckReport, Response, UnmetRequirement};
 
-use crate::daemon::commands::Outcome;
-use crate::daemon::commands::checks::holds_no_data;
-use crate::daemon::migration;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::readiness::libvirt_failed;
-use crate::daemon::report::readiness::state;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::host_check::{HostCheck, processor};
-use twinblk_control::guests::definition::needs::Need;
-use twinblk_control::policy::readiness::guest::{Finding, Guest, assess};
+use crate::commands::Outcome;
+use crate::commands::checks::holds_no_data;
+use crate::migration;
+use crate::peer::relay::PeerClient;
+use crate::readiness::libvirt_failed;
+use crate::report::readiness::state;
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::host_check::{HostCheck, processor};
 use twinblk_host::config::migration_address;
 use twinblk_host::config::{MigrationConfig, Tls};
 use twinblk_host::libvirt::{Libvirt, SYSTEM_URI};
+use twinblk_policy::guests::definition::needs::Need;
+use twinblk_policy::readiness::guest::{Finding, Guest, assess};
 
 pub(crate) fn check_guest(settings: &Settings, requirements: Vec<HostRequirement>) -> Outcome {
     if !settings.node().is_data() {

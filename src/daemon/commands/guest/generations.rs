@@ -3,23 +3,23 @@
 //! For example, an administrator resets a TPM, finds that the guest asks for its recovery key, and takes that back.
 //! Each change keeps the state that it replaces, so none needs a confirmation.
 
-use replicator::admin::text::quoted;
-use replicator::admin::{
+use replicator::types::ViewNumber;
+use twinblk_api::text::quoted;
+use twinblk_api::{
     Command, ErrorId, ErrorReport, GenerationStep, KeptState, Reply, Response, StatePart,
 };
-use replicator::types::ViewNumber;
 
 use super::state::{GuestStateSteps, Transfer};
-use crate::daemon::commands::checks::find_resource;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::state::guest_state::is_heard;
-use crate::daemon::state::history::History;
-use crate::daemon::state::workload_handle::WorkloadRequest;
-use crate::daemon::workloads::hypervisor::guest_state::{StateError, unit_of};
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::definition::with_name;
-use twinblk_control::policy::guest_state::Parts;
+use crate::commands::checks::find_resource;
+use crate::commands::{Outcome, done};
+use crate::state::guest_state::is_heard;
+use crate::state::history::History;
+use crate::state::workload_handle::WorkloadRequest;
+use crate::workloads::hypervisor::guest_state::{StateError, unit_of};
 use twinblk_host::rpc::{self, Rpc};
+use twinblk_policy::guest_state::Parts;
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::definition::with_name;
 
 pub(crate) fn answer_generation(
     handles: &GuestStateSteps<'_>,

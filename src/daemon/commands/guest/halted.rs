@@ -3,11 +3,11 @@
 //! Otherwise `move --restart` would wait a minute for a shutdown that cannot begin, and then kill the guest. Each of its
 //! calls would also occupy one of libvirt's workers, which all guests share.
 
-use replicator::admin::{Code, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
-use crate::daemon::commands::local::Local;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::guest_disks::{Halt, halt_of};
+use crate::commands::local::Local;
+use crate::state::board::BoardState;
+use crate::state::guest_disks::{Halt, halt_of};
 use twinblk_host::wait::Timeout;
 
 /// `what` says what has not been done.

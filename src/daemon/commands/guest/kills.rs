@@ -5,15 +5,15 @@
 
 use std::sync::Arc;
 
-use replicator::admin::Response;
 use replicator::types::ResourceId;
+use twinblk_api::Response;
 
 use super::stop::has_guest;
-use crate::daemon::commands::Outcome;
-use crate::daemon::report::exits::kill_reason;
-use crate::daemon::state::board::Board;
-use twinblk_control::guests::exit::{Exit, Kill};
+use crate::commands::Outcome;
+use crate::report::exits::kill_reason;
+use crate::state::board::Board;
 use twinblk_host::config::ResourceConfig;
+use twinblk_policy::guests::exit::{Exit, Kill};
 
 /// Finds out whether a guest has been killed since this value was made.
 pub(crate) struct KillWatch {

@@ -1,34 +1,32 @@
-//! Answers libvirt's qemu hook, by [`twinblk_control::policy::libvirt_hook`].
+//! Answers libvirt's qemu hook, by [`twinblk_policy::libvirt_hook`].
 //!
 //! libvirt has the domain locked until the hook ends. So nothing here asks libvirt, and only the repair of a lost
 //! state file waits for a thread that may.
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::text::quoted;
-use replicator::admin::{
-    Code, ErrorReport, LibvirtAction, LibvirtOperation, StateLayout, StatePart,
-};
 use replicator::types::{NodeId, ResourceId, Role};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorReport, LibvirtAction, LibvirtOperation, StateLayout, StatePart};
 
 use super::renamed::Renamed;
 use super::start_guard::prepare_start;
 use super::state::Transfer;
-use crate::daemon::commands::power::cluster::check_not_stopped;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::readiness::own_storage::{OwnStorage, unreplicated_places};
-use crate::daemon::report::decisions::note_history;
-use crate::daemon::state::board::{Board, BoardState, Presence};
-use crate::daemon::state::history::History;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::workload_handle::WorkloadRequest;
-use crate::daemon::workloads::hypervisor::guest_state::state_layout;
-use crate::daemon::workloads::hypervisor::saved_memory::is_restorable;
-use twinblk_control::guests::definition::queue::usual_socket;
-use twinblk_control::guests::definition::{Source, run_id, sources};
-use twinblk_control::policy::libvirt_hook::{Facts, Refusal, Served, Verdict, decide};
+use crate::commands::power::cluster::check_not_stopped;
+use crate::commands::{Outcome, done};
+use crate::peer::relay::PeerClient;
+use crate::readiness::own_storage::{OwnStorage, unreplicated_places};
+use crate::report::decisions::note_history;
+use crate::state::board::{Board, BoardState, Presence};
+use crate::state::history::History;
+use crate::state::settings::Settings;
+use crate::state::workload_handle::WorkloadRequest;
+use crate::workloads::hypervisor::guest_state::state_layout;
+use crate::workloads::hypervisor::saved_memory::is_restorable;
 use twinblk_host::config::{self, Config, Earlier, ResourceConfig};
+use twinblk_policy::guests::definition::queue::usual_socket;
+use twinblk_policy::guests::definition::{Source, run_id, sources};
+use twinblk_policy::libvirt_hook::{Facts, Refusal, Served, Verdict, decide};
 
 /// The daemon's answer.
 pub(crate) fn answer_hook(

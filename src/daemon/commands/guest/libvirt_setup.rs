@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use nix::unistd::{AccessFlags, access};
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, ErrorReport, exit};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorReport, exit};
 
 use super::libvirt_hook::{libvirt_domain, served};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::guest_state::root_of_test;
-use twinblk_control::guests::definition::{Inventory, Source, allows_snapshots};
-use twinblk_control::policy::libvirt_hook::Served;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::guest_state::root_of_test;
+use twinblk_policy::guests::definition::{Inventory, Source, allows_snapshots};
+use twinblk_policy::libvirt_hook::Served;
 
 /// First argument of a `twinblkd` that prints the hook's script.
 pub(crate) const PRINT_HOOK: &str = "--print-libvirt-hook";

@@ -1,13 +1,13 @@
 //! Reports snapshots of libvirt that lack a guest's volumes. Their owner would otherwise find out after a failed upgrade.
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, Problem};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, Problem};
 
 use super::libvirt_hook::libvirt_domain;
 use super::state::GuestState;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::guests::definition::omitted_volumes;
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
+use twinblk_policy::guests::definition::omitted_volumes;
 
 /// Does not ask libvirt.
 pub(crate) fn without_volumes(settings: &Settings, resource: &ResourceConfig) -> Option<Problem> {

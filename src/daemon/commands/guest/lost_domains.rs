@@ -3,18 +3,18 @@
 
 use std::collections::BTreeMap;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, ErrorId, Problem, Severity};
 use replicator::io::clock;
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorId, Problem, Severity};
 
 use super::libvirt_hook::{disk_sockets, has_volume, libvirt_domain, served};
 use super::renamed::Renamed;
 use super::state::{GuestState, Stamp};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::libvirt_hook::Served;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::{Listed, Xml};
+use twinblk_policy::libvirt_hook::Served;
 
 /// What has become of a guest's definition.
 enum Loss<'a> {

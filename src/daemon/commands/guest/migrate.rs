@@ -14,41 +14,42 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::io::clock;
 use replicator::types::ViewNumber;
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport, Response};
 
 use super::release::{Target, Unreleased};
 use super::stop::{GuestStopped, ask_guest, has_guest};
 use super::vhost_disks::VhostDisks;
-use crate::daemon::commands::guest::migration_error::MigrationError;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::role::catch_up::{Hurried, hurry_if_behind};
-use crate::daemon::commands::role::manual_placement::lost_addresses;
-use crate::daemon::commands::role::move_resource::{
+use crate::commands::guest::migration_error::MigrationError;
+use crate::commands::local::Local;
+use crate::commands::role::catch_up::{Hurried, hurry_if_behind};
+use crate::commands::role::manual_placement::lost_addresses;
+use crate::commands::role::move_resource::{
     self, HandedOver, Mover, peer_claim, see_successor_serve,
 };
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::migration::source::{Tunnel, TunnelError};
-use crate::daemon::os::process_stat::ProcessStat;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::progress::Voice;
-use crate::daemon::shard::api::{MigrationSide, ShardCommand, Shards};
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::guest_disks::{await_connections, halt_of, is_resuming};
-use crate::daemon::state::placement::Chosen;
-use crate::daemon::state::readiness::FailedMigration;
-use crate::daemon::state::workload_handle::WorkloadRequest;
-use crate::daemon::workloads::hypervisor::{
+use crate::commands::{Outcome, done};
+use crate::migration::source::{Tunnel, TunnelError};
+use crate::peer::relay::PeerClient;
+use crate::report::progress::Voice;
+use crate::state::board::{Board, BoardState};
+use crate::state::guest_disks::{await_connections, halt_of, is_resuming};
+use crate::state::placement::Chosen;
+use crate::state::readiness::FailedMigration;
+use crate::state::shards::Shards;
+use crate::state::workload_handle::WorkloadRequest;
+use crate::workloads::hypervisor::{
     Confirmed, JobRecord, LiveMigration, SourceGuest, memory_timeout,
 };
-use twinblk_control::controller::{Automation, Blocker};
-use twinblk_control::guests::condition::{Action, Condition, Transfer, Treatment, treatment};
-use twinblk_control::guests::{Fault, Stop};
+use twinblk_datapath::api::{MigrationSide, ShardCommand};
 use twinblk_host::config::migration_address;
 use twinblk_host::config::{GuestConfig, MigrationConfig, ResourceConfig};
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
+use twinblk_os::process_stat::ProcessStat;
+use twinblk_policy::guests::condition::{Action, Condition, Transfer, Treatment, treatment};
+use twinblk_policy::guests::{Fault, Stop};
+use twinblk_quorum::controller::{Automation, Blocker};
 
 /// How often a migration is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
@@ -74,7 +75,7 @@ struct Departure<'a> {
     guest: &'a GuestConfig,
     /// The guest's process.
     pid: i32,
-    /// [`ActivationBoard::taken`](crate::daemon::state::board::ActivationBoard::taken) when it began.
+    /// [`ActivationBoard::taken`](crate::state::board::ActivationBoard::taken) when it began.
     taken: Option<u64>,
     vhost_disks: VhostDisks,
     before: Circumstances,

@@ -1,13 +1,13 @@
 //! Why the source of a live migration refuses it, gives it up, or loses sight of its guest.
 
-use replicator::admin::ErrorReport;
+use twinblk_api::ErrorReport;
 
-use crate::daemon::migration::source::TunnelError;
-use crate::daemon::report::errors::guest_fault;
-use crate::daemon::workloads::hypervisor::Stuck;
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::condition::Condition;
+use crate::migration::source::TunnelError;
+use crate::report::errors::guest_fault;
+use crate::workloads::hypervisor::Stuck;
 use twinblk_host::rpc::RpcError;
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::condition::Condition;
 
 /// The first string of a variant is the name of the peer, and a second one that of the resource.
 #[derive(Debug, thiserror::Error)]

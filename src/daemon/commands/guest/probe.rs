@@ -8,18 +8,18 @@ use std::time::Duration;
 use replicator::types::GuestPhase;
 
 use super::switched_off::record_switch_off;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::power::Power;
-use crate::daemon::commands::power::exchange::exchange;
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::power::set_intent;
-use crate::daemon::state::replicas::serves;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::workload_handle::WorkloadRequest;
-use twinblk_control::policy::run_intents::Receipt;
+use crate::commands::local::Local;
+use crate::commands::power::Power;
+use crate::commands::power::exchange::exchange;
+use crate::report::progress::Voice;
+use crate::state::board::{Board, BoardState};
+use crate::state::power::set_intent;
+use crate::state::replicas::serves;
+use crate::state::settings::Settings;
+use crate::state::workload_handle::WorkloadRequest;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_policy::run_intents::Receipt;
 
 /// Probes a guest of which no process is known. If the hypervisor does not answer, the board stays as it is.
 pub(crate) fn probe(local: Local<'_>, voice: &mut Voice<'_>) {

@@ -1,24 +1,24 @@
 //! The commands that ask whether a host could run a guest: the check before a `move`, and the steps of `guest protect`.
 
-use replicator::admin::{ErrorId, ErrorReport, Problem, ReadinessReport, ReadinessStep, Reply};
+use twinblk_api::{ErrorId, ErrorReport, Problem, ReadinessReport, ReadinessStep, Reply};
 
 use super::libvirt_hook::libvirt_domain;
 use super::migrate::is_alive;
-use crate::daemon::commands::checks::{find_resource, holds_no_data};
-use crate::daemon::commands::done;
-use crate::daemon::commands::guest::probe::probe;
-use crate::daemon::commands::local::Local;
-use crate::daemon::net::request::Answers;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::readiness::{HostCheck, assess_now, copy, libvirt_failed, prepare};
-use crate::daemon::report::progress::Voice;
-use crate::daemon::report::readiness::Subject;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::guest_disks::halt_of;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::host_check::fingerprint;
-use twinblk_control::policy::reception::Reason;
+use crate::commands::checks::{find_resource, holds_no_data};
+use crate::commands::done;
+use crate::commands::guest::probe::probe;
+use crate::commands::local::Local;
+use crate::peer::relay::PeerClient;
+use crate::readiness::{HostCheck, assess_now, copy, libvirt_failed, prepare};
+use crate::report::progress::Voice;
+use crate::report::readiness::Subject;
+use crate::state::board::Board;
+use crate::state::guest_disks::halt_of;
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::host_check::fingerprint;
 use twinblk_host::{disk_encryption, disk_guard};
+use twinblk_net::request::Answers;
+use twinblk_policy::reception::Reason;
 
 /// Refuses a move that would leave a disk or a directory of the guest behind.
 pub(crate) fn check_nothing_stays_behind(

@@ -3,7 +3,7 @@
 //!
 //! Until its release, a guest is awaited for as long as the source keeps one connection open, so nothing is left behind
 //! whatever happens to the source. What becomes of the guest's process is decided by its state machine
-//! ([`twinblk_control::guests`]).
+//! ([`twinblk_policy::guests`]).
 //!
 //! Invariant: a guest is released only if this node is the first to serve its volume after the source.
 
@@ -11,25 +11,26 @@ use std::fmt::Display;
 use std::io;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::io::clock;
 use replicator::types::{DiskState, GuestPhase, Instant, NodeId, ResourceId, Role, ViewNumber};
+use twinblk_api::{ErrorId, ErrorReport, Response};
 
 use super::migrate::tell_of_migration;
 use super::state::GuestState;
-use crate::daemon::commands::checks::find_resource;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Answers;
-use crate::daemon::report::errors::guest_fault;
-use crate::daemon::shard::api::{MigrationSide, Shards};
-use crate::daemon::state::board::{Board, BoardState, GuestBoard, Presence};
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::workload_handle::WorkloadHandle;
-use twinblk_control::controller::Automation;
-use twinblk_control::guests::{Arrival, Stop};
+use crate::commands::checks::find_resource;
+use crate::commands::local::Local;
+use crate::commands::{Outcome, done};
+use crate::report::errors::guest_fault;
+use crate::state::board::{Board, BoardState, GuestBoard, Presence};
+use crate::state::settings::Settings;
+use crate::state::shards::Shards;
+use crate::state::workload_handle::WorkloadHandle;
+use twinblk_datapath::api::MigrationSide;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Deadline, Timeout};
+use twinblk_net::request::Answers;
+use twinblk_policy::guests::{Arrival, Stop};
+use twinblk_quorum::controller::Automation;
 
 /// How often to check that the source is still there.
 const SOURCE_LOOK: Duration = Duration::from_millis(100);
@@ -353,8 +354,8 @@ impl Watch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::state::board::{GuestShown, Incoming, Received};
-    use twinblk_control::guests::{KillReason, PauseReason, PrimaryChange, State};
+    use crate::state::board::{GuestShown, Incoming, Received};
+    use twinblk_policy::guests::{KillReason, PauseReason, PrimaryChange, State};
 
     #[test]
     fn a_guest_continues_only_in_the_process_of_its_migration_however_long_that_takes() {

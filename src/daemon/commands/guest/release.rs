@@ -4,17 +4,17 @@
 //! A timeout is no outcome. If the target's libvirt takes a minute to resume the guest, the guest still has its memory.
 //! So the release is repeated, which the target answers by what has become of the process.
 
-use replicator::admin::{Command, ErrorId, Verb};
 use replicator::io::clock;
 use replicator::types::ViewNumber;
+use twinblk_api::{Command, ErrorId, Verb};
 
-use crate::daemon::commands::guest::migration_error::MigrationError;
-use crate::daemon::net::request::ClientStream;
-use crate::daemon::net::wire::Wire;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::settings::Settings;
+use crate::commands::guest::migration_error::MigrationError;
+use crate::peer::relay::PeerClient;
+use crate::state::settings::Settings;
 use twinblk_host::rpc::{self, Done, RpcError};
 use twinblk_host::wait::Timeout;
+use twinblk_net::request::ClientStream;
+use twinblk_net::wire::Wire;
 
 /// The other node, while it awaits a guest.
 pub(super) struct Target<'a> {
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn only_a_final_refusal_says_that_the_guest_is_lost() {
-        let error = |id| Err(replicator::admin::ErrorReport::new(id, "what", "why").into());
+        let error = |id| Err(twinblk_api::ErrorReport::new(id, "what", "why").into());
         let refusal = || error(ErrorId::GuestNotMigrated);
         assert_eq!(judge(refusal(), true), Answer::Lost(refusal().unwrap_err()));
         assert_eq!(judge(refusal(), false), Answer::Pending);

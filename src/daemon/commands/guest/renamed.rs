@@ -3,14 +3,14 @@
 //! Processes are fenced by the name in the guest's table, so a guest never starts under another one. An administrator
 //! who asks for a start is told what to do. A failover has nobody to ask, and gives the domain the table's name.
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, ErrorReport};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorReport};
 
 use super::libvirt_hook::{disk_sockets, has_volume, libvirt_domain};
 use super::state::{GuestState, Transfer};
-use crate::daemon::state::history::History;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::guest_state::{InstallLock, StateError};
+use crate::state::history::History;
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::guest_state::{InstallLock, StateError};
 use twinblk_host::config::ResourceConfig;
 
 /// A guest that has another name in this host's libvirt than in its table.

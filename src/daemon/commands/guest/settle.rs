@@ -5,15 +5,15 @@
 
 use std::time::Duration;
 
-use replicator::admin::ErrorReport;
+use twinblk_api::ErrorReport;
 
 use super::halted::check_not_halted;
-use crate::daemon::commands::local::Local;
-use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::guest_disks::await_connections;
-use twinblk_control::guests::condition::{Action, END_TIMEOUT, Treatment, treatment};
+use crate::commands::local::Local;
+use crate::report::progress::{SPEAKS_EVERY, Voice};
+use crate::state::board::BoardState;
+use crate::state::guest_disks::await_connections;
 use twinblk_host::wait::{Wait, scaled};
+use twinblk_policy::guests::condition::{Action, END_TIMEOUT, Treatment, treatment};
 
 /// Returns when `action` can go on, or has waited in vain. Nothing that follows needs the wait for its safety.
 pub(crate) fn settle(

@@ -5,25 +5,23 @@
 
 use std::sync::Arc;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, ErrorReport, Problem, StateLayout, StatePart};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorReport, Problem, StateLayout, StatePart};
 
 use super::generations::{fetch, restore};
 use super::libvirt_hook::libvirt_domain;
 use super::renamed::take_recorded_name;
 use super::state::Transfer;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::readiness::own_storage::OwnStorage;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::history::History;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::guest_state::{
-    StartGuard, StateError, state_layout, unit_of,
-};
-use twinblk_control::guests::Fault;
-use twinblk_control::policy::evidence::Fact;
-use twinblk_control::policy::guest_generation::{Finding, Misfit, may_start_blank};
+use crate::peer::relay::PeerClient;
+use crate::readiness::own_storage::OwnStorage;
+use crate::state::board::Board;
+use crate::state::history::History;
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::guest_state::{StartGuard, StateError, state_layout, unit_of};
 use twinblk_host::wait::{self, Timeout};
+use twinblk_policy::evidence::Fact;
+use twinblk_policy::guest_generation::{Finding, Misfit, may_start_blank};
+use twinblk_policy::guests::Fault;
 
 /// Why a guest is not started.
 enum Refusal {

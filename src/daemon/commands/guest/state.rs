@@ -9,37 +9,35 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use replicator::admin::{
-    ErrorId, ErrorReport, GuestStateReport, GuestStateStep, Response, StatePart,
-};
 use replicator::types::{GuestPhase, ViewNumber};
+use twinblk_api::{ErrorId, ErrorReport, GuestStateReport, GuestStateStep, Response, StatePart};
 
 use super::renamed::{Renamed, take_name};
 use super::stop::has_guest;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Asker;
-use crate::daemon::os::state_file;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::readiness::own_storage::OwnStorage;
-use crate::daemon::report::decisions::note_history;
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::guest_state::{StateCopies, is_heard, primary_of};
-use crate::daemon::state::history::History;
-use crate::daemon::state::newer_there::NewerThere;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::workload_handle::WorkloadRequest;
-pub(crate) use crate::daemon::workloads::hypervisor::guest_state::{GuestState, Stamp};
-use crate::daemon::workloads::hypervisor::guest_state::{
+use crate::commands::{Outcome, done};
+use crate::peer::relay::PeerClient;
+use crate::readiness::own_storage::OwnStorage;
+use crate::report::decisions::note_history;
+use crate::report::progress::Voice;
+use crate::state::board::Board;
+use crate::state::guest_state::{StateCopies, is_heard, primary_of};
+use crate::state::history::History;
+use crate::state::newer_there::NewerThere;
+use crate::state::settings::Settings;
+use crate::state::workload_handle::WorkloadRequest;
+pub(crate) use crate::workloads::hypervisor::guest_state::{GuestState, Stamp};
+use crate::workloads::hypervisor::guest_state::{
     Installed, Record, Sender, StateError, digest_of, unit_of,
 };
-use twinblk_control::guests::definition::{check_disk, escaped, state_files, with_name};
-use twinblk_control::guests::{Fault, Stop};
-use twinblk_control::policy::guest_state::{Parts, Plan, Receiver, Step, may_install};
 use twinblk_host::config::vhost_path;
 use twinblk_host::config::{ResourceConfig, is_no_domain_name};
 use twinblk_host::rpc::{self, Rpc};
 use twinblk_host::wait::Timeout;
+use twinblk_net::request::Asker;
+use twinblk_os::state_file;
+use twinblk_policy::guest_state::{Parts, Plan, Receiver, Step, may_install};
+use twinblk_policy::guests::definition::{check_disk, escaped, state_files, with_name};
+use twinblk_policy::guests::{Fault, Stop};
 
 /// The transfer of one guest's state.
 pub(crate) struct Transfer<'a> {

@@ -3,23 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::text::{duration, quoted};
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
 use replicator::types::ResourceId;
+use twinblk_api::text::{duration, quoted};
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::halted::check_not_halted;
 use super::kills::{KillWatch, was_killed};
-use crate::daemon::commands::local::Local;
-use crate::daemon::report::progress::{Voice, WORTH_TELLING};
-use crate::daemon::state::board::{Board, BoardState, GuestBoard};
-use crate::daemon::state::workload_handle::{WorkloadHandle, WorkloadRequest};
-use twinblk_control::guests::Stop;
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::exit::Kill;
+use crate::commands::local::Local;
+use crate::report::progress::{Voice, WORTH_TELLING};
+use crate::state::board::{Board, BoardState, GuestBoard};
+use crate::state::workload_handle::{WorkloadHandle, WorkloadRequest};
 use twinblk_host::config::service_of;
 use twinblk_host::config::{DemoteStep, ResourceConfig};
 use twinblk_host::wait::Timeout;
+use twinblk_policy::guests::Stop;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::exit::Kill;
 
 /// Added to the time that `on-demote` allows: to give up a hung hypervisor, and to let the kernel end the process.
 pub(crate) fn stop_grace() -> Duration {
@@ -310,8 +310,8 @@ fn waits_for(domain: &str, left: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::state::board::GuestShown;
-    use crate::daemon::state::workload_handle::Stops;
+    use crate::state::board::GuestShown;
+    use crate::state::workload_handle::Stops;
 
     #[test]
     fn only_a_guest_that_is_exiting_gets_time_for_its_memory() {

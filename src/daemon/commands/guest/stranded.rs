@@ -1,12 +1,12 @@
 //! Protects an unmanaged guest from a move of its resource, which takes its disk away and leaves the guest here.
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, ErrorReport};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorReport};
 
-use crate::daemon::commands::local::Local;
-use crate::daemon::operations::guest_pause::VolumeUse;
-use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
-use twinblk_control::guests::risk::{Management, OnDisconnect};
+use crate::commands::local::Local;
+use crate::operations::guest_pause::VolumeUse;
+use crate::workloads::hypervisor::running_guest::RunningGuest;
+use twinblk_policy::guests::risk::{Management, OnDisconnect};
 
 /// Refuses to move `resource` while a domain of libvirt would stay behind and get I/O errors. A pause would not help,
 /// since a guest never gets back a volume that was served elsewhere.

@@ -6,15 +6,15 @@
 
 use std::path::Path;
 
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::power::set_switched_off;
-use crate::daemon::state::replicas::serves;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::SYSTEMD;
-use twinblk_control::policy::evidence::Fact;
+use crate::state::board::{Board, BoardState};
+use crate::state::power::set_switched_off;
+use crate::state::replicas::serves;
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::SYSTEMD;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::program::Program;
 use twinblk_host::wait::Timeout;
+use twinblk_policy::evidence::Fact;
 
 /// Records the stop of a guest that somebody has switched off. Returns `false` if that has to be tried again.
 pub(crate) fn record_switch_off(
@@ -75,10 +75,10 @@ fn is_stopping(system_state: &[u8]) -> Fact {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::Code;
+    use twinblk_api::Code;
 
     use super::*;
-    use crate::daemon::tests::{Guest, Peer, pair, pair_with_guest_keys};
+    use crate::tests::{Guest, Peer, pair, pair_with_guest_keys};
 
     #[test]
     fn a_guest_that_was_shut_down_stays_off_through_a_failover_until_it_is_started() {

@@ -8,17 +8,17 @@ use std::path::Path;
 
 use replicator::types::DiskIndex;
 
-use crate::daemon::commands::guest::migration_error::MigrationError;
-use crate::daemon::commands::local::Local;
-use crate::daemon::state::board::BoardState;
-use twinblk_control::guests::definition::VhostUse;
-use twinblk_control::guests::definition::queue::usual_socket;
+use crate::commands::guest::migration_error::MigrationError;
+use crate::commands::local::Local;
+use crate::state::board::BoardState;
 use twinblk_host::config::{ResourceConfig, served_vhost_socket};
 use twinblk_host::libvirt::Xml;
+use twinblk_policy::guests::definition::VhostUse;
+use twinblk_policy::guests::definition::queue::usual_socket;
 
 /// The vhost-user connections of a guest, as they were when its migration began.
 pub(super) struct VhostDisks {
-    /// See [`ShardSnapshot::vhost_interruptions`](crate::daemon::state::shard_snapshot::ShardSnapshot); `None` if the
+    /// See [`ShardSnapshot::vhost_interruptions`](twinblk_datapath::snapshot::ShardSnapshot); `None` if the
     /// guest has no such disk.
     interruptions: Option<u64>,
 }

@@ -10,33 +10,34 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ChangeEffect, ConfigChange, ErrorId, ErrorReport};
 use replicator::engine::{AdminRequest, ResyncOrder, ResyncPolicy};
 use replicator::io::DiskNumber;
 use replicator::types::{DiskState, NodeId, ReplicationProtocol};
+use twinblk_api::{ChangeEffect, ConfigChange, ErrorId, ErrorReport};
 
-use crate::daemon::commands::apply::files::{first_mistake, note_versions};
-use crate::daemon::commands::checks::no_such_resource;
-use crate::daemon::commands::guest::stop::has_guest;
-use crate::daemon::commands::resource::up_down::Claim;
-use crate::daemon::commands::volume::add::{
+use crate::commands::apply::files::{first_mistake, note_versions};
+use crate::commands::checks::no_such_resource;
+use crate::commands::guest::stop::has_guest;
+use crate::commands::resource::up_down::Claim;
+use crate::commands::volume::add::{
     effect_on_volumes, open_further, take_volumes, with_volumes_of,
 };
-use crate::daemon::operations::claims::Claims;
-use crate::daemon::os::log;
-use crate::daemon::preflight::resource_files::{self, Record, log_unused};
-use crate::daemon::preflight::restart_changes::of_place;
-use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::shard::api::{NbdAccess, ShardCommand, Shards};
-use crate::daemon::state::board::{Board, Presence};
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::{Configured, Input};
+use crate::operations::claims::Claims;
+use crate::preflight::resource_files::{self, Record, log_unused};
+use crate::preflight::restart_changes::of_place;
+use crate::quorum::handle::QuorumHandle;
+use crate::state::board::{Board, Presence};
+use crate::state::settings::Settings;
+use crate::state::shards::Shards;
+use twinblk_datapath::api::{NbdAccess, ShardCommand};
 use twinblk_host::config::with_layout_of;
 use twinblk_host::config::{
     self, Config, Difference, Extensions, ResourceConfig, ResyncConfig, ResyncSnapshot, Usable,
 };
 use twinblk_host::disk_users;
 use twinblk_host::wait::{Deadline, Timeout};
+use twinblk_os::log;
+use twinblk_quorum::controller::{Configured, Input};
 
 /// The handles through which a configuration takes effect.
 #[derive(Clone, Copy)]

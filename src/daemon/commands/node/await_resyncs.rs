@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use replicator::admin::ResyncStatus;
-use replicator::admin::text::resync_line;
 use replicator::io::clock;
 use replicator::types::{BLOCK_LEN, InSync, Instant};
+use twinblk_api::ResyncStatus;
+use twinblk_api::text::resync_line;
 
-use crate::daemon::operations::reconcile::is_peer_seen;
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::evacuation::{Backlog, may_end_within};
+use crate::operations::reconcile::is_peer_seen;
+use crate::report::progress::Voice;
+use crate::state::board::{Board, BoardState};
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_policy::evacuation::{Backlog, may_end_within};
 
 /// Whether the peer may not take the resource over, because it lacks writes.
 pub(super) fn is_peer_behind(board: &BoardState, resource: &ResourceConfig) -> bool {

@@ -1,6 +1,6 @@
 //! `bench net`: measures the connection to another node.
 //!
-//! It uses the same kind of connection as requests that are passed on ([`crate::daemon::peer::relay`],
+//! It uses the same kind of connection as requests that are passed on ([`crate::peer::relay`],
 //! docs/dev/design.md#commands-between-nodes): to the port of the data links, and with a known caller. So it measures
 //! the path that writes take, and needs no listening socket. The other daemon answers on separate threads; neither
 //! event loop takes part.
@@ -14,24 +14,22 @@ use std::time::Duration;
 use std::{io, thread};
 
 use nix::sys::socket::{getsockopt, setsockopt, sockopt};
-use replicator::admin::{
-    ErrorId, ErrorReport, NetCase, NetEnd, NetReport, Request, Response, Verb,
-};
 use replicator::io::clock;
 use replicator::types::{Histogram, NodeId};
+use twinblk_api::{ErrorId, ErrorReport, NetCase, NetEnd, NetReport, Request, Response, Verb};
 use twinblk_host::rpc::RpcError;
 use twinblk_host::wait::{FOREVER, Timeout, Unknown, Wait};
 
 use super::bench_stream::{Load, Span, answer, measure};
-use crate::daemon::commands::Outcome;
-use crate::daemon::net::accept::ConnectionPermit;
-use crate::daemon::net::dial::words;
-use crate::daemon::net::forward::forget_at_the_end;
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::net::wire::Wire;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::settings::{Settings, timing};
+use crate::commands::Outcome;
+use crate::peer::relay::PeerClient;
+use crate::report::progress::Voice;
+use crate::state::settings::{Settings, timing};
+use twinblk_net::accept::ConnectionPermit;
+use twinblk_net::dial::words;
+use twinblk_net::forward::forget_at_the_end;
+use twinblk_net::request::{Answers, Asker};
+use twinblk_net::wire::Wire;
 
 /// Connections that together use the full bandwidth: a single one is limited by one core on each side, or by its
 /// window.

@@ -7,31 +7,31 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Status};
 use replicator::types::Role;
+use twinblk_api::{ErrorId, ErrorReport, Status};
 
-use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
-use crate::daemon::commands::guest::kills::{KillWatch, name_kills};
-use crate::daemon::commands::guest::migrate::migrate_or;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::node::maintenance::Switches;
-use crate::daemon::commands::role::move_resource::{
+use crate::commands::guest::arrival::{await_guest, see_guests_start};
+use crate::commands::guest::kills::{KillWatch, name_kills};
+use crate::commands::guest::migrate::migrate_or;
+use crate::commands::local::Local;
+use crate::commands::node::maintenance::Switches;
+use crate::commands::role::move_resource::{
     Mover, clients_left_behind, guest_left_off, starts_by_hand,
 };
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Answers;
-use crate::daemon::operations::check_unpinned;
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::automation::AutomationFile;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::guests::Stop;
-use twinblk_control::guests::exit::Kill;
-use twinblk_control::policy::evidence::Fact;
-use twinblk_control::policy::reception::Reason;
+use crate::commands::{Outcome, done};
+use crate::operations::check_unpinned;
+use crate::report::progress::Voice;
+use crate::state::automation::AutomationFile;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::rpc::RpcError;
 use twinblk_host::wait::{FOREVER, Timeout};
+use twinblk_net::request::Answers;
+use twinblk_policy::evidence::Fact;
+use twinblk_policy::guests::Stop;
+use twinblk_policy::guests::exit::Kill;
+use twinblk_policy::reception::Reason;
 
 /// The name of a resource, and what has gone wrong with it.
 type Failure = (String, ErrorReport);

@@ -3,18 +3,18 @@
 
 use std::time::Duration;
 
-use replicator::admin::{
-    DRILL_DELAY, ErrorId, ErrorReport, QUALIFY_RESOURCE, Verb, WhatIfReport, drill_time_is_sane,
-};
 use replicator::io::clock;
 use replicator::types::NodeId;
+use twinblk_api::{
+    DRILL_DELAY, ErrorId, ErrorReport, QUALIFY_RESOURCE, Verb, WhatIfReport, drill_time_is_sane,
+};
 
-use crate::daemon::commands::checks::asker_words;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Asker;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::settings::Settings;
+use crate::commands::checks::asker_words;
+use crate::commands::{Outcome, done};
+use crate::peer::relay::PeerClient;
+use crate::state::settings::Settings;
 use twinblk_host::rpc;
+use twinblk_net::request::Asker;
 
 /// Carried out by the node that will be cut off. It sends the same order to the others, which only note it.
 pub(crate) fn drill_isolate(
@@ -137,7 +137,7 @@ fn harm(report: &WhatIfReport) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{FateKind, FateReport};
+    use twinblk_api::{FateKind, FateReport};
 
     use super::*;
 

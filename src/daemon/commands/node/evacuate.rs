@@ -7,29 +7,29 @@
 
 use std::sync::Arc;
 
-use replicator::admin::{ErrorId, ErrorReport, Problem};
 use replicator::io::clock;
 use replicator::types::Instant;
+use twinblk_api::{ErrorId, ErrorReport, Problem};
 
 use super::await_resyncs::{await_resync, is_peer_behind};
 use super::drain::Drain;
-use crate::daemon::commands::guest::kills::{KillWatch, name_kills};
-use crate::daemon::commands::guest::migrate::migrate_or;
-use crate::daemon::commands::guest::stop::{ask_guest, time_to_stop};
-use crate::daemon::commands::power::cluster::await_stop;
-use crate::daemon::commands::role::destination::Destination;
-use crate::daemon::commands::role::manual_placement::wish_of;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Answers;
-use crate::daemon::operations::cancel::{Cause, end_backups};
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::guest_rules::Departure;
-use crate::daemon::state::replicas::serves;
-use twinblk_control::guests::Stop;
-use twinblk_control::policy::reception::{Load, Reason};
+use crate::commands::guest::kills::{KillWatch, name_kills};
+use crate::commands::guest::migrate::migrate_or;
+use crate::commands::guest::stop::{ask_guest, time_to_stop};
+use crate::commands::power::cluster::await_stop;
+use crate::commands::role::destination::Destination;
+use crate::commands::role::manual_placement::wish_of;
+use crate::commands::{Outcome, done};
+use crate::operations::cancel::{Cause, end_backups};
+use crate::report::progress::Voice;
+use crate::state::guest_rules::Departure;
+use crate::state::replicas::serves;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::config::service_of;
 use twinblk_host::wait::{self, Timeout, Wait, fixed};
+use twinblk_net::request::Answers;
+use twinblk_policy::guests::Stop;
+use twinblk_policy::reception::{Load, Reason};
 
 pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     let (name, peer) = (node.settings.name(), node.settings.peer_name());

@@ -6,9 +6,9 @@
 use replicator::engine::HeldReason;
 use replicator::types::DiskState;
 
-use crate::daemon::state::board::{Board, Presence, ResourceBoard};
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::shard_snapshot::ShardSnapshot;
+use crate::state::board::{Board, Presence, ResourceBoard};
+use crate::state::settings::Settings;
+use twinblk_datapath::snapshot::ShardSnapshot;
 
 /// Whether the resource has operations on a disk that may never end.
 fn is_held(known: &ResourceBoard) -> bool {
@@ -44,7 +44,7 @@ pub(crate) fn hanging_disk(settings: &Settings, board: &Board) -> Option<String>
 mod tests {
 
     use super::*;
-    use crate::daemon::report::status::tests::serving;
+    use crate::report::status::tests::serving;
 
     #[test]
     fn a_disk_holds_a_process_until_its_operations_are_over() {

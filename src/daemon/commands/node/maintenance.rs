@@ -2,23 +2,23 @@
 
 use std::sync::Arc;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
 use replicator::types::{ConnectionState, NodeId};
+use twinblk_api::{ErrorId, ErrorReport};
 
-use crate::daemon::commands::checks::{find_node, order_result};
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::role::change_role::{has_lease, without_lease};
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::report::errors::directory_refusal;
-use crate::daemon::state::automation::AutomationFile;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::fences::Fences;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::{Automation, Blocker, Order};
+use crate::commands::checks::{find_node, order_result};
+use crate::commands::local::Local;
+use crate::commands::role::change_role::{has_lease, without_lease};
+use crate::commands::{Outcome, done};
+use crate::quorum::handle::QuorumHandle;
+use crate::report::errors::directory_refusal;
+use crate::state::automation::AutomationFile;
+use crate::state::board::Board;
+use crate::state::fences::Fences;
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
+use twinblk_quorum::controller::{Automation, Blocker, Order};
 
 /// The switches of this node's automation: standby, maintenance and the freeze.
 pub(crate) struct Switches<'a> {

@@ -4,22 +4,22 @@ use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Measurement, PathProbe, Reply, Response, VoteTimes};
 use replicator::io::clock;
 use replicator::types::NodeId;
+use twinblk_api::{ErrorId, ErrorReport, Measurement, PathProbe, Reply, Response, VoteTimes};
 use twinblk_host::config::TimingProfile;
 use twinblk_host::wait::{Answer, Timeout, Unknown, Wait};
 
 use super::bench_net::bench_path;
-use crate::daemon::commands::checks::holds_no_data;
-use crate::daemon::commands::query::host::vote_time_max;
-use crate::daemon::net::path_probe::probe;
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::net::route::source_for;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::quorum::store::StoreRequest;
-use crate::daemon::state::settings::{Settings, timing};
+use crate::commands::checks::holds_no_data;
+use crate::commands::query::host::vote_time_max;
+use crate::peer::relay::PeerClient;
+use crate::quorum::handle::QuorumHandle;
+use crate::quorum::store::StoreRequest;
+use crate::state::settings::{Settings, timing};
+use twinblk_net::path_probe::probe;
+use twinblk_net::request::{Answers, Asker};
+use twinblk_net::route::source_for;
 
 /// How often the voter store is written: enough for a median that one stall does not move.
 const VOTES: usize = 9;

@@ -2,20 +2,20 @@
 //!
 //! Invariant: no request yields a token or key, or disturbs a rotation, which may be locking the asker out.
 
-use replicator::admin::{ErrorId, ErrorReport, Job, ReplaceStep};
 use replicator::types::NodeId;
+use twinblk_api::{ErrorId, ErrorReport, Job, ReplaceStep};
 
-use crate::daemon::commands::checks::{asker_words, holds_no_data};
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Asker;
-use crate::daemon::operations::worker;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::guest_state::is_heard;
-use crate::daemon::state::settings::Settings;
+use crate::commands::checks::{asker_words, holds_no_data};
+use crate::commands::{Outcome, done};
+use crate::operations::worker;
+use crate::state::board::Board;
+use crate::state::guest_state::is_heard;
+use crate::state::settings::Settings;
 use twinblk_host::identity::authority::fingerprint;
 use twinblk_host::identity::files::{self, KeysError, NodeKeys};
 use twinblk_host::identity::joining::{JoinError, Joiner, join};
 use twinblk_host::identity::token::{Token, TokenError};
+use twinblk_net::request::Asker;
 
 #[derive(Debug, thiserror::Error)]
 enum RenewalError {

@@ -4,23 +4,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
 use replicator::types::NodeId;
+use twinblk_api::{ErrorId, ErrorReport};
 
-use crate::daemon::commands::checks::{find_node, order_result};
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::power::cluster::check_not_stopped;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Answers;
-use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::guest_state::{is_heard, primary_of};
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::Order;
+use crate::commands::checks::{find_node, order_result};
+use crate::commands::local::Local;
+use crate::commands::power::cluster::check_not_stopped;
+use crate::commands::{Outcome, done};
+use crate::quorum::handle::QuorumHandle;
+use crate::report::progress::Voice;
+use crate::state::board::Board;
+use crate::state::guest_state::{is_heard, primary_of};
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
+use twinblk_net::request::Answers;
+use twinblk_quorum::controller::Order;
 
 /// How many resources are ordered at the same time: fewer than the outcomes that are kept for orders.
 const AT_ONCE: usize = 64;

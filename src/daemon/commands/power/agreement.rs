@@ -5,18 +5,18 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Code, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::Power;
 use super::exchange::exchange;
-use crate::daemon::operations::reconcile::{PeerError, may_peer_take_over};
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::power::{FILE, restore_intent, set_intent};
-use crate::daemon::state::workload_handle::WorkloadRequest;
-use twinblk_control::policy::run_intents::Receipt;
+use crate::operations::reconcile::{PeerError, may_peer_take_over};
+use crate::report::progress::Voice;
+use crate::state::board::BoardState;
+use crate::state::power::{FILE, restore_intent, set_intent};
+use crate::state::workload_handle::WorkloadRequest;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_policy::run_intents::Receipt;
 
 /// Clears the intent to stop, unless a `stop --force` has overruled this command.
 pub(super) fn withdraw_stop(power: Power<'_>, resource: &ResourceConfig) {

@@ -1,11 +1,11 @@
 //! A backup of disks without snapshots keeps a stopped workload off for the whole copy. It gives way to `start`.
 
-use replicator::admin::{Code, ErrorReport, Operation, OperationKind};
+use twinblk_api::{Code, ErrorReport, Operation, OperationKind};
 
-use crate::daemon::commands::local::Local;
-use crate::daemon::operations::cancel::{Cause, cancel};
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::board::BoardState;
+use crate::commands::local::Local;
+use crate::operations::cancel::{Cause, cancel};
+use crate::report::progress::Voice;
+use crate::state::board::BoardState;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
 

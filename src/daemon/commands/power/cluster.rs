@@ -3,18 +3,18 @@
 
 use std::time::Duration;
 
-use replicator::admin::text::duration;
-use replicator::admin::{Code, ErrorId, ErrorReport, StopLeftovers, StopPhase};
 use replicator::io::clock;
 use replicator::types::{GuestPhase, InSync};
+use twinblk_api::text::duration;
+use twinblk_api::{Code, ErrorId, ErrorReport, StopLeftovers, StopPhase};
 
 use super::Power;
 use super::exchange::{exchange, pull};
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::operations::reconcile::is_peer_seen;
-use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::settings::Settings;
+use crate::commands::{Outcome, done};
+use crate::operations::reconcile::is_peer_seen;
+use crate::report::progress::{SPEAKS_EVERY, Voice};
+use crate::state::board::{Board, BoardState};
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
 

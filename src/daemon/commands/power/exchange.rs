@@ -1,18 +1,18 @@
 //! Exchanges reports with the peer. They travel only in answers, since a request is too short for them.
 
-use replicator::admin::{ErrorId, ErrorReport, PowerReport, PowerRequest, Reply, WorkloadStatus};
 use replicator::io::clock;
 use replicator::types::ResourceId;
+use twinblk_api::{ErrorId, ErrorReport, PowerReport, PowerRequest, Reply, WorkloadStatus};
 
 use super::Power;
-use crate::daemon::commands::guest::stop::has_guest;
-use crate::daemon::commands::local::Local;
-use crate::daemon::operations::reconcile::{PeerError, is_peer_seen};
-use crate::daemon::state::power::{FILE, merge_intents};
-use twinblk_control::guests::footprint::MemoryUse;
-use twinblk_control::policy::run_intents::Intents;
+use crate::commands::guest::stop::has_guest;
+use crate::commands::local::Local;
+use crate::operations::reconcile::{PeerError, is_peer_seen};
+use crate::state::power::{FILE, merge_intents};
 use twinblk_host::rpc::{self};
 use twinblk_host::wait::{self, Timeout};
+use twinblk_policy::guests::footprint::MemoryUse;
+use twinblk_policy::run_intents::Intents;
 
 pub(super) fn report(power: Power<'_>) -> Reply {
     let resources = power.settings.resources().all();

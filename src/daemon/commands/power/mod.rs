@@ -10,23 +10,23 @@ mod workload;
 
 use std::time::Duration;
 
-use replicator::admin::{Call, Command, ErrorReport, PowerRequest, Reply};
+use twinblk_api::{Call, Command, ErrorReport, PowerRequest, Reply};
 
 use self::workload::Workload;
 use super::checks::{find_resource, holds_no_data};
-use crate::daemon::commands::checks::note_command;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::errors::directory_refusal;
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::history::History;
-use crate::daemon::state::power::store_stop;
-use crate::daemon::state::replicas::serves;
-use crate::daemon::state::settings::Settings;
+use crate::commands::checks::note_command;
+use crate::commands::{Outcome, done};
+use crate::peer::relay::PeerClient;
+use crate::report::errors::directory_refusal;
+use crate::report::progress::Voice;
+use crate::state::board::{Board, BoardState};
+use crate::state::history::History;
+use crate::state::power::store_stop;
+use crate::state::replicas::serves;
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
+use twinblk_net::request::{Answers, Asker};
 
 /// The handles that these commands need.
 #[derive(Clone, Copy)]

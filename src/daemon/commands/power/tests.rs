@@ -1,9 +1,9 @@
 //! Tests of `start`, `stop` and `restart`, on a pair of daemons in this process.
 
-use replicator::admin::Code;
-use replicator::admin::OperationKind::Resize;
+use twinblk_api::Code;
+use twinblk_api::OperationKind::Resize;
 
-use crate::daemon::tests::{Guest, Host, Peer, Replica, pair, pair_with_guest_keys};
+use crate::tests::{Guest, Host, Peer, Replica, pair, pair_with_guest_keys};
 
 const INTENTS: &str = "run-intents.json";
 const NOTHING: [&str; 0] = [];

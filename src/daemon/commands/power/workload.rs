@@ -8,43 +8,43 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use replicator::admin::text::{duration, quoted};
-use replicator::admin::{Code, ErrorId, ErrorReport, GuestObstacle, PowerAction};
 use replicator::io::clock;
 use replicator::types::{GuestPhase, ResourceId};
+use twinblk_api::text::{duration, quoted};
+use twinblk_api::{Code, ErrorId, ErrorReport, GuestObstacle, PowerAction};
 
 use super::backup::{end_reserving_backup, reserving_backup};
 use super::cluster::check_not_stopped;
 use super::exchange::{exchange, pull};
 use super::{Power, agreement, is_located, is_on_peer};
-use crate::daemon::commands::guest::halted::check_not_halted;
-use crate::daemon::commands::guest::kills::name_kill;
-use crate::daemon::commands::guest::renamed::Renamed;
-use crate::daemon::commands::guest::stop::{
+use crate::commands::guest::halted::check_not_halted;
+use crate::commands::guest::kills::name_kill;
+use crate::commands::guest::renamed::Renamed;
+use crate::commands::guest::stop::{
     ask_guest, has_guest, not_asked_report, stop_grace, time_to_exit, time_to_shut_down,
     time_to_stop,
 };
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::role::change_role::clients_leave;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::operations::reconcile::is_peer_seen;
-use crate::daemon::operations::undo::wait_until_thawed;
-use crate::daemon::operations::{check_unpinned, incomplete};
-use crate::daemon::report::errors::directory_refusal;
-use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
-use crate::daemon::state::board::{BoardState, GuestShown};
-use crate::daemon::state::power::{set_intent, store_stop};
-use crate::daemon::state::replicas::serves;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::workload_handle::WorkloadRequest;
-use crate::daemon::workloads::kill_guest;
-use twinblk_control::controller::Order;
-use twinblk_control::guests::Stop;
-use twinblk_control::guests::condition::{Action, Condition, Treatment, treatment};
-use twinblk_control::guests::exit::Kill;
-use twinblk_control::policy::workloads::START_TIME_MAX;
+use crate::commands::local::Local;
+use crate::commands::role::change_role::clients_leave;
+use crate::commands::{Outcome, done};
+use crate::operations::reconcile::is_peer_seen;
+use crate::operations::undo::wait_until_thawed;
+use crate::operations::{check_unpinned, incomplete};
+use crate::report::errors::directory_refusal;
+use crate::report::progress::{SPEAKS_EVERY, Voice};
+use crate::state::board::{BoardState, GuestShown};
+use crate::state::power::{set_intent, store_stop};
+use crate::state::replicas::serves;
+use crate::state::settings::Settings;
+use crate::state::workload_handle::WorkloadRequest;
+use crate::workloads::kill_guest;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::wait::{Timeout, fixed, scaled};
+use twinblk_policy::guests::Stop;
+use twinblk_policy::guests::condition::{Action, Condition, Treatment, treatment};
+use twinblk_policy::guests::exit::Kill;
+use twinblk_policy::workloads::START_TIME_MAX;
+use twinblk_quorum::controller::Order;
 
 /// One command about one guest or service.
 pub(super) struct Workload<'a> {

@@ -3,15 +3,15 @@
 use std::io;
 use std::time::Duration;
 
-use replicator::admin::{Event, Response};
+use twinblk_api::{Event, Response};
 
 use super::status::Reporter;
-use crate::daemon::commands::checks::check_known;
-use crate::daemon::net::request::Answers;
-use crate::daemon::operations::report::{self, records_of};
-use crate::daemon::report::current::moment;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
+use crate::commands::checks::check_known;
+use crate::operations::report::{self, records_of};
+use crate::report::current::moment;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use twinblk_net::request::Answers;
 
 /// How often an idle `events2` looks whether its client is still there.
 const EVENTS_LOOK: Duration = Duration::from_secs(1);

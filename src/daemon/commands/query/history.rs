@@ -1,10 +1,10 @@
 //! `history`: the newest decisions about a resource.
 
-use replicator::admin::{HISTORY_SCHEMA, HistoryReport, Response};
+use twinblk_api::{HISTORY_SCHEMA, HistoryReport, Response};
 
-use crate::daemon::commands::Outcome;
-use crate::daemon::state::history::History;
-use crate::daemon::state::settings::Settings;
+use crate::commands::Outcome;
+use crate::state::history::History;
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 
 pub(crate) fn show_history(

@@ -1,18 +1,18 @@
 //! `quorum show`: which voters there are, which are seen, what this one has recorded, and what the deadlines mean.
 
-use replicator::admin::{
+use replicator::types::{Ballot, NodeId, ResourceId, ViewNumber, VoterSet};
+use twinblk_api::{
     BallotReport, QUORUM_SCHEMA, QuorumReport, Response, TimingReport, VoterReport, rfc3339_seconds,
 };
-use replicator::types::{Ballot, NodeId, ResourceId, ViewNumber, VoterSet};
 
 use super::why::{controller_silent, view_report, votes_needed};
-use crate::daemon::commands::Outcome;
-use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
-use crate::daemon::report::current::moment;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::{Settings, timing};
-use twinblk_control::controller::{NodeSnapshot, VoterRecord, VotersSnapshot};
+use crate::commands::Outcome;
+use crate::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::report::current::moment;
+use crate::state::board::Board;
+use crate::state::settings::{Settings, timing};
 use twinblk_host::config::TimingProfile;
+use twinblk_quorum::controller::{NodeSnapshot, VoterRecord, VotersSnapshot};
 
 pub(crate) fn show_quorum(settings: &Settings, board: &Board, quorum: &QuorumHandle) -> Outcome {
     let Some(Answer::Voters(voters)) = quorum.ask(Question::Voters) else {

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use replicator::admin::{Status, StatusReport, WatchdogStatus};
+use twinblk_api::{Status, StatusReport, WatchdogStatus};
 
-use crate::daemon::commands::backup::last_backup;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::resource::idle_clients::idle_clients;
-use crate::daemon::commands::role::manual_placement::place_of;
-use crate::daemon::operations::report::with_operations;
-use crate::daemon::report::current::board_status;
-use crate::daemon::report::metrics::{About, Source};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::placement::PlacementFile;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::watchdog::Warden;
+use crate::commands::backup::last_backup;
+use crate::commands::local::Local;
+use crate::commands::resource::idle_clients::idle_clients;
+use crate::commands::role::manual_placement::place_of;
+use crate::operations::report::with_operations;
+use crate::report::current::board_status;
+use crate::report::metrics::{About, Source};
+use crate::state::board::Board;
+use crate::state::placement::PlacementFile;
+use crate::state::settings::Settings;
+use crate::workloads::watchdog::Warden;
 
 /// Assembles this node's status, for clients, metrics and hooks. It changes nothing.
 pub(crate) struct Reporter {

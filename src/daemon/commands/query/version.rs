@@ -1,13 +1,13 @@
 //! `version`, with a digest by which nodes compare their configurations.
 
-use replicator::admin::{ConfigDigest, VersionInfo};
 use replicator::meta::activity_log::SLOTS_DEFAULT;
 use ring::digest::{Context, SHA256};
+use twinblk_api::{ConfigDigest, VersionInfo};
 
 use twinblk_host::config::Configuration;
 
-use crate::daemon::commands::node::adjust::config_in_force;
-use crate::daemon::state::settings::Settings;
+use crate::commands::node::adjust::config_in_force;
+use crate::state::settings::Settings;
 
 use twinblk_host::config::canonical::Value;
 
@@ -15,7 +15,7 @@ use twinblk_host::config::canonical::Value;
 pub(crate) fn version(settings: &Settings) -> VersionInfo {
     VersionInfo {
         program: settings.program().to_owned(),
-        version: replicator::admin::version::full().to_owned(),
+        version: twinblk_api::version::full().to_owned(),
         node: settings.name().to_owned(),
         started: settings.started(),
         config: Some(config_digest(settings)),
@@ -92,7 +92,10 @@ mod tests {
     /// Nodes of two versions compare their digests during an upgrade. These are the answers of 0.5.0 to `version`.
     #[test]
     fn the_same_files_have_the_digest_that_the_last_release_gives_them() {
-        let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/process/compatibility");
+        let dir = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../tests/process/compatibility"
+        );
         for (name, cluster, all) in [
             ("few-keys", "21ccebeef490ad94", "46b0897fd3ab8491"),
             ("default-keys", "21ccebeef490ad94", "46b0897fd3ab8491"),

@@ -2,25 +2,25 @@
 
 use std::time::Duration;
 
-use replicator::admin::{
+use replicator::types::NodeId;
+use twinblk_api::{
     Code, FateKind, FateReport, Response, WHAT_IF_SCHEMA, WhatIfReport, rfc3339_seconds,
 };
-use replicator::types::NodeId;
 
 use super::quorum::outlook_now;
 use super::status::Reporter;
 use super::why::controller_silent;
-use crate::daemon::commands::Outcome;
-use crate::daemon::commands::checks::find_node;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::role::move_resource::primary_now;
-use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
-use crate::daemon::report::current::moment;
-use crate::daemon::report::refusals::Names;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::readiness;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::{Blocker, Fate, Order};
+use crate::commands::Outcome;
+use crate::commands::checks::find_node;
+use crate::commands::local::Local;
+use crate::commands::role::move_resource::primary_now;
+use crate::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::report::current::moment;
+use crate::report::refusals::Names;
+use crate::state::board::Board;
+use crate::state::readiness;
+use crate::state::settings::Settings;
+use twinblk_quorum::controller::{Blocker, Fate, Order};
 
 /// The node that has to answer `what-if`, if it is not this one: a data node that would survive. `None` if this
 /// node can answer.

@@ -3,35 +3,35 @@
 
 use std::time::Duration;
 
-use replicator::admin::text::size;
-use replicator::admin::{
-    ErrorId, ErrorReport, GrantReport, LeaseReport, PeerReport, PreconditionReport, Response,
-    Verdict, ViewReport, WHY_SCHEMA, WhyReport, rfc3339_seconds,
-};
 use replicator::engine::Snapshot;
 use replicator::types::{
     BLOCK_LEN, ConnectionState, DiskState, NodeId, View, ViewNumber, VoterSet,
 };
+use twinblk_api::text::size;
+use twinblk_api::{
+    ErrorId, ErrorReport, GrantReport, LeaseReport, PeerReport, PreconditionReport, Response,
+    Verdict, ViewReport, WHY_SCHEMA, WhyReport, rfc3339_seconds,
+};
 
 use super::quorum::voter_reports;
 use super::status::Reporter;
-use crate::daemon::commands::Outcome;
-use crate::daemon::commands::checks::steps_without_vote;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::role::manual_placement::place_of;
-use crate::daemon::commands::role::move_resource::peer_claim;
-use crate::daemon::commands::role::pre_promote::quote_hook;
-use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
-use crate::daemon::report::current::moment;
-use crate::daemon::report::no_good_copy::steps_without_copy;
-use crate::daemon::report::refusals::Names;
-use crate::daemon::state::history::History;
-use crate::daemon::state::placement::PlacementFile;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::{
+use crate::commands::Outcome;
+use crate::commands::checks::steps_without_vote;
+use crate::commands::local::Local;
+use crate::commands::role::manual_placement::place_of;
+use crate::commands::role::move_resource::peer_claim;
+use crate::commands::role::pre_promote::quote_hook;
+use crate::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::report::current::moment;
+use crate::report::no_good_copy::steps_without_copy;
+use crate::report::refusals::Names;
+use crate::state::history::History;
+use crate::state::placement::PlacementFile;
+use crate::state::settings::Settings;
+use twinblk_host::config::Config;
+use twinblk_quorum::controller::{
     Blocker, Check, ForceLoss, Keeper, Order, PeerClaim, Precondition, Timing, Why,
 };
-use twinblk_host::config::Config;
 
 /// How many past decisions are shown with the answer.
 const HISTORY_SHOWN: usize = 3;

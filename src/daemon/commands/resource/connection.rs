@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::AdminRequest;
 use replicator::types::ConnectionState;
+use twinblk_api::{ErrorId, ErrorReport};
 
-use crate::daemon::commands::checks::check_running;
-use crate::daemon::commands::disk::attach::{check_disk_is_here, check_no_guests_live_here};
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::report::status;
-use crate::daemon::shard::api::Shards;
+use crate::commands::checks::check_running;
+use crate::commands::disk::attach::{check_disk_is_here, check_no_guests_live_here};
+use crate::commands::local::Local;
+use crate::commands::{Outcome, done};
+use crate::report::status;
+use crate::state::shards::Shards;
 use twinblk_host::wait::Timeout;
 
 pub(crate) fn set_connected(

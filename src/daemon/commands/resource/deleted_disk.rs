@@ -1,9 +1,9 @@
 //! Keeps commands from closing the only up-to-date copy after its file was deleted: it exists only while it is open.
 
-use replicator::admin::{Code, ErrorId, ErrorReport};
 use replicator::types::DiskState;
+use twinblk_api::{Code, ErrorId, ErrorReport};
 
-use crate::daemon::commands::local::Local;
+use crate::commands::local::Local;
 
 /// `refused` says what the command then leaves undone.
 pub(crate) fn check_copy_outlasts_close(
@@ -15,7 +15,7 @@ pub(crate) fn check_copy_outlasts_close(
     });
     let unlinked = local.board.read(|board| {
         let mut problems = board.self_check.iter();
-        let is_its_disk = |problem: &&replicator::admin::Problem| {
+        let is_its_disk = |problem: &&twinblk_api::Problem| {
             problem.is(Code::DiskUnlinked) && problem.resource.as_deref() == Some(local.name())
         };
         problems.find(is_its_disk).cloned()

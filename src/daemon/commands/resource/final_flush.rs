@@ -8,7 +8,7 @@ use std::time::Duration;
 use replicator::types::{ResourceId, Role};
 use twinblk_host::wait::Deadline;
 
-use crate::daemon::state::board::{Board, BoardState};
+use crate::state::board::{Board, BoardState};
 
 /// Waits, `patience` at most for all resources together, until each one is flushed or not served here. Returns
 /// those that are not.
@@ -38,7 +38,7 @@ mod tests {
     use replicator::io::clock;
 
     use super::*;
-    use crate::daemon::report::status::tests::serving;
+    use crate::report::status::tests::serving;
 
     /// Story: a whole cluster was stopped, and the peer stopped first. Each resource had its own deadline, one
     /// after the other, so a host with fifty guests took minutes.

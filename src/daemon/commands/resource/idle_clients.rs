@@ -6,13 +6,13 @@
 //!
 //! Invariant: none of this is called while the board is locked.
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport};
 
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::role::change_role::client_names;
-use crate::daemon::shard;
-use crate::daemon::state::shard_snapshot::NbdClient;
+use crate::commands::local::Local;
+use crate::commands::role::change_role::client_names;
+use twinblk_datapath as shard;
+use twinblk_datapath::snapshot::NbdClient;
 
 /// Running processes and mapped devices of this host that have a volume of the resource to write to, but no connection now.
 pub(crate) fn idle_clients(local: Local<'_>) -> Vec<NbdClient> {

@@ -6,19 +6,19 @@
 
 use std::io;
 
-use replicator::admin::{
+use replicator::types::ResourceId;
+use twinblk_api::{
     DiskOrder, DiskOrigin, ErrorId, ErrorReport, Job, NodePath, PartOrder, PartStep,
     RememberedView, Response,
 };
-use replicator::types::ResourceId;
 
-use crate::daemon::commands::checks::asker_words;
-use crate::daemon::commands::query::why::controller_silent;
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::operations::worker;
-use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
-use crate::daemon::report::status::in_sync_names;
-use crate::daemon::state::settings::Settings;
+use crate::commands::checks::asker_words;
+use crate::commands::query::why::controller_silent;
+use crate::operations::worker;
+use crate::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::report::status::in_sync_names;
+use crate::state::settings::Settings;
+use twinblk_net::request::{Answers, Asker};
 
 /// Directories in /dev that belong to other devices, so no volume group is called like them.
 const OF_DEVICES: [&str; 18] = [
@@ -172,7 +172,7 @@ fn check_path(path: &str) -> Result<(), &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::PartStep;
+    use twinblk_api::PartStep;
 
     use super::*;
 

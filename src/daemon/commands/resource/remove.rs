@@ -7,33 +7,33 @@
 use std::io;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, GuestPart, Job, RemoveStep, Response};
 use replicator::types::{NodeId, ResourceId};
+use twinblk_api::{ErrorId, ErrorReport, GuestPart, Job, RemoveStep, Response};
 
 use super::up_down::Claim;
-use crate::daemon::commands::checks::{asker_words, find_resource};
-use crate::daemon::commands::disk::former_paths;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::query::why::controller_silent;
-use crate::daemon::commands::resource::idle_clients::check_none_idle;
-use crate::daemon::commands::snapshot::generations;
-use crate::daemon::commands::{Outcome, backup, done};
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::operations::claims::Claims;
-use crate::daemon::operations::{self, worker};
-use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
-use crate::daemon::readiness::own_storage;
-use crate::daemon::report::errors::{self, names_for};
-use crate::daemon::shard::api::StampFile;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::guest_rules::forget_departure;
-use crate::daemon::state::placement::PlacementFile;
-use crate::daemon::state::power::clear_intent;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::guest_state::GuestState;
-use twinblk_control::controller::Order;
+use crate::commands::checks::{asker_words, find_resource};
+use crate::commands::disk::former_paths;
+use crate::commands::local::Local;
+use crate::commands::query::why::controller_silent;
+use crate::commands::resource::idle_clients::check_none_idle;
+use crate::commands::snapshot::generations;
+use crate::commands::{Outcome, backup, done};
+use crate::operations::claims::Claims;
+use crate::operations::{self, worker};
+use crate::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::readiness::own_storage;
+use crate::report::errors::{self, names_for};
+use crate::state::board::Board;
+use crate::state::guest_rules::forget_departure;
+use crate::state::placement::PlacementFile;
+use crate::state::power::clear_intent;
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::guest_state::GuestState;
+use twinblk_datapath::api::StampFile;
 use twinblk_host::config::name_fault;
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_net::request::{Answers, Asker};
+use twinblk_quorum::controller::Order;
 
 /// This node's part of `remove`.
 pub(crate) struct RemovePart<'a> {

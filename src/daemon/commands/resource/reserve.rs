@@ -1,22 +1,23 @@
 //! Reserves a resource for one process, until the process releases it or ends.
 //!
 //! `bench volume` writes back what it has read, which is safe only while nobody else writes. So the shard lets no
-//! other client attach ([`crate::daemon::shard`]), and the daemon undoes everything that was changed for it, whatever
+//! other client attach ([`twinblk_datapath`]), and the daemon undoes everything that was changed for it, whatever
 //! happens to the process (docs/dev/design.md#administration).
 
 use std::io;
 use std::sync::mpsc::sync_channel;
 
-use replicator::admin::{ErrorId, ErrorReport, Response};
+use twinblk_api::{ErrorId, ErrorReport, Response};
 
 use super::connection::set_connected;
-use crate::daemon::commands::checks::{check_running, find_resource};
-use crate::daemon::commands::local::Local;
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::shard::api::{ShardCommand, Shards};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
+use crate::commands::checks::{check_running, find_resource};
+use crate::commands::local::Local;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use crate::state::shards::Shards;
+use twinblk_datapath::api::ShardCommand;
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
+use twinblk_net::request::{Answers, Asker};
 
 /// A reservation. Dropping it undoes what was changed for it.
 struct Reserved<'a> {

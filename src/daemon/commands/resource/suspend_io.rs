@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::{AdminRequest, Snapshot, Suspension};
 use replicator::types::{DiskState, ResourceId, Role};
+use twinblk_api::{ErrorId, ErrorReport};
 
-use crate::daemon::commands::checks::{asker_words, check_running};
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::role::change_role::{has_lease, without_lease};
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Asker;
-use crate::daemon::operations::claims::Claims;
-use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
-use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::passage::Way;
-use twinblk_control::policy::preconditions;
+use crate::commands::checks::{asker_words, check_running};
+use crate::commands::local::Local;
+use crate::commands::role::change_role::{has_lease, without_lease};
+use crate::commands::{Outcome, done};
+use crate::operations::claims::Claims;
+use crate::report::progress::{SPEAKS_EVERY, Voice};
+use crate::state::board::BoardState;
+use crate::state::passage::Way;
+use crate::state::shards::Shards;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Deadline, Timeout};
+use twinblk_net::request::Asker;
+use twinblk_policy::preconditions;
 
 /// Keeps orders of the other kind from beginning. An order holds it until its end.
 pub(crate) struct Passing<'a> {
@@ -241,7 +241,7 @@ fn not_suspended(resource: &ResourceConfig, resumed_by: Option<String>) -> Error
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::state::passage::Passage;
+    use crate::state::passage::Passage;
 
     #[test]
     fn who_suspends_and_who_gives_the_role_up_keep_out_of_each_others_way() {

@@ -3,48 +3,47 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::{AdminRequest, AttachError, Equality, Input, ResyncOrder};
 use replicator::io::clock;
 use replicator::types::{
     AheadTerms, DiskState, Instant, NodeId, QuiesceId, ReplicationProtocol, ResourceId, Role,
 };
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::final_flush::await_flushes;
 use super::idle_clients::idle_clients;
 use super::suspend_io::check_not_suspended;
-use crate::daemon::commands::checks::{check_running, no_such_resource, order_result};
-use crate::daemon::commands::disk::attach::{
-    check_no_guests_live_here, counts_on_only, make_whole,
-};
-use crate::daemon::commands::disk::former_paths;
-use crate::daemon::commands::guest::kills::name_kill;
-use crate::daemon::commands::guest::stop::{has_guest, stop_guest};
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::resync::control::resyncs_take_turns;
-use crate::daemon::commands::role::change_role::{clients_leave, tools_leave};
-use crate::daemon::commands::role::majority::check_majority;
-use crate::daemon::commands::snapshot::lock;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Answers;
-use crate::daemon::operations;
-use crate::daemon::operations::claims::Claims;
-use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::report::errors;
-use crate::daemon::report::progress::{Voice, WORTH_TELLING};
-use crate::daemon::shard::api::{AttachSetup, ResourceSetup, ShardCommand, Shards, StampFile};
-use crate::daemon::state::board::{Board, BoardState, Presence};
-use crate::daemon::state::replicas;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::shard_snapshot::{AttachFailure, NbdClient, ShardSnapshot};
-use twinblk_control::controller::{Order, OrderRefusal};
-use twinblk_control::guests::Stop;
+use crate::commands::checks::{check_running, no_such_resource, order_result};
+use crate::commands::disk::attach::{check_no_guests_live_here, counts_on_only, make_whole};
+use crate::commands::disk::former_paths;
+use crate::commands::guest::kills::name_kill;
+use crate::commands::guest::stop::{has_guest, stop_guest};
+use crate::commands::local::Local;
+use crate::commands::resync::control::resyncs_take_turns;
+use crate::commands::role::change_role::{clients_leave, tools_leave};
+use crate::commands::role::majority::check_majority;
+use crate::commands::snapshot::lock;
+use crate::commands::{Outcome, done};
+use crate::operations;
+use crate::operations::claims::Claims;
+use crate::quorum::handle::QuorumHandle;
+use crate::report::errors;
+use crate::report::progress::{Voice, WORTH_TELLING};
+use crate::state::board::{Board, BoardState, Presence};
+use crate::state::replicas;
+use crate::state::settings::Settings;
+use crate::state::shards::Shards;
+use twinblk_datapath::api::{AttachSetup, ResourceSetup, ShardCommand, StampFile};
+use twinblk_datapath::snapshot::{AttachFailure, NbdClient, ShardSnapshot};
 use twinblk_host::config::served_vhost_socket;
 use twinblk_host::config::{
     OnNoQuorum, ResourceConfig, ResyncConfig, ResyncSnapshot, VolumeConfig,
 };
 use twinblk_host::disk_owner::neighbours;
 use twinblk_host::wait::{Timeout, Wait, fixed};
+use twinblk_net::request::Answers;
+use twinblk_policy::guests::Stop;
+use twinblk_quorum::controller::{Order, OrderRefusal};
 
 fn hand_over_patience(board: &BoardState, resource: ResourceId) -> Duration {
     let is_held_off = board

@@ -3,17 +3,17 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, MaxRate};
 use replicator::engine::{AdminRequest, ResyncOrder};
 use replicator::types::{DiskState, ReplicationState, ResourceId, ResyncRate, Role};
+use twinblk_api::{ErrorId, ErrorReport, MaxRate};
 
-use crate::daemon::commands::checks::check_running;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::{Publisher, subject};
-use crate::daemon::state::replicas::is_target;
-use crate::daemon::state::settings::Settings;
+use crate::commands::checks::check_running;
+use crate::commands::local::Local;
+use crate::commands::{Outcome, done};
+use crate::state::board::{Publisher, subject};
+use crate::state::replicas::is_target;
+use crate::state::settings::Settings;
+use crate::state::shards::Shards;
 use twinblk_host::config::size_text;
 use twinblk_host::wait::Timeout;
 

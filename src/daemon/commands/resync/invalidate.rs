@@ -7,25 +7,23 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Verb};
 use replicator::engine::{AdminRequest, Snapshot};
 use replicator::types::{BLOCK_LEN, ConnectionState, DiskState, InSync, ResourceId, Role, View};
+use twinblk_api::{ErrorId, ErrorReport, Verb};
 
-use crate::daemon::commands::checks::{
-    check_peer, check_running, find_resource, is_attached, require,
-};
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::volume::resize::engine_silent;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Asker;
-use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::guest_state::is_heard;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::PeerClaim;
-use twinblk_control::policy::preconditions;
+use crate::commands::checks::{check_peer, check_running, find_resource, is_attached, require};
+use crate::commands::local::Local;
+use crate::commands::volume::resize::engine_silent;
+use crate::commands::{Outcome, done};
+use crate::state::board::BoardState;
+use crate::state::guest_state::is_heard;
+use crate::state::settings::Settings;
+use crate::state::shards::Shards;
 use twinblk_host::config::{ResourceConfig, size_text};
 use twinblk_host::wait::Timeout;
+use twinblk_net::request::Asker;
+use twinblk_policy::preconditions;
+use twinblk_quorum::controller::PeerClaim;
 
 /// Lets only one client at a time wait for this order, so that a client that takes the order back takes back its own.
 struct Sole<'a> {
@@ -302,7 +300,7 @@ fn is_copying_all(engine: &Snapshot) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::report::status::tests::{serving, view};
+    use crate::report::status::tests::{serving, view};
 
     #[test]
     fn a_client_that_is_refused_lets_no_other_one_in() {
@@ -348,7 +346,7 @@ mod tests {
 
     #[test]
     fn unknown_never_permits_invalidating_a_replica() {
-        let (_, host) = crate::daemon::tests::pair();
+        let (_, host) = crate::tests::pair();
         let settings = host.settings();
         let resource = find_resource(&settings, "data").unwrap();
         test_common::assert_unknown_never_permits(

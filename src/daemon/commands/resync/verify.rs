@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, LastVerify, PairWork, Unmet};
 use replicator::engine::{AdminRequest, Snapshot, VerifyOrder};
 use replicator::types::ReplicationState;
+use twinblk_api::{ErrorId, ErrorReport, LastVerify, PairWork, Unmet};
 
-use crate::daemon::commands::checks::{check_mirrored, check_running, find_node, require};
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::shard::api::Shards;
-use crate::daemon::state::replicas::is_lost;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::evidence::Fact;
-use twinblk_control::policy::preconditions;
+use crate::commands::checks::{check_mirrored, check_running, find_node, require};
+use crate::commands::local::Local;
+use crate::commands::{Outcome, done};
+use crate::peer::relay::PeerClient;
+use crate::state::replicas::is_lost;
+use crate::state::settings::Settings;
+use crate::state::shards::Shards;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
+use twinblk_policy::evidence::Fact;
+use twinblk_policy::preconditions;
 
 /// What a `verify` order asks for.
 pub(crate) enum Compare {

@@ -3,18 +3,18 @@
 //! The view keeps its mark, so clients from before the loss stay locked out (R17). Nothing is stored: a restart of the
 //! Primary ends the activation, and a Secondary asks the Primary.
 
-use replicator::admin::{Command, ErrorId, ErrorReport};
 use replicator::types::{ResourceId, Role, ViewNumber};
+use twinblk_api::{Command, ErrorId, ErrorReport};
 
-use crate::daemon::commands::checks::{find_resource, note_command};
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Asker;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::{Board, Publisher, subject};
-use crate::daemon::state::history::History;
-use crate::daemon::state::replicas::serves;
-use crate::daemon::state::settings::Settings;
+use crate::commands::checks::{find_resource, note_command};
+use crate::commands::{Outcome, done};
+use crate::peer::relay::PeerClient;
+use crate::state::board::{Board, Publisher, subject};
+use crate::state::history::History;
+use crate::state::replicas::serves;
+use crate::state::settings::Settings;
 use twinblk_host::rpc;
+use twinblk_net::request::Asker;
 
 pub(crate) fn accept_loss(
     settings: &Settings,

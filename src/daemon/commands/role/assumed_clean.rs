@@ -2,13 +2,13 @@
 //! have been declared so, for the same data. Otherwise everything would be copied although the operator was promised
 //! that nothing is.
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::Equality;
 use replicator::types::ConnectionState;
+use twinblk_api::{ErrorId, ErrorReport};
 
-use crate::daemon::commands::local::Local;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::guest_state::is_heard;
+use crate::commands::local::Local;
+use crate::state::board::BoardState;
+use crate::state::guest_state::is_heard;
 use twinblk_host::wait::Timeout;
 
 /// What is known of the peer of a new resource.

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::{AdminRequest, Snapshot};
 use replicator::io::clock;
+use twinblk_api::{ErrorId, ErrorReport};
 
-use crate::daemon::commands::local::Local;
-use crate::daemon::shard::api::Shards;
+use crate::commands::local::Local;
+use crate::state::shards::Shards;
 use twinblk_host::config::ResourceConfig;
 
 /// Guests are held for the move once the peer is less than this far behind.

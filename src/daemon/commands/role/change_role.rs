@@ -2,35 +2,33 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Code, ErrorId, ErrorReport};
 use replicator::engine::HeldReason;
 use replicator::types::Role;
+use twinblk_api::{Code, ErrorId, ErrorReport};
 
 use super::assumed_clean::check_said_equal;
 use super::majority::check_majority;
 use super::pre_promote::waive_hook;
-use crate::daemon::commands::checks::{check_running, order_result};
-use crate::daemon::commands::guest::kills::name_kill;
-use crate::daemon::commands::guest::stop::stop_guest;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::power::cluster::check_not_stopped;
-use crate::daemon::commands::resource::idle_clients::{
-    forget_idle_clients, idle_clients, idle_passed_on,
-};
-use crate::daemon::commands::resource::suspend_io::check_not_suspended;
-use crate::daemon::commands::volume::map::check_not_mapped;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Answers;
-use crate::daemon::operations::claims::Claims;
-use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::report::errors;
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::settings::{Settings, timing};
-use crate::daemon::state::shard_snapshot::NbdClient;
-use twinblk_control::controller::Order;
-use twinblk_control::guests::Stop;
+use crate::commands::checks::{check_running, order_result};
+use crate::commands::guest::kills::name_kill;
+use crate::commands::guest::stop::stop_guest;
+use crate::commands::local::Local;
+use crate::commands::power::cluster::check_not_stopped;
+use crate::commands::resource::idle_clients::{forget_idle_clients, idle_clients, idle_passed_on};
+use crate::commands::resource::suspend_io::check_not_suspended;
+use crate::commands::volume::map::check_not_mapped;
+use crate::commands::{Outcome, done};
+use crate::operations::claims::Claims;
+use crate::quorum::handle::QuorumHandle;
+use crate::report::errors;
+use crate::report::progress::Voice;
+use crate::state::settings::{Settings, timing};
+use twinblk_datapath::snapshot::NbdClient;
 use twinblk_host::config::service_of;
 use twinblk_host::wait::{Deadline, Timeout, Wait};
+use twinblk_net::request::Answers;
+use twinblk_policy::guests::Stop;
+use twinblk_quorum::controller::Order;
 
 /// Carries out `primary`. With `skips_hook` the hook `pre-promote` is not asked.
 pub(crate) fn promote(

@@ -1,9 +1,9 @@
 //! Keeps a planned move from putting a guest on a copy that is known to differ from the one that it uses.
 
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::{ErrorId, ErrorReport};
 
-use crate::daemon::commands::local::Local;
-use crate::daemon::state::replicas;
+use crate::commands::local::Local;
+use crate::state::replicas;
 
 /// Only `move --restart` skips this check: an administrator chooses the other copy with it.
 pub(crate) fn check_copies_agree(local: Local<'_>) -> Result<(), ErrorReport> {

@@ -1,31 +1,31 @@
-//! Examines the disks of both nodes before the first `primary` of a resource, for [`twinblk_control::policy::first_promotion`].
+//! Examines the disks of both nodes before the first `primary` of a resource, for [`twinblk_policy::first_promotion`].
 
 use std::path::PathBuf;
 use std::sync::mpsc;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, NewDisk, RoomReport};
 use replicator::engine::AdminRequest;
 use replicator::meta::{ReplicaState, Superblock};
 use replicator::types::{ByteLen, DiskIndex};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport, NewDisk, RoomReport};
 
-use crate::daemon::commands::checks::check_running;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Asker;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::shard::api::Shards;
-use crate::daemon::shard::offline_metadata::change_superblock;
-use crate::daemon::state::board::{Board, Presence};
-use crate::daemon::state::guest_state::is_heard;
-use crate::daemon::state::settings::{Settings, timing};
-use twinblk_control::policy::first_promotion::{self, Approval, PeerDisks, Refusal};
+use crate::commands::checks::check_running;
+use crate::commands::local::Local;
+use crate::commands::{Outcome, done};
+use crate::peer::relay::PeerClient;
+use crate::state::board::{Board, Presence};
+use crate::state::guest_state::is_heard;
+use crate::state::settings::{Settings, timing};
+use crate::state::shards::Shards;
+use twinblk_datapath::offline_metadata::change_superblock;
 use twinblk_host::config::{MetaPlace, ResourceConfig, size_text};
 use twinblk_host::disk_owner::{
     Content, content_of, is_blank, is_still_zero, likeness_of, superblock_in,
 };
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_net::request::Asker;
+use twinblk_policy::first_promotion::{self, Approval, PeerDisks, Refusal};
 
 /// Reads the peer's answer. `is_alive`: whether the peer is still heard. Asked only if it did not answer.
 fn peer_disks(answer: Result<RoomReport, RpcError>, is_alive: impl Fn() -> bool) -> PeerDisks {

@@ -4,22 +4,22 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::{NodeId, ViewNumber};
+use twinblk_api::{ErrorId, ErrorReport};
 
-use crate::daemon::commands::Outcome;
-use crate::daemon::commands::checks::{check_running, steps_without_vote};
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::query::why::{self, controller_silent};
-use crate::daemon::commands::role::change_role::promote;
-use crate::daemon::net::request::Answers;
-use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
-use crate::daemon::state::board::{Board, ResourceBoard};
-use crate::daemon::state::guest_state::is_heard;
-use crate::daemon::state::history::History;
-use crate::daemon::state::settings::{Settings, timing};
-use twinblk_control::controller::{Blocker, ForceLoss, Keeper, Order, Why};
+use crate::commands::Outcome;
+use crate::commands::checks::{check_running, steps_without_vote};
+use crate::commands::local::Local;
+use crate::commands::query::why::{self, controller_silent};
+use crate::commands::role::change_role::promote;
+use crate::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::state::board::{Board, ResourceBoard};
+use crate::state::guest_state::is_heard;
+use crate::state::history::History;
+use crate::state::settings::{Settings, timing};
 use twinblk_host::config::ResourceConfig;
+use twinblk_net::request::Answers;
+use twinblk_quorum::controller::{Blocker, ForceLoss, Keeper, Order, Why};
 
 /// Waited in addition to the longest lease: by then a silent voter counts as absent, and a replica that may have more
 /// data had time to appear.
@@ -255,7 +255,7 @@ fn noted_at(history: &History, resource: &ResourceConfig, view: u64) -> String {
     entry.map_or_else(String::new, |entry| {
         format!(
             ", recorded at {}",
-            replicator::admin::rfc3339_seconds(entry.unix_millis)
+            twinblk_api::rfc3339_seconds(entry.unix_millis)
         )
     })
 }

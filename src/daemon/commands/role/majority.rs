@@ -1,14 +1,14 @@
 //! Checks that an order can be recorded at all, before a guest is stopped for it.
 
-use replicator::admin::ErrorReport;
 use replicator::types::VoterSet;
+use twinblk_api::ErrorReport;
 
-use crate::daemon::commands::local::Local;
-use crate::daemon::report::errors;
-use crate::daemon::state::board::BoardState;
-use twinblk_control::controller::{Blocker, Order, OrderRefusal};
+use crate::commands::local::Local;
+use crate::report::errors;
+use crate::state::board::BoardState;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
+use twinblk_quorum::controller::{Blocker, Order, OrderRefusal};
 
 /// Number of reachable voters that have a vote: the same count by which the controller decides the order.
 pub(crate) fn votes_seen(board: &BoardState, resource: &ResourceConfig) -> usize {

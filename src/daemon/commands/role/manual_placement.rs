@@ -3,28 +3,28 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use replicator::admin::{PlacementStatus, Response, Verb};
 use replicator::io::clock;
 use replicator::types::{Failback, Failover};
+use twinblk_api::{PlacementStatus, Response, Verb};
 
-use crate::daemon::commands::Outcome;
-use crate::daemon::commands::checks::asker_words;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::node::adjust::configured_now;
-use crate::daemon::net::request::Asker;
-use crate::daemon::report::errors::directory_refusal;
-use crate::daemon::report::placement;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::placement::{Chosen, Mark, PlacementFile};
-use crate::daemon::state::readiness::{FailedMigration, migration_blockers};
-use crate::daemon::state::replicas::{is_result_lost, serves};
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::placement::Wish;
-use twinblk_control::controller::placement::reach::{Seen, lost};
-use twinblk_control::guests::Trial;
+use crate::commands::Outcome;
+use crate::commands::checks::asker_words;
+use crate::commands::local::Local;
+use crate::commands::node::adjust::configured_now;
+use crate::report::errors::directory_refusal;
+use crate::report::placement;
+use crate::state::board::Board;
+use crate::state::placement::{Chosen, Mark, PlacementFile};
+use crate::state::readiness::{FailedMigration, migration_blockers};
+use crate::state::replicas::{is_result_lost, serves};
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::config::service_of;
 use twinblk_host::wait::Timeout;
+use twinblk_net::request::Asker;
+use twinblk_policy::guests::Trial;
+use twinblk_quorum::controller::placement::Wish;
+use twinblk_quorum::controller::placement::reach::{Seen, lost};
 
 /// Records the choice of an order by hand against the preference, before it is carried out: it holds from now
 /// on, whatever happens to this process. `None` for any other order.

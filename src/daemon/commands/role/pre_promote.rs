@@ -6,29 +6,29 @@
 
 use std::sync::Arc;
 
-use replicator::admin::{ErrorId, ErrorReport, Status, Verb};
 use replicator::types::ResourceId;
+use twinblk_api::{ErrorId, ErrorReport, Status, Verb};
 
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::query::status::Reporter;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::hooks::ask::{Said, Subject, ask_hook};
-use crate::daemon::operations::report::is_scratch;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::report::decisions::note_hook;
-use crate::daemon::report::errors::names_of;
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
-use crate::daemon::state::history::History;
-use crate::daemon::state::hook_state::PRE_PROMOTE;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::promotion::consent::{Occasion, Question, Reply};
-use twinblk_control::controller::{Blocker, Input};
+use crate::commands::local::Local;
+use crate::commands::query::status::Reporter;
+use crate::commands::{Outcome, done};
+use crate::hooks::ask::{Said, Subject, ask_hook};
+use crate::operations::report::is_scratch;
+use crate::peer::relay::PeerClient;
+use crate::quorum::handle::QuorumHandle;
+use crate::report::decisions::note_hook;
+use crate::report::errors::names_of;
+use crate::report::progress::Voice;
+use crate::state::board::{Board, BoardState, Publisher, subject};
+use crate::state::history::History;
+use crate::state::hook_state::PRE_PROMOTE;
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::rpc::RpcError;
 use twinblk_host::{rpc, wait};
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_quorum::controller::promotion::consent::{Occasion, Question, Reply};
+use twinblk_quorum::controller::{Blocker, Input};
 
 /// Name of its file.
 const NAME: &str = PRE_PROMOTE;
@@ -245,8 +245,8 @@ fn reply(quorum: &QuorumHandle, resource: ResourceId, reply: Reply) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::report::status::tests::known_to_the_controller;
-    use twinblk_control::controller::ResourceSnapshot;
+    use crate::report::status::tests::known_to_the_controller;
+    use twinblk_quorum::controller::ResourceSnapshot;
 
     fn ask(board: &mut BoardState, id: u64, number: u64) {
         let occasion = Occasion::Takeover;

@@ -4,15 +4,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use replicator::admin::{
+use replicator::io::{DiskNumber, clock};
+use replicator::types::{DiskState, VolumeId};
+use twinblk_api::{
     ContentCheck, ContentQuery, ContentReport, ErrorId, ErrorReport, GrowthRequest, Job, PoolSpace,
     ResourceIdentity, ServedVolume, SnapshotInfo,
 };
-use replicator::io::{DiskNumber, clock};
-use replicator::types::{DiskState, VolumeId};
 
 use super::{Subject, check_name, generations, local, omissions, records, reserve};
-use crate::daemon::state::replicas::is_target;
+use crate::state::replicas::is_target;
 use twinblk_host::files::free_bytes;
 use twinblk_host::image::{RawImage, digest};
 use twinblk_host::lvm::Volume;

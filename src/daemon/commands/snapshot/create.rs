@@ -9,32 +9,30 @@
 use std::thread;
 use std::time::Duration;
 
-use replicator::admin::{
+use replicator::engine::Snapshot;
+use replicator::io::clock;
+use replicator::types::{NodeId, Role};
+use twinblk_api::{
     Consistency, ContentCheck, ContentQuery, ErrorId, ErrorReport, GuestStateReport, NewSnapshot,
     Response, SnapshotHosts, SnapshotInfo, SnapshotState, SnapshotStep, SnapshotVolume,
     snapshot_id,
 };
-use replicator::engine::Snapshot;
-use replicator::io::clock;
-use replicator::types::{NodeId, Role};
 
 use super::{Subject, freeze, generations, up_to_date};
-use crate::daemon::commands::guest::probe::probe;
-use crate::daemon::commands::guest::settle::settle;
-use crate::daemon::commands::guest::stop::has_guest;
-use crate::daemon::commands::resource::suspend_io::{
-    pass, resume_io, suspend_io, withdraw_suspension,
-};
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::operations;
-use crate::daemon::report::progress::Voice;
-use crate::daemon::state::passage::Way;
-use crate::daemon::state::replicas::{differs, is_result_lost};
-use crate::daemon::workloads::hypervisor::guest_state::GuestState;
-use twinblk_control::guests::condition::Action;
+use crate::commands::guest::probe::probe;
+use crate::commands::guest::settle::settle;
+use crate::commands::guest::stop::has_guest;
+use crate::commands::resource::suspend_io::{pass, resume_io, suspend_io, withdraw_suspension};
+use crate::commands::{Outcome, done};
+use crate::operations;
+use crate::report::progress::Voice;
+use crate::state::passage::Way;
+use crate::state::replicas::{differs, is_result_lost};
+use crate::workloads::hypervisor::guest_state::GuestState;
 use twinblk_host::config::vhost_path;
 use twinblk_host::wait::{Timeout, fixed};
+use twinblk_net::request::{Answers, Asker};
+use twinblk_policy::guests::condition::Action;
 
 /// `timeout`: for each step that the guest waits for.
 pub(super) fn create(

@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Consistency, ErrorId, ErrorReport, NOT_FROZEN, Undo, UndoAction};
+use twinblk_api::{Consistency, ErrorId, ErrorReport, NOT_FROZEN, Undo, UndoAction};
 
 use super::Subject;
-use crate::daemon::commands::guest::stop::has_guest;
-use crate::daemon::operations;
-use crate::daemon::report::errors::guest_fault;
-use crate::daemon::report::progress::Voice;
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::condition::Action;
+use crate::commands::guest::stop::has_guest;
+use crate::operations;
+use crate::report::errors::guest_fault;
+use crate::report::progress::Voice;
 use twinblk_host::libvirt::{FreezeError, LibvirtError};
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::condition::Action;
 
 /// Runs `take` while the guest's filesystems are frozen, if a guest with an agent runs here.
 pub(super) fn while_frozen(

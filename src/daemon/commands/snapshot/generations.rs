@@ -1,11 +1,11 @@
 //! Remembers on both hosts which volumes were removed, since a later volume may get the same number.
 
-use replicator::admin::{ContentQuery, ErrorReport, Generations};
 use replicator::io::clock;
+use twinblk_api::{ContentQuery, ErrorReport, Generations};
 
 use super::Subject;
 use super::records::{self, Records};
-use crate::daemon::state::settings::Settings;
+use crate::state::settings::Settings;
 
 /// Call it once the volume has left the view, and before its number is free. Repeating it does no harm.
 pub(crate) fn note_removal(subject: Subject<'_>, volume: u16) -> Result<(), ErrorReport> {

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{
+use twinblk_api::text::quoted;
+use twinblk_api::{
     Code, ContentOrigin, ContentReport, ErrorId, ErrorReport, Job, Operation, OperationKind, Reply,
     Response, SnapshotInfo, SnapshotKind, SnapshotState, StorageOrder, StorageStep,
 };
@@ -14,14 +14,14 @@ use replicator::admin::{
 use super::content::attached_disk;
 use super::records::{self, Records};
 use super::{Subject, lock, step_done};
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Asker;
-use crate::daemon::operations::{store, worker};
-use crate::daemon::state::settings::Settings;
+use crate::commands::{Outcome, done};
+use crate::operations::{store, worker};
+use crate::state::settings::Settings;
 use twinblk_host::config::duration_text;
 use twinblk_host::program::NO_TIMEOUT;
 use twinblk_host::wait::Timeout;
 use twinblk_host::{files, rpc};
+use twinblk_net::request::Asker;
 
 /// All copies with their present state.
 pub(crate) fn inspect(

@@ -2,14 +2,15 @@
 //!
 //! A task's record holds the lock. Version 0.2.0 stored it in a file of its own, which is converted when it is found.
 
-use replicator::admin::{ContentOrigin, Operation, OperationKind, Replacement};
+use twinblk_api::{ContentOrigin, Operation, OperationKind, Replacement};
 
 use super::records::{self, Records};
 use super::{Subject, step_done};
-use crate::daemon::commands::Outcome;
-use crate::daemon::commands::local::Local;
-use crate::daemon::operations;
-use crate::daemon::shard::api::{ShardCommand, Shards};
+use crate::commands::Outcome;
+use crate::commands::local::Local;
+use crate::operations;
+use crate::state::shards::Shards;
+use twinblk_datapath::api::ShardCommand;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::rpc;
 use twinblk_host::wait::{self, Timeout};

@@ -26,29 +26,29 @@ mod reserve;
 
 use std::time::Duration;
 
-use replicator::admin::{
+use replicator::engine::Snapshot;
+use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationState, Role};
+use twinblk_api::{
     ContentQuery, ContentReport, ErrorId, ErrorReport, Response, SnapshotReport, SnapshotStep,
     is_snapshot_name,
 };
-use replicator::engine::Snapshot;
-use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationState, Role};
 
 use self::records::Records;
 use super::{Outcome, done};
-use crate::daemon::commands::local::Local;
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::operations::claims::Claims;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::current::board_status;
-use crate::daemon::report::progress::Nobody;
-use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::snapshot_board::{SnapshotBoard, SnapshotWork};
+use crate::commands::local::Local;
+use crate::operations::claims::Claims;
+use crate::peer::relay::PeerClient;
+use crate::report::current::board_status;
+use crate::report::progress::Nobody;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use crate::state::shards::Shards;
+use crate::state::snapshot_board::{SnapshotBoard, SnapshotWork};
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::rpc::{self, Rpc, RpcError, Silence};
 use twinblk_host::wait;
 use twinblk_host::wait::Timeout;
+use twinblk_net::request::{Answers, Asker};
 
 /// A resource, and the handles that its snapshots need.
 #[derive(Clone, Copy)]

@@ -6,16 +6,16 @@
 use std::collections::BTreeSet;
 use std::slice::from_ref;
 
-use replicator::admin::{ContentQuery, ErrorReport, OmittedStorage};
+use twinblk_api::{ContentQuery, ErrorReport, OmittedStorage};
 
 use super::Subject;
-use crate::daemon::commands::guest::stop::has_guest;
-use crate::daemon::readiness::{HostCheck, libvirt_failed};
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::definition::needs::{Footprint, StoreKind};
-use twinblk_control::guests::definition::{Inventory, Source, XmlError};
-use twinblk_control::policy::readiness::guest::{Finding, assess};
+use crate::commands::guest::stop::has_guest;
+use crate::readiness::{HostCheck, libvirt_failed};
 use twinblk_host::libvirt::Xml;
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::definition::needs::{Footprint, StoreKind};
+use twinblk_policy::guests::definition::{Inventory, Source, XmlError};
+use twinblk_policy::readiness::guest::{Finding, assess};
 
 pub(super) fn find(subject: Subject<'_>) -> Result<Vec<OmittedStorage>, ErrorReport> {
     let (settings, resource) = (subject.settings, subject.resource);

@@ -11,15 +11,15 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{fs, io};
 
-use replicator::admin::{
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use twinblk_api::{
     Consistency, ErrorId, ErrorReport, Generations, GuestStateReport, Replacement, SnapshotInfo,
     SnapshotState, snapshot_order,
 };
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, StateFile};
-use crate::daemon::state::settings::Settings;
+use crate::state::settings::Settings;
+use twinblk_os::state_file::{Format, Kind, OnDamage, StateFile};
 
 const GENERATIONS: &str = "generations";
 /// Only version 0.2.0 writes it.

@@ -3,18 +3,18 @@
 
 use std::path::Path;
 
-use replicator::admin::{ContentQuery, ErrorId, ErrorReport, GuestStateReport, SnapshotStep};
+use twinblk_api::{ContentQuery, ErrorId, ErrorReport, GuestStateReport, SnapshotStep};
 use twinblk_host::wait::Timeout;
 
 use super::reserve::{is_replacing, refusal};
 use super::{Subject, step_done};
-use crate::daemon::commands::guest::state::Transfer;
-use crate::daemon::commands::resource::suspend_io::{resume_io, suspend_io};
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Asker;
-use crate::daemon::operations;
-use crate::daemon::os::state_file;
-use crate::daemon::workloads::hypervisor::guest_state::GuestState;
+use crate::commands::guest::state::Transfer;
+use crate::commands::resource::suspend_io::{resume_io, suspend_io};
+use crate::commands::{Outcome, done};
+use crate::operations;
+use crate::workloads::hypervisor::guest_state::GuestState;
+use twinblk_net::request::Asker;
+use twinblk_os::state_file;
 
 /// Refuses if the guest's files could not be restored at the end.
 pub(super) fn check_guest(it: Subject<'_>, has_guest_files: bool) -> Result<(), ErrorReport> {

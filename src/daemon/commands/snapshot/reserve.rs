@@ -2,22 +2,22 @@
 
 use std::sync::mpsc::sync_channel;
 
-use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::types::Role;
+use twinblk_api::{ErrorId, ErrorReport, Response};
 
 use super::{Subject, step_done};
-use crate::daemon::commands::Outcome;
-use crate::daemon::commands::guest::stop::{ask_guest, has_guest, stop_guest};
-use crate::daemon::commands::resource::idle_clients::check_none_idle;
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::operations::{incomplete, store};
-use crate::daemon::os::process_activity::MainThread;
-use crate::daemon::report::progress::{Nobody, Voice};
-use crate::daemon::shard::api::ShardCommand;
-use crate::daemon::state::board::BoardState;
-use twinblk_control::guests::Stop;
+use crate::commands::Outcome;
+use crate::commands::guest::stop::{ask_guest, has_guest, stop_guest};
+use crate::commands::resource::idle_clients::check_none_idle;
+use crate::operations::{incomplete, store};
+use crate::report::progress::{Nobody, Voice};
+use crate::state::board::BoardState;
+use twinblk_datapath::api::ShardCommand;
 use twinblk_host::config::service_of;
 use twinblk_host::wait::{Answer, FOREVER, Timeout, Wait};
+use twinblk_net::request::{Answers, Asker};
+use twinblk_os::process_activity::MainThread;
+use twinblk_policy::guests::Stop;
 
 /// Reserves the resource for the asking process, until that closes its connection or is killed.
 pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) -> Outcome {

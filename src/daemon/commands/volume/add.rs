@@ -10,26 +10,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ChangeEffect, ErrorId, ErrorReport, RoomReport};
 use replicator::engine::AdminRequest;
 use replicator::io::{Disk, OpenError};
 use replicator::types::{BlockCount, ByteLen, NodeId, Segment, VolumeId};
-use twinblk_control::policy::evidence::Fact;
+use twinblk_api::text::quoted;
+use twinblk_api::{ChangeEffect, ErrorId, ErrorReport, RoomReport};
+use twinblk_policy::evidence::Fact;
 
 use super::resize::{
     Growing, Replicas, await_growth, check_may_resize, growing, grown_outcome, snapshot_of,
 };
-use crate::daemon::commands::checks::{check_running, find_resource};
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::node::adjust::{Adjuster, adjust};
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Answers;
-use crate::daemon::report::errors;
-use crate::daemon::shard::api::{ShardCommand, Shards};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::shard_snapshot::AttachFailure;
+use crate::commands::checks::{check_running, find_resource};
+use crate::commands::local::Local;
+use crate::commands::node::adjust::{Adjuster, adjust};
+use crate::commands::{Outcome, done};
+use crate::report::errors;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use crate::state::shards::Shards;
+use twinblk_datapath::api::ShardCommand;
+use twinblk_datapath::snapshot::AttachFailure;
 use twinblk_host::config::with_layout_of;
 use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
 use twinblk_host::disk_owner::{Facts, Ownership, is_blank, neighbours, owner_among};
@@ -38,6 +38,7 @@ use twinblk_host::libvirt::LibvirtError;
 use twinblk_host::libvirt::defined::defined_with;
 use twinblk_host::wait::{Timeout, Unknown, Wait};
 use twinblk_host::{disk_identity, rpc};
+use twinblk_net::request::Answers;
 
 /// Lets the volume join, on the Primary.
 pub(crate) fn add_volume(

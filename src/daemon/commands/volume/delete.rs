@@ -10,35 +10,35 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Code, ErrorId, ErrorReport, VolumeUse};
 use replicator::engine::{AdminRequest, Snapshot};
 use replicator::types::{
     BlockCount, BlockIndex, ConnectionState, DiskIndex, DiskState, NodeId, Role, View, VolumeId,
     VolumeRow,
 };
+use twinblk_api::{Code, ErrorId, ErrorReport, VolumeUse};
 
 use super::resize::{Replicas, check_may_resize, snapshot_of};
-use crate::daemon::commands::checks::{check_running, find_resource, is_attached};
-use crate::daemon::commands::guest::libvirt_hook::libvirt_domain;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::node::adjust::{Adjuster, adjust, read_files};
-use crate::daemon::commands::resource::up_down::Claim;
-use crate::daemon::commands::resync::verify::until_in_sync;
-use crate::daemon::commands::snapshot::{Subject, generations};
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Answers;
-use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::report::errors::{self, names_of};
-use crate::daemon::shard;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::Order;
-use twinblk_control::guests::definition::{Source, names_export, sources};
+use crate::commands::checks::{check_running, find_resource, is_attached};
+use crate::commands::guest::libvirt_hook::libvirt_domain;
+use crate::commands::local::Local;
+use crate::commands::node::adjust::{Adjuster, adjust, read_files};
+use crate::commands::resource::up_down::Claim;
+use crate::commands::resync::verify::until_in_sync;
+use crate::commands::snapshot::{Subject, generations};
+use crate::commands::{Outcome, done};
+use crate::quorum::handle::QuorumHandle;
+use crate::report::errors::{self, names_of};
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use twinblk_datapath as shard;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::defined::{Defined, definitions, reported};
 use twinblk_host::libvirt::{LibvirtError, Xml};
 use twinblk_host::rpc;
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_net::request::Answers;
+use twinblk_policy::guests::definition::{Source, names_export, sources};
+use twinblk_quorum::controller::Order;
 
 /// The volume that an order removes from its resource.
 struct Leaving<'a> {

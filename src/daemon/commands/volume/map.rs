@@ -1,19 +1,19 @@
 //! `map` and `unmap`: volumes as block devices of this host.
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::VolumeId;
+use twinblk_api::{ErrorId, ErrorReport};
 
-use crate::daemon::commands::guest::stop::has_guest;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::mapping::{MapError, Mapper};
-use crate::daemon::os::nbd_device::{find, stable_path};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::shard::api::DeviceRefusal;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::service;
+use crate::commands::guest::stop::has_guest;
+use crate::commands::local::Local;
+use crate::commands::{Outcome, done};
+use crate::mapping::{MapError, Mapper};
+use crate::peer::relay::PeerClient;
+use crate::state::settings::Settings;
+use crate::workloads::service;
+use twinblk_datapath::api::DeviceRefusal;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::config::service_of;
+use twinblk_os::nbd_device::{find, stable_path};
 
 /// Maps one volume, or all of them or none.
 pub(crate) fn map(

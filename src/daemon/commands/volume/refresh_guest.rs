@@ -3,26 +3,27 @@
 //! That takes a new connection. A QEMU without `reconnect-delay` fails the requests that meet the old one's end, so the
 //! guest is paused meanwhile. The pause is recorded first, so a daemon that dies in it resumes the guest when it starts.
 
-use replicator::admin::{ErrorId, ErrorReport, Undo, UndoAction};
 use replicator::types::{BlockCount, VolumeId};
+use twinblk_api::{ErrorId, ErrorReport, Undo, UndoAction};
 
 use super::resize::snapshot_of;
-use crate::daemon::commands::guest::probe::probe;
-use crate::daemon::commands::guest::settle::settle;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Answers;
-use crate::daemon::operations::owe;
-use crate::daemon::report::errors::guest_fault;
-use crate::daemon::report::progress::Voice;
-use crate::daemon::shard::api::{ShardCommand, Shards};
-use crate::daemon::state::guest_disks::is_disconnected;
-use crate::daemon::workloads::hypervisor::block_resize::resize_node;
-use crate::daemon::workloads::hypervisor::running_guest::Control;
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::condition::{Action, Condition};
+use crate::commands::guest::probe::probe;
+use crate::commands::guest::settle::settle;
+use crate::commands::local::Local;
+use crate::commands::{Outcome, done};
+use crate::operations::owe;
+use crate::report::errors::guest_fault;
+use crate::report::progress::Voice;
+use crate::state::guest_disks::is_disconnected;
+use crate::state::shards::Shards;
+use crate::workloads::hypervisor::block_resize::resize_node;
+use crate::workloads::hypervisor::running_guest::Control;
+use twinblk_datapath::api::ShardCommand;
 use twinblk_host::qemu_disks::{QemuMonitor, smaller_nodes};
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_net::request::Answers;
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::condition::{Action, Condition};
 
 /// Does nothing unless the resource's guest runs here and sees less of the volume. A vhost-user disk follows by itself.
 pub(crate) fn refresh_guest(

@@ -5,26 +5,27 @@ use std::path::Path;
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
-use replicator::admin::text::{self, quoted};
-use replicator::admin::{ErrorId, ErrorReport, PairWork, Response, RoomReport};
 use replicator::engine::{AdminRequest, GrowEnd, GrowReport, Room, Snapshot};
 use replicator::io::clock;
 use replicator::meta::Layout;
 use replicator::types::{BLOCK_LEN, BlockCount, ByteLen, DiskState};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport, PairWork, Response, RoomReport, text};
 
 use super::add;
-use crate::daemon::commands::checks::{check_mirrored, check_running};
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::role::first_primary::{self, give_way};
-use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::shard::api::{ShardCommand, Shards};
-use crate::daemon::state::board::{Board, Presence};
-use crate::daemon::state::settings::Settings;
+use crate::commands::checks::{check_mirrored, check_running};
+use crate::commands::local::Local;
+use crate::commands::role::first_primary::{self, give_way};
+use crate::commands::{Outcome, done};
+use crate::peer::relay::PeerClient;
+use crate::state::board::{Board, Presence};
+use crate::state::settings::Settings;
+use crate::state::shards::Shards;
+use twinblk_datapath::api::ShardCommand;
 use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
 use twinblk_host::rpc::{self, Rpc, RpcError};
 use twinblk_host::wait::{Deadline, Timeout, Wait};
+use twinblk_net::request::{Answers, Asker};
 
 /// How often the client gets a progress line.
 const TELL_EVERY: Duration = Duration::from_secs(1);

@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use std::{io, thread};
 
-use replicator::admin::{ErrorId, ErrorReport, Job, Operation, Response};
 use replicator::io::clock;
 use replicator::types::Instant;
 use rustix::process::setpriority_process;
+use twinblk_api::{ErrorId, ErrorReport, Job, Operation, Response};
 
-use crate::daemon::operations::{store, worker};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::operations::stall::STALL_TIMEOUT;
+use crate::operations::{store, worker};
+use crate::state::board::Board;
+use crate::state::settings::Settings;
 use twinblk_host::program::Running;
 use twinblk_host::wait::Timeout;
+use twinblk_policy::operations::stall::STALL_TIMEOUT;
 
 /// Guests get the processors first.
 const NICE: i32 = 10;

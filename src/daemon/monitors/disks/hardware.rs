@@ -15,7 +15,7 @@ use replicator::types::Instant;
 use replicator::types::disk_meter::RequestKind;
 
 use super::{Part, Watched};
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use twinblk_os::threads::{STACK_LEN, spawn_named};
 
 /// A round begins no further probe after this time, which is 0.4 % of a window.
 const ROUND_BUDGET: Duration = Duration::from_millis(20);

@@ -13,23 +13,23 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::DiskSpeed;
 use replicator::io::clock;
 use replicator::io::probe::DiskProbe;
 use replicator::types::disk_meter::RequestKind;
 use replicator::types::{DiskState, Instant, VolumeId};
-use twinblk_control::policy::disk_health::{DiskHealth, Past, Verdict, WINDOW};
+use twinblk_api::DiskSpeed;
 use twinblk_host::disk_load::Backing;
 use twinblk_host::rpc;
 use twinblk_host::voter_store::STORE_FILE;
+use twinblk_policy::disk_health::{DiskHealth, Past, Verdict, WINDOW};
 
 use self::hardware::Hardware;
 use super::scheduler::{Monitor, Node};
-use crate::daemon::os::state_file::{Format, Kind};
-use crate::daemon::os::stored::Stored;
-use crate::daemon::state::board::{Publisher, subject};
-use crate::daemon::state::disks::DiskReport;
-use crate::daemon::state::guest_state::is_heard;
+use crate::state::board::{Publisher, subject};
+use crate::state::disks::DiskReport;
+use crate::state::guest_state::is_heard;
+use twinblk_os::state_file::{Format, Kind};
+use twinblk_os::stored::Stored;
 
 /// The hardware below the disks is looked up again after so many passes.
 const LOOKUP_PASSES: u64 = 12;

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use nix::errno::Errno;
-use replicator::admin::{Code, DiskSpeed, Problem};
 use replicator::types::disk_meter::RequestKind;
 use replicator::types::{Ailment, ResourceId};
-use twinblk_control::policy::disk_health::{Slowness, Verdict};
+use twinblk_api::{Code, DiskSpeed, Problem};
 use twinblk_host::disk_load::Backing;
+use twinblk_policy::disk_health::{Slowness, Verdict};
 
 use super::{Part, Watched};
-use crate::daemon::state::disks::DiskReport;
-use crate::daemon::state::settings::Settings;
+use crate::state::disks::DiskReport;
+use crate::state::settings::Settings;
 
 pub(super) fn report(settings: &Settings, disks: &[Watched]) -> DiskReport {
     let (mut report, mut told) = (DiskReport::default(), BTreeSet::new());

@@ -9,17 +9,17 @@ mod shared_findings;
 
 use std::time::Duration;
 
-use replicator::admin::{ClusterStatus, ConfigDigest};
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId};
+use twinblk_api::{ClusterStatus, ConfigDigest};
 
 use super::placement::newer_there::look_for_newer_data;
 use super::scheduler::{Monitor, Node};
-use crate::daemon::commands::query::version::config_digest;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::{BoardState, Publisher, subject};
-use crate::daemon::state::guest_state::is_heard;
-use crate::daemon::state::settings::Settings;
+use crate::commands::query::version::config_digest;
+use crate::peer::relay::PeerClient;
+use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::guest_state::is_heard;
+use crate::state::settings::Settings;
 use twinblk_host::rpc;
 
 /// How often the files are compared. It need not be often: people change them on one node after the other.
@@ -204,7 +204,7 @@ fn are_two_arbitrators(peer: &ClusterStatus, arbitrator: &ClusterStatus) -> bool
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::ArbitratorStatus;
+    use twinblk_api::ArbitratorStatus;
 
     use super::*;
 

@@ -6,16 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, Problem, Status};
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId, Role};
+use twinblk_api::{ErrorId, Problem, Status};
 
 use super::shared_findings;
-use crate::daemon::commands::role::accept_loss::{AcceptedLosses, follow_accepted_losses};
-use crate::daemon::monitors::scheduler::{Monitor, Node};
-use crate::daemon::state::board::{Probed, Publisher, subject};
-use crate::daemon::state::guest_state::is_heard;
-use crate::daemon::state::settings::Settings;
+use crate::commands::role::accept_loss::{AcceptedLosses, follow_accepted_losses};
+use crate::monitors::scheduler::{Monitor, Node};
+use crate::state::board::{Probed, Publisher, subject};
+use crate::state::guest_state::is_heard;
+use crate::state::settings::Settings;
 use twinblk_host::rpc::{self, RpcError, Silence};
 
 /// Time between passes, and the time between probes that confirm a finding.
@@ -206,10 +206,10 @@ fn refuses_this_node(own: &Status, theirs: &Status) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::NodeStatus;
+    use twinblk_api::NodeStatus;
 
     use super::*;
-    use crate::daemon::report::status::tests::of_a_serving_primary;
+    use crate::report::status::tests::of_a_serving_primary;
 
     #[test]
     fn a_finding_needs_three_probes_and_its_end_only_one() {

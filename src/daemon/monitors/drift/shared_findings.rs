@@ -5,10 +5,10 @@
 //!
 //! Invariant: a finding never returns to its origin. It gets an id that stays, or travels in one direction only.
 
-use replicator::admin::{Cause, Code, Finding, Problem, ResourceStatus, Severity, Status};
 use replicator::types::{Failover, Role};
+use twinblk_api::{Cause, Code, Finding, Problem, ResourceStatus, Severity, Status};
 
-use crate::daemon::state::board::Probed;
+use crate::state::board::Probed;
 
 /// The alarms that are not repeated as [`Code::PeerProblem`].
 const STAYING: &[Code] = &[
@@ -141,10 +141,10 @@ fn as_peer_problem(mut finding: Finding) -> Problem {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::samples::healthy;
+    use twinblk_api::samples::healthy;
 
     use super::*;
-    use crate::daemon::report::status::tests::of_a_serving_primary;
+    use crate::report::status::tests::of_a_serving_primary;
 
     fn hosts() -> [Status; 2] {
         let mut secondary = healthy();

@@ -1,25 +1,25 @@
 //! Ends the wait of guests for a fence: by the hook `fence` while the peer is silent, and by a question to the peer while
-//! it answers. [`twinblk_control::policy::fencing`] decides which, and when.
+//! it answers. [`twinblk_policy::fencing`] decides which, and when.
 //!
 //! Invariant: the hook runs only for a guest whose volume is served here. No volume waits for it.
 
 use std::sync::Arc;
 
-use replicator::admin::Status;
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId, ResourceId};
+use twinblk_api::Status;
 use twinblk_host::wait::fixed;
 
-use crate::daemon::hooks::ask::{Said, Subject, ask_hook};
-use crate::daemon::monitors::scheduler::Node;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::report::decisions::note_hook;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::fences::Fences;
-use crate::daemon::state::hook_state::{FENCE, Waiting};
-use twinblk_control::guests::Fence;
-use twinblk_control::policy::evidence::Fact;
-use twinblk_control::policy::fencing::{ArbitratorReport, Contact, Method, Step};
+use crate::hooks::ask::{Said, Subject, ask_hook};
+use crate::monitors::scheduler::Node;
+use crate::report::decisions::note_hook;
+use crate::state::board::BoardState;
+use crate::state::fences::Fences;
+use crate::state::hook_state::{FENCE, Waiting};
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_policy::evidence::Fact;
+use twinblk_policy::fencing::{ArbitratorReport, Contact, Method, Step};
+use twinblk_policy::guests::Fence;
 
 /// Name of its file.
 const NAME: &str = FENCE;
@@ -187,15 +187,15 @@ fn lacks_guest(status: &Status, resource: &str, successor: &str) -> bool {
 mod tests {
     use std::time::Duration;
 
-    use replicator::admin::GuestStatus;
     use replicator::types::{ResourceId, ViewNumber};
+    use twinblk_api::GuestStatus;
 
     use super::*;
-    use crate::daemon::report::status::tests::of_a_serving_primary;
-    use crate::daemon::state::board::GuestShown;
-    use twinblk_control::controller::{NodeSnapshot, VoterSnapshot};
-    use twinblk_control::guests::PrimaryChange;
-    use twinblk_control::policy::succession::Predecessor;
+    use crate::report::status::tests::of_a_serving_primary;
+    use crate::state::board::GuestShown;
+    use twinblk_policy::guests::PrimaryChange;
+    use twinblk_policy::succession::Predecessor;
+    use twinblk_quorum::controller::{NodeSnapshot, VoterSnapshot};
 
     const VM: ResourceId = ResourceId(1);
 

@@ -18,24 +18,24 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use replicator::admin::{ResourceStatus, Status};
 use replicator::io::clock;
 use serde::Serialize;
+use twinblk_api::{ResourceStatus, Status};
 use twinblk_host::wait::{Wait, fixed};
 
 use self::fence::Fencer;
 use self::triggers::{Call, Observer};
-use crate::daemon::commands::role::pre_promote::PrePromoteRunner;
-use crate::daemon::hooks::{DIRECTORY, Hook, SCHEMA, defect, run};
-use crate::daemon::monitors::scheduler::Node;
-use crate::daemon::operations::report::without_scratch;
-use crate::daemon::os::subprocess;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::fences::Fences;
-use crate::daemon::state::hook_state::Installed;
-use crate::daemon::state::settings::timing;
-use twinblk_control::controller::Input;
+use crate::commands::role::pre_promote::PrePromoteRunner;
+use crate::hooks::{DIRECTORY, Hook, SCHEMA, defect, run};
+use crate::monitors::scheduler::Node;
+use crate::operations::report::without_scratch;
+use crate::state::board::Board;
+use crate::state::fences::Fences;
+use crate::state::hook_state::Installed;
+use crate::state::settings::timing;
+use twinblk_os::subprocess;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_quorum::controller::Input;
 
 /// Most calls that wait in a queue; further ones are dropped, which is logged. A hundred resources that change their
 /// place at once need two each.

@@ -6,8 +6,8 @@ use replicator::types::{Instant, ReplicationState, Role};
 
 use super::triggers::{Call, Observer};
 use super::*;
-use crate::daemon::hooks::Hook;
-use crate::daemon::report::status::tests::of_a_serving_primary;
+use crate::hooks::Hook;
+use crate::report::status::tests::of_a_serving_primary;
 use test_common::TestDir;
 
 fn at(seconds: u64) -> Instant {
@@ -147,7 +147,7 @@ fn what_concerns_the_whole_cluster_has_no_resource() {
 
 #[test]
 fn a_standing_problem_of_a_resource_hides_no_later_one() {
-    use replicator::admin::{Code, Problem};
+    use twinblk_api::{Code, Problem};
     let (mut observer, mut status) = (Observer::default(), quiet());
     let name = status.resources[0].name.clone();
     for (second, id) in [(0, Code::HostNotReady), (10, Code::BackupStale)] {
@@ -163,7 +163,7 @@ fn a_standing_problem_of_a_resource_hides_no_later_one() {
 
 #[test]
 fn a_warning_of_a_resource_hides_no_critical_problem() {
-    use replicator::admin::{Code, Problem};
+    use twinblk_api::{Code, Problem};
     let (mut observer, mut status) = (Observer::default(), quiet());
     let name = status.resources[0].name.clone();
     status.resources[0].problem = Some("W0108".to_owned());

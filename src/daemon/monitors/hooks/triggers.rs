@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use replicator::admin::{ResourceStatus, Status};
 use replicator::types::{Instant, ReplicationState, Role};
+use twinblk_api::{ResourceStatus, Status};
 
-use crate::daemon::hooks::Hook;
-use crate::daemon::monitors::problems::{Problems, Settling};
+use crate::hooks::Hook;
+use crate::monitors::problems::{Problems, Settling};
 
 /// A resync has to last this long before a hook is called: every change of roles has one of milliseconds.
 const RESYNC_LASTS: Duration = Duration::from_secs(1);

@@ -6,19 +6,19 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use replicator::admin::{Job, Operation, UndoAction};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId, Role, ViewNumber};
+use twinblk_api::{Job, Operation, UndoAction};
 
-use crate::daemon::monitors::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::operations::{store, undo, worker};
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::guest_disks::halt_of;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::operations::exclusion::{is_half_done, lock_of, obstacle};
-use twinblk_control::policy::operations::lifecycle::awaits_goal;
+use crate::monitors::scheduler::{IDLE, Monitor, Node};
+use crate::operations::{store, undo, worker};
+use crate::state::board::{Board, BoardState};
+use crate::state::guest_disks::halt_of;
+use crate::state::settings::Settings;
 use twinblk_host::program::NO_TIMEOUT;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_policy::operations::exclusion::{is_half_done, lock_of, obstacle};
+use twinblk_policy::operations::lifecycle::awaits_goal;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use replicator::io::clock;
 
-use crate::daemon::monitors::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::operations::cancel::{Cause, end_backups};
-use crate::daemon::operations::stalls::StallWatch;
-use crate::daemon::report::progress::{Nobody, Voice};
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::operations::stall::SAMPLE_INTERVAL;
+use crate::monitors::scheduler::{IDLE, Monitor, Node};
+use crate::operations::cancel::{Cause, end_backups};
+use crate::operations::stalls::StallWatch;
+use crate::report::progress::{Nobody, Voice};
+use crate::state::board::{Board, BoardState};
+use crate::state::settings::Settings;
+use twinblk_policy::operations::stall::SAMPLE_INTERVAL;
 
 /// During a cluster stop: a backup may have been about to begin.
 const STOP_INTERVAL: Duration = Duration::from_millis(250);

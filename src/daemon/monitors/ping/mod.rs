@@ -14,10 +14,10 @@ use replicator::types::Instant;
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::scheduler::{Monitor, Node};
-use crate::daemon::state::board::{Publisher, subject};
-use crate::daemon::state::settings::Settings;
+use crate::state::board::{Publisher, subject};
+use crate::state::settings::Settings;
 use echo::{Echo, Token};
-use twinblk_control::controller::placement::reach::{ROUND, Target};
+use twinblk_quorum::controller::placement::reach::{ROUND, Target};
 
 /// Pings all addresses once in each round.
 pub(crate) struct PingMonitor {
@@ -164,8 +164,8 @@ impl Watch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::commands::role::destination::heard;
-    use crate::daemon::report::status::cluster::ping_status;
+    use crate::commands::role::destination::heard;
+    use crate::report::status::cluster::ping_status;
 
     /// This host's own address answers, and nothing may be sent to a broadcast address. Skipped if neither kind of
     /// socket is allowed: then the daemon reports that, and concludes nothing.

@@ -1,31 +1,31 @@
 //! Moves a resource back to the node that it came from, if its guest does not start here.
 //!
 //! The order is `move`, with its checks and its way back. [`WayBack`] says whether it is time. What has to survive
-//! a restart of the daemon is in the [`Trial`](twinblk_control::guests::Trial) of the placement file.
+//! a restart of the daemon is in the [`Trial`](twinblk_policy::guests::Trial) of the placement file.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use replicator::admin::Response;
 use replicator::io::clock;
 use replicator::types::time::earliest;
 use replicator::types::{Instant, ResourceId};
+use twinblk_api::Response;
 
 use super::{CHANGED, Placer, facts};
-use crate::daemon::commands::role::manual_placement::wish_of;
-use crate::daemon::os::log::message_ids;
-use crate::daemon::peer::view::PeerView;
-use crate::daemon::report::decisions::note_local;
-use crate::daemon::report::errors::names_of;
-use crate::daemon::report::refusals::Names;
-use crate::daemon::state::board::{BoardState, WayBackShown};
-use crate::daemon::state::replicas::serves;
-use crate::daemon::state::shard_snapshot::ShardSnapshot;
-use twinblk_control::controller::placement::{Facts, Placement, Wish};
-use twinblk_control::guests::{Attempt, Obstacle, PeerSays, SETTLED, Stop, Trial, WayBack};
-use twinblk_control::policy::reception::Reason;
+use crate::commands::role::manual_placement::wish_of;
+use crate::peer::view::PeerView;
+use crate::report::decisions::note_local;
+use crate::report::errors::names_of;
+use crate::report::refusals::Names;
+use crate::state::board::{BoardState, WayBackShown};
+use crate::state::replicas::serves;
+use twinblk_datapath::snapshot::ShardSnapshot;
 use twinblk_host::config::service_of;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
+use twinblk_os::log::message_ids;
+use twinblk_policy::guests::{Attempt, Obstacle, PeerSays, SETTLED, Stop, Trial, WayBack};
+use twinblk_policy::reception::Reason;
+use twinblk_quorum::controller::placement::{Facts, Placement, Wish};
 
 /// How often the other node is asked whether it takes a guest back.
 const ASK_EVERY: Duration = Duration::from_secs(5);

@@ -11,42 +11,42 @@ mod relocation;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::engine::{Equality, Snapshot};
 use replicator::io::clock;
+use twinblk_api::{ErrorId, ErrorReport, Response};
 
 use super::scheduler::{Monitor, Node};
-use crate::daemon::commands::Outcome;
-use crate::daemon::commands::guest::migrate::migrate_or;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::resource::idle_clients::idle_clients;
-use crate::daemon::commands::role::destination::Destination;
-use crate::daemon::commands::role::manual_placement::wish_of;
-use crate::daemon::commands::role::move_resource::Mover;
-use crate::daemon::os::log::message_ids;
-use crate::daemon::os::process_stat::ProcessStat;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::decisions::note_local;
-use crate::daemon::report::progress::{Nobody, Voice};
-use crate::daemon::state::board::{
+use crate::commands::Outcome;
+use crate::commands::guest::migrate::migrate_or;
+use crate::commands::local::Local;
+use crate::commands::resource::idle_clients::idle_clients;
+use crate::commands::role::destination::Destination;
+use crate::commands::role::manual_placement::wish_of;
+use crate::commands::role::move_resource::Mover;
+use crate::peer::relay::PeerClient;
+use crate::report::decisions::note_local;
+use crate::report::progress::{Nobody, Voice};
+use crate::state::board::{
     Board, BoardState, GuestShown, PlacementShown, Publisher, ResourceBoard, subject,
 };
-use crate::daemon::state::history::History;
-use crate::daemon::state::placement::{Chosen, PlacementFile};
-use crate::daemon::state::replicas::{self, serves};
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::shard_snapshot::NbdClient;
+use crate::state::history::History;
+use crate::state::placement::{Chosen, PlacementFile};
+use crate::state::replicas::{self, serves};
+use crate::state::settings::Settings;
 use failed_start::Trials;
 use network_loss::Loss;
 use relocation::Relocation;
-use twinblk_control::controller::placement::{
+use twinblk_datapath::snapshot::NbdClient;
+use twinblk_host::config::{GuestConfig, ResourceConfig};
+use twinblk_os::log::message_ids;
+use twinblk_os::process_stat::ProcessStat;
+use twinblk_policy::guests::Stop;
+use twinblk_policy::guests::condition::{Action, Condition, Transfer, Treatment, treatment};
+use twinblk_policy::operations::exclusion::pins_primary;
+use twinblk_policy::reception::Reason;
+use twinblk_quorum::controller::placement::{
     Busy, Clocks, Ended, Facts, Placement, PlacementState,
 };
-use twinblk_control::guests::Stop;
-use twinblk_control::guests::condition::{Action, Condition, Transfer, Treatment, treatment};
-use twinblk_control::policy::operations::exclusion::pins_primary;
-use twinblk_control::policy::reception::Reason;
-use twinblk_host::config::{GuestConfig, ResourceConfig};
 
 /// How often to check whether a resource may go back.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -486,7 +486,7 @@ impl PlacementShown {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::report::status::tests::{CONFIG, known_to_the_controller, serving, vm};
+    use crate::report::status::tests::{CONFIG, known_to_the_controller, serving, vm};
     use twinblk_host::config::{FileKind, SourceFile, parse};
 
     /// Story: a host lost its uplink while everything was copied to its new disk. A guest without a `[guest]` table

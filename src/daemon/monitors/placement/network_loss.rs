@@ -1,6 +1,6 @@
 //! Moves resources away from a host that lost the network of their guests, while the other host has it.
 //!
-//! The order is `move`, with its checks and its way back. [`reach`](twinblk_control::controller::placement::reach) says whether the
+//! The order is `move`, with its checks and its way back. [`reach`](twinblk_quorum::controller::placement::reach) says whether the
 //! other host is better off, [`Placement::may_leave`] which resource may go. Resources move one after the other, but
 //! their guests shut down at the same time, since that may take a minute.
 
@@ -10,25 +10,25 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorReport, Response};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
+use twinblk_api::{ErrorReport, Response};
 
 use super::{CHANGED, Placer, clocks};
-use crate::daemon::commands::guest::stop::{GuestStopped, ask_guest, time_to_stop};
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::role::destination::Destination;
-use crate::daemon::commands::role::manual_placement::{lost_addresses, reached, wish_of};
-use crate::daemon::os::log::message_ids;
-use crate::daemon::report::decisions::note_local;
-use crate::daemon::report::progress::{Nobody, Voice};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::replicas::serves;
-use twinblk_control::controller::placement::reach::lost;
-use twinblk_control::controller::placement::{Ended, Placement};
-use twinblk_control::guests::Stop;
-use twinblk_control::policy::reception::Reason;
+use crate::commands::guest::stop::{GuestStopped, ask_guest, time_to_stop};
+use crate::commands::local::Local;
+use crate::commands::role::destination::Destination;
+use crate::commands::role::manual_placement::{lost_addresses, reached, wish_of};
+use crate::report::decisions::note_local;
+use crate::report::progress::{Nobody, Voice};
+use crate::state::board::Board;
+use crate::state::replicas::serves;
 use twinblk_host::config::ResourceConfig;
+use twinblk_os::log::message_ids;
+use twinblk_policy::guests::Stop;
+use twinblk_policy::reception::Reason;
+use twinblk_quorum::controller::placement::reach::lost;
+use twinblk_quorum::controller::placement::{Ended, Placement};
 
 /// How often the peer is asked what it reaches, while this node does not reach everything.
 const ASK_EVERY: Duration = Duration::from_secs(5);
@@ -250,7 +250,7 @@ mod tests {
     use replicator::types::Failback;
 
     use super::*;
-    use twinblk_control::controller::placement::{Facts, Wish};
+    use twinblk_quorum::controller::placement::{Facts, Wish};
 
     /// Story: a host's uplink came and went every half minute. Each time sixteen guests shut down, and started again
     /// where they were.

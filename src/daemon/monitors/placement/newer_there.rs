@@ -1,17 +1,17 @@
 //! Asks the peer which guests have their newest data only there, and records that in
-//! [`NewerThere`](crate::daemon::state::newer_there::NewerThere).
+//! [`NewerThere`](crate::state::newer_there::NewerThere).
 
-use replicator::admin::{GuestObstacle, NEWEST_ELSEWHERE, Status};
 use replicator::types::Role;
+use twinblk_api::{GuestObstacle, NEWEST_ELSEWHERE, Status};
 
-use crate::daemon::commands::role::move_resource::peer_claim;
-use crate::daemon::monitors::scheduler::Node;
-use crate::daemon::state::newer_there::Tellings;
-use crate::daemon::state::placement::PlacementFile;
-use twinblk_control::guests::Trial;
-use twinblk_control::policy::evidence::Fact;
-use twinblk_control::policy::newer_data::{self, GuestReport, NewestData};
+use crate::commands::role::move_resource::peer_claim;
+use crate::monitors::scheduler::Node;
+use crate::state::newer_there::Tellings;
+use crate::state::placement::PlacementFile;
 use twinblk_host::config::ResourceConfig;
+use twinblk_policy::evidence::Fact;
+use twinblk_policy::guests::Trial;
+use twinblk_policy::newer_data::{self, GuestReport, NewestData};
 
 /// Whether every guest of the node with this status has its newest data in its volume. The status of a single resource
 /// is enough: the problems of all are counted in it, and such a guest is one.

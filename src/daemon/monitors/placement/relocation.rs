@@ -7,25 +7,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::Response;
 use replicator::io::clock;
 use replicator::types::{Failback, Instant, ResourceId, Role};
+use twinblk_api::Response;
 
 use super::{CHANGED, Placer, clocks, facts};
-use crate::daemon::commands::guest::migrate::migrate_or;
-use crate::daemon::commands::guest::stop::has_guest;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::role::destination::Destination;
-use crate::daemon::commands::role::manual_placement::wish_of;
-use crate::daemon::peer::view::PeerView;
-use crate::daemon::report::decisions::note_local;
-use crate::daemon::state::guest_rules::{Departure, RulesBoard};
-use crate::daemon::state::replicas::serves;
-use twinblk_control::controller::placement::Placement;
-use twinblk_control::guests::Stop;
-use twinblk_control::policy::reception::Reason;
-use twinblk_control::policy::workloads::{Member, Separation, separate};
+use crate::commands::guest::migrate::migrate_or;
+use crate::commands::guest::stop::has_guest;
+use crate::commands::local::Local;
+use crate::commands::role::destination::Destination;
+use crate::commands::role::manual_placement::wish_of;
+use crate::peer::view::PeerView;
+use crate::report::decisions::note_local;
+use crate::state::guest_rules::{Departure, RulesBoard};
+use crate::state::replicas::serves;
 use twinblk_host::config::{ResourceConfig, Workloads};
+use twinblk_policy::guests::Stop;
+use twinblk_policy::reception::Reason;
+use twinblk_policy::workloads::{Member, Separation, separate};
+use twinblk_quorum::controller::placement::Placement;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 

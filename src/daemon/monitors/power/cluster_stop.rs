@@ -7,28 +7,28 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{OperationKind, StopLeftovers, StopPhase};
 use replicator::io::clock;
 use replicator::types::{ConnectionState, DiskState, InSync, Instant, Role};
+use twinblk_api::{OperationKind, StopLeftovers, StopPhase};
 
 use super::workloads::Shutdowns;
-use crate::daemon::commands::guest::state::Transfer;
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::power::cluster::is_on_here;
-use crate::daemon::commands::resource::idle_clients::idle_clients;
-use crate::daemon::monitors::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::operations::reconcile::is_peer_seen;
-use crate::daemon::operations::store;
-use crate::daemon::report::progress::{Nobody, Voice};
-use crate::daemon::state::automation::AutomationFile;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::replicas::serves;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::Order;
-use twinblk_control::guests::Stop;
-use twinblk_control::policy::cluster_stop::ClusterStop;
+use crate::commands::guest::state::Transfer;
+use crate::commands::local::Local;
+use crate::commands::power::cluster::is_on_here;
+use crate::commands::resource::idle_clients::idle_clients;
+use crate::monitors::scheduler::{IDLE, Monitor, Node};
+use crate::operations::reconcile::is_peer_seen;
+use crate::operations::store;
+use crate::report::progress::{Nobody, Voice};
+use crate::state::automation::AutomationFile;
+use crate::state::board::BoardState;
+use crate::state::replicas::serves;
+use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
+use twinblk_policy::cluster_stop::ClusterStop;
+use twinblk_policy::guests::Stop;
+use twinblk_quorum::controller::Order;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 

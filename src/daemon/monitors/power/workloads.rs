@@ -7,14 +7,14 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::ResourceId;
 
-use crate::daemon::commands::guest::stop::{GuestStopped, ask_guest, time_to_shut_down};
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::power::cluster::{is_on, is_on_here};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::guests::Stop;
-use twinblk_control::policy::cluster_stop::ClusterStop;
+use crate::commands::guest::stop::{GuestStopped, ask_guest, time_to_shut_down};
+use crate::commands::local::Local;
+use crate::commands::power::cluster::{is_on, is_on_here};
+use crate::state::board::Board;
+use crate::state::settings::Settings;
 use twinblk_host::config::{GuestConfig, Rank, ResourceConfig, Workloads};
+use twinblk_policy::cluster_stop::ClusterStop;
+use twinblk_policy::guests::Stop;
 
 /// An `on-demote` that allows less than this was shortened on purpose: no default is shorter.
 const USUAL_SHUTDOWN: Duration = Duration::from_secs(60);

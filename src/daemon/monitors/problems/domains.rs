@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::daemon::commands::guest::libvirt_snapshots::without_volumes;
-use crate::daemon::commands::guest::lost_domains::LostDomains;
-use crate::daemon::monitors::scheduler::{Monitor, Node};
-use crate::daemon::state::board::{Publisher, subject};
+use crate::commands::guest::libvirt_snapshots::without_volumes;
+use crate::commands::guest::lost_domains::LostDomains;
+use crate::monitors::scheduler::{Monitor, Node};
+use crate::state::board::{Publisher, subject};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -8,12 +8,12 @@ pub(crate) mod self_check;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use replicator::admin::{Code, ErrorId, Problem, Status};
 use replicator::io::clock;
 use replicator::types::Instant;
+use twinblk_api::{Code, ErrorId, Problem, Status};
 
 use super::scheduler::{Monitor, Node};
-use crate::daemon::os::log::message_ids;
+use twinblk_os::log::message_ids;
 
 /// How long a problem must last, or be gone, before it is reported: a `move`, a restart and a short resync are not
 /// worth a page at night.

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{Urgency, rfc3339_seconds};
 use replicator::types::{NodeId, ResourceId};
+use twinblk_api::{Urgency, rfc3339_seconds};
 
-use crate::daemon::monitors::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::notifications::{Notifier, is_cluster_stopping};
-use crate::daemon::operations::report::{is_scratch, without_scratch};
-use crate::daemon::report::current::board_status;
-use crate::daemon::report::exits;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::exits::UnexpectedExit;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::notify::exits::ExitReport;
-use twinblk_control::policy::notify::findings;
-use twinblk_control::policy::notify::incidents::Observation;
+use crate::monitors::scheduler::{IDLE, Monitor, Node};
+use crate::notifications::{Notifier, is_cluster_stopping};
+use crate::operations::report::{is_scratch, without_scratch};
+use crate::report::current::board_status;
+use crate::report::exits;
+use crate::state::board::BoardState;
+use crate::state::exits::UnexpectedExit;
+use crate::state::settings::Settings;
 use twinblk_host::config::Extensions;
+use twinblk_policy::notify::exits::ExitReport;
+use twinblk_policy::notify::findings;
+use twinblk_policy::notify::incidents::Observation;
 
 const PASSES_PER_DELAY: u32 = 4;
 const INTERVAL_MAX: Duration = Duration::from_secs(5);

@@ -5,15 +5,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use replicator::admin::{LastVerify, Status, VERIFY_DONE, rfc3339_seconds};
 use replicator::engine::Snapshot;
 use replicator::io::clock;
 use replicator::types::{ConnectionState, Instant, ReplicationState, ResourceId, Role};
+use twinblk_api::{LastVerify, Status, VERIFY_DONE, rfc3339_seconds};
 
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
-use crate::daemon::os::stored::Stored;
-use crate::daemon::state::replicas::{VERIFY_LOST, is_lost, learnt_at};
-use crate::daemon::state::settings::Settings;
+use crate::state::replicas::{VERIFY_LOST, is_lost, learnt_at};
+use crate::state::settings::Settings;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
+use twinblk_os::stored::Stored;
 
 /// Name of the file in the state directory: JSON, by the name of the resource.
 const NAME: &str = "differences";
@@ -180,10 +180,10 @@ pub(super) fn is_settled(status: &Status, name: &str, found: Option<&LastVerify>
 mod tests {
     use std::fs;
 
-    use replicator::admin::Code;
+    use twinblk_api::Code;
 
     use super::*;
-    use crate::daemon::tests::pair;
+    use crate::tests::pair;
 
     #[test]
     fn an_unreadable_record_leaves_each_resource_in_doubt_until_it_is_compared() {

@@ -14,10 +14,10 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{LastVerify, Response, Status};
 use replicator::engine::{AdminRequest, Equality, ResyncOrder, Snapshot, VerifyEnd, VerifyOrder};
 use replicator::io::clock;
 use replicator::types::{ConnectionState, DiskState, Instant, ReplicationState, ResourceId, Role};
+use twinblk_api::{LastVerify, Response, Status};
 
 use self::differences::{Found, found_there, is_settled};
 use self::first_verify::Proofs;
@@ -25,19 +25,19 @@ use self::queue::{Resync, Turns};
 use self::routine::{Occasion, Pair, Records, Routine};
 use self::verify_schedule::{Looked, Rounds};
 use super::scheduler::{Monitor, Node};
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::resync::control::{ResyncPriorities, resyncs_take_turns};
-use crate::daemon::commands::resync::verify::{Compare, found_by_peer, verify};
-use crate::daemon::operations::report::is_scratch;
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
-use crate::daemon::os::stored::Stored;
-use crate::daemon::report::status::{Moment, last_verify};
-use crate::daemon::shard::api::StampFile;
-use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
-use crate::daemon::state::granted_timing::Answered;
-use crate::daemon::state::replicas::{Copies, copies, is_finding_unrecorded, is_target, learnt_at};
-use crate::daemon::state::settings::Settings;
+use crate::commands::local::Local;
+use crate::commands::resync::control::{ResyncPriorities, resyncs_take_turns};
+use crate::commands::resync::verify::{Compare, found_by_peer, verify};
+use crate::operations::report::is_scratch;
+use crate::report::status::{Moment, last_verify};
+use crate::state::board::{Board, BoardState, Publisher, subject};
+use crate::state::granted_timing::Answered;
+use crate::state::replicas::{Copies, copies, is_finding_unrecorded, is_target, learnt_at};
+use crate::state::settings::Settings;
+use twinblk_datapath::api::StampFile;
 use twinblk_host::config::{ResourceConfig, VerifySchedule};
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
+use twinblk_os::stored::Stored;
 
 /// Name of the file in the state directory that has the [`Records`] as JSON.
 const RECORDS_FILE: &str = "verifies";

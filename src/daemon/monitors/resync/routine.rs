@@ -12,10 +12,10 @@ mod tests;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use replicator::admin::{Verification, rfc3339_seconds, unix_seconds};
 use replicator::engine::UncleanEnd;
 use replicator::types::{Instant, NodeId, ResourceId};
 use serde::{Deserialize, Serialize};
+use twinblk_api::{Verification, rfc3339_seconds, unix_seconds};
 
 use twinblk_host::config::{VerifySchedule, last_due};
 

@@ -11,15 +11,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::stat::{major, minor};
-use replicator::admin::{GrowthRequest, Job, SnapshotKind, SnapshotRoom};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
+use twinblk_api::{GrowthRequest, Job, SnapshotKind, SnapshotRoom};
 
-use crate::daemon::commands::snapshot::local::ask_worker;
-use crate::daemon::commands::snapshot::records::Records;
-use crate::daemon::monitors::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::settings::Settings;
+use crate::commands::snapshot::local::ask_worker;
+use crate::commands::snapshot::records::Records;
+use crate::monitors::scheduler::{IDLE, Monitor, Node};
+use crate::state::board::BoardState;
+use crate::state::settings::Settings;
 use twinblk_host::lvm::Volume;
 use twinblk_host::snapshot::{named, resync};
 

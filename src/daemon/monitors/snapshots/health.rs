@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, Problem, SnapshotInfo, SnapshotKind, SnapshotState};
 use replicator::io::clock;
 use replicator::types::Instant;
+use twinblk_api::{ErrorId, Problem, SnapshotInfo, SnapshotKind, SnapshotState};
 
-use crate::daemon::commands::snapshot::local::inspect;
-use crate::daemon::commands::snapshot::records::Records;
-use crate::daemon::monitors::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::state::board::{BoardState, Publisher, subject};
-use crate::daemon::state::settings::Settings;
+use crate::commands::snapshot::local::inspect;
+use crate::commands::snapshot::records::Records;
+use crate::monitors::scheduler::{IDLE, Monitor, Node};
+use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::settings::Settings;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 

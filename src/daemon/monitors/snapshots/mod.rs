@@ -18,17 +18,17 @@ pub(crate) mod peer;
 use std::io;
 use std::time::Duration;
 
-use replicator::admin::{ErrorReport, Job, Response, ResyncSnapshotStep as Step};
 use replicator::engine::AdminRequest;
 use replicator::io::clock;
 use replicator::types::{BlockCount, NodeId, ResourceId, Role, View};
+use twinblk_api::{ErrorReport, Job, Response, ResyncSnapshotStep as Step};
 
 use super::scheduler::{Monitor, Node};
-use crate::daemon::operations::worker;
-use crate::daemon::state::board::{BoardState, Publisher, subject};
-use crate::daemon::state::replicas::is_target;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::snapshots::{Kept, KeptFile, Question, open_kept};
+use crate::operations::worker;
+use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::replicas::is_target;
+use crate::state::settings::Settings;
+use crate::state::snapshots::{Kept, KeptFile, Question, open_kept};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::program::Running;
 use twinblk_host::wait::{Deadline, Timeout};

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::{ConnectionState, ResourceId};
+use twinblk_api::{ErrorId, ErrorReport};
 
-use crate::daemon::commands::snapshot::{Subject, generations};
-use crate::daemon::monitors::scheduler::{IDLE, Monitor, Node};
-use crate::daemon::operations::claims::Claims;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::snapshot_board::SnapshotWork;
+use crate::commands::snapshot::{Subject, generations};
+use crate::monitors::scheduler::{IDLE, Monitor, Node};
+use crate::operations::claims::Claims;
+use crate::state::board::BoardState;
+use crate::state::settings::Settings;
+use crate::state::snapshot_board::SnapshotWork;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

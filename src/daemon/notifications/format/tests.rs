@@ -9,7 +9,7 @@ const TITLE: &str = "[twinblk lab] PROBLEM: _db_ is not served";
 const DETAILS: &str = "critical [E0504]: _db_ is not served\n  next   twinadm a && twinadm b\n";
 
 /// A message about a critical problem.
-pub(in crate::daemon::notifications) fn message(title: &str, details: &str) -> Message {
+pub(in crate::notifications) fn message(title: &str, details: &str) -> Message {
     let fields = json!({
         "schema": "twinblk.notification/1", "id": "1.2", "event": "problem", "severity": "critical",
         "time": "2025-01-01T00:00:00Z", "cluster": "lab", "node": "kvm-a", "title": title, "message": details,

@@ -6,20 +6,20 @@
 use std::fs::File;
 use std::io;
 
-use replicator::admin::{Code, Command, ErrorReport, Response};
 use replicator::types::{ConnectionState, ResourceId, Role};
+use twinblk_api::{Code, Command, ErrorReport, Response};
 
 use super::{Cause, NotPaused, Scope, VolumeUse, pause_all};
-use crate::daemon::net::request::Answers;
-use crate::daemon::net::wire::Wire;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::outcome::{Outcome, done};
-use crate::daemon::report::progress::{Voice, WORTH_TELLING};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::pause_record::Pauses;
+use crate::peer::relay::PeerClient;
+use crate::report::outcome::{Outcome, done};
+use crate::report::progress::{Voice, WORTH_TELLING};
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use crate::workloads::pause_record::Pauses;
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::wait::{FOREVER, Wait, fixed};
+use twinblk_net::request::Answers;
+use twinblk_net::wire::Wire;
 
 /// Keeps forwarded guests paused until it is dropped, even if others could not be paused.
 pub(crate) struct ForwardedPause<'a> {

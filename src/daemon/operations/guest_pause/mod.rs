@@ -11,21 +11,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use replicator::admin::{Code, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
-use crate::daemon::os::threads::in_pool;
-use crate::daemon::report::errors::guest_fault;
-use crate::daemon::shard;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::shard_snapshot::NbdClient;
-use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
-use crate::daemon::workloads::pause_record::{Pause, Pauses};
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::risk::Management;
+use crate::report::errors::guest_fault;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::running_guest::RunningGuest;
+use crate::workloads::pause_record::{Pause, Pauses};
+use twinblk_datapath as shard;
+use twinblk_datapath::snapshot::NbdClient;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::wait::{Deadline, Wait, fixed};
+use twinblk_os::threads::in_pool;
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::risk::Management;
 
 /// Guests that are paused or resumed at the same time. Each takes a thread and a `virsh`.
 pub(crate) const PARALLEL_MAX: usize = 16;

@@ -1,11 +1,11 @@
 //! Which tasks may begin while others run, on either host.
 
-use replicator::admin::OperationKind::{Apply, Backup, Resize, Restore, Snapshot, VolumeAdd};
-use replicator::admin::{Code, Command, OperationRequest};
+use twinblk_api::OperationKind::{Apply, Backup, Resize, Restore, Snapshot, VolumeAdd};
+use twinblk_api::{Code, Command, OperationRequest};
 
 use super::{NOTHING, step};
-use crate::daemon::tests::{Guest, Peer, pair};
-use twinblk_control::controller::Blocker;
+use crate::tests::{Guest, Peer, pair};
+use twinblk_quorum::controller::Blocker;
 
 #[test]
 fn a_conflicting_task_is_refused_on_both_hosts_until_the_first_has_ended() {

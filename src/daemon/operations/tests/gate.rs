@@ -1,10 +1,10 @@
 //! Single requests as tasks. Volume 7 does not exist, so `resize data/7` fails just behind the gate.
 
-use replicator::admin::OperationKind::{Backup, Resize};
-use replicator::admin::{Code, Command, Response, Verb};
+use twinblk_api::OperationKind::{Backup, Resize};
+use twinblk_api::{Code, Command, Response, Verb};
 
 use super::{NOTHING, step};
-use crate::daemon::tests::{Peer, pair};
+use crate::tests::{Peer, pair};
 
 /// A Primary that carries out every resize.
 const RESIZES: Peer = Peer::Scripted(|command| {

@@ -1,11 +1,11 @@
 //! A task without progress is seen, and can be ended. The stand-in for `twinadm` has no process that a signal could
 //! reach, and keeps its lock: like a killed one that waits in the kernel.
 
-use replicator::admin::OperationKind::{Backup, Resize, Restore, Snapshot};
-use replicator::admin::{Code, OperationChange, OperationProgress, Undo, UndoAction};
+use twinblk_api::OperationKind::{Backup, Resize, Restore, Snapshot};
+use twinblk_api::{Code, OperationChange, OperationProgress, Undo, UndoAction};
 
 use super::{overwriting, step};
-use crate::daemon::tests::{Host, pair};
+use crate::tests::{Host, pair};
 
 fn copied(done_bytes: u64) -> OperationChange {
     let mut progress = OperationProgress::default();

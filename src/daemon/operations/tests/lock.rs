@@ -1,11 +1,11 @@
 //! No guest or client gets a half-written volume, on either host.
 
-use replicator::admin::Code;
-use replicator::admin::OperationChange::TakeOver;
-use replicator::admin::OperationKind::{Restore, Snapshot};
+use twinblk_api::Code;
+use twinblk_api::OperationChange::TakeOver;
+use twinblk_api::OperationKind::{Restore, Snapshot};
 
 use super::{NOTHING, overwriting, written};
-use crate::daemon::tests::{Guest, Peer, pair};
+use crate::tests::{Guest, Peer, pair};
 
 #[test]
 fn both_hosts_lock_a_resource_for_as_long_as_it_is_overwritten() {

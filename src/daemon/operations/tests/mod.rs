@@ -9,7 +9,7 @@ mod reconcile;
 mod store;
 mod undo;
 
-use replicator::admin::OperationChange;
+use twinblk_api::OperationChange;
 
 const NOTHING: [&str; 0] = [];
 

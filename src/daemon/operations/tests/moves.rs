@@ -1,10 +1,10 @@
 //! Tasks learn of every move, so that they can wait for it.
 
-use replicator::admin::Code;
+use twinblk_api::Code;
 
 use super::NOTHING;
-use crate::daemon::tests::{Guest, Host, pair};
-use twinblk_control::controller::Blocker;
+use crate::tests::{Guest, Host, pair};
+use twinblk_quorum::controller::Blocker;
 
 fn moving(host: &Host) -> Vec<String> {
     Vec::from_iter(host.run("tasks").assert_accepted().moving)

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use replicator::admin::Code;
-use replicator::admin::OperationKind::{Backup, Resize};
+use twinblk_api::Code;
+use twinblk_api::OperationKind::{Backup, Resize};
 
 use super::step;
-use crate::daemon::tests::{Peer, pair};
+use crate::tests::{Peer, pair};
 
 #[test]
 fn one_exchange_stores_the_records_of_each_host_on_the_other() {

@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use replicator::admin::OperationChange::TakeOver;
-use replicator::admin::OperationKind::{Backup, Resize, Restore};
-use replicator::admin::{Code, OPERATION_LOCKS};
+use twinblk_api::OperationChange::TakeOver;
+use twinblk_api::OperationKind::{Backup, Resize, Restore};
+use twinblk_api::{Code, OPERATION_LOCKS};
 
 use super::{NOTHING, overwriting, step};
-use crate::daemon::tests::pair;
+use crate::tests::pair;
 
 const FILE: &str = "operations.json";
 

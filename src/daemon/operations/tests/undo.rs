@@ -1,11 +1,11 @@
 //! A guest that was frozen or paused is not forgotten.
 
-use replicator::admin::OperationKind::Snapshot;
-use replicator::admin::{Code, OperationChange, Undo, UndoAction};
+use twinblk_api::OperationKind::Snapshot;
+use twinblk_api::{Code, OperationChange, Undo, UndoAction};
 
 use super::NOTHING;
-use crate::daemon::tests::{Guest, pair};
-use twinblk_control::controller::Blocker;
+use crate::tests::{Guest, pair};
+use twinblk_quorum::controller::Blocker;
 
 fn freezing() -> OperationChange {
     OperationChange::Undo(vec![Undo::new(UndoAction::Thaw, "web")])

@@ -2,7 +2,7 @@
 //!
 //! Runs on the asking client's thread: dials the node's addresses in order, says on whose behalf it asks, sends the
 //! request, and hands each line of the answer back as it arrives. It parses a line only to see whether it is the
-//! last one, and to name the other node in an error. The receiving side is [`crate::daemon::rpc::incoming_calls`].
+//! last one, and to name the other node in an error. The receiving side is [`crate::rpc::incoming_calls`].
 //!
 //! Invariant: whatever the other node does, the client gets a final line or its connection ends, and setting up
 //! takes no longer than [`Timeout::Peer`].
@@ -13,26 +13,26 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use replicator::admin::{Call, Command, ErrorId, ErrorReport, Reply, Response, Status, Verb};
 use replicator::io::clock;
 use replicator::protocol::{PreambleStatus, RelayPreamble, VersionRange};
 use replicator::types::NodeId;
 use serde::{Deserialize, Serialize};
+use twinblk_api::{Call, Command, ErrorId, ErrorReport, Reply, Response, Status, Verb};
 
-use crate::daemon::net::accept::ConnectionPermit;
-use crate::daemon::net::dial::{ATTEMPT_TIMEOUT, OTHER_TLS, OutgoingCall, open_call, words};
-use crate::daemon::net::isolation::Isolation;
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::net::route::{address_of_path, source_for};
-use crate::daemon::net::security::Security;
-use crate::daemon::net::wire::Wire;
-use crate::daemon::peer::deadline::with_deadline;
-use crate::daemon::peer::view::PeerView;
-use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
-use crate::daemon::state::hook_state::PRE_PROMOTE;
-use crate::daemon::state::settings::Settings;
+use crate::peer::deadline::with_deadline;
+use crate::peer::view::PeerView;
+use crate::state::board::{Board, BoardState, Publisher, subject};
+use crate::state::hook_state::PRE_PROMOTE;
+use crate::state::settings::Settings;
 use twinblk_host::rpc::{self, Rpc, RpcError, Silence};
 use twinblk_host::wait::{Deadline, Timeout, Unknown};
+use twinblk_net::accept::ConnectionPermit;
+use twinblk_net::dial::{ATTEMPT_TIMEOUT, OTHER_TLS, OutgoingCall, open_call, words};
+use twinblk_net::isolation::Isolation;
+use twinblk_net::request::{Answers, Asker};
+use twinblk_net::route::{address_of_path, source_for};
+use twinblk_net::security::Security;
+use twinblk_net::wire::Wire;
 
 /// How many requests of clients are passed on at once. Scripts ask one question at a time, and this many remote watchers
 /// are plenty. A line of an answer is held in memory as a whole, so this bounds memory, too.

@@ -8,8 +8,8 @@ use std::thread;
 use replicator::protocol::PreambleReply;
 
 use super::*;
-use crate::daemon::net::dial::{PRIVILEGED_PORTS, dial};
-use crate::daemon::net::origin::PRIVILEGED_PORTS_END;
+use twinblk_net::dial::{PRIVILEGED_PORTS, dial};
+use twinblk_net::origin::PRIVILEGED_PORTS_END;
 
 /// A client that keeps what it is sent.
 #[derive(Default)]

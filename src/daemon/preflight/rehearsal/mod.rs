@@ -7,21 +7,21 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::{fs, io};
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
 use serde::{Deserialize, Serialize};
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::listener::Shortfall;
 use super::prepare::{self, bind_refusal};
 use super::start::{Acquire, Local, Optional, Site, acquire};
-use crate::daemon::net::binding::{self, How};
-use crate::daemon::report::errors::directory_refusal;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::process_status::Need;
-use crate::daemon::state::settings::Settings;
+use crate::report::errors::directory_refusal;
+use crate::state::board::Board;
+use crate::state::process_status::Need;
+use crate::state::settings::Settings;
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::wait::fixed;
+use twinblk_net::binding::{self, How};
 
 /// Environment variable with the [`Predecessor`] as JSON, for a rehearsal by the program that `reexec` would start.
 pub(crate) const PREDECESSOR: &str = "TWINBLK_PREDECESSOR";

@@ -8,10 +8,10 @@ use nix::fcntl::Flock;
 use test_common::TestDir;
 
 use super::*;
-use crate::daemon::os::listeners::InheritedSockets;
-use crate::daemon::preflight::start::{Acquired, Start};
+use crate::preflight::start::{Acquired, Start};
 use twinblk_host::config::{FileKind, SourceFile, WatchdogMode, parse};
 use twinblk_host::voter_store::VoterStore;
+use twinblk_os::listeners::InheritedSockets;
 
 type Started = Acquired<(TcpListener, UdpSocket), Flock<File>, VoterStore>;
 

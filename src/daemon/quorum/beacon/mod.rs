@@ -13,45 +13,45 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags};
-use replicator::admin::ErrorId;
 use replicator::io::clock::{self, SuspendWatch};
 use replicator::io::realtime;
 use replicator::types::time::earliest;
 use replicator::types::{Instant, NodeId, ResourceId, View};
+use twinblk_api::ErrorId;
 
 use self::omission::omit;
 use super::handle::{Answer, ControllerRequest, Question, QuorumHandle};
 use super::restart_record;
 use super::shard_liveness::{HUNG_LOOKS, LOOK_EVERY, Liveness, LivenessCheck};
 use super::store::StoreRequest;
-use crate::daemon::net::isolation::Isolation;
-use crate::daemon::net::prober::Prober;
-use crate::daemon::net::security::{Mismatch, Mismatches, Security};
-use crate::daemon::net::udp::{Carrier, DATAGRAM_LEN_MAX};
-use crate::daemon::os::polling::poll_until;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::report::decisions::{note_alive, note_event};
-use crate::daemon::shard::api::{ShardCommand, Shards};
-use crate::daemon::state::board::{Board, Publisher, subject};
-use crate::daemon::state::fences::Fences;
-use crate::daemon::state::guest_moves::GuestMoves;
-use crate::daemon::state::health;
-use crate::daemon::state::history::History;
-use crate::daemon::state::lease_margin::LeaseMargin;
-use crate::daemon::state::process_status::ProcessStatus;
-use crate::daemon::state::settings::{Settings, timing};
-use crate::daemon::state::shutdown::{PanicGuard, Shutdown};
-use crate::daemon::workloads::watchdog::Warden;
-use twinblk_control::controller::{
-    Action, CodecError, Controller, ControllerEvent, Datagram, EngineCommand, Header, Health,
-    Input, NodeSnapshot,
-};
-use twinblk_control::controller::{restart, set_parked};
-use twinblk_control::engine_adapter;
-use twinblk_control::paths::{Probe, Quality};
-use twinblk_control::policy::fencing::PeerProcess;
-use twinblk_control::policy::succession::Successions;
+use crate::report::decisions::{note_alive, note_event};
+use crate::state::board::{Board, Publisher, subject};
+use crate::state::fences::Fences;
+use crate::state::guest_moves::GuestMoves;
+use crate::state::health;
+use crate::state::history::History;
+use crate::state::lease_margin::LeaseMargin;
+use crate::state::process_status::ProcessStatus;
+use crate::state::settings::{Settings, timing};
+use crate::state::shards::Shards;
+use crate::state::shutdown::{PanicGuard, Shutdown};
+use crate::workloads::watchdog::Warden;
+use twinblk_datapath::api::ShardCommand;
 use twinblk_host::identity::sealing::{Seals, named_sender};
+use twinblk_net::isolation::Isolation;
+use twinblk_net::prober::Prober;
+use twinblk_net::security::{Mismatch, Mismatches, Security};
+use twinblk_net::udp::{Carrier, DATAGRAM_LEN_MAX};
+use twinblk_os::polling::poll_until;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_policy::fencing::PeerProcess;
+use twinblk_policy::succession::Successions;
+use twinblk_quorum::controller::{
+    Action, CodecError, Controller, ControllerEvent, Datagram, EngineCommand, Header, Health,
+    Input, NodeSnapshot, restart, set_parked,
+};
+use twinblk_quorum::engine_adapter;
+use twinblk_quorum::paths::{Probe, Quality};
 
 /// A turn of the thread renews all snapshots for `status` if they are older than this: what they say of waiting times
 /// and of other nodes changes without an input.

@@ -6,7 +6,7 @@
 
 use replicator::types::ResourceId;
 
-use twinblk_control::controller::wire::message::Part;
+use twinblk_quorum::controller::wire::message::Part;
 
 /// Removes every vote, beacon entry, grant and refusal that concerns `omitted`.
 pub(super) fn omit(parts: &mut Vec<Part>, omitted: ResourceId) {
@@ -38,7 +38,7 @@ mod tests {
     use replicator::types::{Ballot, Instant, ViewNumber};
 
     use super::*;
-    use twinblk_control::controller::wire::message::BeaconEntry;
+    use twinblk_quorum::controller::wire::message::BeaconEntry;
 
     /// A beacon, an answer and a round about each of `resources`.
     fn traffic(resources: &[ResourceId]) -> Vec<Part> {

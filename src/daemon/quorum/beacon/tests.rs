@@ -6,32 +6,32 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 
-use replicator::admin::LastVerify;
 use replicator::engine::{AdminRequest, Suspension};
 use replicator::types::{NodeId, ReplicaId, Role, ViewNumber, VoterId};
+use twinblk_api::LastVerify;
 
 use super::*;
-use crate::daemon::commands::Outcome;
-use crate::daemon::commands::disk::attach::detach;
-use crate::daemon::commands::resource::suspend_io::suspend_io;
-use crate::daemon::commands::resource::up_down::{self, Claim, claim_what_was_up, leave_down};
-use crate::daemon::os::listeners::KeptListeners;
-use crate::daemon::quorum::store;
-use crate::daemon::report::current::board_status;
-use crate::daemon::report::progress::Nobody;
-use crate::daemon::report::status::tests::{CONFIG, serving};
-use crate::daemon::runtime::args::Flags;
-use crate::daemon::runtime::handles::Handles;
-use crate::daemon::runtime::sinks::NodeSink;
-use crate::daemon::shard::api::ShardHandle;
-use crate::daemon::state::board::{BoardState, Presence};
-use crate::daemon::{Program, workloads};
+use crate::commands::Outcome;
+use crate::commands::disk::attach::detach;
+use crate::commands::resource::suspend_io::suspend_io;
+use crate::commands::resource::up_down::{self, Claim, claim_what_was_up, leave_down};
+use crate::quorum::store;
+use crate::report::current::board_status;
+use crate::report::progress::Nobody;
+use crate::report::status::tests::{CONFIG, serving};
+use crate::runtime::args::Flags;
+use crate::runtime::handles::Handles;
+use crate::runtime::sinks::NodeSink;
+use crate::state::board::{BoardState, Presence};
+use crate::{Program, workloads};
 use test_common::TestDir;
-use twinblk_control::controller::{
-    Configured, ControllerSettings, EngineReport, Order, ReplicaFacts, Timing,
-};
+use twinblk_datapath::api::ShardHandle;
 use twinblk_host::config::{DemoteStep, FileKind, GuestConfig, ResourceConfig, SourceFile, parse};
 use twinblk_host::voter_store::{StoreIdentity, VoterStore};
+use twinblk_os::listeners::KeptListeners;
+use twinblk_quorum::controller::{
+    Configured, ControllerSettings, EngineReport, Order, ReplicaFacts, Timing,
+};
 
 /// Longer than anything here takes, however busy the machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -157,7 +157,7 @@ impl Lab {
             .tell(Input::Engine { resource, report });
     }
 
-    fn order(&self, node: usize, what: Order) -> twinblk_control::controller::Done {
+    fn order(&self, node: usize, what: Order) -> twinblk_quorum::controller::Done {
         let node = &self.nodes[node];
         let outcome =
             node.quorum

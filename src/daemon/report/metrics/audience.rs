@@ -8,8 +8,8 @@ use std::net::{SocketAddr, TcpStream};
 use nix::unistd::{Group, Uid, User};
 use twinblk_host::config::METRICS_LISTEN_DEFAULT;
 
-use crate::daemon::net::origin::Origin;
-use crate::daemon::os::socket_group::OF_READERS;
+use twinblk_net::origin::Origin;
+use twinblk_os::socket_group::OF_READERS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Audience {

@@ -5,7 +5,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use replicator::admin::{LatencyStatus, Metric};
+use twinblk_api::{LatencyStatus, Metric};
 
 /// Upper bounds of the histogram buckets, as powers of two in microseconds: from 32 µs to 8.4 s. Their counts are exact,
 /// since latencies are counted at four times this resolution.

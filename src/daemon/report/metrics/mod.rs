@@ -27,15 +27,15 @@ use std::sync::atomic::AtomicUsize;
 use std::thread::JoinHandle;
 
 use nix::poll::{PollFd, PollFlags};
-use replicator::admin::{Status, StatusReport};
 use replicator::io::clock;
+use twinblk_api::{Status, StatusReport};
 use twinblk_host::wait::Timeout;
 
 pub(crate) use self::audience::Audience;
-use crate::daemon::net::accept::{ACCEPT_PAUSE, ConnectionPermit};
-use crate::daemon::os::mailbox::Mailbox;
-use crate::daemon::os::polling::poll_until;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use twinblk_net::accept::{ACCEPT_PAUSE, ConnectionPermit};
+use twinblk_os::mailbox::Mailbox;
+use twinblk_os::polling::poll_until;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
 
 /// How many connections are served at once: a scraper or two, and some browsers. More are closed.
 const CONNECTIONS_MAX: usize = 16;
@@ -262,7 +262,7 @@ fn answer(head: &[u8], source: &dyn Source, may_read_status: impl FnOnce() -> bo
 
 #[cfg(test)]
 mod tests {
-    use crate::daemon::report::status::tests::of_a_serving_primary;
+    use crate::report::status::tests::of_a_serving_primary;
 
     use super::*;
 

@@ -3,8 +3,8 @@
 
 use std::fmt::{self, Write as _};
 
-use replicator::admin::text::{Detail, status_text};
-use replicator::admin::{PeerVolumeStatus, ResourceStatus, Status, VolumeStatus};
+use twinblk_api::text::{Detail, status_text};
+use twinblk_api::{PeerVolumeStatus, ResourceStatus, Status, VolumeStatus};
 
 const STYLE: &str = ":root{color-scheme:light dark}\
 body{font:15px/1.5 system-ui,sans-serif;margin:min(2rem,4vw);color:#1b1f24;background:#fff}\
@@ -128,9 +128,9 @@ impl fmt::Display for Text<'_> {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::ResyncStatus;
+    use twinblk_api::ResyncStatus;
 
-    use crate::daemon::report::status::tests::of_a_serving_primary;
+    use crate::report::status::tests::of_a_serving_primary;
 
     use super::*;
 

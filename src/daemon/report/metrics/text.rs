@@ -4,16 +4,16 @@
 
 use std::collections::BTreeSet;
 
-use replicator::admin::{
+use replicator::protocol::frame::PROTOCOL_VERSION;
+use replicator::types::{CompressionState, ConnectionState, DiskState, ReplicationState, Role};
+use twinblk_api::{
     CompressionStatus, PathQuality, PeerStatus, PeerVolumeStatus, ResourceStatus, Status,
     StatusReport, VERIFY_DONE, VolumeStatus, unix_seconds, version,
 };
-use replicator::protocol::frame::PROTOCOL_VERSION;
-use replicator::types::{CompressionState, ConnectionState, DiskState, ReplicationState, Role};
 
 use super::About;
 use super::exposition::{Series, collect};
-use crate::daemon::state::replicas::is_lost;
+use crate::state::replicas::is_lost;
 
 /// Encodes all numbers of `report`.
 pub(super) fn encode(
@@ -288,17 +288,15 @@ fn of_peer_volume(out: &Series<'_>, volume: &PeerVolumeStatus) {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{
-        CertificateStatus, FailoverStatus, GuestStatus, LastVerify, LeasesStatus, METRICS,
-        MetricKind, PingStatus, ResyncStatus, VerifyStatus,
-    };
 
-    use crate::daemon::report::status::tests::of_a_serving_primary;
+    use crate::report::status::tests::of_a_serving_primary;
 
     use super::super::exposition::escaped;
     use super::*;
-    use replicator::admin::LatencyStatus;
-    use replicator::admin::Metric;
+    use twinblk_api::{
+        CertificateStatus, FailoverStatus, GuestStatus, LastVerify, LatencyStatus, LeasesStatus,
+        METRICS, Metric, MetricKind, PingStatus, ResyncStatus, VerifyStatus,
+    };
 
     const ABOUT: About = About {
         program: "twinblkd",

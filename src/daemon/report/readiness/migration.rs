@@ -1,13 +1,13 @@
-//! The sentences and the advice for the blockers of [`twinblk_control::policy::readiness::migration`].
+//! The sentences and the advice for the blockers of [`twinblk_policy::readiness::migration`].
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, Problem};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, Problem};
 
 use super::{Subject, manual_step, name, state};
-use twinblk_control::guests::definition::needs::Need;
-use twinblk_control::guests::definition::needs::migration::Anchor;
-use twinblk_control::policy::readiness::migration::Blocker;
 use twinblk_host::config::MigrationConfig;
+use twinblk_policy::guests::definition::needs::Need;
+use twinblk_policy::guests::definition::needs::migration::Anchor;
+use twinblk_policy::readiness::migration::Blocker;
 
 /// Most CPU features that a message names.
 const FEATURES_MAX: usize = 8;

@@ -1,12 +1,12 @@
 //! Reports I/O errors that have reached clients. A full disk may have space again a second later, but the guest's
 //! filesystem stays read-only.
 
-use replicator::admin::{Code, Problem, Severity};
 use replicator::engine::GuestError;
 use replicator::types::DiskError;
+use twinblk_api::{Code, Problem, Severity};
 
 use super::{Moment, StatusContext};
-use crate::daemon::state::board::BoardState;
+use crate::state::board::BoardState;
 
 /// How long an error is an alarm: twice the usual `[notify] delay`, so that a single one is sent.
 const ALARM_SECONDS: u64 = 60;

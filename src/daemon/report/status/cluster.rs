@@ -2,18 +2,17 @@
 
 use std::sync::Arc;
 
-use replicator::admin::{
+use replicator::types::{Ailment, Instant, NodeId, ResourceId};
+use twinblk_api::{
     AilingStore, ArbitratorStatus, CertificateStatus, ClusterStatus, ErrorId, NodeStatus,
     PingStatus, Problem,
 };
-use replicator::types::{Ailment, Instant, NodeId, ResourceId};
 
 use super::{Moment, StatusContext};
-use crate::daemon::report::exits;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::health;
-use crate::daemon::state::readiness;
-use twinblk_control::controller::placement::reach::Target;
+use crate::report::exits;
+use crate::state::board::BoardState;
+use crate::state::{health, readiness};
+use twinblk_quorum::controller::placement::reach::Target;
 
 pub(super) fn cluster_status(
     context: StatusContext<'_>,

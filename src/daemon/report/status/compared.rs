@@ -2,16 +2,16 @@
 
 use std::num::NonZeroU64;
 
-use replicator::admin::{
-    ByteSpan, LastResync, LastVerify, ResyncStatus, VERIFY_DONE, VERIFY_REFUTED, VerifyStatus,
-};
 use replicator::engine::handshake::Rule;
 use replicator::engine::{Equality, Progress, Snapshot, VerifyEnd, VerifyReport};
 use replicator::types::{BlockRange, DiskState, Instant, VolumeRow};
+use twinblk_api::{
+    ByteSpan, LastResync, LastVerify, ResyncStatus, VERIFY_DONE, VERIFY_REFUTED, VerifyStatus,
+};
 
 use super::{Moment, bytes, throttled_words};
-use crate::daemon::state::board::ResourceBoard;
-use crate::daemon::state::shard_snapshot::VolumeSnapshot;
+use crate::state::board::ResourceBoard;
+use twinblk_datapath::snapshot::VolumeSnapshot;
 
 /// The first differences that a verify found. If `own` is one of several volumes: only those on it, relative to its
 /// start.

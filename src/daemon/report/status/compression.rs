@@ -1,9 +1,9 @@
 //! Whether the links of the resources compress, and what they have saved.
 
-use replicator::admin::{CompressionStatus, Status};
 use replicator::types::{Compression, CompressionState, ResourceId, Savings};
+use twinblk_api::{CompressionStatus, Status};
 
-use crate::daemon::state::board::BoardState;
+use crate::state::board::BoardState;
 
 /// For the resources of `status`. One is left out if `configured` is off, and it has saved nothing.
 pub(crate) fn compression(

@@ -1,10 +1,10 @@
 //! Whether the attached disks use FUA or flushes, and why.
 
-use replicator::admin::{DurabilityStatus, Status};
 use replicator::io::fua::FlushReason;
 use replicator::types::ResourceId;
+use twinblk_api::{DurabilityStatus, Status};
 
-use crate::daemon::state::board::BoardState;
+use crate::state::board::BoardState;
 
 /// For the resources of `status`. `is_enabled` is `[disk] fua`, which a shard looks up only when it has a durable write.
 pub(crate) fn durability(

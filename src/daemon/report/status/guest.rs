@@ -1,17 +1,17 @@
 //! The status of a guest as one node sees it.
 
-use replicator::admin::{Code, GuestStateStatus, GuestStatus, Problem};
 use replicator::types::{GuestPhase, View};
+use twinblk_api::{Code, GuestStateStatus, GuestStatus, Problem};
 
 use super::StatusContext;
-use crate::daemon::report::{errors, freezes};
-use crate::daemon::state::board::{BoardState, GuestBoard, ResourceBoard};
-use crate::daemon::state::guest_rules::{Departure, RulesBoard};
-use twinblk_control::controller::Automation;
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::freeze::FreezeObstacle;
-use twinblk_control::policy::workloads::Separation;
+use crate::report::{errors, freezes};
+use crate::state::board::{BoardState, GuestBoard, ResourceBoard};
+use crate::state::guest_rules::{Departure, RulesBoard};
 use twinblk_host::config::{GuestConfig, Workloads};
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::freeze::FreezeObstacle;
+use twinblk_policy::workloads::Separation;
+use twinblk_quorum::controller::Automation;
 
 /// The status of a guest. A node knows only its own side: if the guest is on the other one, that is taken from the
 /// view.

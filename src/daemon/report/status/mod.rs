@@ -16,17 +16,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{
-    FailoverStatus, LatencyStatus, OUTSIDE_WRITES, PAUSED_BY_USER, PathStatus, PeerStatus,
-    PeerVolumeStatus, Problem, ResourceStatus, ResyncSnapshotStatus, ResyncStatus, SCHEMA, Status,
-    UNREADABLE_BYTE, VERIFY_DONE, VolumeStatistics, VolumeStatus, WaitsStatus, rfc3339_seconds,
-};
 use replicator::engine::{Counters, HeldReason, Snapshot, VerifyReport, Waits};
 use replicator::protocol::Refusal;
 use replicator::types::{
     BLOCK_LEN, BlockCount, ConnectionState, DiskState, Instant, NodeId, ReplicationProtocol,
     ReplicationState, ResyncRate, Role, View, VolumeRow,
+};
+use twinblk_api::text::quoted;
+use twinblk_api::{
+    FailoverStatus, LatencyStatus, OUTSIDE_WRITES, PAUSED_BY_USER, PathStatus, PeerStatus,
+    PeerVolumeStatus, Problem, ResourceStatus, ResyncSnapshotStatus, ResyncStatus, SCHEMA, Status,
+    UNREADABLE_BYTE, VERIFY_DONE, VolumeStatistics, VolumeStatus, WaitsStatus, rfc3339_seconds,
 };
 
 use self::cluster::cluster_status;
@@ -36,16 +36,14 @@ use self::compared::{
 use self::guest::guest_status;
 use self::votes::{nodes_without_vote, too_few_votes};
 use super::errors;
-use crate::daemon::net::route::paired_address;
-use crate::daemon::state::board::{BoardState, Presence, ResourceBoard};
-use crate::daemon::state::counters::Tally;
-use crate::daemon::state::replicas::{is_finding_unrecorded, learnt_at};
-use crate::daemon::state::shard_snapshot::{
-    READ_ONLY_SUFFIX, ShardSnapshot, Traffic, VolumeSnapshot,
-};
+use crate::state::board::{BoardState, Presence, ResourceBoard};
+use crate::state::counters::Tally;
+use crate::state::replicas::{is_finding_unrecorded, learnt_at};
+use twinblk_datapath::snapshot::{READ_ONLY_SUFFIX, ShardSnapshot, Traffic, VolumeSnapshot};
 use twinblk_host::config::{
     Config, OnNoQuorum, ResourceConfig, VolumeConfig, served_vhost_socket, size_text,
 };
+use twinblk_net::route::paired_address;
 
 pub(crate) use self::compared::{last_verify, why_words};
 

@@ -2,13 +2,13 @@
 
 use std::net::SocketAddr;
 
-use replicator::admin::{Code, PathQuality, Problem, Severity};
 use replicator::types::NodeId;
-use twinblk_control::paths::{Count, Defect, Grade, HOLD_DOWN, Quality};
+use twinblk_api::{Code, PathQuality, Problem, Severity};
 use twinblk_host::config::Config;
+use twinblk_quorum::paths::{Count, Defect, Grade, HOLD_DOWN, Quality};
 
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::guest_state::is_heard;
+use crate::state::board::BoardState;
+use crate::state::guest_state::is_heard;
 
 /// One address of another node.
 struct Path<'a> {

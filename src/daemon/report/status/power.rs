@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use replicator::admin::text::duration;
-use replicator::admin::{Code, Problem, ResourceStatus, Status, StopPhase, WorkloadStatus};
 use replicator::types::ResourceId;
+use twinblk_api::text::duration;
+use twinblk_api::{Code, Problem, ResourceStatus, Status, StopPhase, WorkloadStatus};
 
 use super::StatusContext;
-use crate::daemon::report::freezes;
-use crate::daemon::report::state_files::needs_intent;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::guest_state::is_heard;
-use crate::daemon::state::power::PowerBoard;
+use crate::report::freezes;
+use crate::report::state_files::needs_intent;
+use crate::state::board::BoardState;
+use crate::state::guest_state::is_heard;
+use crate::state::power::PowerBoard;
 use twinblk_host::config::{ResourceConfig, Workloads};
 
 pub(crate) fn workloads(board: &BoardState, status: &Status) -> Vec<WorkloadStatus> {

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::handshake::Rule;
 use replicator::engine::{AttachError, Equality, Progress, VerifyEnd};
 use replicator::io::OpenError;
@@ -12,11 +11,12 @@ use replicator::types::{
     BlockCount, BlockIndex, BlockRange, DataGeneration, DiskError, InSync, ResourceId, ResyncRate,
     ViewCause, ViewNumber, VoterSet,
 };
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::*;
-use crate::daemon::state::shard_snapshot::{AttachFailure, NbdClient};
-use twinblk_control::controller;
+use twinblk_datapath::snapshot::{AttachFailure, NbdClient};
 use twinblk_host::config::{FileKind, SourceFile, parse};
+use twinblk_quorum::controller;
 
 /// Two data nodes, an arbitrator and one resource.
 pub(crate) const CONFIG: &str = r#"
@@ -786,7 +786,7 @@ fn only_a_node_that_was_never_met_is_told_to_join() {
 
 #[test]
 fn an_error_of_a_client_is_an_alarm_and_then_a_note() {
-    use replicator::admin::Severity;
+    use twinblk_api::Severity;
     for (seconds, severity) in [(59, Severity::Critical), (60, Severity::Note)] {
         let mut board = BoardState::default();
         let at = Instant(NOW.now.0 - seconds * 1_000_000_000);

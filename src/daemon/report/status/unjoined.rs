@@ -1,10 +1,10 @@
 //! Reports nodes that this one has never met. Between `init` and `join` there is nothing to bring back or replace.
 
-use replicator::admin::{Code, Problem};
 use replicator::types::NodeId;
+use twinblk_api::{Code, Problem};
 
 use super::StatusContext;
-use crate::daemon::state::board::BoardState;
+use crate::state::board::BoardState;
 use twinblk_host::config::Tls;
 
 pub(super) fn problems(context: StatusContext<'_>, board: &BoardState) -> Vec<Problem> {

@@ -2,13 +2,13 @@
 
 use replicator::types::{GuestPhase, ViewNumber};
 
-use crate::daemon::state::exits::ExitBoard;
-use crate::daemon::state::guest_disks::Unconnected;
-use crate::daemon::state::guest_rules::RulesBoard;
-use crate::daemon::state::guest_state::StateCopy;
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::definition::Build;
-use twinblk_control::guests::{Arrival, Fence, PrimaryChange, Shortage, Stop, Trial};
+use crate::state::exits::ExitBoard;
+use crate::state::guest_disks::Unconnected;
+use crate::state::guest_rules::RulesBoard;
+use crate::state::guest_state::StateCopy;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::definition::Build;
+use twinblk_policy::guests::{Arrival, Fence, PrimaryChange, Shortage, Stop, Trial};
 
 /// What is known and wanted of a resource's guest.
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ pub(crate) struct GuestBoard {
     /// How it stands to other guests, and why it has left this host.
     pub(crate) rules: RulesBoard,
     /// Whether this host could run it.
-    pub(crate) readiness: replicator::admin::ReadinessReport,
+    pub(crate) readiness: twinblk_api::ReadinessReport,
 }
 
 /// A live migration of a guest to this node.
@@ -237,8 +237,8 @@ impl GuestBoard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::state::workload_handle::Stops;
-    use twinblk_control::guests::State;
+    use crate::state::workload_handle::Stops;
+    use twinblk_policy::guests::State;
 
     /// Story: a guest has a snapshot's file for its disk, and is off. If the other host has run it since, that file is
     /// old, and the guest may go there. Otherwise it would boot there without what is in the file.

@@ -52,7 +52,7 @@ pub(crate) use self::rate::RateMeter;
 pub(crate) use self::state::Probed;
 pub(crate) use self::state::{BoardState, PlacementShown, Presence, ResourceBoard};
 pub(crate) use self::subject::{MonitorPublishers, Publishers};
-use super::shard_snapshot::StoredMarks;
+use twinblk_datapath::snapshot::StoredMarks;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Wait;
 

@@ -5,28 +5,28 @@ use std::ops::Range;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use replicator::admin::{LastVerify, MappedDevice, Problem, UnusedFile, Verification};
 use replicator::engine::HeldReason;
 use replicator::types::{DiskError, Instant, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
+use twinblk_api::{LastVerify, MappedDevice, Problem, UnusedFile, Verification};
 
 use super::{GuestBoard, RateMeter};
-use crate::daemon::state::attachments::Returns;
-use crate::daemon::state::counters::Tally;
-use crate::daemon::state::disks::DiskReport;
-use crate::daemon::state::hook_state::HookBoard;
-use crate::daemon::state::lease_margin::LeaseMargin;
-use crate::daemon::state::operations::OperationBoard;
-use crate::daemon::state::passage::Passage;
-use crate::daemon::state::power::PowerBoard;
-use crate::daemon::state::process_status::Lack;
-use crate::daemon::state::shard_snapshot::{AttachFailure, ShardSnapshot, StoredMarks};
-use crate::daemon::state::snapshot_board::SnapshotBoard;
-use crate::daemon::state::snapshots::{Kept, Question};
-use crate::daemon::state::times::StateTimes;
-use twinblk_control::controller::placement::PlacementState;
-use twinblk_control::controller::placement::reach::Target;
-use twinblk_control::controller::{self, Automation, NodeSnapshot};
-use twinblk_control::paths::Quality;
+use crate::state::attachments::Returns;
+use crate::state::counters::Tally;
+use crate::state::disks::DiskReport;
+use crate::state::hook_state::HookBoard;
+use crate::state::lease_margin::LeaseMargin;
+use crate::state::operations::OperationBoard;
+use crate::state::passage::Passage;
+use crate::state::power::PowerBoard;
+use crate::state::process_status::Lack;
+use crate::state::snapshot_board::SnapshotBoard;
+use crate::state::snapshots::{Kept, Question};
+use crate::state::times::StateTimes;
+use twinblk_datapath::snapshot::{AttachFailure, ShardSnapshot, StoredMarks};
+use twinblk_quorum::controller::placement::PlacementState;
+use twinblk_quorum::controller::placement::reach::Target;
+use twinblk_quorum::controller::{self, Automation, NodeSnapshot};
+use twinblk_quorum::paths::Quality;
 
 /// Everything on the board.
 #[derive(Debug, Default)]
@@ -290,7 +290,7 @@ impl ResourceBoard {
     }
 }
 
-/// What probes have shown about another node. The fields are those of [`replicator::admin::NodeStatus`].
+/// What probes have shown about another node. The fields are those of [`twinblk_api::NodeStatus`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Probed {
     pub(crate) udp_blocked: bool,

@@ -5,41 +5,41 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{
+use replicator::types::{Instant, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
+use twinblk_api::{
     GuestStateReport, LastVerify, MappedDevice, PowerReport, Problem, ReadinessReport,
     StopLeftovers, UnusedFile, Verification,
 };
-use replicator::types::{Instant, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
 
 use super::{
     Board, GuestShown, Incoming, PlacementShown, Presence, Probed, Publisher, Received, Step,
     WayBackShown,
 };
-use crate::daemon::state::attachments::Returns;
-use crate::daemon::state::counters::Tally;
-use crate::daemon::state::disks::DiskReport;
-use crate::daemon::state::exits::ExitBoard;
-use crate::daemon::state::guest_disks::Unconnected;
-use crate::daemon::state::guest_rules::Departure;
-use crate::daemon::state::guest_state::StateCopy;
-use crate::daemon::state::hook_state::{Installed, Waiting};
-use crate::daemon::state::lease_margin::LeaseMargin;
-use crate::daemon::state::operations::OperationBoard;
-use crate::daemon::state::passage::Passage;
-use crate::daemon::state::process_status::Lack;
-use crate::daemon::state::shard_snapshot::{AttachFailure, ShardSnapshot};
-use crate::daemon::state::snapshots::{Kept, Question};
-use crate::daemon::state::workload_handle::Stops;
-use twinblk_control::controller::placement::reach::Target;
-use twinblk_control::controller::{self, NodeSnapshot, ResourceSnapshot, VoterRecord};
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::{Fence, PrimaryChange, Stop, Trial};
-use twinblk_control::paths::Quality;
-use twinblk_control::policy::cluster_stop::ClusterStop;
-use twinblk_control::policy::fencing::{Fencing, Witness};
-use twinblk_control::policy::run_intents::{Intents, RunIntents};
-use twinblk_control::policy::succession::Predecessor;
-use twinblk_control::policy::workloads::Separation;
+use crate::state::attachments::Returns;
+use crate::state::counters::Tally;
+use crate::state::disks::DiskReport;
+use crate::state::exits::ExitBoard;
+use crate::state::guest_disks::Unconnected;
+use crate::state::guest_rules::Departure;
+use crate::state::guest_state::StateCopy;
+use crate::state::hook_state::{Installed, Waiting};
+use crate::state::lease_margin::LeaseMargin;
+use crate::state::operations::OperationBoard;
+use crate::state::passage::Passage;
+use crate::state::process_status::Lack;
+use crate::state::snapshots::{Kept, Question};
+use crate::state::workload_handle::Stops;
+use twinblk_datapath::snapshot::{AttachFailure, ShardSnapshot};
+use twinblk_policy::cluster_stop::ClusterStop;
+use twinblk_policy::fencing::{Fencing, Witness};
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::{Fence, PrimaryChange, Stop, Trial};
+use twinblk_policy::run_intents::{Intents, RunIntents};
+use twinblk_policy::succession::Predecessor;
+use twinblk_policy::workloads::Separation;
+use twinblk_quorum::controller::placement::reach::Target;
+use twinblk_quorum::controller::{self, NodeSnapshot, ResourceSnapshot, VoterRecord};
+use twinblk_quorum::paths::Quality;
 
 /// Declares subjects, and a struct with the publisher of each. A line `node` gives the subject's [`Step`] a method that
 /// returns a field of [`BoardState`](super::BoardState) for writing. A line `each` does so for a field of

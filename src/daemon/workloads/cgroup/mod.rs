@@ -14,7 +14,7 @@ use nix::errno::Errno;
 use thiserror::Error;
 use twinblk_host::mounts::{self, MountEntry};
 
-use crate::daemon::os::process_stat::ProcessStat;
+use twinblk_os::process_stat::ProcessStat;
 
 /// Begins the names of the cgroups and scopes that twinblk makes for guests.
 const PREFIX: &str = "twinblk-guest-";

@@ -5,9 +5,9 @@
 
 use serde_json::json;
 
-use twinblk_control::guests::Fault;
 use twinblk_host::qemu_disks::{QemuMonitor, READS_TO_CONNECT, read_node};
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_policy::guests::Fault;
 
 /// Lets the guest see `size` bytes of a node whose connection is being closed. Gives up when the guest `has_ended`.
 pub(crate) fn resize_node(

@@ -12,9 +12,9 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use replicator::io::clock;
 
-use crate::daemon::os::process_stat::process_began;
-use twinblk_control::guests::definition::{connections, uuid_of};
 use twinblk_host::qemu_disks::{Export, Invitation};
+use twinblk_os::process_stat::process_began;
+use twinblk_policy::guests::definition::{connections, uuid_of};
 
 /// A QEMU inherits its pid file, and can fill it.
 const PID_FILE_LEN_MAX: u64 = 16;

@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 
 use super::qmp::Monitor;
 use super::running_guest::Control;
-use twinblk_control::guests::Fault;
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::qemu_disks::QemuMonitor;
 use twinblk_host::wait::{Timeout, sleep};
+use twinblk_policy::guests::Fault;
 
 const AGENT_PORT: &str = "org.qemu.guest_agent.0";
 

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 
 use super::qmp::Monitor;
 use super::running_guest::Control;
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::subprocess::tied_command;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use twinblk_control::guests::condition::Condition;
 use twinblk_host::libvirt::{Domain, Libvirt};
+use twinblk_os::guarded::Guarded;
+use twinblk_os::subprocess::tied_command;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_policy::guests::condition::Condition;
 
 /// The processes of the guests that have a thread here.
 static WATCHED: Guarded<BTreeSet<i32>> = Guarded::new(BTreeSet::new());

@@ -2,9 +2,9 @@
 //!
 //! They also depend on the host: during `node evacuate`, the step `kill-at-host-shutdown` of `on-demote` applies.
 
-use crate::daemon::state::settings::Settings;
-use twinblk_control::guests::{GuestSettings, GuestTiming, StopStep};
+use crate::state::settings::Settings;
 use twinblk_host::config::{DemoteStep, GuestConfig, ResourceConfig};
+use twinblk_policy::guests::{GuestSettings, GuestTiming, StopStep};
 
 pub(crate) fn settings_of(
     settings: &Settings,

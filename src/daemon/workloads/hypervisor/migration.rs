@@ -10,19 +10,19 @@ mod watch;
 use std::sync::mpsc::{Receiver, Sender, channel, sync_channel};
 use std::time::Duration;
 
-use replicator::admin::ResyncStatus;
-use replicator::admin::text::resync_line;
 use replicator::io::clock;
+use twinblk_api::ResyncStatus;
+use twinblk_api::text::resync_line;
 
 pub(crate) use self::record::JobRecord;
 use self::watch::{Job, Report, Watch};
 pub(crate) use self::watch::{Stuck, memory_timeout};
-use crate::daemon::os::subprocess::tied_command;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use twinblk_control::guests::{DomainState, Fault, PauseReason};
 use twinblk_host::libvirt::{BACKUP_PREFIX, Domain, LibvirtError, MigrationProgress, Pending};
 use twinblk_host::qemu_disks::QemuMonitor;
 use twinblk_host::wait::{Deadline, Timeout, Wait, detached};
+use twinblk_os::subprocess::tied_command;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_policy::guests::{DomainState, Fault, PauseReason};
 
 /// How often libvirt is asked how far it is.
 const ASK_EVERY: Duration = Duration::from_secs(1);

@@ -14,13 +14,13 @@ use nix::sys::signal::Signal;
 use replicator::io::clock;
 use replicator::io::pidfd::PidFd;
 
-use crate::daemon::os::subprocess::tied_command;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::workloads::backend::Answer;
-use twinblk_control::guests::condition::DomainStatus;
-use twinblk_control::guests::{DomainState, PauseReason};
+use crate::workloads::backend::Answer;
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::wait::Wait;
+use twinblk_os::subprocess::tied_command;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_policy::guests::condition::DomainStatus;
+use twinblk_policy::guests::{DomainState, PauseReason};
 
 /// Time for `virsh event` to begin to wait, which usually takes some hundredths of a second. In case it took longer,
 /// libvirt is asked a second time soon after the first one.
@@ -170,7 +170,7 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use twinblk_control::guests::Ended;
+    use twinblk_policy::guests::Ended;
 
     /// Ends when its input is closed, as `virsh event` does when a guest changes.
     fn events() -> Child {

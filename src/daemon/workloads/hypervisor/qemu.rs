@@ -20,17 +20,17 @@ use replicator::types::Instant;
 use serde_json::{Value, json};
 
 use super::qmp::Monitor;
-use crate::daemon::os::process_stat::ProcessStat;
-use crate::daemon::os::subprocess;
-use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
-use crate::daemon::workloads::backend::{Answer, Backend};
-use crate::daemon::workloads::cgroup;
-use crate::daemon::workloads::process::Mark;
-use twinblk_control::guests::condition::DomainStatus;
-use twinblk_control::guests::{DomainState, Ended, Fault, PauseReason};
-use twinblk_control::policy::workloads::START_TIME_MAX;
+use crate::workloads::backend::{Answer, Backend};
+use crate::workloads::cgroup;
+use crate::workloads::process::Mark;
 use twinblk_host::config::QemuConfig;
 use twinblk_host::wait::{Deadline, Timeout, Wait, scaled, sleep};
+use twinblk_os::process_stat::ProcessStat;
+use twinblk_os::subprocess;
+use twinblk_os::threads::{WAITER_STACK_LEN, spawn_named};
+use twinblk_policy::guests::condition::DomainStatus;
+use twinblk_policy::guests::{DomainState, Ended, Fault, PauseReason};
+use twinblk_policy::workloads::START_TIME_MAX;
 
 /// A QEMU that has used no CPU time for this long is not busy.
 const IDLE_AFTER: Duration = Duration::from_secs(5);

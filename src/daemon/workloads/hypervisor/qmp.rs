@@ -137,7 +137,7 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use crate::daemon::os::polling::poll_until;
+    use twinblk_os::polling::poll_until;
 
     const GREETING: &str = r#"{"QMP": {"version": {}, "capabilities": ["oob"]}}"#;
     const EVENT: &str = r#"{"event": "RESUME", "timestamp": {"seconds": 1, "microseconds": 2}}"#;

@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::qmp::Monitor;
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::risk::{Management, OnDisconnect};
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::disk_error_policy;
 use twinblk_host::libvirt::{Libvirt, Xml, await_overtaken};
 use twinblk_host::qemu_disks::QemuMonitor;
 use twinblk_host::qemu_disks::delay::{self, DelayError};
 use twinblk_host::wait::Timeout;
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::risk::{Management, OnDisconnect};
 
 /// A guest in relation to one resource whose volumes it uses.
 #[derive(Clone, Debug)]

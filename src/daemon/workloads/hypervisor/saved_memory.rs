@@ -10,13 +10,13 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::{DataGeneration, DiskState, Instant, ResourceId};
 
-use crate::daemon::state::board::Board;
-use crate::daemon::state::save_watch::{SaveState, SaveWatch};
-use twinblk_control::guests::condition::DomainStatus;
-use twinblk_control::guests::definition::run_id;
-use twinblk_control::guests::{DomainState, Fault, PauseReason, ProcessId};
+use crate::state::board::Board;
+use twinblk_datapath::save_watch::{SaveState, SaveWatch};
 use twinblk_host::libvirt::{Domain, Xml};
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_policy::guests::condition::DomainStatus;
+use twinblk_policy::guests::definition::run_id;
+use twinblk_policy::guests::{DomainState, Fault, PauseReason, ProcessId};
 
 /// Pause after libvirt has failed to record a run's identifier.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);

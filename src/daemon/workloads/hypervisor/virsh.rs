@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::overview::Overview;
-use crate::daemon::workloads::backend::{Answer, Backend};
-use twinblk_control::guests::condition::{Condition, DomainStatus};
-use twinblk_control::guests::{Ended, Fault};
+use crate::workloads::backend::{Answer, Backend};
 use twinblk_host::libvirt::{Domain, Start, Xml};
 use twinblk_host::qemu_disks::QemuMonitor;
 use twinblk_host::wait::{Timeout, within};
+use twinblk_policy::guests::condition::{Condition, DomainStatus};
+use twinblk_policy::guests::{Ended, Fault};
 
 pub(crate) struct Virsh {
     pub(crate) domain: Domain,

@@ -7,11 +7,11 @@ use nix::net::if_::if_nametoindex;
 
 use super::error::ServiceError;
 use super::{neighbors, netlink, readiness};
-use twinblk_control::policy::readiness::service::network::{
+use twinblk_host::config::{Address, Mac};
+use twinblk_policy::readiness::service::network::{
     AddressFault, Change, Cidr, FloatingAddress, Network, Plan, Sysctls,
 };
-use twinblk_control::policy::readiness::service::{Facts, Finding};
-use twinblk_host::config::{Address, Mac};
+use twinblk_policy::readiness::service::{Facts, Finding};
 
 /// The IPv4 sysctls of a macvlan device, whatever the host's defaults are.
 const MACVLAN_SYSCTLS: [(&str, i32); 5] = [

@@ -7,15 +7,15 @@ use std::path::PathBuf;
 use thiserror::Error;
 
 use super::readiness::text::refusal;
-use crate::daemon::mapping::MapError;
-use crate::daemon::os::greeting::NotReady;
-use twinblk_control::guests::Fault;
-use twinblk_control::policy::readiness::service::Finding;
+use crate::mapping::MapError;
 use twinblk_host::config::Mac;
+use twinblk_os::greeting::NotReady;
+use twinblk_policy::guests::Fault;
+use twinblk_policy::readiness::service::Finding;
 
 /// Each message is the reason that `status` shows.
 #[derive(Debug, Error)]
-pub(in crate::daemon::workloads) enum ServiceError {
+pub(in crate::workloads) enum ServiceError {
     #[error("{what}: {error}")]
     Io { what: String, error: io::Error },
     #[error("{program} does not answer")]

@@ -17,11 +17,11 @@ use replicator::types::VolumeId;
 use super::error::ServiceError;
 use super::record::{Phase, Record, RecordFile};
 use super::{addresses, mounts, units};
-use crate::daemon::os::nbd_device;
-use crate::daemon::os::process_stat::ProcessStat;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::workloads::process::hold;
-use twinblk_control::guests::ProcessId;
+use crate::workloads::process::hold;
+use twinblk_os::nbd_device;
+use twinblk_os::process_stat::ProcessStat;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_policy::guests::ProcessId;
 
 /// Takes the service off the network, freezes its units and kills its keeper. After an error the keeper lives.
 pub(super) fn halt(file: &RecordFile, keeper: &PidFd) -> Result<(), ServiceError> {
@@ -61,20 +61,20 @@ fn isolate(record: &Record) -> Result<(), ServiceError> {
 }
 
 /// Whether the process is the keeper of a service, which a signal alone does not fence.
-pub(in crate::daemon::workloads) fn is_keeper(process: ProcessId) -> bool {
+pub(in crate::workloads) fn is_keeper(process: ProcessId) -> bool {
     let name = super::keeper::NAME.to_bytes();
     ProcessStat::of(process.pid).is_ok_and(|it| it.name.as_bytes() == name)
 }
 
 /// The fence of one run of a service, as its guardian has it.
-pub(in crate::daemon::workloads) struct ServiceFence {
+pub(in crate::workloads) struct ServiceFence {
     file: RecordFile,
     keeper: ProcessId,
 }
 
 impl ServiceFence {
     /// `None` if `process` is a guest.
-    pub(in crate::daemon::workloads) fn of(file: RecordFile, process: ProcessId) -> Option<Self> {
+    pub(in crate::workloads) fn of(file: RecordFile, process: ProcessId) -> Option<Self> {
         is_keeper(process).then_some(Self {
             file,
             keeper: process,
@@ -82,18 +82,18 @@ impl ServiceFence {
     }
 
     /// See [`halt`].
-    pub(in crate::daemon::workloads) fn halt(&self, keeper: &PidFd) -> Result<(), ServiceError> {
+    pub(in crate::workloads) fn halt(&self, keeper: &PidFd) -> Result<(), ServiceError> {
         halt(&self.file, keeper)
     }
 
     /// Whether stopping the keeper would leave something running.
-    pub(in crate::daemon::workloads) fn has_begun(&self) -> bool {
+    pub(in crate::workloads) fn has_begun(&self) -> bool {
         !matches!(self.file.read(), Ok(Some(record)) if record.phase == Phase::Waiting)
     }
 
     /// Does [`finish`], and then makes the block devices fail and detaches their mounts. The kernel may hold that up
     /// for as long as the daemon is stopped.
-    pub(in crate::daemon::workloads) fn finish(&self) -> Result<(), ServiceError> {
+    pub(in crate::workloads) fn finish(&self) -> Result<(), ServiceError> {
         // A daemon that works does the same meanwhile, and may start the service again.
         let own = || -> Result<_, ServiceError> {
             let record = self.file.read()?;
@@ -110,18 +110,18 @@ impl ServiceFence {
 }
 
 /// Halts a service for the thread that looks after all guests, which must not wait for a lock of the kernel.
-pub(in crate::daemon::workloads) struct Halter {
-    pub(in crate::daemon::workloads) file: RecordFile,
+pub(in crate::workloads) struct Halter {
+    pub(in crate::workloads) file: RecordFile,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Halter {
-    pub(in crate::daemon::workloads) fn new(file: RecordFile) -> Self {
+    pub(in crate::workloads) fn new(file: RecordFile) -> Self {
         Self { file, thread: None }
     }
 
     /// Begins to [`halt`] the service, unless that is under way. The order to kill is repeated until the keeper ends.
-    pub(in crate::daemon::workloads) fn begin(&mut self, resource: &str, keeper: ProcessId) {
+    pub(in crate::workloads) fn begin(&mut self, resource: &str, keeper: ProcessId) {
         if self.thread.as_ref().is_some_and(|it| !it.is_finished()) {
             return;
         }

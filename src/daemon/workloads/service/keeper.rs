@@ -13,14 +13,14 @@ use std::time::Duration;
 use nix::poll::{PollFd, PollFlags};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use replicator::admin::exit;
 use replicator::io::clock;
+use twinblk_api::exit;
 
 use super::error::ServiceError;
 use super::record::{Phase, Record, RecordFile, StartedUnit};
 use super::{addresses, mounts, units};
-use crate::daemon::os::polling::poll_until;
-use crate::daemon::os::subprocess::name_process;
+use twinblk_os::polling::poll_until;
+use twinblk_os::subprocess::name_process;
 
 /// First argument with which the daemon's program runs as a keeper.
 pub(crate) const KEEPER: &str = "--service";

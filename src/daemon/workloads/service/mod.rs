@@ -15,12 +15,12 @@
 mod addresses;
 mod error;
 pub(super) mod fence;
-pub(in crate::daemon) mod keeper;
+pub(crate) mod keeper;
 mod mounts;
 mod neighbors;
 mod netlink;
 mod program;
-pub(in crate::daemon) mod readiness;
+pub(crate) mod readiness;
 mod record;
 mod units;
 
@@ -40,14 +40,14 @@ pub(super) use self::record::{Failure, RecordFile};
 use self::record::{Phase, Record};
 use super::backend::{Answer, Backend};
 use super::process::start_of;
-use crate::daemon::mapping::Mapper;
-use crate::daemon::os::greeting::await_greeting;
-use crate::daemon::os::nbd_device;
-use crate::daemon::os::threads::{STACK_LEN, WAITER_STACK_LEN, spawn_named};
-use twinblk_control::guests::condition::DomainStatus;
-use twinblk_control::guests::{DomainState, Ended, Fault, PauseReason, ProcessId};
+use crate::mapping::Mapper;
 use twinblk_host::config::ServiceDefinition;
 use twinblk_host::wait::{Deadline, Timeout};
+use twinblk_os::greeting::await_greeting;
+use twinblk_os::nbd_device;
+use twinblk_os::threads::{STACK_LEN, WAITER_STACK_LEN, spawn_named};
+use twinblk_policy::guests::condition::DomainStatus;
+use twinblk_policy::guests::{DomainState, Ended, Fault, PauseReason, ProcessId};
 
 /// How often an order to resume checks the start.
 const START_POLL_MILLIS: u8 = 50;
@@ -276,7 +276,7 @@ fn clear(file: &RecordFile, record: &Record, mapper: &Mapper) -> Result<(), Serv
 }
 
 /// Whether the service of `resource` has `volume`, if only for a start that will fail.
-pub(in crate::daemon) fn has_volume(run_dir: &Path, resource: &str, volume: VolumeId) -> bool {
+pub(crate) fn has_volume(run_dir: &Path, resource: &str, volume: VolumeId) -> bool {
     let record = RecordFile::new(&run_dir.join(super::GUARDIANS), resource).read();
     matches!(record, Ok(Some(it)) if it.config.mounts.iter().any(|it| it.volume == volume.0))
 }

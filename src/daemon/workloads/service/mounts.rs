@@ -14,12 +14,12 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use super::error::ServiceError;
 use super::program::{self, run};
 use super::record::Record;
-use crate::daemon::os::nbd_device;
-use twinblk_control::policy::readiness::service::{Finding, Lack, MountFacts, MountFault};
 use twinblk_host::config::Mount;
 use twinblk_host::mounts::{self, FstabEntry, MOUNT_TABLE, MountEntry};
 use twinblk_host::program::{NO_TIMEOUT, is_installed};
 use twinblk_host::wait::{Timeout, sleep};
+use twinblk_os::nbd_device;
+use twinblk_policy::readiness::service::{Finding, Lack, MountFacts, MountFault};
 
 /// How often a busy filesystem is tried again before its users lose it, and the pause between the tries.
 const UNMOUNT_TRIES: u32 = 10;

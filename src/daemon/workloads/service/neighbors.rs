@@ -12,8 +12,8 @@ use nix::sys::socket::{
 };
 use replicator::io::clock;
 
-use crate::daemon::os::polling::poll_until;
 use twinblk_host::config::Mac;
+use twinblk_os::polling::poll_until;
 
 /// Far quicker than the RFCs have it: a failover waits for this, and a neighbour answers within milliseconds.
 const PROBES: u32 = 3;

@@ -5,8 +5,8 @@ use std::io;
 use std::time::Duration;
 
 use super::error::ServiceError;
-use crate::daemon::os::subprocess::tied_command;
 use twinblk_host::program::{Output, Program, ProgramError};
+use twinblk_os::subprocess::tied_command;
 
 /// Bytes that are kept of the output. A repair must not fail because it prints more.
 const OUTPUT_LEN_MAX: usize = 1 << 20;

@@ -4,16 +4,16 @@ pub(super) mod text;
 
 use std::path::Path;
 
-use replicator::admin::{Code, Problem, ReadinessReport};
+use twinblk_api::{Code, Problem, ReadinessReport};
 
 use super::error::ServiceError;
 use super::{RecordFile, addresses, mounts, units};
-use crate::daemon::workloads::GUARDIANS;
-use twinblk_control::policy::readiness::service::{Effect, Facts, Finding, Lack, judge};
+use crate::workloads::GUARDIANS;
 use twinblk_host::config::ServiceDefinition;
+use twinblk_policy::readiness::service::{Effect, Facts, Finding, Lack, judge};
 
 /// Why this host could not run the service usably, whatever its role. It may wait for systemd, but never for a volume.
-pub(in crate::daemon) fn report(
+pub(crate) fn report(
     run_dir: &Path,
     node: &str,
     resource: &str,

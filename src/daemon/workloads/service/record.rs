@@ -13,10 +13,10 @@ use replicator::types::Instant;
 use serde::{Deserialize, Serialize};
 
 use super::error::ServiceError;
-use crate::daemon::os::state_file::{Format, Kind, StateFile};
-use crate::daemon::workloads::process::hold;
-use twinblk_control::guests::ProcessId;
+use crate::workloads::process::hold;
 use twinblk_host::config::ServiceDefinition;
+use twinblk_os::state_file::{Format, Kind, StateFile};
+use twinblk_policy::guests::ProcessId;
 
 /// How far the start has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,11 +112,11 @@ impl Record {
 
 /// The place of a resource's [`Record`].
 #[derive(Clone, Debug)]
-pub(in crate::daemon::workloads) struct RecordFile(PathBuf);
+pub(in crate::workloads) struct RecordFile(PathBuf);
 
 impl RecordFile {
     /// `guardians`: the directory of the guardians' sockets.
-    pub(in crate::daemon::workloads) fn new(guardians: &Path, resource: &str) -> Self {
+    pub(in crate::workloads) fn new(guardians: &Path, resource: &str) -> Self {
         Self(guardians.join(format!("{resource}.service.json")))
     }
 
@@ -134,12 +134,12 @@ impl RecordFile {
     }
 
     /// Whether anything of the service may be on this host.
-    pub(in crate::daemon::workloads) fn exists(&self) -> bool {
+    pub(in crate::workloads) fn exists(&self) -> bool {
         self.0.exists()
     }
 
     /// The keeper, if one lives.
-    pub(in crate::daemon::workloads) fn keeper(&self) -> Option<(ProcessId, PidFd)> {
+    pub(in crate::workloads) fn keeper(&self) -> Option<(ProcessId, PidFd)> {
         let record = self.read().ok()??;
         Some((record.keeper()?, record.hold_keeper()?))
     }

@@ -12,11 +12,11 @@ use replicator::io::clock;
 use super::error::ServiceError;
 use super::program;
 use super::record::StartedUnit;
-use crate::daemon::workloads::cgroup;
-use crate::daemon::workloads::hypervisor::qemu::SYSTEMD;
-use twinblk_control::policy::readiness::service::{Load, UnitFacts};
+use crate::workloads::cgroup;
+use crate::workloads::hypervisor::qemu::SYSTEMD;
 use twinblk_host::program::NO_TIMEOUT;
 use twinblk_host::wait::{Timeout, Wait, fixed};
+use twinblk_policy::readiness::service::{Load, UnitFacts};
 
 const PROPERTIES: &str = "--property=LoadState,UnitFileState,ActiveState,SubState,Job,NRestarts,ControlGroup,\
     Id,FragmentPath,User,DynamicUser,RootDirectory,RootImage,BindsTo,PartOf,StopWhenUnneeded";

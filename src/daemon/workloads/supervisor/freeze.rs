@@ -11,11 +11,11 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::Instant;
 
-use crate::daemon::state::guardian_links::{FreezeTerms, GuardLinks};
-use crate::daemon::workloads::tracer;
-use crate::daemon::workloads::unconfirmed_restart::may_thaw;
-use twinblk_control::guests::freeze::FreezeObstacle;
-use twinblk_control::guests::{Guest, ProcessId, ResourceRole, State};
+use crate::state::guardian_links::{FreezeTerms, GuardLinks};
+use crate::workloads::tracer;
+use crate::workloads::unconfirmed_restart::may_thaw;
+use twinblk_policy::guests::freeze::FreezeObstacle;
+use twinblk_policy::guests::{Guest, ProcessId, ResourceRole, State};
 
 /// After a freeze of this length, the timeouts of a guest's disk driver may be due as soon as it runs.
 const LONG_FREEZE: Duration = Duration::from_secs(10);

@@ -12,12 +12,12 @@ use replicator::types::{Instant, ResourceId};
 
 use super::memory_meter::{available_bytes, used_bytes};
 use super::watched::Watched;
-use crate::daemon::os::process_stat::process_began;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::guest_state::root_of_test;
-use twinblk_control::guests::footprint::MemoryFacts;
-use twinblk_control::guests::{PrimaryChange, ProcessId, Room, Tenant};
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::guest_state::root_of_test;
+use twinblk_os::process_stat::process_began;
+use twinblk_policy::guests::footprint::MemoryFacts;
+use twinblk_policy::guests::{PrimaryChange, ProcessId, Room, Tenant};
 
 /// Shortest time between two measurements while no guest starts or ends.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);

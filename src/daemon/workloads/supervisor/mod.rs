@@ -37,34 +37,34 @@ use super::memory::{SharedRoom, guest_memory};
 use super::service::{self, Failure, RecordFile};
 use super::unconfirmed_restart::{kill_superseded, may_thaw, thaw_guests};
 use super::watchdog::Warden;
-use crate::daemon::mapping::Mapper;
-use crate::daemon::os::log::message_ids;
-use crate::daemon::os::mailbox::Mailbox;
-use crate::daemon::os::polling::poll_until;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::report::decisions::note_local;
-use crate::daemon::report::{errors, exits, freezes};
-use crate::daemon::state::board::{Board, BoardState, GuestShown, Publisher, subject};
-use crate::daemon::state::guardian_links::{GuardLinks, guests_in};
-use crate::daemon::state::guest_disks::with_connections;
-use crate::daemon::state::guest_rules::is_held;
-use crate::daemon::state::history::History;
-use crate::daemon::state::placement::PlacementFile;
-use crate::daemon::state::power::recall_intents;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::shutdown::{PanicGuard, Shutdown};
-use crate::daemon::workloads::pause_record::{Pause, Pauses};
-use twinblk_control::controller::Timing;
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::definition::Build;
-use twinblk_control::guests::exit::Exit;
-use twinblk_control::guests::freeze::FreezeObstacle;
-use twinblk_control::guests::{
+use crate::mapping::Mapper;
+use crate::report::decisions::note_local;
+use crate::report::{errors, exits, freezes};
+use crate::state::board::{Board, BoardState, GuestShown, Publisher, subject};
+use crate::state::guardian_links::{GuardLinks, guests_in};
+use crate::state::guest_disks::with_connections;
+use crate::state::guest_rules::is_held;
+use crate::state::history::History;
+use crate::state::placement::PlacementFile;
+use crate::state::power::recall_intents;
+use crate::state::settings::Settings;
+use crate::state::shutdown::{PanicGuard, Shutdown};
+use crate::workloads::pause_record::{Pause, Pauses};
+use twinblk_host::config::is_same_guest;
+use twinblk_host::config::service_of;
+use twinblk_os::log::message_ids;
+use twinblk_os::mailbox::Mailbox;
+use twinblk_os::polling::poll_until;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::definition::Build;
+use twinblk_policy::guests::exit::Exit;
+use twinblk_policy::guests::freeze::FreezeObstacle;
+use twinblk_policy::guests::{
     ActivationFacts, Arrival, Blocked, Fault, GuestTiming, OrderId, PrimaryChange, ProcessId,
     ResourceRole, Room, Seen, State, Stop, set_memory_limit,
 };
-use twinblk_host::config::is_same_guest;
-use twinblk_host::config::service_of;
+use twinblk_quorum::controller::Timing;
 
 /// Most messages that may be waiting: one for each guest, and [`Finished::Stop`].
 const ANSWERS_MAX: usize = 8 * 1024;
@@ -194,7 +194,7 @@ struct Guests {
     measurement: Measurement,
     /// The warden's process, once it was seen.
     warden_process: Option<PidFd>,
-    /// The [`version`](crate::daemon::state::resources::Resources::version) of the configuration that `watched` agrees with,
+    /// The [`version`](crate::state::resources::Resources::version) of the configuration that `watched` agrees with,
     /// and whether the host was being evacuated then.
     followed: Option<(u64, bool)>,
 }

@@ -9,11 +9,11 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::thread;
 
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::workloads::hypervisor::late_reply;
-use crate::daemon::workloads::hypervisor::running_guest::Control;
-use crate::daemon::workloads::pause_record::{Pause, Pauses};
+use crate::workloads::hypervisor::late_reply;
+use crate::workloads::hypervisor::running_guest::Control;
+use crate::workloads::pause_record::{Pause, Pauses};
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_os::guarded::Guarded;
 
 /// All guests of a host are thawed together, so they share the lock that keeps their pauses from ending too early.
 static LOCK: Guarded<Weak<File>> = Guarded::new(Weak::new());

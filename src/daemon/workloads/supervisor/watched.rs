@@ -16,38 +16,38 @@ use replicator::types::{Instant, ResourceId};
 
 use super::freeze::FreezeWatch;
 use super::{Guests, Since, arrival};
-use crate::daemon::os::log::message_ids;
-use crate::daemon::os::process_stat::ProcessStat;
-use crate::daemon::report::errors;
-use crate::daemon::state::board::{BoardState, GuestShown};
-use crate::daemon::state::exits::ExitBoard;
-use crate::daemon::state::guardian_links::GuardLinks;
-use crate::daemon::workloads::GUARDIANS;
-use crate::daemon::workloads::backend::Backend;
-use crate::daemon::workloads::driver::{Driver, Job};
-use crate::daemon::workloads::freezer::Freezer;
-use crate::daemon::workloads::hypervisor::guest_state::GuestState;
-use crate::daemon::workloads::hypervisor::machine_settings::settings_of;
-use crate::daemon::workloads::hypervisor::qemu::Qemu;
-use crate::daemon::workloads::hypervisor::saved_memory::SavedMemory;
-use crate::daemon::workloads::hypervisor::virsh::Virsh;
-use crate::daemon::workloads::kill_note::KillNote;
-use crate::daemon::workloads::memo::MemoFile;
-use crate::daemon::workloads::process::Mark;
-use crate::daemon::workloads::service::fence::Halter;
-use crate::daemon::workloads::service::{Failure, RecordFile, Service};
-use crate::daemon::workloads::stopped::Stopped;
-use crate::daemon::workloads::volume_clients::Hands;
-use crate::daemon::workloads::watchdog::{Ward, Warden};
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::definition::Build;
-use twinblk_control::guests::footprint::Footprint;
-use twinblk_control::guests::{
+use crate::report::errors;
+use crate::state::board::{BoardState, GuestShown};
+use crate::state::exits::ExitBoard;
+use crate::state::guardian_links::GuardLinks;
+use crate::workloads::GUARDIANS;
+use crate::workloads::backend::Backend;
+use crate::workloads::driver::{Driver, Job};
+use crate::workloads::freezer::Freezer;
+use crate::workloads::hypervisor::guest_state::GuestState;
+use crate::workloads::hypervisor::machine_settings::settings_of;
+use crate::workloads::hypervisor::qemu::Qemu;
+use crate::workloads::hypervisor::saved_memory::SavedMemory;
+use crate::workloads::hypervisor::virsh::Virsh;
+use crate::workloads::kill_note::KillNote;
+use crate::workloads::memo::MemoFile;
+use crate::workloads::process::Mark;
+use crate::workloads::service::fence::Halter;
+use crate::workloads::service::{Failure, RecordFile, Service};
+use crate::workloads::stopped::Stopped;
+use crate::workloads::volume_clients::Hands;
+use crate::workloads::watchdog::{Ward, Warden};
+use twinblk_host::config::ServiceDefinition;
+use twinblk_host::config::{GuestConfig, ResourceConfig};
+use twinblk_os::log::message_ids;
+use twinblk_os::process_stat::ProcessStat;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::definition::Build;
+use twinblk_policy::guests::footprint::Footprint;
+use twinblk_policy::guests::{
     Arrival, Bound, ExitMemo, Fault, Guest, GuestTiming, Memo, Order, OrderId, ProcessId,
     ResourceRole, Seen, State, Stop,
 };
-use twinblk_host::config::ServiceDefinition;
-use twinblk_host::config::{GuestConfig, ResourceConfig};
 
 /// A guest with its state machine and its driver.
 pub(super) struct Watched {

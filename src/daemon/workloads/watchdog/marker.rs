@@ -7,11 +7,11 @@
 use std::io;
 use std::path::Path;
 
-use replicator::admin::text::quoted;
+use twinblk_api::text::quoted;
 
 use replicator::io::clock;
 
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 
 /// The note's file, in the state directory.
 const NAME: &str = "watchdog-armed";

@@ -4,19 +4,19 @@ use std::time::Duration;
 
 use replicator::types::{Instant, ResourceId};
 
-use twinblk_control::guests::{Bound, ProcessId};
+use twinblk_policy::guests::{Bound, ProcessId};
 
 /// Longest datagram, in bytes.
 pub(super) const LEN_MAX: usize = 64 * 1024;
 
 /// A guest that the warden has to answer for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::daemon::workloads) struct Ward {
-    pub(in crate::daemon::workloads) resource: ResourceId,
+pub(in crate::workloads) struct Ward {
+    pub(in crate::workloads) resource: ResourceId,
     /// Name of the resource, for messages.
-    pub(in crate::daemon::workloads) name: String,
-    pub(in crate::daemon::workloads) process: ProcessId,
-    pub(in crate::daemon::workloads) bound: Bound,
+    pub(in crate::workloads) name: String,
+    pub(in crate::workloads) process: ProcessId,
+    pub(in crate::workloads) bound: Bound,
 }
 
 /// One message.

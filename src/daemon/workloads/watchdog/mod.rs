@@ -6,7 +6,7 @@
 //!   guests thread ◀── its end ─┘
 //! ```
 //!
-//! [`twinblk_control::guests::Feeder`] says when the watchdog is fed, and why. Like guardians, the warden outlives the daemon;
+//! [`twinblk_policy::guests::Feeder`] says when the watchdog is fed, and why. Like guardians, the warden outlives the daemon;
 //! it ends a while after the last guest. This module is the daemon's side of it.
 
 mod device;
@@ -24,20 +24,20 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::signal::Signal;
-use replicator::admin::WatchdogStatus;
 use replicator::io::pidfd::PidFd;
 use replicator::io::watchdog;
 use replicator::types::{Instant, ResourceId};
+use twinblk_api::WatchdogStatus;
 
 use super::GUARDIANS;
 use super::guardian::START_PATIENCE;
-use crate::daemon::os::greeting::{NotReady, await_greeting};
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
-use crate::daemon::state::guardian_links::GuardLinks;
-use crate::daemon::state::settings::timing;
-use twinblk_control::guests::watchdog_timeout;
+use crate::state::guardian_links::GuardLinks;
+use crate::state::settings::timing;
 use twinblk_host::config::{QuorumConfig, WatchdogMode};
+use twinblk_os::greeting::{NotReady, await_greeting};
+use twinblk_os::guarded::Guarded;
+use twinblk_os::threads::{WAITER_STACK_LEN, spawn_named};
+use twinblk_policy::guests::watchdog_timeout;
 
 use marker::Marker;
 pub(super) use message::Ward;
@@ -395,9 +395,9 @@ mod tests {
     use replicator::io::clock;
 
     use super::*;
-    use crate::daemon::os::polling::poll_until;
     use test_common::TestDir;
     use twinblk_host::config::TimingProfile;
+    use twinblk_os::polling::poll_until;
 
     /// The configuration's reader refuses a watchdog by the name of the timing profile, so the two must agree.
     #[test]

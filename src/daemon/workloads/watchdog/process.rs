@@ -17,10 +17,10 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::Pid;
-use replicator::admin::exit;
 use replicator::io::pidfd::PidFd;
 use replicator::io::{clock, realtime};
 use replicator::types::Instant;
+use twinblk_api::exit;
 
 use super::device::{self, Taken};
 use super::marker::Marker;
@@ -28,12 +28,12 @@ use super::message::{LEN_MAX, Ward, Word};
 use super::settings::Terms;
 use super::state::State;
 use super::{KEEPS, SOCKET, SPARES};
-use crate::daemon::os::polling::poll_until;
-use crate::daemon::os::subprocess::name_process;
-use crate::daemon::workloads::service::fence::is_keeper;
-use crate::daemon::workloads::{process, tracer};
-use twinblk_control::guests::{Feeder, Step, Stillness};
+use crate::workloads::service::fence::is_keeper;
+use crate::workloads::{process, tracer};
 use twinblk_host::lock::{LockError, PrivilegedLock};
+use twinblk_os::polling::poll_until;
+use twinblk_os::subprocess::name_process;
+use twinblk_policy::guests::{Feeder, Step, Stillness};
 
 /// How long the warden stays without a guest, so that one that is started again finds it.
 const IDLE_MAX: Duration = Duration::from_secs(10);

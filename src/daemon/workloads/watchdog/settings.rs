@@ -69,8 +69,8 @@ impl Terms {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use twinblk_control::controller::lease::Timing;
-    use twinblk_control::guests::watchdog_timeout;
+    use twinblk_policy::guests::watchdog_timeout;
+    use twinblk_quorum::controller::lease::Timing;
 
     #[test]
     fn by_default_no_host_is_armed_that_a_busy_cpu_could_cost() {

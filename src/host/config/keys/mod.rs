@@ -20,13 +20,13 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replicator::admin::BackupPlan;
 use replicator::meta::Granularity;
 use replicator::meta::activity_log::{SLOTS_ELASTIC, SLOTS_MAX, SLOTS_MIN};
 use replicator::types::{
     AheadTerms, Compression, CongestionPolicy, Failback, Failover, ReplicationProtocol, VolumeRow,
 };
 use serde_json::json;
+use twinblk_api::BackupPlan;
 
 pub use self::key::Key;
 pub(super) use self::key::TableKeys;

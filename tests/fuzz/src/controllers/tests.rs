@@ -3,8 +3,8 @@
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
 use replicator::types::{Ballot, ViewNumber};
-use twinblk_control::controller::wire::message::{BeaconEntry, Part};
-use twinblk_control::controller::{Header, Rules, Versions};
+use twinblk_quorum::controller::wire::message::{BeaconEntry, Part};
+use twinblk_quorum::controller::{Header, Rules, Versions};
 
 use super::*;
 

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use replicator::types::{Ballot, NodeId, ResourceId};
-use twinblk_control::controller::consensus::view::era;
-use twinblk_control::controller::wire::message::Part;
-use twinblk_control::controller::{Action, Datagram, VoterRecord};
+use twinblk_quorum::controller::consensus::view::era;
+use twinblk_quorum::controller::wire::message::Part;
+use twinblk_quorum::controller::{Action, Datagram, VoterRecord};
 
 /// The history of one voter.
 #[derive(Default)]

@@ -9,11 +9,11 @@ use replicator::protocol::{
 };
 use replicator::types::{Ballot, NodeId, ResourceId, VoterId};
 use rustls::Connection;
-use twinblk_control::controller::wire::message::Part;
-use twinblk_control::controller::{Datagram, Header, Versions};
 use twinblk_host::identity::peers::PeerTls;
 use twinblk_host::identity::sealing::named_cluster;
 use twinblk_host::identity::stream::SecureStream;
+use twinblk_quorum::controller::wire::message::Part;
+use twinblk_quorum::controller::{Datagram, Header, Versions};
 
 use super::arbitrator::{Arbitrator, PATIENCE, key, seals};
 use crate::support::cluster::NAMES;

@@ -11,11 +11,11 @@ use std::time::Duration;
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::socket::{setsockopt, sockopt};
 use replicator::types::{InSync, Instant, NodeId, ReplicaId, ResourceId, VoterId};
-use twinblk_control::controller::{
+use twinblk_host::identity::sealing::{DatagramKeys, named_cluster};
+use twinblk_quorum::controller::{
     Action, Configured, Controller, ControllerSettings, Datagram, EngineCommand, EngineReport,
     Input, Order, OrderId, ReplicaFacts, Timing,
 };
-use twinblk_host::identity::sealing::{DatagramKeys, named_cluster};
 
 use super::arbitrator::{Arbitrator, PATIENCE, key, seals};
 use crate::support::programs::{now, occupy};

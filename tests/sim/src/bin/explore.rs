@@ -16,7 +16,7 @@ use std::process::ExitCode;
 
 use sim::flags::{self, Flags};
 use sim::run::{THREADS, now, parallel};
-use twinblk_control::explorer::{
+use twinblk_quorum::explorer::{
     Mutant, ReplicationProtocol, Report, Rules, Scope, Start, compare, run_with, walk,
 };
 

@@ -6,7 +6,7 @@
 
 use replicator::engine::{Event, Input};
 use replicator::types::{DiskError, InSync, NodeId, View, ViewNumber};
-use twinblk_control::controller::EngineCommand;
+use twinblk_quorum::controller::EngineCommand;
 
 /// Who serves instead of waiting for that disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

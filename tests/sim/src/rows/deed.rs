@@ -1,7 +1,7 @@
 //! The words for what happens in a story: mostly a fault that plans have, too.
 
 use replicator::types::NodeId;
-use twinblk_control::controller::Order;
+use twinblk_quorum::controller::Order;
 
 use crate::clock::{MILLIS, SECS};
 use crate::net::Path;

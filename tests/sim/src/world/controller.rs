@@ -4,11 +4,11 @@ use replicator::engine::{AdminRequest, Input as EngineInput};
 use replicator::protocol::Refusal;
 use replicator::types::time::Duration;
 use replicator::types::{DiskState, Failover, InSync, Instant, NodeId, OpId, Role, View};
-use twinblk_control::controller::{
+use twinblk_quorum::controller::{
     Action, Blocker, Configured, Controller, ControllerSettings, Datagram, EngineCommand, Input,
     Order, OrderId, Timing, VoterRecord,
 };
-use twinblk_control::engine_adapter;
+use twinblk_quorum::engine_adapter;
 
 use crate::draws::Whose;
 use crate::net::{Path, Wire};
@@ -441,7 +441,7 @@ impl World {
 }
 
 fn is_dull(input: &Input) -> bool {
-    use twinblk_control::controller::wire::message::Part;
+    use twinblk_quorum::controller::wire::message::Part;
     match input {
         Input::Tick => true,
         Input::Received { datagram, .. } => datagram
@@ -453,7 +453,7 @@ fn is_dull(input: &Input) -> bool {
 }
 
 fn is_dull_action(action: &Action) -> bool {
-    use twinblk_control::controller::wire::message::Part;
+    use twinblk_quorum::controller::wire::message::Part;
     match action {
         Action::Send { datagram, .. } => datagram
             .parts

@@ -2,7 +2,7 @@
 
 use replicator::engine::{Event as EngineEvent, ReplicaMark};
 use replicator::types::NodeId;
-use twinblk_control::controller::{EngineCommand, VoterRecord};
+use twinblk_quorum::controller::{EngineCommand, VoterRecord};
 
 use crate::plan::{Cue, FaultWhat};
 

@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 
 use replicator::types::{NodeId, VoterId};
-use twinblk_control::controller::wire::header::HEADER_LEN;
-use twinblk_control::controller::wire::message::Part;
-use twinblk_control::controller::{DATAGRAM_LEN_MAX, Datagram, Header, Input, Versions};
+use twinblk_quorum::controller::wire::header::HEADER_LEN;
+use twinblk_quorum::controller::wire::message::Part;
+use twinblk_quorum::controller::{DATAGRAM_LEN_MAX, Datagram, Header, Input, Versions};
 
 use crate::checkers::Violation;
 use crate::clock::{MILLIS, SECS};

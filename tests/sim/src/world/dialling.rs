@@ -1,7 +1,7 @@
 //! Node B chooses its paths with the daemon's [`Dialer`].
 
 use replicator::types::{Instant, NodeId, PathFault, ReplicationState, SessionId};
-use twinblk_control::dialer::{Attempt, Dialer};
+use twinblk_quorum::dialer::{Attempt, Dialer};
 
 use crate::clock::{SECS, SimTime, nanos};
 use crate::net::{Path, Wire};

@@ -8,8 +8,8 @@ use replicator::meta::Layout;
 use replicator::protocol::Message;
 use replicator::types::time::Duration;
 use replicator::types::{BlockCount, ByteLen, NodeId, OpId, Places, RequestId, ResyncRate};
-use twinblk_control::controller::{EngineReport, Input as ControllerInput};
-use twinblk_control::engine_adapter;
+use twinblk_quorum::controller::{EngineReport, Input as ControllerInput};
+use twinblk_quorum::engine_adapter;
 
 use crate::checkers::Violation;
 use crate::clock::MILLIS;

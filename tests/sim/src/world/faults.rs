@@ -7,7 +7,7 @@ use replicator::types::time::Duration;
 use replicator::types::{
     DiskState, NodeId, ReplicationProtocol, ReplicationState, ResyncRate, Role, View, ViewCause,
 };
-use twinblk_control::controller::{Automation, Input as ControllerInput, Order};
+use twinblk_quorum::controller::{Automation, Input as ControllerInput, Order};
 
 use crate::checkers::{Violation, state};
 use crate::clock::{MICROS, MILLIS, SECS, SimTime};

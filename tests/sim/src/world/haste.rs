@@ -4,7 +4,7 @@
 use replicator::engine::{AdminRequest, Input};
 use replicator::types::time::Duration;
 use replicator::types::{DiskState, NodeId};
-use twinblk_control::controller::Order;
+use twinblk_quorum::controller::Order;
 
 use crate::plan::{COMPLETE_FROM, FaultWhat, HastyOrder};
 

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 use replicator::types::time::Duration;
 use replicator::types::{InSync, NodeId, ReplicationProtocol, View};
-use twinblk_control::controller::{Order, VoterRecord};
+use twinblk_quorum::controller::{Order, VoterRecord};
 
 use crate::checkers::writer::OneWriter;
 use crate::checkers::{Checked, Violation, dirty};

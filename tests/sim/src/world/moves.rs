@@ -4,7 +4,7 @@
 //! so. Nobody serves until `primary` is given again, since the first order came from a person, too.
 
 use replicator::types::{NodeId, View};
-use twinblk_control::controller::{Blocker, Done, Order, OrderId, OrderRefusal};
+use twinblk_quorum::controller::{Blocker, Done, Order, OrderId, OrderRefusal};
 
 use crate::plan::DAMAGE_FROM;
 

@@ -16,7 +16,8 @@ use nbd_frontend::{
 };
 use replicator::engine::{GuestError, GuestReply, GuestRequest, Input};
 use replicator::types::{BlockIndex, ByteOffset, NodeId, Payload, RequestId, Role, VolumeRow};
-use twinblk_control::bridge::{self, Order};
+use twinblk_bridge as bridge;
+use twinblk_bridge::Order;
 
 use crate::checkers::Violation;
 use crate::clock::MICROS;

@@ -9,7 +9,7 @@ use replicator::types::{
     DataGeneration, Instant, NodeId, OpId, ReplicaId, ReplicationProtocol, RequestId, SessionId,
     VolumeRow, VoterId,
 };
-use twinblk_control::controller::{
+use twinblk_quorum::controller::{
     Controller, Input as ControllerInput, Order, OrderId, VoterRecord,
 };
 

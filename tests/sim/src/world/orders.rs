@@ -2,7 +2,7 @@
 //! not serve, and the view names the node that became Primary.
 
 use replicator::types::{NodeId, ViewNumber};
-use twinblk_control::controller::{Done, Order, OrderId, OrderRefusal};
+use twinblk_quorum::controller::{Done, Order, OrderId, OrderRefusal};
 
 use crate::checkers::Violation;
 

@@ -4,8 +4,8 @@
 //! peer. The time in which it was dead does not count, and the excuse holds only for the writes before that view.
 
 use replicator::types::{NodeId, View};
-use twinblk_control::controller::Datagram;
-use twinblk_control::controller::wire::message::Part;
+use twinblk_quorum::controller::Datagram;
+use twinblk_quorum::controller::wire::message::Part;
 
 use crate::clock::{SECS, SimTime, nanos};
 

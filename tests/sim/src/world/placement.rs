@@ -5,10 +5,10 @@
 
 use replicator::engine::Snapshot;
 use replicator::types::{Failback, Failover, NodeId, ReplicationProtocol, Role, View};
-use twinblk_control::controller::placement::{
+use twinblk_quorum::controller::placement::{
     Away, Busy, Clocks, Ended, Facts, Placement, PlacementState, Stay, Wish,
 };
-use twinblk_control::controller::{Automation, Order, OrderId, ResourceSnapshot};
+use twinblk_quorum::controller::{Automation, Order, OrderId, ResourceSnapshot};
 
 use crate::clock::MILLIS;
 

@@ -3,7 +3,7 @@
 
 use replicator::engine::{AdminRequest, HeldReason};
 use replicator::types::{DiskState, InSync, Instant, NodeId, Role};
-use twinblk_control::policy::reattach::{Outcome, Reattach, Replica, Stake, Step};
+use twinblk_policy::reattach::{Outcome, Reattach, Replica, Stake, Step};
 
 use super::World;
 use crate::plan::{DiskOp, has_transients};

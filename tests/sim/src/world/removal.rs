@@ -6,7 +6,7 @@
 
 use replicator::engine::AdminRequest;
 use replicator::types::{BlockCount, ConnectionState, DiskState, InSync, NodeId, View};
-use twinblk_control::controller::Order;
+use twinblk_quorum::controller::Order;
 
 use crate::checkers::Violation;
 use crate::clock::MICROS;

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use replicator::meta::{ReplicaState, go_on_with_older_data, note_undone_resync};
 use replicator::types::{BLOCK_LEN, InSync, NodeId, Role};
-use twinblk_control::controller::{Order, VoterRecord};
+use twinblk_quorum::controller::{Order, VoterRecord};
 
 use crate::checkers::{Violation, dirty};
 use crate::clock::{MILLIS, SECS, SimTime};

@@ -37,12 +37,12 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use replicator::types::{NodeId, ResourceId};
-use twinblk_control::controller::wire::message::Part;
-use twinblk_control::controller::{
+use twinblk_policy::fencing::Witness;
+use twinblk_quorum::controller::wire::message::Part;
+use twinblk_quorum::controller::{
     Action, Configured, ControllerEvent, ControllerSettings, Done, Input, Order, OrderId,
     OrderRefusal, Timing,
 };
-use twinblk_control::policy::fencing::Witness;
 
 use crate::clock::{MILLIS, SECS, SimTime, nanos};
 use crate::plan::{Op, draw_op};

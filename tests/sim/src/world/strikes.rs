@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use replicator::types::{InSync, NodeId, Role, View, ViewCause, ViewNumber};
-use twinblk_control::controller::{ControllerEvent, Evidence};
+use twinblk_quorum::controller::{ControllerEvent, Evidence};
 
 use crate::checkers::waiting::{Sight, Waiting};
 use crate::clock::{MILLIS, SimTime};

@@ -5,7 +5,7 @@
 
 use replicator::engine::Input as EngineInput;
 use replicator::types::{Instant, NodeId};
-use twinblk_control::controller::Input as ControllerInput;
+use twinblk_quorum::controller::Input as ControllerInput;
 
 use crate::checkers::Violation;
 

@@ -6,8 +6,8 @@
 use replicator::engine::Event as EngineEvent;
 use replicator::meta::ReplicaState;
 use replicator::types::{DiskState, InSync, NodeId, View};
-use twinblk_control::controller::consensus::view::ProposalKind;
-use twinblk_control::controller::{EngineReport, Input as ControllerInput};
+use twinblk_quorum::controller::consensus::view::ProposalKind;
+use twinblk_quorum::controller::{EngineReport, Input as ControllerInput};
 
 use crate::checkers::Violation;
 use crate::checkers::waiting::{Sight, Waiting};

@@ -3,7 +3,6 @@
 //! It comes alone, to a pair that is equal. Together with another fault it may cost the guest errors or old data, as the
 //! failure model says, and the verdict could not tell these from mistakes.
 
-use replicator::admin::Status;
 use replicator::types::DiskState;
 use testkit::clock::now;
 use testkit::cluster::{A, B, Cluster, RESOURCE, VOLATILE_DISK_LEN, peer_volume};
@@ -11,6 +10,7 @@ use testkit::error::{Result, ensure};
 use testkit::fault_disk::{Fault, size};
 use testkit::pattern::BLOCK_LEN;
 use testkit::writer::{self, Writer};
+use twinblk_api::Status;
 
 use super::plan::BadDisk;
 use crate::post_mortem;

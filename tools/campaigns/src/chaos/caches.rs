@@ -6,12 +6,12 @@
 
 use std::time::Instant;
 
-use replicator::admin::Status;
 use replicator::types::{ReplicationProtocol, ReplicationState};
 use testkit::clock::now;
 use testkit::cluster::{A, B, Cluster, Fault, both_up_to_date, peer_volume};
 use testkit::error::Result;
 use testkit::writer::Writer;
+use twinblk_api::Status;
 
 use super::plan::Plan;
 

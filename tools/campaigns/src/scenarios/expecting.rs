@@ -3,12 +3,12 @@
 use std::fs;
 use std::time::Duration;
 
-use replicator::admin::{ResourceStatus, Response, Verb, WhyReport};
 use replicator::types::{DiskState, Role, ViewCause};
 use testkit::clock::now;
 use testkit::cluster::{A, B, Cluster, NAMES, RESOURCE};
 use testkit::error::{Result, ensure};
-use twinblk_control::controller::Timing;
+use twinblk_api::{ResourceStatus, Response, Verb, WhyReport};
+use twinblk_quorum::controller::Timing;
 
 use super::steps::Story;
 use super::story::Fact;

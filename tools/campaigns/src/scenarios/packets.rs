@@ -2,7 +2,7 @@
 
 use replicator::types::ResourceId;
 use testkit::cluster::RESOURCE;
-use twinblk_control::controller::wire::header::HEADER_LEN;
+use twinblk_quorum::controller::wire::header::HEADER_LEN;
 
 /// Bytes of the header of UDP, from which nft counts.
 const UDP_HEADER_LEN: usize = 8;

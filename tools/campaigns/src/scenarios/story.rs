@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use replicator::admin::Status;
 use replicator::types::{DiskState, ViewCause};
 use testkit::fault_disk::Fault;
 use testkit::network::Net;
 use testkit::writer::SILENCE_MAX;
+use twinblk_api::Status;
 
 use crate::scenarios::packets::Packets;
 

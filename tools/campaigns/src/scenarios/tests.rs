@@ -1,6 +1,6 @@
 //! The cheap rows in every run of the tests, with the programs that were built for these.
 
-use twinblk_control::controller::Timing;
+use twinblk_quorum::controller::Timing;
 
 use super::super::testing;
 use super::story::Step;

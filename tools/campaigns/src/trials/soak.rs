@@ -3,11 +3,11 @@
 use std::time::Duration;
 use std::{fs, io};
 
-use replicator::admin::Status;
 use testkit::cluster::{A, B, Cluster, NAMES};
 use testkit::error::{Result, ensure};
 use testkit::report::machine::Ticks;
 use testkit::writer::Writer;
+use twinblk_api::Status;
 
 use super::figures::{About, Soak, millis};
 use super::hogs;

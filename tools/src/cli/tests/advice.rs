@@ -6,7 +6,7 @@ use std::fs;
 
 use clap::CommandFactory;
 use clap::error::{ContextKind, ErrorKind};
-use replicator::admin::{Code, Problem, Severity, command_spans};
+use twinblk_api::{Code, Problem, Severity, command_spans};
 
 use super::statuses;
 use crate::cli::CommandLine;
@@ -120,7 +120,7 @@ fn every_step_of_a_monitor_is_a_whole_command_line() {
 #[test]
 fn every_command_in_a_message_is_accepted() {
     let (mut parser, mut commands) = (CommandLine::command(), BTreeSet::new());
-    for (code, text) in literals(&["src", "../src", "../replicator/src/admin"], |_| true) {
+    for (code, text) in literals(&["src", "../src", "../src/api"], |_| true) {
         let is_general = |id: &Code| id.next() == [&text];
         let is_lost = code.starts_with(").next(") && Code::ALL.iter().any(is_general);
         assert!(!is_lost, "the second `next` drops it; use `steps`: {text}");

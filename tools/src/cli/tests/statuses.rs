@@ -1,11 +1,11 @@
 //! Generates the statuses of kvm-a under every combination of a few faults.
 
-use replicator::admin::*;
 use replicator::types::ConnectionState::{Connecting, StandAlone};
 use replicator::types::DiskState::*;
 use replicator::types::{
     Ailment, Failover, PathFault, ReplicationProtocol, ReplicationState, Role,
 };
+use twinblk_api::*;
 
 type Fault = (&'static str, fn(&mut ClusterStatus, &mut ResourceStatus));
 

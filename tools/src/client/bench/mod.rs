@@ -3,8 +3,8 @@
 pub(crate) mod export;
 pub(crate) mod load;
 
-use replicator::admin::{Command, ErrorReport, Verb, VolumeStatus};
 use replicator::types::Compression;
+use twinblk_api::{Command, ErrorReport, Verb, VolumeStatus};
 use twinblk_host::config::{Extensions, read_sources};
 use twinblk_host::rpc;
 

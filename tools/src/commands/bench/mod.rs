@@ -17,7 +17,7 @@ mod volume;
 use std::fs;
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport, exit};
+use twinblk_api::{ErrorId, ErrorReport, exit};
 
 use crate::client::bench::is_compression_on;
 use crate::client::bench::load::{Job, Kind, Target};

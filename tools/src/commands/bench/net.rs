@@ -1,10 +1,10 @@
 //! Turns what the daemons measured between two nodes into a result and into text. Pure.
 
-use replicator::admin::{NetCase, NetReport};
 use replicator::types::Compression;
+use twinblk_api::{NetCase, NetReport};
 
 use super::report::{Case, Machine, Report};
-use replicator::admin::text::size;
+use twinblk_api::text::size;
 
 /// Names of the two cases of a result.
 const ECHO: &str = "4k-echo-1";
@@ -103,7 +103,7 @@ pub(super) fn bytes(rate: f64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::NetEnd;
+    use twinblk_api::NetEnd;
 
     use super::*;
 

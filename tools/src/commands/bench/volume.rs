@@ -10,8 +10,8 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, VolumeStatus, exit};
 use replicator::types::{ConnectionState, Role};
+use twinblk_api::{ErrorId, ErrorReport, ResourceStatus, VolumeStatus, exit};
 
 use super::report::{Case, Machine, Report};
 use super::{put, unusable};
@@ -22,7 +22,7 @@ use crate::client::bench::{bottleneck, export_of, reserve};
 use crate::client::orders::{missing, only_resource, put_plan, snapshot, status_report};
 use crate::context::{Context, Failure};
 use crate::{cli, client};
-use replicator::admin::text::size;
+use twinblk_api::text::size;
 use twinblk_host::rpc;
 use twinblk_host::wait::{Timeout, Wait};
 
@@ -171,7 +171,7 @@ fn check(resource: &ResourceStatus, node: &str) -> Result<String, ErrorReport> {
         let report = refusing(ErrorId::IoSuspended, "its writes are suspended".to_owned());
         return Err(report.next(format!("twinadm resume-io {name}")));
     }
-    let in_sync = |peer: &&replicator::admin::PeerStatus| {
+    let in_sync = |peer: &&twinblk_api::PeerStatus| {
         peer.connection == ConnectionState::Connected && resource.in_sync.contains(&peer.node)
     };
     let peer = resource.peers.iter().find(in_sync);

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, exit};
 use serde_json::Value as Json;
 use toml_edit::DocumentMut;
+use twinblk_api::{ErrorId, exit};
 use twinblk_host::config::{
     Config, Configuration, Diagnostic, Scope, load, load_file, read_sources, size_text,
 };

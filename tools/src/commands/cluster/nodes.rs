@@ -1,9 +1,7 @@
 //! Verbs about a node: drain, resume, maintenance, confirm-fenced.
 
-use replicator::admin::{
-    Code, Command, ErrorId, ErrorReport, Problem, Status, Verb, VoterReport, exit,
-};
 use replicator::types::Role;
+use twinblk_api::{Code, Command, ErrorId, ErrorReport, Problem, Status, Verb, VoterReport, exit};
 
 use crate::cli::{self, Switch};
 use crate::client;

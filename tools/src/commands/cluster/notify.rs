@@ -1,7 +1,7 @@
 //! `notify test`. The daemons send the messages, so their files and sandboxes are tested, too.
 
-use replicator::admin::{Code, ErrorReport, TestDelivery, exit};
 use serde_json::json;
+use twinblk_api::{Code, ErrorReport, TestDelivery, exit};
 
 use crate::client;
 use crate::client::orders::{put_plan, snapshot};

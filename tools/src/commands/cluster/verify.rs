@@ -1,15 +1,15 @@
 //! `verify`: gives the order, and with `--wait` reports how it ended.
 
-use replicator::admin::{
+use replicator::types::{ReplicationState, Role};
+use twinblk_api::{
     ErrorId, ErrorReport, LastVerify, PeerVolumeStatus, ResourceStatus, VERIFY_DONE, Verb, exit,
 };
-use replicator::types::{ReplicationState, Role};
 use twinblk_host::wait::{FOREVER, Wait};
 
 use crate::cli;
 use crate::client::orders::{self, first_failure, snapshot};
 use crate::context::{Context, Failure};
-use replicator::admin::text::size;
+use twinblk_api::text::size;
 
 /// Gives the order; with `--wait` waits for each resource in turn.
 ///
@@ -158,7 +158,7 @@ fn unfinished(name: &str, why: &str) -> ErrorReport {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::ByteSpan;
+    use twinblk_api::ByteSpan;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! `voter readmit` and `voter replace`: sent to both data nodes, since each of them decides for the resources
 //! whose Primary it is.
 
-use replicator::admin::{Verb, exit};
+use twinblk_api::{Verb, exit};
 
 use crate::cli::VoterVerb;
 use crate::client::orders::{first_failure, put_plan};

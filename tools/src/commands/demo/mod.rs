@@ -11,10 +11,10 @@
 mod report;
 mod story;
 
-use replicator::admin::exit;
 use report::Reporter;
 use testkit::error::TestError;
 use testkit::wait;
+use twinblk_api::exit;
 
 /// Runs the demo and prints its story; returns the exit code of `twinadm`. `json` makes the verdict one JSON
 /// object on stdout and moves the story to stderr.

@@ -4,11 +4,11 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use replicator::admin::{ErrorId, ErrorReport};
 use serde::Serialize;
 use testkit::cluster::DISK_LEN;
 use testkit::error::TestError;
 use testkit::verdict::Verdict;
+use twinblk_api::{ErrorId, ErrorReport};
 
 use crate::cli::demo::Fault;
 use crate::context::clock::now;

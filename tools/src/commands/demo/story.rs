@@ -5,7 +5,6 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
-use replicator::admin::{LastResync, ResourceStatus, Status};
 use testkit::clock::{fresh_seed, now};
 use testkit::cluster::{
     A, ARBITRATOR, B, Cluster, DISK_LEN, NAMES, RESOURCE, Setup, both_up_to_date, own_dir,
@@ -15,6 +14,7 @@ use testkit::pattern::BLOCK_LEN;
 use testkit::wait;
 use testkit::writer::{Plan, Writer};
 use testkit::{Random, verdict};
+use twinblk_api::{LastResync, ResourceStatus, Status};
 
 use super::report::{Outcome, Reporter, grouped, mebibytes};
 use crate::cli::demo::{DemoArgs, Fault};

@@ -1,7 +1,7 @@
 //! The verbs that scripts written for `drbdadm` call: `sh-*`, `dump RES`, the states, and `status --statistics`.
 
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Status, exit};
 use replicator::types::NodeId;
+use twinblk_api::{ErrorId, ErrorReport, ResourceStatus, Status, exit};
 use twinblk_host::config::{Config, ResourceConfig, VolumeConfig};
 
 use crate::cli;

@@ -8,8 +8,8 @@ use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, exit};
 use replicator::types::{ByteLen, DiskState};
+use twinblk_api::{ErrorId, ErrorReport, ResourceStatus, exit};
 
 use crate::cli;
 use crate::client::local;

@@ -2,10 +2,10 @@
 
 use std::fs::File;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{OperationKind, exit};
-use twinblk_control::guests::definition::Backing;
+use twinblk_api::text::quoted;
+use twinblk_api::{OperationKind, exit};
 use twinblk_host::libvirt::defined::defined_with;
+use twinblk_policy::guests::definition::Backing;
 
 use crate::cli::selector::VolumeName;
 use crate::cli::{IntoResource, ToPath, Transport};

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use replicator::admin::{WorkloadStatus, exit};
 use serde::Serialize;
 use serde_json::json;
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::definition::{Inventory, Source};
+use twinblk_api::{WorkloadStatus, exit};
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::{Libvirt, Listed};
 use twinblk_host::rpc;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::definition::{Inventory, Source};
 
 use crate::client::{self, local};
 use crate::context::{Context, Failure, Output};

@@ -1,10 +1,8 @@
 //! `guest state`: lists, restores or resets a guest's definition, UEFI variables and TPM state.
 
-use replicator::admin::{
-    Command, ErrorId, ErrorReport, GenerationStep, KeptState, StatePart, exit,
-};
 use replicator::types::NodeId;
 use serde_json::json;
+use twinblk_api::{Command, ErrorId, ErrorReport, GenerationStep, KeptState, StatePart, exit};
 
 use crate::cli::GuestState;
 use crate::client;

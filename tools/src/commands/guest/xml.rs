@@ -1,6 +1,6 @@
 //! `guest xml`: prints the disk elements for a resource.
 
-use replicator::admin::exit;
+use twinblk_api::exit;
 
 use crate::cli::selector::VolumeName;
 use crate::cli::{GuestXml, QueueChoice, Transport};

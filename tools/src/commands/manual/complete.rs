@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Arg, Command, CommandFactory};
 use clap_complete::Shell;
-use replicator::admin::exit;
+use twinblk_api::exit;
 use twinblk_host::config::{Config, Earlier, load_usable};
 
 use crate::cli::{self, CommandLine};

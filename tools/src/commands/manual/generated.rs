@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 
 use clap::{Arg, Command, CommandFactory};
-use replicator::admin::Code;
+use twinblk_api::Code;
 
 use crate::cli::{CommandLine, EXIT_CODES};
 

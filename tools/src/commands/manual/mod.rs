@@ -14,8 +14,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::CommandFactory;
-use replicator::admin::{ErrorId, ErrorReport, exit};
 use serde_json::json;
+use twinblk_api::{ErrorId, ErrorReport, exit};
 
 pub(crate) use self::complete::{completions, names};
 use crate::cli::{self, CommandLine};
@@ -28,7 +28,7 @@ use twinblk_host::{rpc, system_error};
 /// # Errors
 /// If nobody reads them, or the daemon does not reach the node that was named.
 pub(crate) fn version(context: &Context) -> Result<u8, Failure> {
-    let own = replicator::admin::version::full();
+    let own = twinblk_api::version::full();
     let daemon = match client::query_within(context, Duration::ZERO, rpc::version()) {
         Ok(version) => Some(version),
         // Without a daemon here, only this program's version is printed. But a node that was asked for by

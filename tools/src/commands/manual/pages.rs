@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use replicator::admin::{Code, METRICS};
+use twinblk_api::{Code, METRICS};
 
 use super::markdown::{escaped, push_code, roff, text};
 

@@ -6,8 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
-use replicator::admin::Code;
 use serde_json::Value;
+use twinblk_api::Code;
 use twinblk_host::config::{FileKind, ResourceConfig, SourceFile, parse};
 
 use super::generated;

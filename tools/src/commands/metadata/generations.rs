@@ -4,14 +4,14 @@
 //! DRBD infers this from two sets of UUIDs. Here the voters' view decides it, and identifiers can only veto.
 //! So each identifier is shown with DRBD's word for it, and with what it does *not* decide.
 
-use replicator::admin::{PeerStatus, ResourceStatus};
 use replicator::meta::inspect::{Contents, LogContent};
 use replicator::meta::{ReplicaState, Superblock};
 use replicator::types::{ConnectionState, DiskState, Role};
 use serde::Serialize;
+use twinblk_api::{PeerStatus, ResourceStatus};
 
 use crate::operations::replica::metadata::report::{Replica, Wanted, id_text};
-use replicator::admin::text::size;
+use twinblk_api::text::size;
 
 /// Value of [`Generations::schema`].
 const SCHEMA: &str = "twinblk.generations/1";

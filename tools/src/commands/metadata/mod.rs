@@ -9,8 +9,8 @@ mod text;
 
 use std::io;
 
-use replicator::admin::{ErrorId, ErrorReport, exit};
 use serde_json::json;
+use twinblk_api::{ErrorId, ErrorReport, exit};
 use twinblk_host::config::Config;
 use twinblk_host::wait::{Timeout, Wait};
 

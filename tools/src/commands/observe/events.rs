@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use replicator::admin::exit;
+use twinblk_api::exit;
 use twinblk_host::wait::FOREVER;
 
 use crate::cli;

@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use replicator::admin::{
+use twinblk_api::{
     CompressionStatus, DurabilityStatus, ErrorReport, Operation, StatusReport, exit,
     rfc3339_seconds,
 };
@@ -17,7 +17,7 @@ use crate::render::drbd9::drbd9;
 use crate::render::health::{health, nagios};
 use crate::render::message::error_text;
 use crate::render::tasks::{task_line, task_status};
-use replicator::admin::text::{Detail, resource_line, status_text};
+use twinblk_api::text::{Detail, resource_line, status_text};
 
 /// Shortest pause between two updates of `--watch`.
 const WATCH_MIN: Duration = Duration::from_millis(100);

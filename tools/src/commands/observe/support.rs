@@ -9,8 +9,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use replicator::admin::{ErrorReport, ResourceStatus, Status, exit, rfc3339_seconds};
 use serde_json::json;
+use twinblk_api::{ErrorReport, ResourceStatus, Status, exit, rfc3339_seconds};
 use twinblk_host::program::{Program, ProgramError};
 use twinblk_host::wait::Timeout;
 use twinblk_host::{rpc, system_error};
@@ -229,7 +229,7 @@ mod tests {
     fn the_peer_of_a_cluster_without_resources_is_asked() {
         let mut status = crate::render::samples::healthy();
         status.resources.clear();
-        status.cluster.other_nodes = vec![replicator::admin::NodeStatus {
+        status.cluster.other_nodes = vec![twinblk_api::NodeStatus {
             node: "kvm-b".to_owned(),
             ..Default::default()
         }];

@@ -1,10 +1,10 @@
 //! `what-if switch`: what each host would do with what it serves, if no node heard another.
 
-use replicator::admin::text::duration;
-use replicator::admin::{
+use replicator::types::Role;
+use twinblk_api::text::duration;
+use twinblk_api::{
     FateKind, FateReport, ResourceStatus, StatusReport, WHAT_IF_SCHEMA, WhatIfReport,
 };
-use replicator::types::Role;
 use twinblk_host::config::OnNoQuorum;
 use twinblk_host::rpc;
 

@@ -1,6 +1,6 @@
 //! `primary --accept-loss`: ends the mark `lossy`.
 
-use replicator::admin::{Command, exit};
+use twinblk_api::{Command, exit};
 
 use crate::client::orders::{after, put_plan, selected};
 use crate::context::{Context, Failure};

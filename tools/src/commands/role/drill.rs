@@ -7,11 +7,11 @@ mod guests;
 
 use std::time::Duration;
 
-use replicator::admin::{
+use serde::Serialize;
+use twinblk_api::{
     DRILL_DELAY, ErrorId, ErrorReport, FateKind, GuestStatus, HistoryEntry, HistoryReport, Verb,
     WhatIfReport, exit,
 };
-use serde::Serialize;
 
 use crate::client::drill::shortest_drill;
 use crate::client::orders::put_plan;

@@ -1,7 +1,7 @@
 //! `primary --force`: prints what would be given up, and on a terminal asks for the resource's name and the
 //! number of the view that is given up.
 
-use replicator::admin::{ErrorId, Verb, exit};
+use twinblk_api::{ErrorId, Verb, exit};
 
 use crate::cli;
 use crate::client::orders::{self, give_one};

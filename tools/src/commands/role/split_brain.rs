@@ -5,15 +5,15 @@
 
 use std::fmt::Write;
 
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Verb, exit};
 use replicator::types::Role;
 use serde_json::{Value, json};
+use twinblk_api::{ErrorId, ErrorReport, ResourceStatus, Verb, exit};
 
 use crate::cli;
 use crate::client::orders::{give_one, only_resource, snapshot};
 use crate::compat;
 use crate::context::{Context, Failure};
-use replicator::admin::text::size;
+use twinblk_api::text::size;
 
 /// What a node reports about the resource, or why it does not.
 struct Side {

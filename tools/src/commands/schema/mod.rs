@@ -3,8 +3,8 @@
 //! The schemas of `status --json` and `qualify -o json` are generated from the types. That of the files comes from
 //! the table of keys.
 
-use replicator::admin::{StatusReport, exit};
 use schemars::schema_for;
+use twinblk_api::{StatusReport, exit};
 use twinblk_host::config::keys;
 
 use crate::cli::{SchemaArgs, SchemaSubject};

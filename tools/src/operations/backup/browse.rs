@@ -13,8 +13,8 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use nix::sys::signal::SigSet;
-use replicator::admin::{ErrorId, ErrorReport};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::program::is_installed;
 
 use super::directory::{Directory, Manifest, Part};

@@ -3,9 +3,9 @@
 //! If the clocks differ by a day, each host finds the other's backup too old or too new, and makes its own. Within days,
 //! retention has then replaced all earlier backups. So while they differ, only one host follows the schedule.
 
-use replicator::admin::text::duration;
-use replicator::admin::{Code, ContentQuery, ErrorReport, ResourceStatus};
 use replicator::types::{ConnectionState, Role};
+use twinblk_api::text::duration;
+use twinblk_api::{Code, ContentQuery, ErrorReport, ResourceStatus};
 
 use crate::client;
 use crate::context::Context;

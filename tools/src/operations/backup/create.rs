@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use replicator::admin::text::size_word;
-use replicator::admin::{
-    BackupEvent, BackupPlan, ErrorId, ErrorReport, OperationKind, Status, exit,
-};
 use replicator::types::Role;
 use serde_json::json;
+use twinblk_api::text::size_word;
+use twinblk_api::{BackupEvent, BackupPlan, ErrorId, ErrorReport, OperationKind, Status, exit};
 
 use super::directory::{Directory, Manifest, Part};
 use super::error::{Result, damage_of, refused};

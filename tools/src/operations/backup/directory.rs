@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::error::{Result, damage_of, damaged, reading, writing};
 pub(super) use super::manifest::{GuestRecord, Manifest, SCHEMA, VolumeRecord};

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::system_error;
 
 pub(super) type Result<T, E = ErrorReport> = std::result::Result<T, E>;

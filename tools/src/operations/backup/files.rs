@@ -12,8 +12,8 @@ use nix::fcntl::{
     FallocateFlags, FcntlArg, FdFlag, OFlag, PosixFadviseAdvice, fallocate, fcntl, posix_fadvise,
 };
 use nix::libc;
-use twinblk_control::policy::evidence::Fact;
 use twinblk_host::image;
+use twinblk_policy::evidence::Fact;
 
 use super::error::{Result, WriteError, damage_of, damaged, reading, writing};
 

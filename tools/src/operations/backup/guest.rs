@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use replicator::admin::GuestStateReport;
+use twinblk_api::GuestStateReport;
 
 use super::digests::checksum;
 use super::directory::{Directory, GuestRecord, Part};

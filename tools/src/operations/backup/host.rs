@@ -1,7 +1,7 @@
 //! Which host backs a resource up. Pure.
 
-use replicator::admin::ResourceStatus;
 use replicator::types::{ConnectionState, DiskState, Role};
+use twinblk_api::ResourceStatus;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Duty<'a> {

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use replicator::admin::text::{quoted, size};
-use replicator::admin::{Code, ErrorId, ErrorReport, exit};
 use serde_json::json;
+use twinblk_api::text::{quoted, size};
+use twinblk_api::{Code, ErrorId, ErrorReport, exit};
 
 use super::directory::{Directory, Part};
 use super::error::Result;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use replicator::admin::{Consistency, ResourceIdentity, unix_seconds};
 use replicator::meta::layout::VOLUME_BLOCKS_MAX;
 use replicator::types::{BLOCK_LEN, VolumeRow};
 use serde::{Deserialize, Serialize};
+use twinblk_api::{Consistency, ResourceIdentity, unix_seconds};
 
 use super::digests::checksum;
 use super::error::printable;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use replicator::admin::{ErrorId, ErrorReport, exit};
+use twinblk_api::{ErrorId, ErrorReport, exit};
 use twinblk_host::wait::Wait;
 
 use super::error::Result;

@@ -46,7 +46,7 @@ mod writer;
 
 use std::path::Path;
 
-use replicator::admin::{ErrorReport, OperationKind};
+use twinblk_api::{ErrorReport, OperationKind};
 
 pub(crate) use self::boot::boot;
 pub(crate) use self::browse::browse;

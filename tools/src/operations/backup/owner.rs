@@ -5,8 +5,8 @@
 //! belongs to the resource whose identity its newest backup records, and changes hands only by `backup --adopt`
 //! (B6).
 
-use replicator::admin::ResourceIdentity;
-use replicator::admin::text::quoted;
+use twinblk_api::ResourceIdentity;
+use twinblk_api::text::quoted;
 
 use super::manifest::Manifest;
 

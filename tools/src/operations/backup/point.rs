@@ -4,8 +4,8 @@
 
 use std::path::Path;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, ErrorId, ErrorReport};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorId, ErrorReport};
 
 use super::chain::Chain;
 use super::directory::{Directory, Manifest};

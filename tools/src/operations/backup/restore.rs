@@ -2,10 +2,8 @@
 
 use std::ops::Range;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{
-    Code, ContentOrigin, ErrorId, ErrorReport, Generations, OperationKind, exit,
-};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ContentOrigin, ErrorId, ErrorReport, Generations, OperationKind, exit};
 use twinblk_host::image::coalesce;
 
 use super::chain::{Chain, Stored};

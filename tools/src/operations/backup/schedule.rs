@@ -4,16 +4,16 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use replicator::admin::text::quoted;
-use replicator::admin::{
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use twinblk_api::text::quoted;
+use twinblk_api::{
     BackupEvent, BackupPlan, Command, ErrorId, ErrorReport, OperationKind, Response, Status, exit,
 };
-use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-use twinblk_control::policy::operations::stall::STALL_TIMEOUT;
 use twinblk_host::config::{Configuration, parse_zone};
 use twinblk_host::rpc::{self};
 use twinblk_host::system_error;
 use twinblk_host::wait::Deadline;
+use twinblk_policy::operations::stall::STALL_TIMEOUT;
 
 use super::create::run_if_due;
 use super::error::{Result, writing};
@@ -23,7 +23,7 @@ use crate::context::{Context, Failure};
 use crate::operations::task::with_preamble;
 use crate::{cli, client};
 
-/// Carries out [`Job::Backup`](replicator::admin::Job::Backup). The daemon records a failure, since it also sees a crash.
+/// Carries out [`Job::Backup`](twinblk_api::Job::Backup). The daemon records a failure, since it also sees a crash.
 pub(crate) fn run_due(
     context: &Context,
     plan: &BackupPlan,

@@ -2,15 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{
+use replicator::types::{DiskState, Role};
+use twinblk_api::{
     Code, Consistency, ErrorId, ErrorReport, GuestStateReport, NewSnapshot, ResourceStatus,
     SnapshotHosts, SnapshotInfo, SnapshotKind, Status,
 };
-use replicator::types::{DiskState, Role};
-use twinblk_control::guests::condition::Action;
 use twinblk_host::files::try_reflink;
 use twinblk_host::lvm;
 use twinblk_host::rpc;
+use twinblk_policy::guests::condition::Action;
 
 use super::content::Export;
 use super::digests::checksum;

@@ -1,6 +1,6 @@
 //! What has started a backup, and whether one is due. Pure.
 
-use replicator::admin::text::duration;
+use twinblk_api::text::duration;
 
 /// A Primary leaves the timer's backups to its Secondary until one fails, or the last is this many times as old as asked.
 const PRIMARY_AGE_FACTOR: u64 = 3;

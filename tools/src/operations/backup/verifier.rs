@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use replicator::admin::ErrorReport;
+use twinblk_api::ErrorReport;
 
 use super::chain::Chain;
 use super::directory::{Directory, Manifest, Part, VolumeRecord};

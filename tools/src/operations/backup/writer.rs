@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use replicator::admin::{Code, ErrorReport, Status, rfc3339_seconds};
+use twinblk_api::{Code, ErrorReport, Status, rfc3339_seconds};
 use twinblk_host::lvm::thin::ThinVolume;
 
 use super::content::Disk;

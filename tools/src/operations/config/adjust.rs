@@ -1,7 +1,7 @@
 //! `adjust`: applies changed configuration files to the running daemon, and prints each difference.
 
-use replicator::admin::{ConfigChange, ErrorReport, exit};
 use serde_json::json;
+use twinblk_api::{ConfigChange, ErrorReport, exit};
 
 use crate::cli::Adjust;
 use crate::client;

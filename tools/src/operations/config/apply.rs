@@ -2,11 +2,11 @@
 
 use std::iter::zip;
 
-use replicator::admin::{
+use serde::Serialize;
+use twinblk_api::{
     ApplyReport, ChangeEffect, ConfigChange, Delivery, ErrorId, ErrorReport, FileChange,
     NodeApplied, exit,
 };
-use serde::Serialize;
 use twinblk_host::config::{Scope, load};
 use twinblk_host::rpc;
 

@@ -3,8 +3,8 @@
 //! A restart promises that every resource stays and every guest keeps its process. That fails if it outlasts the peer's
 //! wait, or if the old daemon is of a version that does not announce it.
 
-use replicator::admin::{Code, ErrorReport, GuestStatus, Problem, ResourceStatus, Status};
 use replicator::types::GuestPhase;
+use twinblk_api::{Code, ErrorReport, GuestStatus, Problem, ResourceStatus, Status};
 
 use crate::operations::resource::{find, is_primary, served_on};
 
@@ -129,7 +129,7 @@ fn list(names: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::exit;
+    use twinblk_api::exit;
 
     use super::*;
     use crate::render::samples::healthy;

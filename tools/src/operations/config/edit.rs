@@ -4,8 +4,8 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{ErrorId, ErrorReport};
 use toml_edit::{DocumentMut, InlineTable, Item, Value};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::{
     Config, Diagnostic, Difference, Earlier, ResourceConfig, SourceFile, load_usable, parse,
 };

@@ -1,8 +1,8 @@
 //! Keeps `after` and `apart-from` valid when a guest that they name is renamed or deleted. `apply` refuses a rule that
 //! names no guest.
 
-use replicator::admin::ErrorReport;
 use toml_edit::Array;
+use twinblk_api::ErrorReport;
 use twinblk_host::config::{Config, ResourceConfig};
 
 use super::edit::{ConfigFile, Table};

@@ -1,11 +1,9 @@
 //! `reexec`: lets the daemon restart its program in place, and waits until it serves again, and checks that every
 //! resource and guest has stayed.
 
-use replicator::admin::{
-    Code, ErrorId, ErrorReport, ResourceStatus, Status, Verb, VersionInfo, exit,
-};
 use replicator::types::Role;
 use serde::Serialize;
+use twinblk_api::{Code, ErrorId, ErrorReport, ResourceStatus, Status, Verb, VersionInfo, exit};
 
 use super::disruption::{Disruption, are_guests_known, still_paused};
 use crate::client;

@@ -6,11 +6,9 @@
 
 use std::time::Duration;
 
-use replicator::admin::{
-    Code, ConfigChange, ErrorId, ErrorReport, OperationKind, Problem, Status, exit,
-};
 use replicator::types::Role;
 use serde_json::json;
+use twinblk_api::{Code, ConfigChange, ErrorId, ErrorReport, OperationKind, Problem, Status, exit};
 use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
 
 use super::adjust::apply_files;
@@ -377,7 +375,7 @@ fn new_problem(before: &[Status], now: &[Status], excused: &[Code]) -> Option<Tr
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{ChangeEffect, ResourceStatus, Severity};
+    use twinblk_api::{ChangeEffect, ResourceStatus, Severity};
 
     use super::*;
     use crate::render::samples::healthy;

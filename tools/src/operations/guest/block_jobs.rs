@@ -1,6 +1,6 @@
 //! Follows the copies that a guest's QEMU makes of its disks, such as the mirrors of `guest protect`.
 
-use replicator::admin::ErrorReport;
+use twinblk_api::ErrorReport;
 use twinblk_host::libvirt::{Domain, LibvirtError};
 
 /// Bytes done and in total of the job on each of these disks; `None` if one has no job.

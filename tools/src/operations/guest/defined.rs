@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport};
-use twinblk_control::guests::definition::{Source, sources};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::NodeConfig;
 use twinblk_host::libvirt::defined::{Defined, definitions, uses};
 use twinblk_host::libvirt::{Libvirt, Xml};
 use twinblk_host::overlay::lies_on;
+use twinblk_policy::guests::definition::{Source, sources};
 
 /// The first domain, running or not, that has an export of the resource `name` as a disk; `own` is ignored.
 pub(crate) fn defined_with_export(
@@ -101,9 +101,9 @@ mod tests {
 
     use std::os::unix::net::UnixListener;
 
-    use replicator::admin::ErrorId;
     use replicator::types::NodeId;
     use test_common::{TestDir, require, skip};
+    use twinblk_api::ErrorId;
     use twinblk_host::config::{FileKind, SourceFile, parse};
     use twinblk_host::libvirt::Libvirt;
     use twinblk_host::program::is_installed;

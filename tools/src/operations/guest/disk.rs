@@ -3,16 +3,16 @@
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, exit};
 use replicator::types::NodeId;
-use twinblk_control::guests::condition::{Action, Condition};
-use twinblk_control::guests::definition::{
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport, exit};
+use twinblk_host::config::{Config, is_no_domain_name};
+use twinblk_host::libvirt::{Domain, Libvirt, Xml};
+use twinblk_policy::guests::condition::{Action, Condition};
+use twinblk_policy::guests::definition::{
     Backing, Behind, Disk, Source, VhostUse, behind, check_xml, disk_of, disk_with,
     without_encryption,
 };
-use twinblk_host::config::{Config, is_no_domain_name};
-use twinblk_host::libvirt::{Domain, Libvirt, Xml};
 
 use super::queue::{QueuePolicy, removal_note};
 use super::{settle, with_storage};

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::ErrorReport;
-use replicator::admin::text::quoted;
 use replicator::types::VolumeId;
-use twinblk_control::guests::definition::{Backing, VHOST_USER, escaped};
+use twinblk_api::ErrorReport;
+use twinblk_api::text::quoted;
 use twinblk_host::config::{Config, ResourceConfig, served_vhost_socket};
+use twinblk_policy::guests::definition::{Backing, VHOST_USER, escaped};
 
 use super::disk::unfit;
 use super::{EXPORT_TUNING, driver, reconnects, socket_of};

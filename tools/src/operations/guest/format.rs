@@ -6,8 +6,8 @@
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use replicator::admin::ErrorReport;
-use replicator::admin::text::quoted;
+use twinblk_api::ErrorReport;
+use twinblk_api::text::quoted;
 use twinblk_host::disk_users::is_same;
 use twinblk_host::overlay::{lies_on, open_image};
 

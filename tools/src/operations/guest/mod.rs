@@ -13,16 +13,16 @@ pub(crate) mod vhost_user;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::ErrorReport;
 use replicator::types::NodeId;
-use twinblk_control::guests::definition::queue::{Queue, queue_of, with_queue};
-use twinblk_control::guests::definition::{
-    Backing, VHOST_USER, disk_of, escaped, with_backing, with_snapshots,
-};
+use twinblk_api::ErrorReport;
 use twinblk_host::config::{Config, GuestConfig, ResourceConfig};
 use twinblk_host::disk_users::is_device;
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::wait::Timeout;
+use twinblk_policy::guests::definition::queue::{Queue, queue_of, with_queue};
+use twinblk_policy::guests::definition::{
+    Backing, VHOST_USER, disk_of, escaped, with_backing, with_snapshots,
+};
 
 pub(crate) use self::defined::{check_no_snapshot, check_not_saved};
 pub(crate) use self::endpoint::Endpoint;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use replicator::admin::ErrorReport;
 use replicator::types::NodeId;
-use twinblk_control::policy::readiness::transport::QEMU_RECONNECTS_SINCE;
+use twinblk_api::ErrorReport;
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::{Libvirt, release};
 use twinblk_host::rpc;
 use twinblk_host::wait::Timeout;
+use twinblk_policy::readiness::transport::QEMU_RECONNECTS_SINCE;
 
 use super::disk::unfit;
 use crate::client::{self, local};

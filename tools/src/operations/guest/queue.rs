@@ -1,15 +1,15 @@
 //! Chooses the queue of a guest's volumes: a short one where the replication link is slow, so that the guest's commits do
 //! not wait behind its own file copies. Only definitions for the next start pass through here.
 
-use replicator::admin::ErrorReport;
-use replicator::admin::text::quoted;
 use replicator::types::NodeId;
-use twinblk_control::guests::definition::Inventory;
-use twinblk_control::guests::definition::queue::{
-    Queue, QueueObstacle, queue_obstacle, queue_of, safe_queue, with_queue,
-};
+use twinblk_api::ErrorReport;
+use twinblk_api::text::quoted;
 use twinblk_host::config::Config;
 use twinblk_host::interfaces::{interface_with, megabits_per_second};
+use twinblk_policy::guests::definition::Inventory;
+use twinblk_policy::guests::definition::queue::{
+    Queue, QueueObstacle, queue_obstacle, queue_of, safe_queue, with_queue,
+};
 
 use super::disk::unfit;
 use crate::cli::QueueChoice;

@@ -6,17 +6,17 @@
 
 use std::time::Duration;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, ErrorId, ErrorReport, GuestStatus, ResourceStatus};
 use replicator::types::{GuestPhase, Role};
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::condition::{Action, Condition, END_TIMEOUT, Treatment, treatment};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorId, ErrorReport, GuestStatus, ResourceStatus};
 use twinblk_host::libvirt::{Libvirt, Xml};
 use twinblk_host::qemu_disks::{
     Export, READS_TO_CONNECT, RECONNECT_TIMEOUT, exports_without_delay, nbd_nodes, read_node,
 };
 use twinblk_host::rpc;
 use twinblk_host::wait::{Timeout, Wait, scaled};
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::condition::{Action, Condition, END_TIMEOUT, Treatment, treatment};
 
 use crate::client;
 use crate::context::Context;
@@ -164,7 +164,7 @@ fn reconnect(context: &Context, libvirt: &Libvirt, domain: &str) -> Result<(), E
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::VolumeStatus;
+    use twinblk_api::VolumeStatus;
 
     use super::*;
 

@@ -1,12 +1,12 @@
 //! What a libvirt domain needs for a disk with `--transport vhost-user`.
 
-use replicator::admin::ErrorReport;
-use replicator::admin::text::quoted;
-use twinblk_control::guests::definition::{
-    VhostUse, disk_of, is_virtio, shares_memory, vhost_user_obstacle,
-};
+use twinblk_api::ErrorReport;
+use twinblk_api::text::quoted;
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::libvirt::{Libvirt, Xml, if_defined};
+use twinblk_policy::guests::definition::{
+    VhostUse, disk_of, is_virtio, shares_memory, vhost_user_obstacle,
+};
 
 use super::disk::{Found, unfit};
 use crate::client::orders::snapshot;

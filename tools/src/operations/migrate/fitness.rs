@@ -6,13 +6,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use nix::libc::O_EXCL;
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, exit};
 use replicator::types::{ByteLen, NodeId, Role};
-use twinblk_control::guests::definition::{Source, sources};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport, ResourceStatus, exit};
 use twinblk_host::config::{Config, ResourceConfig, size_text};
 use twinblk_host::libvirt::defined::uses;
 use twinblk_host::overlay::lies_on;
+use twinblk_policy::guests::definition::{Source, sources};
 
 use super::plan::Destination;
 use crate::cli::selector::VolumeName;

@@ -8,11 +8,11 @@ mod plan;
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorReport, Operation, OperationKind, OperationState, exit};
-use twinblk_control::guests::definition::Backing;
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorReport, Operation, OperationKind, OperationState, exit};
 use twinblk_host::config::Config;
 use twinblk_host::files::{make_private, sync_parent};
+use twinblk_policy::guests::definition::Backing;
 
 use self::fitness::{
     check_export_unused, check_no_other_guest, check_path_unused, check_resource, look_at_place,

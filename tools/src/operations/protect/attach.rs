@@ -5,18 +5,18 @@
 //! ```
 //! In this order the guest writes only to a disk that it also has after a failover. Each step may have been done before.
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, OperationKind};
 use replicator::types::VolumeId;
-use twinblk_control::guests::condition::Action;
-use twinblk_control::guests::definition::queue::{
-    Queue, queue_obstacle, queue_of, safe_queue, with_queue,
-};
-use twinblk_control::guests::definition::{
-    Source, VhostUse, WritableDisk, disk_with, shares_memory,
-};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport, OperationKind};
 use twinblk_host::config::GuestConfig;
 use twinblk_host::libvirt::Scope;
+use twinblk_policy::guests::condition::Action;
+use twinblk_policy::guests::definition::queue::{
+    Queue, queue_obstacle, queue_of, safe_queue, with_queue,
+};
+use twinblk_policy::guests::definition::{
+    Source, VhostUse, WritableDisk, disk_with, shares_memory,
+};
 
 use super::domain::Domain;
 use super::refusal::Refusal;

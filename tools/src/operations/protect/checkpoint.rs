@@ -4,8 +4,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{ErrorReport, Undo, UndoAction};
 use serde::{Deserialize, Serialize};
+use twinblk_api::{ErrorReport, Undo, UndoAction};
 use twinblk_host::files;
 use twinblk_host::input_file::read_bytes;
 

@@ -2,11 +2,11 @@
 //!
 //! Earlier, the guest's writes would wait for a daemon that has died during the copy, although they do not need it yet.
 
-use twinblk_control::guests::definition::connections;
-use twinblk_control::guests::risk::OnDisconnect;
 use twinblk_host::disk_error_policy::behaviour;
 use twinblk_host::libvirt;
 use twinblk_host::qemu_disks::delay;
+use twinblk_policy::guests::definition::connections;
+use twinblk_policy::guests::risk::OnDisconnect;
 
 use super::domain::Domain;
 

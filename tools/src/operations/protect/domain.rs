@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use replicator::admin::{ErrorId, ErrorReport};
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::definition::{Inventory, Source, WritableDisk};
-use twinblk_control::guests::{DomainState, Ended};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::libvirt::Libvirt;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::definition::{Inventory, Source, WritableDisk};
+use twinblk_policy::guests::{DomainState, Ended};
 
 use super::image::Image;
 use super::refusal::Refusal;

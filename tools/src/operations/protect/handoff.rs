@@ -5,11 +5,11 @@
 
 use std::ffi::OsString;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Command, ErrorReport, Job, PowerRequest, exit};
-use twinblk_control::guests::condition::Condition;
+use twinblk_api::text::quoted;
+use twinblk_api::{Command, ErrorReport, Job, PowerRequest, exit};
 use twinblk_host::rpc;
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_policy::guests::condition::Condition;
 
 use super::domain::Domain;
 use super::plan::{is_defined_on, is_on};

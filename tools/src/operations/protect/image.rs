@@ -4,11 +4,11 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use serde_json::{Value, json};
-use twinblk_control::guests::definition::{Source, disk_of};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::program::{NO_TIMEOUT, Program, ProgramError};
 use twinblk_host::wait::Timeout;
+use twinblk_policy::guests::definition::{Source, disk_of};
 
 use super::domain::Domain;
 use crate::context::interrupt::spawn_interruptible;

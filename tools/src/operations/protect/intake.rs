@@ -3,7 +3,7 @@
 //! Invariant: a copy overwrites only a volume that is blank, or holds nothing but an earlier attempt. The checkpoint alone
 //! does not prove that: the guest may have run on the other host since it was written.
 
-use twinblk_control::guests::definition::{WritableDisk, names_export};
+use twinblk_policy::guests::definition::{WritableDisk, names_export};
 
 use super::checkpoint::{AddedDisk, Checkpoint};
 use super::plan::{Facts, Resource, is_on};

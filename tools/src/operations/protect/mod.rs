@@ -27,13 +27,13 @@ mod switchover;
 #[cfg(test)]
 mod tests;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorReport, OperationKind, exit};
 use replicator::types::{Failover, HostRequirement};
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::definition::VhostUse;
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorReport, OperationKind, exit};
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::Xml;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::definition::VhostUse;
 
 pub(crate) use self::attach::attach_volume;
 use self::domain::Domain;

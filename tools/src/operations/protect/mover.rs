@@ -4,14 +4,14 @@ use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::BLOCK_LEN;
 use serde_json::json;
-use twinblk_control::guests::condition::{self, Condition};
-use twinblk_control::guests::definition::{Backing, Source, disk_with, with_volume_path};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::sparse_marker;
 use twinblk_host::files::{create_dir_all, make_private, sync_parent};
 use twinblk_host::libvirt::{self, Libvirt, Scope, Start};
+use twinblk_policy::guests::condition::{self, Condition};
+use twinblk_policy::guests::definition::{Backing, Source, disk_with, with_volume_path};
 
 use super::checkpoint::{Checkpoint, Direction, Hold};
 use super::domain::Domain;

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport, Operation, OperationKind, exit};
-use twinblk_control::guests::condition::Action;
+use twinblk_api::{ErrorId, ErrorReport, Operation, OperationKind, exit};
 use twinblk_host::rpc;
+use twinblk_policy::guests::condition::Action;
 
 use super::checkpoint::{Checkpoint, KEY, LegacyFile};
 use super::mover::Mover;

@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::UnmetRequirement;
 use replicator::types::BLOCK_LEN;
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::definition::{
+use twinblk_api::UnmetRequirement;
+use twinblk_host::config::{GuestConfig, MigrationConfig};
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::definition::{
     Source, WritableDisk, allows_snapshots, check_disk, sources, state_files,
 };
-use twinblk_host::config::{GuestConfig, MigrationConfig};
 
 use super::checkpoint::{Checkpoint, Direction};
 use super::domain::Domain;

@@ -1,6 +1,6 @@
 //! Has both daemons assess their hosts for the guest, and provide what it lacks there if the operator agrees.
 
-use replicator::admin::{ErrorId, ErrorReport, Problem, ReadinessReport};
+use twinblk_api::{ErrorId, ErrorReport, Problem, ReadinessReport};
 
 use crate::client;
 use crate::operations::hosts::Hosts;

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use replicator::admin::text::{quoted, size};
-use replicator::admin::{ErrorId, ErrorReport, UnmetRequirement};
 use replicator::types::HostRequirement;
-use twinblk_control::guests::definition::{LocalDevice, UnsupportedState};
+use twinblk_api::text::{quoted, size};
+use twinblk_api::{ErrorId, ErrorReport, UnmetRequirement};
+use twinblk_policy::guests::definition::{LocalDevice, UnsupportedState};
 
 /// A `String` alone is the name of a disk in the guest, unless the variant says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

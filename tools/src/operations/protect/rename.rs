@@ -3,12 +3,12 @@
 //! The peer's daemon then renames the domain that has the guest's UUID. Until the daemon here has the new table, it
 //! reports the old name, so an interrupted command needs no record.
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, GuestPart, PartReport};
-use twinblk_control::guests::condition::{Action, Condition};
-use twinblk_control::guests::definition::{Inventory, state_files};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport, GuestPart, PartReport};
 use twinblk_host::libvirt::defined::reported;
 use twinblk_host::libvirt::{Libvirt, Xml};
+use twinblk_policy::guests::condition::{Action, Condition};
+use twinblk_policy::guests::definition::{Inventory, state_files};
 
 use super::plan::{Facts, is_on};
 use super::refusal::Refusal;

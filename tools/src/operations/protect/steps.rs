@@ -3,13 +3,13 @@
 use std::fs;
 use std::path::PathBuf;
 
-use replicator::admin::{ErrorId, ErrorReport, GuestStateStep, GuestStatus, PIVOTED_EXTENSION};
 use replicator::types::GuestPhase;
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::definition::{Source, with_snapshots};
+use twinblk_api::{ErrorId, ErrorReport, GuestStateStep, GuestStatus, PIVOTED_EXTENSION};
 use twinblk_host::config::MigrationConfig;
 use twinblk_host::rpc;
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::definition::{Source, with_snapshots};
 
 use super::checkpoint::{Checkpoint, Direction, KEY};
 use super::domain::Domain;

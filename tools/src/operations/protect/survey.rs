@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{ErrorReport, GuestCheckReport, Problem, VolumeStatus};
 use replicator::types::HostRequirement;
-use twinblk_control::guests::definition::{Source, WritableDisk};
+use twinblk_api::{ErrorReport, GuestCheckReport, Problem, VolumeStatus};
 use twinblk_host::config::MigrationConfig;
 use twinblk_host::files::free_bytes;
 use twinblk_host::libvirt::defined::defined_with;
 use twinblk_host::lvm::{self, Volume};
 use twinblk_host::rpc;
+use twinblk_policy::guests::definition::{Source, WritableDisk};
 
 use super::checkpoint::Checkpoint;
 use super::domain::Domain;

@@ -7,8 +7,8 @@
 //! Invariants: the definition names a new place only once the guest has been pivoted to it, and then at once, since
 //! libvirt rewrites it with the pivot. A mirror ends with its QEMU, so no copy that has missed writes is ever used.
 
-use twinblk_control::guests::condition::{self, Treatment, treatment};
-use twinblk_control::guests::definition::{Source, WritableDisk, disk_of};
+use twinblk_policy::guests::condition::{self, Treatment, treatment};
+use twinblk_policy::guests::definition::{Source, WritableDisk, disk_of};
 
 use super::checkpoint::Hold;
 use super::domain::Domain;

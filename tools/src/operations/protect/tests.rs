@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::definition::{Inventory, LocalDevice, Mirror, Source, WritableDisk};
 use twinblk_host::config::GuestConfig;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::definition::{Inventory, LocalDevice, Mirror, Source, WritableDisk};
 
 use super::checkpoint::{Checkpoint, Direction, Hold};
 use super::domain::Domain;
@@ -130,10 +130,8 @@ fn the_guest_fails_over_only_after_everything_else() {
 
 #[test]
 fn a_guest_is_copied_in_every_condition_once_it_is_not_ending() {
-    use twinblk_control::guests::condition::{
-        Action::{Protect, Release},
-        treatment,
-    };
+    use twinblk_policy::guests::condition::Action::{Protect, Release};
+    use twinblk_policy::guests::condition::treatment;
     for condition in Condition::ALL {
         assert_eq!(treatment(condition, Protect), treatment(condition, Release));
         let mut facts = begun();

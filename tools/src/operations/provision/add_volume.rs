@@ -2,10 +2,8 @@
 
 use std::path::Path;
 
-use replicator::admin::{
-    DiskOrder, ErrorId, ErrorReport, NodePath, OperationKind, PartStep, Verb, exit,
-};
 use replicator::types::{NodeId, VolumeId};
+use twinblk_api::{DiskOrder, ErrorId, ErrorReport, NodePath, OperationKind, PartStep, Verb, exit};
 use twinblk_host::config::size_text;
 
 use super::mirrored::{Mirrored, VOLUME_KEY, put_done};

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{
+use twinblk_api::{
     DiskOrigin, ErrorId, ErrorReport, NodePath, OperationKind, PartOrder, PartStep, ResourceStatus,
     Verb, exit,
 };

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::text::quoted;
-use replicator::admin::{
+use replicator::types::NodeId;
+use twinblk_api::text::quoted;
+use twinblk_api::{
     DiskOrigin, ErrorId, ErrorReport, OperationKind, PartOrder, PartStep, ResourceStatus, exit,
 };
-use replicator::types::NodeId;
 use twinblk_host::config::{Config, is_no_domain_name, size_text};
 use twinblk_host::lvm;
 

@@ -9,11 +9,9 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::posix_fallocate;
-use replicator::admin::{
-    Allocation, DiskOrder, ErrorId, ErrorReport, PartReport, PartStep, Response,
-};
 use replicator::meta::MetaOptions;
 use replicator::types::NodeId;
+use twinblk_api::{Allocation, DiskOrder, ErrorId, ErrorReport, PartReport, PartStep, Response};
 use twinblk_host::config::{Config, MetaPlace, ResourceConfig, size_text};
 use twinblk_host::files::{self, create_dir_all};
 use twinblk_host::lvm::Volume;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use replicator::admin::{ErrorId, ErrorReport, PartOrder, QUALIFY_RESOURCE};
+use twinblk_api::{ErrorId, ErrorReport, PartOrder, QUALIFY_RESOURCE};
 use twinblk_host::config::canonical::{Value, key_text, toml_text};
 use twinblk_host::config::{
     Config, Earlier, FileKind, SourceFile, load_usable, load_with, size_text,
@@ -111,7 +111,7 @@ fn text(order: &PartOrder, size: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{DiskOrigin, NodePath, PartStep};
+    use twinblk_api::{DiskOrigin, NodePath, PartStep};
 
     use super::*;
 

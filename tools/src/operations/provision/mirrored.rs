@@ -4,12 +4,12 @@
 //! Invariant: what is written into the files about existing volumes comes from the view. A file that puts a volume
 //! elsewhere keeps its replica from being attached.
 
-use replicator::admin::{
-    DiskOrder, ErrorId, ErrorReport, PartStep, ResourceStatus, SizedDisk, Verb, VolumeUse,
-};
 use replicator::types::{
     BLOCK_LEN, BlockCount, BlockIndex, ConnectionState, DiskState, NodeId, Segment, VolumeId,
     VolumeRow,
+};
+use twinblk_api::{
+    DiskOrder, ErrorId, ErrorReport, PartStep, ResourceStatus, SizedDisk, Verb, VolumeUse,
 };
 use twinblk_host::config::{Config, ResourceConfig, layout_text, size_text};
 use twinblk_host::wait::{Timeout, Wait};

@@ -30,11 +30,11 @@ pub(crate) mod volume_plan;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replicator::admin::{
+use replicator::meta::MetaOptions;
+use twinblk_api::{
     Allocation, DiskOrder, ErrorId, ErrorReport, NodePath, PartOrder, PartReport, PartStep,
     ResourceStatus, Verb,
 };
-use replicator::meta::MetaOptions;
 use twinblk_host::config::Config;
 use twinblk_host::rpc;
 

@@ -4,8 +4,8 @@
 
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport, PartReport, ReplicaOrder, ResourceStatus};
 use replicator::types::NodeId;
+use twinblk_api::{ErrorId, ErrorReport, PartReport, ReplicaOrder, ResourceStatus};
 use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
 use twinblk_host::lvm::{self, Volume};
 

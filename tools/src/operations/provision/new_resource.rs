@@ -1,7 +1,7 @@
 //! A new resource with several volumes: `create`, and then `volume add` for each further one.
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::VolumeRow;
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::add_volume::Addition;
 use super::create::Creation;

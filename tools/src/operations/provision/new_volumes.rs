@@ -1,8 +1,8 @@
 //! Further volumes for data that another command is going to copy into them.
 
-use replicator::admin::text::size;
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::{VolumeId, VolumeRow};
+use twinblk_api::text::size;
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::add_volume::Addition;
 use super::mirrored::Mirrored;

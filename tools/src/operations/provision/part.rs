@@ -13,14 +13,14 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use replicator::admin::{
-    DiskOrigin, ErrorId, ErrorReport, PartOrder, PartReport, PartStep, ResourceStatus, Response,
-    Verb, exit,
-};
 use replicator::meta::Layout;
 use replicator::meta::MetaOptions;
 use replicator::meta::activity_log::SLOTS_ELASTIC;
 use replicator::types::{BlockCount, ByteLen, NodeId};
+use twinblk_api::{
+    DiskOrigin, ErrorId, ErrorReport, PartOrder, PartReport, PartStep, ResourceStatus, Response,
+    Verb, exit,
+};
 use twinblk_host::config::{Config, size_text};
 use twinblk_host::libvirt::Libvirt;
 

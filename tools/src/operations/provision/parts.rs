@@ -1,6 +1,6 @@
 //! Has both nodes make their parts of a new resource. `create` and `adopt` differ only in their orders and plans.
 
-use replicator::admin::{ErrorReport, OperationKind, OperationRequest, PartOrder, PartStep, Verb};
+use twinblk_api::{ErrorReport, OperationKind, OperationRequest, PartOrder, PartStep, Verb};
 
 use super::plan::Step;
 use super::{ask_part, steps_of};

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{Allocation, DiskOrder, ErrorId, ErrorReport, NodePath, SizedDisk};
 use replicator::types::NodeId;
+use twinblk_api::{Allocation, DiskOrder, ErrorId, ErrorReport, NodePath, SizedDisk};
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::lvm::Volume;
 

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::{Config, ResourceConfig, VolumeConfig};
 
 use super::pool::Place;
@@ -160,7 +160,7 @@ pub(crate) fn apply_paths(
 ) -> Result<(), ErrorReport> {
     file_with_paths(context, config, old, new)?.save()?;
     match apply_resource(context, &new.name) {
-        Err(report) if report.exit == replicator::admin::exit::REFUSED => {
+        Err(report) if report.exit == twinblk_api::exit::REFUSED => {
             file_with_paths(context, config, new, old)?.save()?;
             Err(report)
         }

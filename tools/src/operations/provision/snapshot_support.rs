@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use replicator::admin::text::quoted;
+use twinblk_api::text::quoted;
 use twinblk_host::files::{free_bytes, try_reflink};
 use twinblk_host::lvm;
 use twinblk_host::mounts::{self, MountEntry};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::text::size;
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::text::size;
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::files::free_bytes;
 use twinblk_host::lvm::{self, Volume};
 

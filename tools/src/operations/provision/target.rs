@@ -7,9 +7,9 @@ use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::ByteLen;
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::size_text;
 use twinblk_host::files::{check_not_wider, create_dir_all, is_too_large, nearest_existing};
 use twinblk_host::lvm::{self, Volume};

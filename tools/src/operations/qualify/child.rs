@@ -4,10 +4,10 @@ use std::fs::File;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use replicator::admin::{ErrorId, ErrorReport, exit};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use twinblk_api::{ErrorId, ErrorReport, exit};
 use twinblk_host::program::Program;
 use twinblk_host::wait::Timeout;
 

@@ -10,11 +10,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use replicator::admin::{
+use replicator::types::Role;
+use twinblk_api::{
     ErrorReport, Operation, OperationRequest, RemoveStep, ResourceStatus, Undo, UndoAction, Verb,
     exit,
 };
-use replicator::types::Role;
 use twinblk_host::wait::Wait;
 
 use super::hosts::Hosts;

@@ -3,10 +3,10 @@
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use replicator::admin::{Code, ErrorId, ErrorReport, ResourceStatus, Status, StatusReport, Verb};
 use replicator::types::NodeId;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use twinblk_api::{Code, ErrorId, ErrorReport, ResourceStatus, Status, StatusReport, Verb};
 use twinblk_host::rpc;
 use twinblk_host::wait::{Deadline, FOREVER, Timeout, Wait};
 

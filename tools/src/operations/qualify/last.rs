@@ -3,7 +3,7 @@
 
 use std::{fs, io};
 
-use replicator::admin::{Code, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::hosts::Hosts;
 use super::outcome::Qualification;

@@ -31,7 +31,7 @@ mod session;
 mod speed;
 mod text;
 
-use replicator::admin::{Code, ErrorId, ErrorReport, OperationKind, exit};
+use twinblk_api::{Code, ErrorId, ErrorReport, OperationKind, exit};
 
 pub(crate) use self::cleanup::recover;
 use self::hosts::Hosts;

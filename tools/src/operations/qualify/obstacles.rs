@@ -2,7 +2,7 @@
 //!
 //! The plan asks, so that it announces no stage that will not run. The run asks again before each stage.
 
-use replicator::admin::{ClusterStatus, Status};
+use twinblk_api::{ClusterStatus, Status};
 
 use super::hosts::Hosts;
 use super::outcome::{Check, StageName};

@@ -1,7 +1,7 @@
 //! What a run will do, and the refusals that are known before it begins. Changes nothing.
 
-use replicator::admin::text::{quoted, size};
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::text::{quoted, size};
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::cleanup::scratch_resource;
 use super::hosts::{Hosts, has_id, is_outage};

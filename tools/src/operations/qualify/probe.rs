@@ -6,9 +6,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use replicator::admin::{Code, ErrorId, ErrorReport, OperationRequest, exit};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use twinblk_api::{Code, ErrorId, ErrorReport, OperationRequest, exit};
 
 use super::scratch::{self, NAME};
 use super::{failures, guest, hardware, hosts, last, power_cut, readiness, speed};

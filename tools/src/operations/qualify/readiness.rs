@@ -1,7 +1,7 @@
 //! The stage `readiness`: `doctor`, on both hosts, since each sees its own libvirt, LVM and security module.
 
-use replicator::admin::{ErrorId, ErrorReport, Severity};
 use serde::{Deserialize, Serialize};
+use twinblk_api::{ErrorId, ErrorReport, Severity};
 use twinblk_host::wait::{Deadline, Timeout};
 
 use super::child;

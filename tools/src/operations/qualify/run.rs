@@ -4,10 +4,10 @@ use std::ops::Deref;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use replicator::admin::text::{duration, resource_line};
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, exit};
 use replicator::types::{ConnectionState, DiskState, Role};
 use serde::de::DeserializeOwned;
+use twinblk_api::text::{duration, resource_line};
+use twinblk_api::{ErrorId, ErrorReport, ResourceStatus, exit};
 use twinblk_host::wait::{Deadline, Timeout, Wait};
 
 use super::child;

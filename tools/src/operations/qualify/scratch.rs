@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use nix::fcntl::OFlag;
-use replicator::admin::text::size;
-use replicator::admin::{Code, ErrorId, ErrorReport, QUALIFY_RESOURCE, ResourceStatus};
 use replicator::meta::MetaOptions;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use twinblk_api::text::size;
+use twinblk_api::{Code, ErrorId, ErrorReport, QUALIFY_RESOURCE, ResourceStatus};
 use twinblk_host::config::Config;
 use twinblk_host::wait::Timeout;
 use twinblk_host::{files, lvm};

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use replicator::admin::Operation;
+use twinblk_api::Operation;
 
 use super::hardware::Hardware;
 use super::obstacles::{self, STAGE};

@@ -1,6 +1,6 @@
 //! The result of a run as text for a terminal, and the wording that the page shares with it. Pure.
 
-use replicator::admin::text::{duration, size};
+use twinblk_api::text::{duration, size};
 
 use super::outcome::{Check, Qualification, Stage, StageName, Unit, Verdict};
 use super::{earlier, key_figures};

@@ -9,17 +9,17 @@ use std::fmt::Display;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, PartReport};
 use replicator::types::NodeId;
 use serde::{Deserialize, Serialize};
-use twinblk_control::guests::definition::{Inventory, Source, WritableDisk, sources, state_files};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport, PartReport};
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
 use twinblk_host::libvirt::defined::{Defined, definitions, uses};
 use twinblk_host::libvirt::{Libvirt, Xml};
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{disk_identity, files, lvm, overlay};
+use twinblk_policy::guests::definition::{Inventory, Source, WritableDisk, sources, state_files};
 
 use crate::client::local;
 use crate::context::Context;

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, GuestPart, OperationKind, RemoveStep, Verb};
 use replicator::types::ResourceId;
 use serde::{Deserialize, Serialize};
-use twinblk_control::guests::definition::Inventory;
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport, GuestPart, OperationKind, RemoveStep, Verb};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::Xml;
+use twinblk_policy::guests::definition::Inventory;
 
 use super::belongings::{Item, writes_to};
 use super::{Survey, There, end, newest, not_taken_over, statuses};

@@ -15,11 +15,11 @@ mod plan;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{
+use replicator::types::{NodeId, Role};
+use twinblk_api::text::quoted;
+use twinblk_api::{
     ErrorId, ErrorReport, OperationKind, PartReport, RemoveStep, ResourceStatus, Verb, exit,
 };
-use replicator::types::{NodeId, Role};
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
 use twinblk_host::libvirt::Libvirt;

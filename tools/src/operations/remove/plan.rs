@@ -3,7 +3,7 @@
 //! Invariant: no metadata is erased before the voters have recorded the end, and no file is changed before all metadata
 //! is erased: only the files say where it is, and two nodes on one machine may share them.
 
-use replicator::admin::RemoveStep;
+use twinblk_api::RemoveStep;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step<'a> {

@@ -5,10 +5,10 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::ByteLen;
 use replicator::types::NodeId;
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::disk_owner::{
     Content, Facts, Owner, Ownership, content_of, is_blank, neighbours, owner_among,

@@ -2,8 +2,8 @@
 //!
 //! An inner volume goes on in a new segment, which waits in the files like a further volume until a view includes it.
 
-use replicator::admin::{ErrorId, ErrorReport, OperationKind, PartStep, Verb};
 use replicator::types::VolumeId;
+use twinblk_api::{ErrorId, ErrorReport, OperationKind, PartStep, Verb};
 use twinblk_host::config::size_text;
 
 use crate::cli;

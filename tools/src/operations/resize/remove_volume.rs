@@ -1,8 +1,8 @@
 //! `volume del`. The last volume of a resource without a `layout` leaves by a shorter view, which the daemon arranges
 //! alone, and which earlier versions understand. Any other one gets a tombstone.
 
-use replicator::admin::{ErrorId, ErrorReport, Operation, OperationKind, PartStep, Verb, exit};
 use replicator::types::{VolumeId, VolumeRow};
+use twinblk_api::{ErrorId, ErrorReport, Operation, OperationKind, PartStep, Verb, exit};
 use twinblk_host::config::ResourceConfig;
 
 use crate::cli;

@@ -10,7 +10,7 @@ mod undo;
 
 use std::path::PathBuf;
 
-use replicator::admin::{ErrorReport, Response, ResyncSnapshotStep, exit};
+use twinblk_api::{ErrorReport, Response, ResyncSnapshotStep, exit};
 use twinblk_host::config::Config;
 use twinblk_host::snapshot::{SnapshotError, resync};
 

@@ -7,8 +7,8 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{ErrorId, ErrorReport, OperationKind, ResourceStatus, Verb, exit};
 use replicator::types::{ConnectionState, DiskState, Role};
+use twinblk_api::{ErrorId, ErrorReport, OperationKind, ResourceStatus, Verb, exit};
 use twinblk_host::config::Config;
 use twinblk_host::lvm::Volume;
 use twinblk_host::snapshot::resync::{SUFFIX, merge, volumes_of};
@@ -312,7 +312,7 @@ fn would_lose(known: &ResourceStatus, here: &str, since: &str, word: &str) -> Er
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::ResyncSnapshotStatus;
+    use twinblk_api::ResyncSnapshotStatus;
 
     use super::*;
     use crate::render::samples::healthy;

@@ -1,10 +1,10 @@
 //! `snapshot clone`: a new resource with the options of its source and the content of a snapshot.
 
-use replicator::admin::text::quoted;
-use replicator::admin::{
+use toml_edit::{DocumentMut, Item, Value};
+use twinblk_api::text::quoted;
+use twinblk_api::{
     ContentOrigin, ErrorId, ErrorReport, Operation, OperationKind, SnapshotInfo, Verb, exit,
 };
-use toml_edit::{DocumentMut, Item, Value};
 
 use super::compare::bytes;
 use super::guest::{self, ClonedGuest, Original};

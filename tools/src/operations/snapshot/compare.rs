@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
-use replicator::admin::{ContentQuery, ErrorReport};
+use twinblk_api::{ContentQuery, ErrorReport};
 use twinblk_host::image::{CHUNK_LEN, coalesce};
 
 use super::query;

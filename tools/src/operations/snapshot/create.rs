@@ -1,6 +1,6 @@
 //! Has the Primary take a snapshot that holds what the guest would have read.
 
-use replicator::admin::{ErrorId, ErrorReport, NewSnapshot, SnapshotHosts, SnapshotStep};
+use twinblk_api::{ErrorId, ErrorReport, NewSnapshot, SnapshotHosts, SnapshotStep};
 
 use super::scrub::{self, Verdict};
 use super::{Listing, Nodes, ask, is_away, list, remove, remove_on};

@@ -2,15 +2,15 @@
 
 use std::fs;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{
+use twinblk_api::text::quoted;
+use twinblk_api::{
     Code, ErrorId, ErrorReport, GuestStateReport, GuestStateStep, ResourceStatus, SnapshotInfo,
 };
-use twinblk_control::guests::definition::isolated::{Isolation, Network};
-use twinblk_control::guests::definition::{Source, sources, with_backing, with_snapshots};
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::{Libvirt, Xml, if_defined};
 use twinblk_host::rpc;
+use twinblk_policy::guests::definition::isolated::{Isolation, Network};
+use twinblk_policy::guests::definition::{Source, sources, with_backing, with_snapshots};
 
 use super::replace::with_state_file;
 use super::source::unreadable;

@@ -1,6 +1,6 @@
 //! The copies of a resource's snapshots on both hosts.
 
-use replicator::admin::{ErrorId, ErrorReport, SnapshotInfo, rfc3339_seconds};
+use twinblk_api::{ErrorId, ErrorReport, SnapshotInfo, rfc3339_seconds};
 
 /// The snapshots of a resource on both hosts.
 #[derive(Clone, Debug)]

@@ -24,7 +24,7 @@ mod source;
 pub(crate) mod storage;
 mod verbs;
 
-use replicator::admin::{
+use twinblk_api::{
     ContentQuery, ContentReport, ErrorId, ErrorReport, Generations, GuestStateReport,
     ResourceIdentity, SnapshotReport, SnapshotStep, Verb, snapshot_order,
 };

@@ -1,7 +1,7 @@
 //! The data nodes of a resource, and the state of their replicas as this host knows it.
 
-use replicator::admin::{ErrorReport, PeerVolumeStatus, ResourceStatus};
 use replicator::types::{DiskState, Role};
+use twinblk_api::{ErrorReport, PeerVolumeStatus, ResourceStatus};
 
 use crate::client::orders;
 use crate::client::orders::only_resource;

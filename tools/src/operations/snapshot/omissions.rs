@@ -1,7 +1,7 @@
 //! The storage of a guest that a snapshot or backup of its resource leaves out.
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, ContentQuery, ErrorReport, OmittedStorage, Status};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ContentQuery, ErrorReport, OmittedStorage, Status};
 use twinblk_host::rpc::{self};
 
 use super::guest::domain;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use replicator::admin::{
+use twinblk_api::{
     Command, ContentOrigin, ErrorId, ErrorReport, SnapshotReport, SnapshotStep, Verb,
 };
 use twinblk_host::rpc;

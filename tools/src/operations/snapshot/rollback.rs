@@ -1,7 +1,7 @@
 //! `snapshot rollback`, and the Primary's recovery of an interrupted rollback or restore.
 
 use super::storage::FULL_PERCENT;
-use replicator::admin::{
+use twinblk_api::{
     ContentOrigin, ErrorId, ErrorReport, Operation, OperationKind, SnapshotInfo, SnapshotKind,
     SnapshotState, exit, rfc3339_seconds,
 };
@@ -223,7 +223,7 @@ mod tests {
                 name: "old".to_owned(),
                 id: unix_millis.to_string(),
                 unix_millis,
-                consistency: replicator::admin::Consistency::Crash,
+                consistency: twinblk_api::Consistency::Crash,
                 has_guest_state: false,
                 state: if is_usable {
                     SnapshotState::Ready

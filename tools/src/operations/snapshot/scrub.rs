@@ -4,7 +4,7 @@
 //! its two copies vouch for each other, and a single copy is compared with what the Primary serves through the map. The
 //! digest of the checked content is recorded, and vouches for each copy from then on.
 
-use replicator::admin::{
+use twinblk_api::{
     ContentCheck, ContentQuery, ErrorId, ErrorReport, LastVerify, SnapshotInfo, SnapshotVolume,
     VERIFY_DONE, Verb,
 };

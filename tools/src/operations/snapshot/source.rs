@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport, SnapshotInfo, SnapshotVolume};
+use twinblk_api::{ErrorId, ErrorReport, SnapshotInfo, SnapshotVolume};
 use twinblk_host::image::RawImage;
 
 /// A volume as a snapshot or a backup has it.
@@ -12,7 +12,7 @@ use twinblk_host::image::RawImage;
 pub(crate) struct SavedVolume {
     pub(crate) volume: u16,
     pub(crate) size: u64,
-    /// With a greater [generation](replicator::admin::Generations), its number means another volume.
+    /// With a greater [generation](twinblk_api::Generations), its number means another volume.
     pub(crate) generation: u64,
 }
 

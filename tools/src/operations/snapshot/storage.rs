@@ -2,7 +2,7 @@
 
 use std::io;
 
-use replicator::admin::{
+use twinblk_api::{
     ContentReport, ErrorReport, GrowthRequest, Response, ServedVolume, SnapshotReport,
     StorageOrder, exit,
 };

@@ -1,9 +1,9 @@
 //! The verbs of `snapshot`; `create`, `list` and `remove` are here.
 
-use replicator::admin::{
+use serde_json::json;
+use twinblk_api::{
     ErrorId, ErrorReport, NewSnapshot, OperationKind, SnapshotHosts, exit, rfc3339_seconds,
 };
-use serde_json::json;
 
 use super::clone::{check_none_unfinished, clone};
 use super::rollback::rollback;

@@ -7,11 +7,11 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use replicator::admin::{
+use serde_json::json;
+use twinblk_api::{
     BackgroundRequest, CommandOutput, ErrorId, ErrorReport, Operation, OperationRequest,
     OperationState, TASK_RESULT_VARIABLE, TaskResult, exit,
 };
-use serde_json::json;
 use twinblk_host::{files, rpc};
 
 use super::delegation::Delegation;

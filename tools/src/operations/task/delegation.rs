@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory};
-use replicator::admin::{ErrorId, ErrorReport, Operation, OperationKind};
+use twinblk_api::{ErrorId, ErrorReport, Operation, OperationKind};
 
 use crate::cli::CommandLine;
 

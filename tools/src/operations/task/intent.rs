@@ -1,6 +1,6 @@
 //! What an operation is about, and the command that resumes it.
 
-use replicator::admin::{Operation, OperationKind};
+use twinblk_api::{Operation, OperationKind};
 
 use crate::cli::guest_names::RESOLVED_LINE;
 

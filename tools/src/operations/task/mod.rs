@@ -22,12 +22,12 @@ use std::fs::File;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use replicator::admin::{
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use twinblk_api::{
     Code, ErrorId, ErrorReport, Operation, OperationChange, OperationProgress, OperationState,
     Undo, exit,
 };
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use twinblk_host::wait::Deadline;
 
 pub(crate) use self::intent::Intent;

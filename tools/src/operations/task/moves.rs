@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use replicator::admin::{Code, ErrorId, ErrorReport, OperationList, exit};
 use replicator::types::{ConnectionState, Role};
+use twinblk_api::{Code, ErrorId, ErrorReport, OperationList, exit};
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
 
 use super::record::of_both_hosts;

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use replicator::admin::OperationChange;
+use twinblk_api::OperationChange;
 use twinblk_host::wait::{Timeout, Wait};
 
 use super::record::Record;

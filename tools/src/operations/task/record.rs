@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::fcntl::{Flock, FlockArg};
-use replicator::admin::{
+use twinblk_api::{
     ErrorId, ErrorReport, OPERATION_LOCKS, Operation, OperationChange, OperationList,
     OperationProgress, OperationRequest,
 };

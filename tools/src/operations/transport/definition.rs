@@ -1,7 +1,7 @@
 //! The definition of a guest with another transport for its volumes. Pure.
 
-use twinblk_control::guests::definition::{Inventory, VhostUse, disk_with, with_shared_memory};
 use twinblk_host::config::ResourceConfig;
+use twinblk_policy::guests::definition::{Inventory, VhostUse, disk_with, with_shared_memory};
 
 use crate::cli::selector::VolumeName;
 use crate::operations::guest::defined::local_export;

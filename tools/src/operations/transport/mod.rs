@@ -5,13 +5,13 @@
 
 mod definition;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, OperationKind, ResourceStatus, exit};
 use serde_json::json;
-use twinblk_control::guests::definition::{VhostUse, is_same_definition};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport, OperationKind, ResourceStatus, exit};
 use twinblk_host::config::canonical::Value;
 use twinblk_host::config::{Configuration, ResourceConfig, is_no_domain_name};
 use twinblk_host::libvirt::Xml;
+use twinblk_policy::guests::definition::{VhostUse, is_same_definition};
 
 use self::definition::{switched, volumes_in};
 use crate::cli::{GuestTransport, QueueChoice, Transport};

@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use replicator::admin::{PeerVolumeStatus, Request, Response, Status, Verb};
 use replicator::types::{DiskState, Role};
 use serde_json::{Value, json};
+use twinblk_api::{PeerVolumeStatus, Request, Response, Status, Verb};
 
 use super::{Cluster, NAMES, end, is_stopped};
 use crate::error::{Result, TestError, failed};

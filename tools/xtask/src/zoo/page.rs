@@ -155,7 +155,7 @@ mod tests {
                 ..Bug::default()
             }
         };
-        let (real, model) = ("src/control/engine_adapter.rs", "tests/sim/src/net.rs");
+        let (real, model) = ("src/quorum/engine_adapter.rs", "tests/sim/src/net.rs");
         let text = places(&[
             bug("a", &[real]),
             bug("b", &[model]),

@@ -1,10 +1,10 @@
 //! Finds out which replicas are on dm-crypt, so that `doctor` can compare the hosts. A host that was set up again, or a
 //! pool whose filesystem was not mounted, leaves a copy in clear text, and everything works as before.
 
-use replicator::admin::Reply;
+use twinblk_api::Reply;
 use twinblk_host::disk_encryption::of_disk;
 
-use crate::daemon::state::settings::Settings;
+use crate::state::settings::Settings;
 
 /// Answers `encryption`.
 pub(crate) fn describe(settings: &Settings) -> Reply {

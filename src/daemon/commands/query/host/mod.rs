@@ -10,28 +10,28 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
-use replicator::admin::{
+use replicator::io::{Unmapping, clock, unmapping};
+use twinblk_api::{
     AddressReport, ErrorId, ErrorReport, GuestReport, HOST_SCHEMA, HostReport, Response,
     VotesReport,
 };
-use replicator::io::{Unmapping, clock, unmapping};
 
 use super::status::Reporter;
 use super::version::version;
-use crate::daemon::commands::Outcome;
-use crate::daemon::commands::guest::libvirt_hook::libvirt_domain;
-use crate::daemon::commands::guest::libvirt_setup::{libvirt_findings, unmarked_disks};
-use crate::daemon::hooks::findings::hook_findings;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::{Settings, timing};
-use crate::daemon::workloads::memory::guest_memory;
-use twinblk_control::controller::Timing;
-use twinblk_control::guests::GuestTiming;
-use twinblk_control::guests::definition::build_of;
+use crate::commands::Outcome;
+use crate::commands::guest::libvirt_hook::libvirt_domain;
+use crate::commands::guest::libvirt_setup::{libvirt_findings, unmarked_disks};
+use crate::hooks::findings::hook_findings;
+use crate::state::board::Board;
+use crate::state::settings::{Settings, timing};
+use crate::workloads::memory::guest_memory;
 use twinblk_host::disk_cache::{disks_of, driver_has_cache, place_of};
 use twinblk_host::disk_users::Holders;
 use twinblk_host::interfaces::interface_with;
 use twinblk_host::libvirt::Xml;
+use twinblk_policy::guests::GuestTiming;
+use twinblk_policy::guests::definition::build_of;
+use twinblk_quorum::controller::Timing;
 
 /// Where the kernel describes devices.
 const SYS: &str = "/sys";

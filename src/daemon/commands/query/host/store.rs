@@ -9,8 +9,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::StoreReport;
 use replicator::io::clock;
+use twinblk_api::StoreReport;
 use twinblk_host::disk_cache::{all_rotate, disks_of};
 use twinblk_host::mounts::{self, MountEntry};
 

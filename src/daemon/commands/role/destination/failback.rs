@@ -2,9 +2,9 @@
 //!
 //! Invariant: exactly one answer means yes, and everything that is not understood means no.
 
-use replicator::admin::PlacementStatus;
+use twinblk_api::PlacementStatus;
 
-use twinblk_control::controller::placement::Away;
+use twinblk_quorum::controller::placement::Away;
 
 /// Why the peer does not want the resource; `None` if it does. `is_preferred`: by its own file. `failback` is what the
 /// file here says.

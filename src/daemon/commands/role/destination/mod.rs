@@ -8,24 +8,22 @@ mod refusal;
 
 use std::time::Duration;
 
-use replicator::admin::{Code, ErrorReport, PingStatus, Problem, ReadinessReport};
+use twinblk_api::{Code, ErrorReport, PingStatus, Problem, ReadinessReport};
 
 use super::manual_placement::{reached, wish_of};
 use super::move_resource::Mover;
 use super::pre_promote::ask_peer_hook;
-use crate::daemon::peer::view::PeerView;
-use crate::daemon::report::placement::wish_text;
-use crate::daemon::report::progress::{Voice, WORTH_TELLING};
-use crate::daemon::state::readiness::migration_blockers;
-use twinblk_control::controller::placement::Away;
-use twinblk_control::controller::placement::reach::{Seen, is_reason_to_leave, may_go_back};
-use twinblk_control::policy::evidence::Fact;
-use twinblk_control::policy::reception::{
-    Load, Objection, PeerFacts, Reason, Requirement, may_receive,
-};
+use crate::peer::view::PeerView;
+use crate::report::placement::wish_text;
+use crate::report::progress::{Voice, WORTH_TELLING};
+use crate::state::readiness::migration_blockers;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_policy::evidence::Fact;
+use twinblk_policy::reception::{Load, Objection, PeerFacts, Reason, Requirement, may_receive};
+use twinblk_quorum::controller::placement::Away;
+use twinblk_quorum::controller::placement::reach::{Seen, is_reason_to_leave, may_go_back};
 
 /// Longest hold-down for a host that has shut down in order.
 const RETURN_HOLD_DOWN: Duration = Duration::from_secs(30);

@@ -1,14 +1,14 @@
 //! Turns an [`Objection`] into the error of a move.
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, GuestObstacle, GuestStatus};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport, GuestObstacle, GuestStatus};
 
 use super::Destination;
-use crate::daemon::commands::guest::readiness::{refusal_for, step_to_move_regardless};
-use crate::daemon::peer::view::PeerView;
-use twinblk_control::policy::reception::{Load, Objection, Reason, Requirement};
+use crate::commands::guest::readiness::{refusal_for, step_to_move_regardless};
+use crate::peer::view::PeerView;
 use twinblk_host::config::GuestConfig;
 use twinblk_host::rpc::RpcError;
+use twinblk_policy::reception::{Load, Objection, Reason, Requirement};
 
 pub(super) fn report(
     destination: &Destination<'_>,
@@ -154,7 +154,7 @@ fn cannot_start(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::tests::pair;
+    use crate::tests::pair;
 
     #[test]
     fn a_guest_without_libvirt_needs_its_program() {

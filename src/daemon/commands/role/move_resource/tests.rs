@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use replicator::admin::OperationKind::{Backup, Resize};
-use replicator::admin::{Code, Command, ErrorReport, Response, Verb};
 use replicator::engine::AdminRequest::Hurry;
 use replicator::types::ViewNumber;
+use twinblk_api::OperationKind::{Backup, Resize};
+use twinblk_api::{Code, Command, ErrorReport, Response, Verb};
 
-use crate::daemon::tests::{
-    Guest, Host, Peer, Replica, pair, pair_with_guest_keys, pair_with_migration,
-};
-use twinblk_control::controller::Blocker;
+use crate::tests::{Guest, Host, Peer, Replica, pair, pair_with_guest_keys, pair_with_migration};
+use twinblk_quorum::controller::Blocker;
 
 const NOTHING: [&str; 0] = [];
 

@@ -9,13 +9,13 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::{GuestPhase, Instant, ResourceId};
 
-use crate::daemon::monitors::reconnect::may_reconnect;
-use crate::daemon::monitors::scheduler::Node;
-use crate::daemon::operations::guest_pause::VolumeUse;
-use crate::daemon::report::errors::guest_fault;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::guest_disks::waiting_since;
-use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
+use crate::monitors::reconnect::may_reconnect;
+use crate::monitors::scheduler::Node;
+use crate::operations::guest_pause::VolumeUse;
+use crate::report::errors::guest_fault;
+use crate::state::board::BoardState;
+use crate::state::guest_disks::waiting_since;
+use crate::workloads::hypervisor::running_guest::RunningGuest;
 use twinblk_host::qemu_disks::delay::DelayError;
 
 /// The backoff after a failed attempt doubles from the first of these to the second.

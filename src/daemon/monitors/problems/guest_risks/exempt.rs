@@ -7,9 +7,9 @@ use std::path::Path;
 
 use replicator::types::ResourceId;
 
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
-use crate::daemon::os::stored::Stored;
-use twinblk_control::guests::risk::Management;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
+use twinblk_os::stored::Stored;
+use twinblk_policy::guests::risk::Management;
 
 /// Has `Exempt::was_protected` as JSON. Its absence shows that an earlier version ran last.
 const FILE: &str = "unmanaged-at-upgrade";

@@ -10,23 +10,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{OperationKind, Problem, Severity};
 use replicator::types::{Failover, ResourceId, Role};
+use twinblk_api::{OperationKind, Problem, Severity};
 
 use self::delays::Delays;
 use self::exempt::Exempt;
-use crate::daemon::monitors::scheduler::{Monitor, Node};
-use crate::daemon::operations::guest_pause::VolumeUse;
-use crate::daemon::shard;
-use crate::daemon::state::board::{BoardState, Publisher, subject};
-use crate::daemon::state::settings::Settings;
-use crate::daemon::state::shard_snapshot::NbdClient;
-use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
-use crate::daemon::workloads::qemus_on_device;
-use twinblk_control::guests::risk::{
+use crate::monitors::scheduler::{Monitor, Node};
+use crate::operations::guest_pause::VolumeUse;
+use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::running_guest::RunningGuest;
+use crate::workloads::qemus_on_device;
+use twinblk_datapath as shard;
+use twinblk_datapath::snapshot::NbdClient;
+use twinblk_host::config::ResourceConfig;
+use twinblk_policy::guests::risk::{
     FailoverIntent, Management, OnDisconnect, is_unprotected, needs_delay,
 };
-use twinblk_host::config::ResourceConfig;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -1,11 +1,11 @@
 //! Words the risks of a guest. The peer repeats them, so each step names its host.
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, Problem, Severity};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, Problem, Severity};
 
 use super::Disks;
-use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
-use twinblk_control::guests::risk::{Management, OnDisconnect};
+use crate::workloads::hypervisor::running_guest::RunningGuest;
+use twinblk_policy::guests::risk::{Management, OnDisconnect};
 
 /// `is_mapped`: the guest uses the block device of a mapped volume.
 pub(super) fn unprotected(

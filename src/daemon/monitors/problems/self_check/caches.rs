@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, Problem};
 use replicator::io::DiskNumber;
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, Problem};
 
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
 use twinblk_host::disk_cache::{Layer, UnflushedCache, unflushed_below};
 use twinblk_host::disk_identity::sysfs;
 

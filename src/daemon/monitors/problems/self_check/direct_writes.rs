@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use replicator::admin::{Code, Problem, Status, VERIFY_DONE, rfc3339_seconds};
 use replicator::io::clock;
 use replicator::types::Instant;
 use serde::{Deserialize, Serialize};
+use twinblk_api::{Code, Problem, Status, VERIFY_DONE, rfc3339_seconds};
 
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
-use crate::daemon::os::stored::Stored;
-use crate::daemon::report::state_files::needs_verify;
-use crate::daemon::state::settings::Settings;
+use crate::report::state_files::needs_verify;
+use crate::state::settings::Settings;
+use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
+use twinblk_os::stored::Stored;
 
 /// Has `DirectWrites::last_seen` as JSON.
 const FILE: &str = "direct-writes";
@@ -114,7 +114,7 @@ impl DirectWrites {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::tests::pair;
+    use crate::tests::pair;
 
     #[test]
     fn an_unreadable_record_asks_for_a_verify_without_claiming_a_writer() {

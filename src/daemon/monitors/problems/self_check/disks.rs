@@ -4,14 +4,14 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, Problem};
 use replicator::io::DiskNumber;
 use replicator::meta::layout::BITMAP_OFFSET;
 use replicator::types::{BlockCount, DiskState, Role};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, Problem};
 
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
 use twinblk_host::config::{Config, ResourceConfig};
 
 /// One problem for each such path. `files`: the configuration that a start would read.

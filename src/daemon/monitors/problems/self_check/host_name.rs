@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, Problem};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, Problem};
 
-use crate::daemon::os::state_file;
+use twinblk_os::state_file;
 
 /// The name that the host gets at its next boot (hostname(5)).
 const STATIC_NAME_FILE: &str = "/etc/hostname";

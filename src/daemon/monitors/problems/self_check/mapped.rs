@@ -5,13 +5,13 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, Problem};
 use replicator::types::Failover;
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, Problem};
 use twinblk_host::disk_identity::sysfs;
 
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
 
 /// A resource with mapped volumes on this host.
 #[derive(Clone, PartialEq, Eq)]

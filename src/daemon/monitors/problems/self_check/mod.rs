@@ -17,25 +17,25 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, Problem, Severity};
+use twinblk_api::{ErrorId, Problem, Severity};
 
 use self::direct_writes::DirectWrites;
 use self::next_start::NextStart;
 use self::storage::StorageCheck;
-use crate::daemon::commands::disk::former_paths;
-use crate::daemon::commands::node::reexec::restart_harms;
-use crate::daemon::commands::query::status::Reporter;
-use crate::daemon::commands::{apply, backup};
-use crate::daemon::hooks::findings::fence_hook_finding;
-use crate::daemon::monitors::scheduler::{Monitor, Node};
-use crate::daemon::os::state_file;
-use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
-use crate::daemon::report::state_files;
-use crate::daemon::state::board::{Board, Publisher, subject};
-use crate::daemon::state::replicas::is_result_lost;
-use crate::daemon::state::settings::Settings;
+use crate::commands::disk::former_paths;
+use crate::commands::node::reexec::restart_harms;
+use crate::commands::query::status::Reporter;
+use crate::commands::{apply, backup};
+use crate::hooks::findings::fence_hook_finding;
+use crate::monitors::scheduler::{Monitor, Node};
+use crate::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::report::state_files;
+use crate::state::board::{Board, Publisher, subject};
+use crate::state::replicas::is_result_lost;
+use crate::state::settings::Settings;
 use twinblk_host::config::{TimingProfile, WatchdogMode};
 use twinblk_host::wait::sleep;
+use twinblk_os::state_file;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -6,16 +6,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, Problem};
 use replicator::io::{DiskNumber, clock};
 use replicator::types::Instant;
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport, Problem};
 
 use super::host_name::HostName;
 use super::service::Service;
-use crate::daemon::preflight::rehearsal::{Setback, rehearse_restart};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
+use crate::preflight::rehearsal::{Setback, rehearse_restart};
+use crate::state::board::Board;
+use crate::state::settings::Settings;
 use twinblk_host::config::{self, Config, Diagnostic, Earlier, RefusedFile, Usable};
 use twinblk_host::identity::files::KEYS_DIR;
 

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, Problem};
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, Problem};
 
 /// The directories of units that survive a reboot (systemd.unit(5)).
 const UNIT_DIRS: [&str; 4] = [

@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, Problem, Severity};
 use replicator::io::clock;
 use replicator::types::Instant;
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, Problem, Severity};
 use twinblk_host::disk_users::{guest_or_loop, how_to_end};
 use twinblk_host::storage_hazards::{Hazard, Inspection};
 
 use super::direct_writes::DirectWrites;
 use super::mapped::Mapped;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
+use crate::state::board::Board;
+use crate::state::settings::Settings;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
 
 /// `lvs` reads the label of every disk, so it does not run more often.
 const INTERVAL: Duration = Duration::from_secs(60);

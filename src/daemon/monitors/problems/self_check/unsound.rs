@@ -5,10 +5,10 @@ use replicator::engine::AdminRequest;
 use replicator::types::{DiskState, Role};
 use twinblk_host::wait::Timeout;
 
-use crate::daemon::commands::local::Local;
-use crate::daemon::commands::resync::invalidate::invalidate;
-use crate::daemon::monitors::scheduler::Node;
-use crate::daemon::report::decisions::note_history;
+use crate::commands::local::Local;
+use crate::commands::resync::invalidate::invalidate;
+use crate::monitors::scheduler::Node;
+use crate::report::decisions::note_history;
 
 /// Does what `invalidate` and `detach` do, so the only good copy is never given up, and the next `attach` copies
 /// everything. A refusal leaves it to the next inspection.

@@ -6,12 +6,12 @@
 use std::fs;
 use std::path::PathBuf;
 
-use replicator::admin::rfc3339_millis;
 use replicator::io::clock;
+use twinblk_api::rfc3339_millis;
 
 use super::{STATE_LEN_MAX, StateError, decode, encode, files};
-use twinblk_control::policy::guest_generation::CopyKind;
-use twinblk_control::policy::guest_state::Parts;
+use twinblk_policy::guest_generation::CopyKind;
+use twinblk_policy::guest_state::Parts;
 
 /// How many copies of each kind are kept. The oldest always stays.
 const COPIES_MAX: usize = 20;

@@ -6,12 +6,12 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
-use replicator::admin::StatePart;
 use rustix::fs::{FlockOperation, fcntl_lock};
+use twinblk_api::StatePart;
 
 use super::StateError;
-use twinblk_control::guests::definition::LEN_MAX;
 use twinblk_host::files::{self, Durability};
+use twinblk_policy::guests::definition::LEN_MAX;
 
 /// Names the path in an error.
 pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> StateError {

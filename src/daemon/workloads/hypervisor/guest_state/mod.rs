@@ -18,11 +18,11 @@ use std::{env, io};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use nix::fcntl::Flock;
-use replicator::admin::StatePart;
 use replicator::io::clock;
 use replicator::types::ResourceId;
 use ring::digest::{SHA256, digest};
 use thiserror::Error;
+use twinblk_api::StatePart;
 
 use self::copies::Copies;
 pub(crate) use self::files::Stamp;
@@ -30,16 +30,16 @@ use self::naming::Naming;
 use self::record::Recorder;
 pub(crate) use self::record::{Record, state_layout, unit_of};
 use self::store::{Receipt, Store};
-use crate::daemon::report::errors::guest_fault;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::guests::definition::{
+use crate::report::errors::guest_fault;
+use crate::state::settings::Settings;
+use twinblk_host::libvirt::{Domain, LibvirtError, Xml, if_defined};
+use twinblk_policy::evidence::Fact;
+use twinblk_policy::guest_generation::{CopyKind, Misfit};
+use twinblk_policy::guest_state::{Parts, Plan, Step, Versions};
+use twinblk_policy::guests::definition::{
     StateFiles, UnsupportedState, is_same_definition, nvram_template, state_files,
 };
-use twinblk_control::guests::{DomainState, Fault};
-use twinblk_control::policy::evidence::Fact;
-use twinblk_control::policy::guest_generation::{CopyKind, Misfit};
-use twinblk_control::policy::guest_state::{Parts, Plan, Step, Versions};
-use twinblk_host::libvirt::{Domain, LibvirtError, Xml, if_defined};
+use twinblk_policy::guests::{DomainState, Fault};
 
 /// Most bytes of all parts together, encoded: they travel in one line of an answer. OVMF's variables need 0.7 MiB.
 const STATE_LEN_MAX: usize = 3 << 20;

@@ -3,15 +3,15 @@
 //! For example, libvirt before 9.2 may derive the path of the UEFI variables from the name, so a renamed guest would
 //! start with blank ones. Only [`Naming::rename`] asks libvirt, so its hook may use the rest.
 
-use replicator::admin::StatePart;
+use twinblk_api::StatePart;
 
 use super::{
     DEFINITIONS, GuestState, InstallLock, STATE_LEN_MAX, Stamp, StateError, decode, digests, files,
 };
-use twinblk_control::guests::definition::{StateFiles, escaped, state_files, with_name};
-use twinblk_control::policy::guest_generation::CopyKind;
-use twinblk_control::policy::guest_state::Parts;
 use twinblk_host::libvirt::{Xml, if_defined};
+use twinblk_policy::guest_generation::CopyKind;
+use twinblk_policy::guest_state::Parts;
+use twinblk_policy::guests::definition::{StateFiles, escaped, state_files, with_name};
 
 /// Compares the name in the guest's table with those in libvirt and in the record.
 pub(crate) struct Naming<'a>(pub(super) &'a GuestState);

@@ -1,4 +1,4 @@
-//! This host's record of a guest's last complete state, by [`twinblk_control::policy::guest_generation`].
+//! This host's record of a guest's last complete state, by [`twinblk_policy::guest_generation`].
 //!
 //! The Primary records each change before its peer gets it, and the peer records what it installs. So either host can
 //! replace a deleted TPM state while the other one is away.
@@ -8,16 +8,16 @@
 use std::fs;
 use std::path::PathBuf;
 
-use replicator::admin::{StateLayout, StatePart};
 use serde::{Deserialize, Serialize};
+use twinblk_api::{StateLayout, StatePart};
 
 use super::{GuestState, InstallLock, StateError, decode, encode, files};
-use twinblk_control::guests::definition::{nvram_template, state_files};
-use twinblk_control::policy::evidence::Fact;
-use twinblk_control::policy::guest_generation::{
+use twinblk_policy::evidence::Fact;
+use twinblk_policy::guest_generation::{
     CopyKind, Finding, Misfit, Unit, continues, copy_before_overwrite, examine,
 };
-use twinblk_control::policy::guest_state::Parts;
+use twinblk_policy::guest_state::Parts;
+use twinblk_policy::guests::definition::{nvram_template, state_files};
 
 /// The content of the file `current`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,22 +8,22 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::slice::from_ref;
 
-use replicator::admin::{StateLayout, StatePart};
 use thiserror::Error;
+use twinblk_api::{StateLayout, StatePart};
 
 use super::{GuestState, StateError, decode, state_layout};
-use crate::daemon::report::readiness::{Subject, problem};
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::host_check::HostCheck;
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::definition::needs::Footprint;
-use twinblk_control::guests::definition::{
+use crate::report::readiness::{Subject, problem};
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::host_check::HostCheck;
+use twinblk_host::libvirt::LibvirtError;
+use twinblk_policy::guest_generation::CopyKind;
+use twinblk_policy::guest_state::Parts;
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::definition::needs::Footprint;
+use twinblk_policy::guests::definition::{
     Inventory, UnsupportedState, disk_with, is_same_definition, with_name,
 };
-use twinblk_control::policy::guest_generation::CopyKind;
-use twinblk_control::policy::guest_state::Parts;
-use twinblk_control::policy::readiness::guest::{Finding, Guest, assess};
-use twinblk_host::libvirt::LibvirtError;
+use twinblk_policy::readiness::guest::{Finding, Guest, assess};
 
 /// Why a guest keeps its present definition.
 #[derive(Debug, Error)]

@@ -20,8 +20,8 @@ use super::StateError;
 use super::copies::Copies;
 use super::files::{self, at};
 use super::record::Record;
-use crate::daemon::os::state_file::{Format, Kind, OnDamage, StateFile};
-use twinblk_control::policy::guest_state::Parts;
+use twinblk_os::state_file::{Format, Kind, OnDamage, StateFile};
+use twinblk_policy::guest_state::Parts;
 
 /// Digests of the last state that was installed here.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

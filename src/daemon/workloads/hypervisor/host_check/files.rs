@@ -16,13 +16,13 @@ use nix::sys::statfs::{FUSE_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 use nix::unistd::{Gid, User, getgrouplist};
 
 use super::kernel::{entries, text};
-use crate::daemon::os::guarded::Guarded;
-use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
-use twinblk_control::guests::definition::needs::Need;
-use twinblk_control::policy::readiness::guest::{Fact, Lack, Supply};
 use twinblk_host::mounts;
 use twinblk_host::overlay;
 use twinblk_host::wait::{Timeout, Wait, detached};
+use twinblk_os::guarded::Guarded;
+use twinblk_os::threads::{WAITER_STACK_LEN, spawn_named};
+use twinblk_policy::guests::definition::needs::Need;
+use twinblk_policy::readiness::guest::{Fact, Lack, Supply};
 
 /// The magic numbers of NFS, CIFS, SMB2, CephFS, GFS2, and OCFS2.
 const SHARED_FILESYSTEMS: [u32; 6] = [

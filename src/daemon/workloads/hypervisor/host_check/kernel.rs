@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::{InterfaceFlags, if_nametoindex};
 use nix::sys::sysinfo::sysinfo;
-use replicator::admin::Processor;
+use twinblk_api::Processor;
 
-use twinblk_control::guests::definition::needs::{Need, id_set};
-use twinblk_control::policy::readiness::guest::{Lack, Supply};
-use twinblk_control::policy::readiness::processor;
 use twinblk_host::mounts::{self, MountEntry};
+use twinblk_policy::guests::definition::needs::{Need, id_set};
+use twinblk_policy::readiness::guest::{Lack, Supply};
+use twinblk_policy::readiness::processor;
 
 /// The files, and directories of files, by which huge pages are usually reserved at boot.
 const BOOT_SETTINGS: [&str; 9] = [

@@ -1,4 +1,4 @@
-//! Collects the facts about this host for [`twinblk_control::policy::readiness::guest`]. Changes nothing.
+//! Collects the facts about this host for [`twinblk_policy::readiness::guest`]. Changes nothing.
 
 mod files;
 mod kernel;
@@ -11,18 +11,18 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replicator::admin::MigrationSource;
 use replicator::io::clock;
 use replicator::types::Instant;
+use twinblk_api::MigrationSource;
 
 pub(crate) use self::files::fingerprint;
 pub(crate) use self::kernel::processor;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::memory::guest_memory;
-use twinblk_control::guests::Fault;
-use twinblk_control::guests::definition::needs::{Footprint, Need};
-use twinblk_control::policy::readiness::guest::{Fact, Guest, Host, Supply};
+use crate::state::settings::Settings;
+use crate::workloads::memory::guest_memory;
 use twinblk_host::libvirt::{Libvirt, Xml, qemu_uid_in};
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::definition::needs::{Footprint, Need};
+use twinblk_policy::readiness::guest::{Fact, Guest, Host, Supply};
 
 /// Most levels of needs that build on each other, as in a backing chain.
 const DEPTH_MAX: usize = 16;

@@ -1,12 +1,12 @@
 //! Describes this host and its guests to the other host, which judges their live migration.
 
-use replicator::admin::MigrationSource;
+use twinblk_api::MigrationSource;
 
 use super::kernel::{processor, text};
-use twinblk_control::guests::Fault;
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::program::Program;
 use twinblk_host::wait::Timeout;
+use twinblk_policy::guests::Fault;
 
 /// This host, and those of `domains` that it knows.
 pub(super) fn describe(libvirt: &Libvirt, domains: &[&str]) -> Result<MigrationSource, Fault> {

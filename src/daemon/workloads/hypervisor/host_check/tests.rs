@@ -6,7 +6,7 @@ use std::fs;
 
 use roxmltree::{Document, Node};
 
-use twinblk_control::guests::definition::needs::rules::rules_of;
+use twinblk_policy::guests::definition::needs::rules::rules_of;
 
 /// Elements in which nothing is checked, as `NAME` or `PARENT/NAME`.
 const LEFT_OUT: &[&str] = &[

@@ -9,8 +9,8 @@
 use std::fs;
 use std::path::PathBuf;
 
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::guest_state::root_of_test;
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::guest_state::root_of_test;
 
 /// The status file of the domain that one process runs.
 pub(crate) struct JobRecord {

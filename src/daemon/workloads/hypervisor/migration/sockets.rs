@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 
 use nix::libc::{O_NOFOLLOW, O_PATH};
 
-use crate::daemon::os::socket_group;
-use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::guest_state::root_of_test;
+use crate::state::settings::Settings;
+use crate::workloads::hypervisor::guest_state::root_of_test;
+use twinblk_os::socket_group;
 
 /// The sockets of the modular and of the monolithic system daemon.
 const SYSTEM_SOCKETS: [&str; 2] = ["/run/libvirt/virtqemud-sock", "/run/libvirt/libvirt-sock"];

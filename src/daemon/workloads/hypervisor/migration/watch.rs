@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use replicator::admin::text::{duration, size};
 use replicator::types::Instant;
+use twinblk_api::text::{duration, size};
 
-use twinblk_control::guests::{DomainState, PauseReason};
 use twinblk_host::libvirt::MigrationProgress as Progress;
 use twinblk_host::wait::{Timeout, scaled};
+use twinblk_policy::guests::{DomainState, PauseReason};
 
 /// Time to allocate or free a GiB. Without huge pages the kernel needs up to a third of it on an idle host.
 const TIME_PER_GIB: Duration = Duration::from_secs(1);

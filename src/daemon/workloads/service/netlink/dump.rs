@@ -19,9 +19,7 @@ use nix::libc::{
 };
 
 use super::{METRIC, receive, send, status_of};
-use twinblk_control::policy::readiness::service::network::{
-    Assigned, Cidr, Link, LinkKind, LinkState,
-};
+use twinblk_policy::readiness::service::network::{Assigned, Cidr, Link, LinkKind, LinkState};
 
 /// Twice the size to which the kernel fills a datagram of a dump.
 const DATAGRAM_LEN_MAX: usize = 64 << 10;

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, Problem};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, Problem};
 
-use twinblk_control::policy::readiness::service::network::AddressFault;
-use twinblk_control::policy::readiness::service::{Effect, Finding, Lack, MountFault, UnitFault};
+use twinblk_policy::readiness::service::network::AddressFault;
+use twinblk_policy::readiness::service::{Effect, Finding, Lack, MountFault, UnitFault};
 
 enum Remedy {
     /// A command for the host.

@@ -5,7 +5,7 @@
 //! records that wait with one fsync, as `src/daemon/quorum/store.rs` does.
 
 use replicator::types::{InSync, NodeId, OpId, ReplicaId, ResourceId, View, ViewNumber};
-use twinblk_control::controller::{
+use twinblk_quorum::controller::{
     Action, ControllerEvent, EngineCommand, EngineReport, Input, Order, ReplicaFacts, VoterRecord,
 };
 

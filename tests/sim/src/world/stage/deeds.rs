@@ -1,7 +1,7 @@
 //! Carries out the faults and orders of a story. Faults join the plan when they begin, so that every checker knows them.
 
 use replicator::types::{NodeId, ResourceId};
-use twinblk_control::controller::{Automation, Input};
+use twinblk_quorum::controller::{Automation, Input};
 
 use crate::checkers::Violation;
 use crate::clock::{MILLIS, SECS};
@@ -164,7 +164,7 @@ impl World {
 
     fn set_parked(&mut self, node: NodeId, is_parked: bool) {
         if let Some(process) = &mut self.node(node).process {
-            twinblk_control::controller::set_parked(&mut process.controller, is_parked);
+            twinblk_quorum::controller::set_parked(&mut process.controller, is_parked);
             self.tell_controller(node, Input::Tick);
         }
     }

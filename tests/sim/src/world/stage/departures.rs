@@ -2,8 +2,8 @@
 //! controller hands the resource over (`src/daemon/commands/guest/migrate.rs` has the real one).
 
 use replicator::types::NodeId;
-use twinblk_control::controller::{Input, Order};
-use twinblk_control::guests::{Arrival, DomainState, Ended, PauseReason, Stop};
+use twinblk_policy::guests::{Arrival, DomainState, Ended, PauseReason, Stop};
+use twinblk_quorum::controller::{Input, Order};
 
 use crate::clock::{MILLIS, SECS, SimTime};
 use crate::draws::Whose;

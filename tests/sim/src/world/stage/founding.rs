@@ -3,7 +3,7 @@
 //! Data that a disk holds before count as an acknowledged and flushed write, so every checker protects them.
 
 use replicator::types::NodeId;
-use twinblk_control::policy::first_promotion::{self, NewDisk, PeerDisks};
+use twinblk_policy::first_promotion::{self, NewDisk, PeerDisks};
 
 use crate::checkers::history::{Covers, Effect};
 use crate::stamp::{self, CELLS_PER_BLOCK};

@@ -6,7 +6,7 @@
 use core::fmt::Debug;
 
 use replicator::types::{InSync, NodeId, Role, View, ViewCause, ViewNumber};
-use twinblk_control::controller::OrderRefusal;
+use twinblk_quorum::controller::OrderRefusal;
 
 use crate::clock::MILLIS;
 use crate::rows::deed::{self, NAMES};

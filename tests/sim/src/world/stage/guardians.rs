@@ -6,8 +6,8 @@
 use core::time::Duration;
 
 use replicator::types::{Instant, NodeId, View};
-use twinblk_control::guests::freeze::{FreezeGuard, Verdict};
-use twinblk_control::guests::{Bound, DomainState, GuestTiming, Stop};
+use twinblk_policy::guests::freeze::{FreezeGuard, Verdict};
+use twinblk_policy::guests::{Bound, DomainState, GuestTiming, Stop};
 
 use crate::checkers::Violation;
 use crate::rows::deed::Trouble;

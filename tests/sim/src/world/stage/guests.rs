@@ -1,4 +1,4 @@
-//! The guest of each resource: on each host the production machine (`twinblk_control::guests`), told what the daemon tells it
+//! The guest of each resource: on each host the production machine (`twinblk_policy::guests`), told what the daemon tells it
 //! from the production controller and engine.
 //!
 //! The checker looks from outside: a guest never executes on two hosts at once, and never with a memory that is older
@@ -7,13 +7,13 @@
 use core::time::Duration;
 
 use replicator::types::{Instant, NodeId, Role, View};
-use twinblk_control::controller::{Action, ControllerEvent, EngineCommand};
-use twinblk_control::guests::{
+use twinblk_policy::guests::{
     ActivationFacts, Arrival, Fence, Guest, GuestSettings, GuestTiming, Memo, ResourceRole, State,
     Stop, StopStep, Trial,
 };
-use twinblk_control::policy::newer_data::{self, GuestReport, NewestData};
-use twinblk_control::policy::succession::Succession;
+use twinblk_policy::newer_data::{self, GuestReport, NewestData};
+use twinblk_policy::succession::Succession;
+use twinblk_quorum::controller::{Action, ControllerEvent, EngineCommand};
 
 use crate::checkers::Violation;
 use crate::clock::SimTime;

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use replicator::types::{Instant, NodeId};
-use twinblk_control::controller::promotion::consent::Reply;
-use twinblk_control::controller::{Input, VoterSnapshot};
-use twinblk_control::guests::Fence;
-use twinblk_control::policy::fencing::{
+use twinblk_policy::fencing::{
     ArbitratorReport, Contact, Fencing, Method, PeerProcess, Step, Witness,
 };
-use twinblk_control::policy::succession::Successions;
+use twinblk_policy::guests::Fence;
+use twinblk_policy::succession::Successions;
+use twinblk_quorum::controller::promotion::consent::Reply;
+use twinblk_quorum::controller::{Input, VoterSnapshot};
 
 use crate::clock::{MILLIS, SECS, SimTime};
 use crate::draws::Whose;

@@ -9,7 +9,7 @@
 use core::time::Duration;
 
 use replicator::types::{Instant, NodeId};
-use twinblk_control::guests::{
+use twinblk_policy::guests::{
     DomainState, Ended, Fault, Feeder, Order, OrderId, PauseReason, ProcessId, Seen, Step,
     watchdog_timeout,
 };

@@ -8,11 +8,11 @@ use core::net::{IpAddr, Ipv4Addr};
 use core::time::Duration;
 
 use replicator::types::{Failback, Instant, NodeId};
-use twinblk_control::controller::placement::reach::{self, Target};
-use twinblk_control::controller::placement::{
-    Clocks, Ended, Facts, Placement, PlacementState, Wish,
+use twinblk_policy::guests::{Attempt, PeerSays, State, WayBack};
+use twinblk_quorum::controller::placement::reach::Target;
+use twinblk_quorum::controller::placement::{
+    Clocks, Ended, Facts, Placement, PlacementState, Wish, reach,
 };
-use twinblk_control::guests::{Attempt, PeerSays, State, WayBack};
 
 use crate::clock::SECS;
 use crate::net::{Path, Wire};

@@ -1,7 +1,7 @@
 //! Planned restarts of a daemon: what the daemon tells its controller, and the file in which the peer records its wait.
 
 use replicator::types::NodeId;
-use twinblk_control::controller::{Controller, Input, restart};
+use twinblk_quorum::controller::{Controller, Input, restart};
 
 use crate::clock::MILLIS;
 use crate::rows::deed::Act;

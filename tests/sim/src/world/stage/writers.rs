@@ -5,10 +5,10 @@
 //! requests.
 
 use replicator::types::NodeId;
-use twinblk_control::controller::{Action, ControllerEvent, EngineCommand};
-use twinblk_control::policy::ownership::{
+use twinblk_policy::ownership::{
     Claim, ClaimState, Ownership, Process, Processes, Program, Sharing,
 };
+use twinblk_quorum::controller::{Action, ControllerEvent, EngineCommand};
 
 use crate::checkers::Violation;
 use crate::world::World;

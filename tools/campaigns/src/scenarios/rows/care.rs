@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use testkit::network::Net;
-use twinblk_control::controller::Versions;
+use twinblk_quorum::controller::Versions;
 
 use super::super::story::Step::*;
 use super::super::story::{Fact, ROW, Row};

@@ -11,7 +11,7 @@ mod rounds;
 use std::time::Duration;
 
 use testkit::cluster::{A, ARBITRATOR, B};
-use twinblk_control::controller::Timing;
+use twinblk_quorum::controller::Timing;
 
 use super::story::Step::{PowerOff, Says, Serves, Stalled};
 use super::story::{Fact, Row, Step};

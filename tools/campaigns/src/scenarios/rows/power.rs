@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use twinblk_control::controller::BOOT_PATIENCE;
+use twinblk_quorum::controller::BOOT_PATIENCE;
 
 use super::super::story::Step::*;
 use super::super::story::{Fact, ROW, Row};

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::{fs, io};
 
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::canonical::{Value, key_text, toml_text};
 use twinblk_host::config::{Config, FileKind, SourceFile, parse};
 use twinblk_host::config_editor::ConfigEditor;

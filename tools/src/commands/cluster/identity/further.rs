@@ -7,8 +7,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::ResourceId;
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::{FileKind, FurtherCluster, parse, read_source};
 use twinblk_host::config_editor::ConfigEditor;
 use twinblk_host::identity::token::Token;

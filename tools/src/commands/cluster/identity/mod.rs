@@ -8,9 +8,9 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, exit};
 use replicator::types::NodeId;
 use serde_json::json;
+use twinblk_api::{ErrorId, ErrorReport, exit};
 use twinblk_host::config::{Config, Scope, load};
 use twinblk_host::identity::authority::fingerprint;
 use twinblk_host::identity::files::{self, KEYS_DIR, KeysError, NodeKeys};

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, exit};
 use serde_json::json;
+use twinblk_api::{ErrorId, ErrorReport, exit};
 use twinblk_host::config::Tls;
 use twinblk_host::identity::files::{self, NodeKeys};
 use twinblk_host::rpc;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::program::{NO_TIMEOUT, Program};
 
 use super::Place;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::ErrorId;
+use twinblk_api::ErrorId;
 use twinblk_host::config::{Diagnostic, FileKind, SourceFile, SourceSpan};
 use twinblk_host::input_file::{ReadError, Text, read_argument, read_text};
 

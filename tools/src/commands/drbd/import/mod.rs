@@ -19,8 +19,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{ErrorId, ErrorReport, exit};
 use serde_json::json;
+use twinblk_api::{ErrorId, ErrorReport, exit};
 use twinblk_host::config_editor::ConfigEditor;
 use twinblk_host::input_file::read_bytes;
 

@@ -1,8 +1,8 @@
 //! Checks whether each host could run all guests and hold all their data, and whether both hosts define the guests
 //! the same.
 
-use replicator::admin::text::size;
-use replicator::admin::{ErrorId, ErrorReport, GuestReport};
+use twinblk_api::text::size;
+use twinblk_api::{ErrorId, ErrorReport, GuestReport};
 
 use super::judge::{Answer, Check, listed};
 

@@ -1,6 +1,6 @@
 //! Turns the problems that `status` lists on each node into findings.
 
-use replicator::admin::{Code, ErrorId, ErrorReport, Problem, Status};
+use twinblk_api::{Code, ErrorId, ErrorReport, Problem, Status};
 
 use super::judge::{Check, Facts};
 

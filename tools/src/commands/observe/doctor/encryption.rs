@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use replicator::admin::{Code, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::judge::{Check, Facts, data_hosts};
 use crate::client;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use replicator::admin::Status;
+use twinblk_api::Status;
 
 use super::judge::Check;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use replicator::admin::{Code, ErrorId, ErrorReport, HostReport, Problem, Status, exit};
+use twinblk_api::{Code, ErrorId, ErrorReport, HostReport, Problem, Status, exit};
 
 use super::capacity::{builds, memory, pools};
 use super::cluster::{cluster, findings, resources};
@@ -10,7 +10,7 @@ use super::freezers::freezers;
 use super::on_time::{arbitrator, leases, on_time, pauses, shared_paths, votes};
 use super::syncs::syncs;
 use crate::render::health::{Health, health};
-use replicator::admin::text::{quoted, size};
+use twinblk_api::text::{quoted, size};
 use twinblk_host::wait::SCALE_KEY;
 
 /// Clocks that differ by less than this count as equal: people compare seconds.

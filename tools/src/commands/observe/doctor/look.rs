@@ -5,9 +5,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{Group, User};
-use replicator::admin::Status;
-use twinblk_control::guests::definition::{ConnectionKind, connections};
+use twinblk_api::Status;
 use twinblk_host::libvirt::{Libvirt, LibvirtError, Xml};
+use twinblk_policy::guests::definition::{ConnectionKind, connections};
 
 use super::judge::{Barred, Guest, Guests};
 use crate::client::local::node_name;

@@ -13,8 +13,8 @@ mod programs;
 mod syncs;
 mod tuning;
 
-use replicator::admin::{ErrorReport, Severity, Status, exit};
 use serde_json::json;
+use twinblk_api::{ErrorReport, Severity, Status, exit};
 
 use self::judge::{Answer, Check, Facts, Node, judge, worst};
 use crate::client;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use replicator::admin::{ErrorId, ErrorReport, HostReport, LeasesStatus, Status};
+use twinblk_api::{ErrorId, ErrorReport, HostReport, LeasesStatus, Status};
 
 use super::judge::{Answer, Check, data_hosts};
 use crate::render::network::single_path;

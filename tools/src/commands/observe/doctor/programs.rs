@@ -5,16 +5,16 @@ mod selinux;
 
 use std::path::Path;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, ErrorId, ErrorReport};
 use replicator::types::NodeId;
-use twinblk_control::guests::definition::security_label;
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorId, ErrorReport};
 use twinblk_host::config::{Config, vhost_path};
 use twinblk_host::disk_users::{
     Holders, is_partition_of, is_same, lvm_filter_step, may_be_scanned_by_lvm,
 };
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::lvm;
+use twinblk_policy::guests::definition::security_label;
 
 use super::judge::{Check, Facts, note};
 use crate::client::local::{data_node, node_name};

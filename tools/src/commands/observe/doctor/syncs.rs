@@ -1,6 +1,6 @@
 //! Checks whether each voter keeps the votes that it reports as recorded.
 
-use replicator::admin::{ErrorId, ErrorReport, StoreReport};
+use twinblk_api::{ErrorId, ErrorReport, StoreReport};
 use twinblk_host::disk_cache::{is_in_memory, option_without_flushes};
 
 use super::judge::{Answer, Check, note};

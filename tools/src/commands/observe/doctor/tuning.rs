@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{Code, ErrorReport, Status};
-use twinblk_control::guests::definition::{Inventory, has_huge_pages};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorReport, Status};
 use twinblk_host::libvirt::{Libvirt, LibvirtError, Xml};
+use twinblk_policy::guests::definition::{Inventory, has_huge_pages};
 
 use super::judge::Check;
 use super::programs::this_host;

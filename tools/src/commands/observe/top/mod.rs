@@ -23,7 +23,7 @@ use std::thread;
 
 use nix::sys::signal::{SigSet, Signal};
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
-use replicator::admin::{ErrorId, ErrorReport, HistoryReport, Status, exit};
+use twinblk_api::{ErrorId, ErrorReport, HistoryReport, Status, exit};
 use twinblk_host::program::{NO_TIMEOUT, Program};
 use twinblk_host::rpc;
 

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use ratatui::crossterm::event::KeyCode;
-use replicator::admin::text::quoted;
-use replicator::admin::{Event, HistoryReport, ResourceStatus, Status};
 use replicator::types::Role;
+use twinblk_api::text::quoted;
+use twinblk_api::{Event, HistoryReport, ResourceStatus, Status};
 
 use super::pages;
 use super::rates::{AllRates, push};

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ResourceStatus, Status};
+use twinblk_api::{ResourceStatus, Status};
 
 use super::model::{Model, Page};
 use super::rates::Stages;
 use crate::render::history::entry_line;
-use replicator::admin::text::{Detail, status_text};
+use twinblk_api::text::{Detail, status_text};
 
 const HELP: &str = "
  j k, arrows   move                    enter   all about the resource
@@ -85,7 +85,7 @@ fn detail(model: &Model, status: &Status, resource: &ResourceStatus) -> Vec<Stri
 }
 
 /// A path and its state: `10.9.0.2:7790 used`, `192.168.1.12:7790 standby`, `… down`.
-pub(super) fn path_text(path: &replicator::admin::PathStatus) -> String {
+pub(super) fn path_text(path: &twinblk_api::PathStatus) -> String {
     let state = match (path.used, path.up) {
         (true, _) => "used",
         (false, true) => "standby",

@@ -1,12 +1,12 @@
 //! The pane below the list, about the chosen resource. Pure.
 
 use ratatui::text::Line as Row;
-use replicator::admin::{ResourceStatus, rfc3339_seconds};
+use twinblk_api::{ResourceStatus, rfc3339_seconds};
 
 use super::draw::{Look, Tone};
 use super::model::Model;
 use super::pages::{path_text, stages_text};
-use replicator::admin::text::size;
+use twinblk_api::text::size;
 
 /// How many of the newest decisions are shown.
 const DECISIONS: usize = 3;

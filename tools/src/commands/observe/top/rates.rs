@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use replicator::admin::{LatencyStatus, ResourceStatus, Status, WaitsStatus};
 use replicator::types::Role;
+use twinblk_api::{LatencyStatus, ResourceStatus, Status, WaitsStatus};
 
 /// Rates are averages over this many samples, one a second: steady enough to be read, quick enough to follow.
 const LOOKS: usize = 8;
@@ -129,7 +129,7 @@ impl AllRates {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::VolumeStatistics;
+    use twinblk_api::VolumeStatistics;
 
     use super::*;
     use crate::render::samples::healthy;

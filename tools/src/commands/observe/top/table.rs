@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use ratatui::style::Modifier;
 use ratatui::text::{Line as Row, Span};
-use replicator::admin::{PeerStatus, ResourceStatus, ResyncStatus};
 use replicator::types::GuestPhase;
 use replicator::types::{ConnectionState, DiskState, Role};
+use twinblk_api::{PeerStatus, ResourceStatus, ResyncStatus};
 
 use super::draw::{Look, Tone};
 use super::model::Model;
 use super::pages::millis;
-use replicator::admin::text::{duration, size_word};
+use twinblk_api::text::{duration, size_word};
 
 /// A column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

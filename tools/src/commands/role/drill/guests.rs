@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use replicator::admin::GuestStatus;
 use replicator::types::{GuestPhase, Role};
+use twinblk_api::GuestStatus;
 
 use crate::client;
 use crate::context::Context;

@@ -4,9 +4,9 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, lchown};
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use rustix::process::{FlockType, Signal, fcntl_getlk, kill_process};
 use serde_json::json;
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::program::{Output, Program, ProgramError};
 use twinblk_host::wait::Timeout;
 

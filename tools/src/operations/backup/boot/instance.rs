@@ -9,9 +9,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
-use replicator::admin::ErrorReport;
-use replicator::admin::text::quoted;
 use serde::{Deserialize, Serialize};
+use twinblk_api::ErrorReport;
+use twinblk_api::text::quoted;
 use twinblk_host::libvirt::SYSTEM_URI;
 use twinblk_host::{files, input_file, system_error};
 

@@ -14,8 +14,8 @@ mod refusal;
 mod steps;
 mod survey;
 
-use replicator::admin::{Code, ErrorReport, exit};
 use serde_json::json;
+use twinblk_api::{Code, ErrorReport, exit};
 
 use self::survey::Survey;
 use super::error::printable;

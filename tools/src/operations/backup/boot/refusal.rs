@@ -1,8 +1,8 @@
 //! Why `backup boot` does not go on, and what to do then.
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport};
-use twinblk_control::guests::definition::UnsupportedState;
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_policy::guests::definition::UnsupportedState;
 
 use super::instance::Instance;
 use crate::operations::backup::error::printable;

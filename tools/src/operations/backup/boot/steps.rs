@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use replicator::admin::ErrorReport;
+use twinblk_api::ErrorReport;
 use twinblk_host::files;
 use twinblk_host::libvirt::{LibvirtError, Start, if_defined};
 

@@ -4,14 +4,14 @@ use std::fs;
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::GuestStateReport;
-use twinblk_control::guests::condition::Condition;
-use twinblk_control::guests::definition::isolated::{Isolation, Network};
-use twinblk_control::guests::definition::{Source, sources, state_files};
+use twinblk_api::GuestStateReport;
 use twinblk_host::disk_users::is_same;
 use twinblk_host::libvirt::defined::{definitions, uses};
 use twinblk_host::libvirt::{Libvirt, Xml, if_defined, qemu_uid_in};
 use twinblk_host::wait::Timeout;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::definition::isolated::{Isolation, Network};
+use twinblk_policy::guests::definition::{Source, sources, state_files};
 
 use super::instance::{Instance, Record, unusable};
 use super::plan::{Disks, Domain, Facts, Goal};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use twinblk_control::guests::definition::{Inventory, Source, disk_of, escaped};
+use twinblk_policy::guests::definition::{Inventory, Source, disk_of, escaped};
 
 /// Why QEMU cannot export a volume byte for byte.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

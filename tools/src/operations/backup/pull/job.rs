@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use replicator::admin::{Consistency, ErrorId, ErrorReport, Operation, Undo, UndoAction, exit};
-use twinblk_control::guests::condition::Action;
+use twinblk_api::{Consistency, ErrorId, ErrorReport, Operation, Undo, UndoAction, exit};
 use twinblk_host::libvirt::{BACKUP_PREFIX, Domain, FreezeError, Libvirt, LibvirtError};
 use twinblk_host::system_error;
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
+use twinblk_policy::guests::condition::Action;
 
 use super::super::digests::checksum;
 use super::super::error::Result;

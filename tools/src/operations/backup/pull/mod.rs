@@ -18,8 +18,8 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use replicator::admin::text::quoted;
-use replicator::admin::{Consistency, ErrorReport, Status};
+use twinblk_api::text::quoted;
+use twinblk_api::{Consistency, ErrorReport, Status};
 use twinblk_host::libvirt::Xml;
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{rpc, system_error};

@@ -11,12 +11,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, Operation, OperationKind, exit};
-use twinblk_control::policy::evidence::Fact;
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport, Operation, OperationKind, exit};
 use twinblk_host::disk_guard::{DiskUser, unknown_users, users_of};
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::wait::Wait;
+use twinblk_policy::evidence::Fact;
 
 pub(super) use self::plan::{Plan, displaced};
 pub(super) use self::policy::Policy;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 
-use replicator::admin::rfc3339_seconds;
 use replicator::types::Zone;
+use twinblk_api::rfc3339_seconds;
 
 use crate::cli::KeepPeriods;
 
@@ -117,7 +117,7 @@ impl Policy {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::unix_seconds;
+    use twinblk_api::unix_seconds;
 
     use super::*;
 

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use replicator::admin::text::size;
-use replicator::admin::{ErrorId, ErrorReport};
-use twinblk_control::policy::evidence::Fact;
+use twinblk_api::text::size;
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::mounts;
+use twinblk_policy::evidence::Fact;
 
 use super::super::directory::{Directory, Part};
 use super::super::error::{Result, WriteError};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{Consistency, rfc3339_seconds};
 use test_common::TestDir;
+use twinblk_api::{Consistency, rfc3339_seconds};
 
 use super::super::chain::Chain;
 use super::super::copy::{Content, Source};

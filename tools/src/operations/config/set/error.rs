@@ -1,6 +1,6 @@
 //! Why a key or a value on the command line is not understood.
 
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::did_you_mean;
 
 use super::schema::Schema;

@@ -11,7 +11,7 @@ mod schema;
 
 use std::path::Path;
 
-use replicator::admin::{ApplyReport, ErrorId, ErrorReport, FileChange, OperationKind};
+use twinblk_api::{ApplyReport, ErrorId, ErrorReport, FileChange, OperationKind};
 use twinblk_host::config::{
     Config, Diagnostic, Extensions, FileKind, SourceFile, parse, read_source, read_sources,
 };

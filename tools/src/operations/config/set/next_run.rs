@@ -91,7 +91,7 @@ pub(super) fn keeps_one_a_day(tables: &Extensions, resource: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{rfc3339_seconds, unix_seconds};
+    use twinblk_api::{rfc3339_seconds, unix_seconds};
     use twinblk_host::config::{FileKind, SourceFile, parse_zone};
 
     use super::*;

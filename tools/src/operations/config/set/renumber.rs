@@ -5,7 +5,7 @@
 //!
 //! Invariant: after a failure, the files have addresses that are known to work.
 
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::{Config, NodeConfig};
 use twinblk_host::wait::{Timeout, Wait};
 

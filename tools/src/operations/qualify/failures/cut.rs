@@ -6,8 +6,8 @@
 
 use std::time::{Duration, Instant};
 
-use replicator::admin::{Command, DRILL_DELAY, ErrorId, FateReport, ResourceStatus, Verb};
 use replicator::types::{ReplicationProtocol, Role};
+use twinblk_api::{Command, DRILL_DELAY, ErrorId, FateReport, ResourceStatus, Verb};
 
 use crate::client;
 use crate::client::orders::missing;

@@ -161,7 +161,7 @@ impl Finding {
 
 #[cfg(test)]
 mod tests {
-    use twinblk_control::controller::Timing;
+    use twinblk_quorum::controller::Timing;
 
     use super::super::cut::Reason;
     use super::*;

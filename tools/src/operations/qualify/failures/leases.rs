@@ -7,10 +7,10 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, LatencyStatus, Status};
 use serde::{Deserialize, Serialize};
-use twinblk_control::controller::Timing;
+use twinblk_api::{ErrorId, ErrorReport, LatencyStatus, Status};
 use twinblk_host::wait::{Deadline, Timeout};
+use twinblk_quorum::controller::Timing;
 
 use crate::client::bench::export_of;
 use crate::client::bench::load::Buffer;
@@ -204,7 +204,7 @@ impl Observed {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{ClusterStatus, LeasesStatus, ResourceStatus};
+    use twinblk_api::{ClusterStatus, LeasesStatus, ResourceStatus};
 
     use super::*;
     use crate::operations::qualify::outcome::Verdict;

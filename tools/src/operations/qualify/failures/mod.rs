@@ -20,9 +20,9 @@ mod switch;
 
 use std::time::Duration;
 
-use replicator::admin::ResourceStatus;
 use replicator::types::Role;
 use serde::{Deserialize, Serialize};
+use twinblk_api::ResourceStatus;
 use twinblk_host::wait::Timeout;
 
 pub(super) use self::cut::announcement;

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Command, DRILL_DELAY, ResourceStatus};
 use replicator::types::GuestPhase;
+use twinblk_api::{Command, DRILL_DELAY, ResourceStatus};
 use twinblk_host::rpc::{self};
 use twinblk_host::wait::{Deadline, Timeout};
 

@@ -1,7 +1,7 @@
 //! Looks for the guest's acknowledged records on the disks of both hosts.
 
-use replicator::admin::text::resource_line;
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::text::resource_line;
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::wait::{Timeout, Wait};
 
 use super::records::{Ledger, Loss};

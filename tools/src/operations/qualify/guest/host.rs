@@ -5,12 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use serde::{Deserialize, Serialize};
-use twinblk_control::guests::definition::escaped;
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::libvirt::{Libvirt, Listed};
 use twinblk_host::wait::Wait;
 use twinblk_host::{files, system_error};
+use twinblk_policy::guests::definition::escaped;
 
 use super::hypervisor::{ARCH, Hypervisor, Platform};
 use super::records::{Ledger, Record, in_journal};

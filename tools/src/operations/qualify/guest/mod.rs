@@ -27,8 +27,8 @@ use std::thread;
 use std::time::Duration;
 
 use nbd_frontend::ClientCommand;
-use replicator::admin::{ErrorId, ErrorReport};
 use serde::de::DeserializeOwned;
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::Tls;
 use twinblk_host::system_error;
 use twinblk_host::wait::{Deadline, Timeout};

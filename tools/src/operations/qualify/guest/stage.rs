@@ -10,7 +10,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use replicator::admin::{ChangeEffect, ConfigChange};
+use twinblk_api::{ChangeEffect, ConfigChange};
 
 use super::audit::{Audit, audit, ledger};
 use super::records::{Ledger, Record};

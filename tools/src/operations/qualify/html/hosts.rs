@@ -1,7 +1,7 @@
 //! The table of hardware and versions, with the hosts side by side, so that a difference stands out. Pure.
 
-use replicator::admin::text::size;
-use twinblk_control::guests::definition::escaped;
+use twinblk_api::text::size;
+use twinblk_policy::guests::definition::escaped;
 
 use super::super::hardware::{Card, Disk, Hardware, Link};
 use super::super::text::counted;

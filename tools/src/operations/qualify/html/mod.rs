@@ -18,7 +18,7 @@ use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::ErrorReport;
+use twinblk_api::ErrorReport;
 use twinblk_host::output_file::replace_text;
 use twinblk_host::system_error;
 

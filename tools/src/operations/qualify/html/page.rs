@@ -2,8 +2,8 @@
 //!
 //! It has no script and loads nothing, so it looks the same in a bug tracker, in a mail, and on paper.
 
-use replicator::admin::rfc3339_seconds;
-use twinblk_control::guests::definition::escaped;
+use twinblk_api::rfc3339_seconds;
+use twinblk_policy::guests::definition::escaped;
 
 use super::super::key_figures::{self, KeyFigure};
 use super::super::outcome::{Check, Qualification, Stage, StageName, Suggestion, Verdict};

@@ -1,6 +1,6 @@
 //! Draws the figures of a stage that can be compared, such as the throughput of each disk and link, as bars. Pure.
 
-use twinblk_control::guests::definition::escaped;
+use twinblk_policy::guests::definition::escaped;
 
 use super::super::outcome::{Check, Figure, Stage, Unit};
 use super::super::text::quantity;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use replicator::admin::text::{duration, quoted};
+use twinblk_api::text::{duration, quoted};
 
 use super::super::outcome::{Check, Figure, Unit};
 use super::witness::{Closing, Replica, Vote};

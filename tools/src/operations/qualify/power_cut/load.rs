@@ -12,8 +12,8 @@ use std::thread;
 use std::time::Duration;
 
 use nbd_frontend::ClientCommand;
-use replicator::admin::{BallotReport, ErrorId, ErrorReport, Verb};
 use replicator::types::SplitMix64;
+use twinblk_api::{BallotReport, ErrorId, ErrorReport, Verb};
 use twinblk_host::wait::{Deadline, Timeout, sleep};
 
 use super::super::run::Run;
@@ -190,7 +190,7 @@ impl Writer {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::ViewReport;
+    use twinblk_api::ViewReport;
 
     use super::*;
 

@@ -15,9 +15,9 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
-use replicator::admin::text::duration;
-use replicator::admin::{QuorumReport, ResourceStatus};
 use replicator::types::{DiskState, Role};
+use twinblk_api::text::duration;
+use twinblk_api::{QuorumReport, ResourceStatus};
 
 use self::judge::{Aftermath, Ending, Places};
 use self::load::Load;

@@ -1,7 +1,7 @@
 //! Refuses a power cut that would stop a guest, or put the only good copy of a resource at risk.
 
-use replicator::admin::{Code, ErrorReport, ResourceStatus, Status};
 use replicator::types::{DiskState, Role};
+use twinblk_api::{Code, ErrorReport, ResourceStatus, Status};
 
 use super::super::hosts::Hosts;
 use crate::context::Failure;
@@ -88,7 +88,7 @@ fn report(obstacle: &Obstacle, node: &str, host: &str) -> ErrorReport {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{ArbitratorStatus, ClusterStatus, VolumeStatus};
+    use twinblk_api::{ArbitratorStatus, ClusterStatus, VolumeStatus};
 
     use super::*;
 

@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::{NodeId, ResourceId};
 use serde::{Deserialize, Serialize};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::bad_sectors;
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::voter_store::VoterStore;

@@ -6,8 +6,8 @@
 use std::io;
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use serde::{Deserialize, Serialize};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::disk_cache::{
     all_rotate, disks_of, is_in_memory, option_without_flushes, place_below, unflushed_below,
 };

@@ -15,9 +15,9 @@ mod voters;
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, exit};
 use replicator::types::Role;
 use serde::{Deserialize, Serialize};
+use twinblk_api::{ErrorId, exit};
 use twinblk_host::libvirt::Libvirt;
 
 use self::bottleneck::Parts;

@@ -3,7 +3,7 @@
 //! A switch that drops jumbo frames lets beacons through, so the cluster looks healthy until a guest writes. On a
 //! second path that shows only when the first one has failed.
 
-use replicator::admin::{ErrorId, Passage, PathProbe};
+use twinblk_api::{ErrorId, Passage, PathProbe};
 
 use super::{has_id, unmeasured};
 use crate::client;

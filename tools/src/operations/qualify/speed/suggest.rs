@@ -1,7 +1,7 @@
 //! The settings that the measurements suggest, by the figures of docs/performance.md. Pure.
 
-use replicator::admin::text::quoted;
 use replicator::types::Compression;
+use twinblk_api::text::quoted;
 
 use super::bottleneck::Limit;
 use super::voters::Voter;
@@ -135,7 +135,7 @@ impl Change {
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::VoteTimes;
+    use twinblk_api::VoteTimes;
 
     use super::*;
 

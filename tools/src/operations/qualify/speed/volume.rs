@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nbd_frontend::ClientCommand;
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::wait::{Deadline, Timeout};
 
 use super::has_time;

@@ -3,7 +3,7 @@
 //! Votes are written only when a view changes. So an arbitrator on a worn SD card goes unnoticed until a host dies, and
 //! then the guests of the other host are killed before the vote that would save them is durable.
 
-use replicator::admin::VoteTimes;
+use twinblk_api::VoteTimes;
 
 use super::unmeasured;
 use crate::client;

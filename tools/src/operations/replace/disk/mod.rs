@@ -13,12 +13,12 @@ mod switch;
 
 use std::path::PathBuf;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{
+use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationProtocol, Role};
+use twinblk_api::text::quoted;
+use twinblk_api::{
     ChangeEffect, ConfigChange, ErrorId, ErrorReport, OperationKind, ResourceStatus, Verb,
     VolumeStatus, exit,
 };
-use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationProtocol, Role};
 use twinblk_host::config::{ResourceConfig, size_text};
 use twinblk_host::disk_encryption;
 
@@ -417,7 +417,7 @@ fn only_copy(known: &ResourceStatus, what: String, peer: &str) -> ErrorReport {
         .sum::<u64>();
     let lacks = match missing {
         0 => "the latest writes".to_owned(),
-        bytes => format!("at least {}", replicator::admin::text::size(bytes)),
+        bytes => format!("at least {}", twinblk_api::text::size(bytes)),
     };
     let why = format!("it is the only up-to-date copy: {peer} lacks {lacks}");
     // No node is promoted, not even by force, while another one serves.

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, OperationKind};
 use replicator::types::DiskState;
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorId, ErrorReport, OperationKind};
 
 use super::plan::plan;
 use super::{Old, Replacement, check_is_meant};

@@ -8,7 +8,7 @@
 //! A replica that the view has dropped cannot take over, so it cannot become the only current copy. If the peer fails
 //! before the new metadata exist, the old replica is put back even so, since it may be the only one left.
 
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Verb};
+use twinblk_api::{ErrorId, ErrorReport, ResourceStatus, Verb};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
 

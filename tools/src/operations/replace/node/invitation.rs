@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{ErrorId, ErrorReport, ReplaceStep};
 use serde_json::json;
+use twinblk_api::{ErrorId, ErrorReport, ReplaceStep};
 use twinblk_host::config::Tls;
 use twinblk_host::identity::authority::fingerprint;
 use twinblk_host::identity::files::NodeKeys;

@@ -10,8 +10,8 @@ mod plan;
 mod readiness;
 mod replicas;
 
-use replicator::admin::{Code, ErrorId, ErrorReport, OperationKind, Problem, Verb, exit};
 use serde_json::json;
+use twinblk_api::{Code, ErrorId, ErrorReport, OperationKind, Problem, Verb, exit};
 
 use self::invitation::Invitation;
 use self::nodes::Nodes;

@@ -1,7 +1,7 @@
 //! The nodes of a replacement, and requests to them.
 
-use replicator::admin::{Command, ErrorId, ErrorReport, ReplaceStep, Status};
 use replicator::types::NodeId;
+use twinblk_api::{Command, ErrorId, ErrorReport, ReplaceStep, Status};
 use twinblk_host::config::Config;
 use twinblk_host::rpc::{self, Rpc};
 

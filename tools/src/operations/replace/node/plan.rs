@@ -1,7 +1,7 @@
 //! The steps of `node replace`. Pure.
 
-use replicator::admin::{ResourceStatus, Status};
 use replicator::types::{DiskState, Role};
+use twinblk_api::{ResourceStatus, Status};
 
 use crate::operations::resource::{find, is_in_sync};
 

@@ -1,6 +1,6 @@
 //! Prepares the new host for the guests, and finds what still keeps the cluster from surviving the next failure.
 
-use replicator::admin::{Code, ErrorReport, GuestStateStep, Problem, Status};
+use twinblk_api::{Code, ErrorReport, GuestStateStep, Problem, Status};
 
 use super::nodes::Nodes;
 use super::plan::{Facts, Replica, Stage};

@@ -2,10 +2,8 @@
 
 use std::path::Path;
 
-use replicator::admin::{
-    ErrorId, ErrorReport, ReplaceStep, ReplicaOrder, ResourceStatus, ResyncStatus,
-};
 use replicator::types::DiskState;
+use twinblk_api::{ErrorId, ErrorReport, ReplaceStep, ReplicaOrder, ResourceStatus, ResyncStatus};
 use twinblk_host::lvm::Volume;
 use twinblk_host::rpc;
 use twinblk_host::wait::{Deadline, FOREVER, Timeout, Wait};

@@ -3,17 +3,17 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::Layout;
 use replicator::meta::MetaOptions;
 use replicator::types::{BlockCount, ByteLen, NodeId, ReplicaId, ResourceId, VolumeId};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::{MetaPlace, size_text};
 use twinblk_host::disk_users::is_device;
 
 use crate::drbd::metadata::DataState;
 use crate::operations::advice::shell_path;
 pub(super) use crate::operations::replica::wanted::{Wanted, WantedVolume};
-use replicator::admin::text::size;
+use twinblk_api::text::size;
 
 /// What is known of the data device.
 #[derive(Clone, Copy, Debug)]

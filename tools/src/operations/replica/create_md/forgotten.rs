@@ -1,7 +1,7 @@
 //! Which replica `create-md --force` forgets, and whether another node has its data.
 
-use replicator::admin::ErrorReport;
 use replicator::types::ReplicaId;
+use twinblk_api::ErrorReport;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::disk_owner::replica_ids_in;
 

@@ -18,9 +18,9 @@ mod zeroing;
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{ErrorId, ErrorReport, exit};
 use replicator::types::{NodeId, ReplicaId};
 use serde_json::json;
+use twinblk_api::{ErrorId, ErrorReport, exit};
 use twinblk_host::config::{Config, ResourceConfig};
 
 use crate::cli;
@@ -29,7 +29,7 @@ use crate::client::local;
 use crate::client::orders::{first_failure, put_plan};
 use crate::client::standing::founded_size;
 use crate::context::{Context, Failure, Output};
-use replicator::admin::text::size;
+use twinblk_api::text::size;
 
 pub(crate) use decide::{Forget, after_begin_zeroed};
 pub(crate) use probe::{data_len, failed, first_byte, lock_area, open_locked};

@@ -3,9 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::Superblock;
 use replicator::meta::evidence::Verdict;
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::size_text;
 use twinblk_host::disk_evidence::{self, OfferedDisk};
 use twinblk_host::disk_identity;

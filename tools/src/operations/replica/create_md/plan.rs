@@ -1,7 +1,7 @@
 //! Plans the metadata of one replica: looks at its disks and its metadata area, decides, and refuses what would lose
 //! data. Writes nothing.
 
-use replicator::admin::ErrorReport;
+use twinblk_api::ErrorReport;
 
 use super::decide::{MetaFacts, Recipe, Sizes, check_founded, decide, sizes};
 use super::forgotten::Forgotten;

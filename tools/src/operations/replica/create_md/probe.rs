@@ -7,11 +7,11 @@ use std::path::Path;
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::layout::{ACTIVITY_LOG_OFFSET, SUPERBLOCK_OFFSETS};
 use replicator::meta::superblock::{ChooseError, ReplicaState};
 use replicator::meta::{PAGE_LEN, Superblock, probe as probe_superblocks};
 use replicator::types::{ByteLen, DeviceIdentity};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::MetaPlace;
 use twinblk_host::disk_identity;
 use twinblk_host::image;

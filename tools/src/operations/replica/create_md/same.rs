@@ -4,8 +4,8 @@
 //! the disks have different sizes or generations of DRBD, or if one was mounted since. Equal ids prove
 //! nothing: the comparison of every block does, which begins automatically.
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::{BLOCK_LEN, ReplicaId};
+use twinblk_api::{ErrorId, ErrorReport};
 
 use super::decide::{Wanted, volume_size};
 use super::probe::{Disk, failed};

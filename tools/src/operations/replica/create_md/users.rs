@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::disk_users::{how_to_end, reader, why_taken, writer};
 
 /// Refuses a disk that a process has open for writing. `daemon`: the process id for which that is allowed.

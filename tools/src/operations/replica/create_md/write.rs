@@ -9,10 +9,10 @@ use std::path::Path;
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::{FormatPlan, NewReplica, PAGE_LEN, Superblock, format};
 use replicator::types::{ByteOffset, DeviceIdentity, ReplicaId};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::files::sync_parent;
 use twinblk_host::meta_area::MetaArea;
 

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::{Inspection, Inspector};
+use twinblk_api::{ErrorId, ErrorReport};
 pub(crate) use twinblk_host::bad_sectors::read;
 use twinblk_host::config::MetaPlace;
 use twinblk_host::meta_area::MetaArea;

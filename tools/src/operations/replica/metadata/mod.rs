@@ -9,8 +9,8 @@ pub(crate) mod wipe;
 
 use std::io;
 
-use replicator::admin::ErrorReport;
 use replicator::types::NodeId;
+use twinblk_api::ErrorReport;
 use twinblk_host::config::{Config, ResourceConfig};
 
 use self::area::Area;

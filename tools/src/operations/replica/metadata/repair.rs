@@ -6,7 +6,6 @@ use std::io;
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::evidence::Verdict;
 use replicator::meta::inspect::{CopyContent, LogContent};
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
@@ -15,6 +14,7 @@ use replicator::meta::{
     go_on_with_older_data,
 };
 use replicator::types::{DeviceIdentity, VolumeRow};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::Config;
 use twinblk_host::disk_evidence::{self, OfferedDisk};
 use twinblk_host::disk_identity;
@@ -25,7 +25,7 @@ use super::report::{self, Wanted};
 use super::wipe::check_copies;
 use crate::context::clock;
 use crate::operations::replica::whose::{Heir, check_resources};
-use replicator::admin::text::size;
+use twinblk_api::text::size;
 
 /// The repairs that are needed, in words; empty if everything is whole.
 ///

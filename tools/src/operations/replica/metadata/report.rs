@@ -3,13 +3,13 @@
 //! Within `/1` fields are only added. `null` means unknown or not applicable; ids are 32 hexadecimal
 //! digits, sizes bytes, places offsets in the area.
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::inspect::{Choice, Contents, CopyContent, LogContent};
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::superblock::{CopyIndex, FORMAT_VERSION, SuperblockError};
 use replicator::meta::{Features, Inspection, MetaError, ReplicaState, Superblock};
 use replicator::types::{BlockCount, EXTENT_LEN, ExtentNr, VolumeId};
 use serde::Serialize;
+use twinblk_api::{ErrorId, ErrorReport};
 
 use crate::operations::replica::create_md::after_begin_zeroed;
 pub(crate) use crate::operations::replica::wanted::Wanted;

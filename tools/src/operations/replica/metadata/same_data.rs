@@ -6,9 +6,9 @@
 
 use std::io;
 
-use replicator::admin::{ErrorId, ErrorReport, text};
 use replicator::meta::{Inspection, NewReplica, ReplicaState, Superblock, format};
 use replicator::types::BLOCK_LEN;
+use twinblk_api::{ErrorId, ErrorReport, text};
 use twinblk_host::meta_area::MetaArea;
 
 use super::repair::count_on;

@@ -6,9 +6,9 @@
 
 use std::io;
 
-use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::inspect::Contents;
 use replicator::meta::{Inspection, ReplicaState, note_undone_resync};
+use twinblk_api::{ErrorId, ErrorReport};
 use twinblk_host::config::Config;
 use twinblk_host::meta_area::MetaArea;
 

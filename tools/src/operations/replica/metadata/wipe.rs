@@ -7,16 +7,16 @@ use std::io;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::os::unix::fs::FileExt;
 
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus};
 use replicator::meta::inspect::{CopyContent, is_log_or_bitmap};
 use replicator::meta::layout::{ACTIVITY_LOG_OFFSET, BITMAP_OFFSET, SUPERBLOCK_OFFSETS};
 use replicator::meta::superblock::SuperblockError;
 use replicator::meta::{Inspection, MetaError, PAGE_LEN};
+use twinblk_api::{ErrorId, ErrorReport, ResourceStatus};
 use twinblk_host::meta_area::MetaArea;
 
 use super::area;
 use super::report::{self, Wanted, refusal};
-use replicator::admin::text::size;
+use twinblk_api::text::size;
 
 /// Bytes read at a time.
 const CHUNK_LEN: usize = 1 << 20;

@@ -4,7 +4,7 @@
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 
-use replicator::admin::ErrorReport;
+use twinblk_api::ErrorReport;
 use twinblk_host::image::{CHUNK_LEN, chunk_len, coalesce, digest};
 use twinblk_host::snapshot::marker::{SECTOR_LEN, marker};
 

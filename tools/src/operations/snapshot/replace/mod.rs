@@ -16,11 +16,11 @@ mod thick;
 use std::path::Path;
 use std::{fs, io};
 
-use replicator::admin::text::size;
-use replicator::admin::{
+use replicator::types::DiskState;
+use twinblk_api::text::size;
+use twinblk_api::{
     Code, ContentOrigin, ErrorId, ErrorReport, GuestStateReport, Operation, SnapshotStep,
 };
-use replicator::types::DiskState;
 use twinblk_host::config::size_text;
 use twinblk_host::files;
 use twinblk_host::image::chunk_len;

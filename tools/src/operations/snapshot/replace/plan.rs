@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use replicator::admin::Generations;
+use twinblk_api::Generations;
 
 use crate::operations::snapshot::SavedVolume;
 

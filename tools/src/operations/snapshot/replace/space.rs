@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use replicator::admin::text::size;
-use replicator::admin::{
-    ContentOrigin, ContentQuery, ErrorId, ErrorReport, PoolSpace, snapshot_order,
-};
+use twinblk_api::text::size;
+use twinblk_api::{ContentOrigin, ContentQuery, ErrorId, ErrorReport, PoolSpace, snapshot_order};
 
 use super::copy::VolumeCopy;
 use super::{Pair, Replacement};

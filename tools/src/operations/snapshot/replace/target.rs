@@ -2,8 +2,8 @@
 
 use std::cell::OnceCell;
 
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus};
 use replicator::types::{ConnectionState, Role};
+use twinblk_api::{ErrorId, ErrorReport, ResourceStatus};
 
 use super::Facts;
 use crate::context::Context;

@@ -1,8 +1,8 @@
 //! Extends the thick snapshots of a resource for the writes of a replacement, or refuses that: a snapshot that overflows
 //! is lost, and a restore writes faster than any guest.
 
-use replicator::admin::text::size;
-use replicator::admin::{
+use twinblk_api::text::size;
+use twinblk_api::{
     ContentOrigin, ContentQuery, ErrorId, ErrorReport, SnapshotInfo, SnapshotKind, SnapshotRoom,
     snapshot_order,
 };

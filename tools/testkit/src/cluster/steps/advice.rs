@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use replicator::admin::Problem;
+use twinblk_api::Problem;
 
 use crate::advice::{Step, steps};
 use crate::cluster::{Cluster, NAMES, wait_for};

@@ -1,6 +1,6 @@
 //! Judges hosts that have one fault each.
 
-use replicator::admin::{
+use twinblk_api::{
     AddressReport, CertificateStatus, ConfigDigest, GuestReport, HOST_SCHEMA, LatencyStatus,
     LeasesStatus, Problem, StoreReport, VersionInfo, VotesReport, WatchdogStatus,
 };
@@ -245,7 +245,7 @@ fn a_timing_that_is_too_quick_for_the_hosts_is_named_with_the_one_that_fits() {
 /// Story: `node resume` was forgotten on kvm-b. kvm-a, which depends on kvm-b, does not know that.
 #[test]
 fn what_either_node_was_told_not_to_do_is_found_on_both() {
-    type Change = fn(&mut replicator::admin::ClusterStatus);
+    type Change = fn(&mut twinblk_api::ClusterStatus);
     let states: [(&str, Change); 8] = [
         ("W0142", |it| it.standby = true),
         ("W0143", |it| it.maintenance = true),

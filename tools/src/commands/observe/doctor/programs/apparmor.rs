@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::text::quoted;
+use twinblk_api::text::quoted;
 use twinblk_host::input_file::read_text;
 
 use super::Denial;

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use nix::sys::socket::{getsockopt, sockopt};
-use replicator::admin::text::quoted;
+use twinblk_api::text::quoted;
 use twinblk_host::program::Program;
 use twinblk_host::wait::Timeout;
 

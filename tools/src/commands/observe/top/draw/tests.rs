@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use ratatui::crossterm::event::KeyCode;
-use replicator::admin::{HistoryEntry, HistoryReport, LatencyStatus, PathStatus, WaitsStatus};
-use replicator::admin::{Status, VolumeStatistics};
+use twinblk_api::{
+    HistoryEntry, HistoryReport, LatencyStatus, PathStatus, Status, VolumeStatistics, WaitsStatus,
+};
 
 use super::super::model::Moment;
 use super::*;

@@ -1,0 +1,117 @@
+//! What the daemons and `twinadm backup` tell each other: scheduled backups, and their results.
+
+use std::num::{NonZeroU64, NonZeroUsize};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::ErrorReport;
+
+/// Most characters of an error that `status` repeats.
+const ERROR_LEN_MAX: usize = 500;
+
+/// Something that happened to the backups of a resource.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(tag = "event", rename_all = "kebab-case")]
+pub enum BackupEvent {
+    /// A timer runs `command`, which makes a backup once the last one is `age_seconds` old.
+    Scheduled { age_seconds: u64, command: String },
+    /// There is a good backup of the resource as it was at that time.
+    Succeeded { unix_seconds: u64 },
+    /// A scheduled backup failed on `node`; `next` is the remedy.
+    Failed {
+        node: String,
+        why: String,
+        next: String,
+    },
+    /// Backups were given up, or the resource was removed. Earlier events no longer count.
+    Unscheduled,
+    /// A `[backup]` table applies to the resource from now on.
+    Planned,
+    /// The backup that the table asks for at this time is made.
+    Fulfilled { due_unix_seconds: u64 },
+    /// A verification has found these backups of a directory damaged.
+    Verified {
+        directory: String,
+        damaged: Vec<u32>,
+    },
+}
+
+impl BackupEvent {
+    /// The failure of a scheduled backup on `node`.
+    #[must_use]
+    pub fn failed(node: &str, report: &ErrorReport) -> Self {
+        let short = |text: &str| text.chars().take(ERROR_LEN_MAX).collect();
+        Self::Failed {
+            node: node.to_owned(),
+            why: short(format!("{}: {}", report.what, report.why).trim_end_matches(": ")),
+            next: short(&report.next.join("; ")),
+        }
+    }
+}
+
+/// How the `[backup]` tables have a resource backed up.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupPlan {
+    pub resource: String,
+    pub to: PathBuf,
+    /// Nothing is written unless a filesystem is mounted here.
+    pub mount_point: PathBuf,
+    pub keep_last: Option<NonZeroUsize>,
+    pub keep_hourly: Option<NonZeroUsize>,
+    pub keep_daily: Option<NonZeroUsize>,
+    pub keep_weekly: Option<NonZeroUsize>,
+    pub keep_monthly: Option<NonZeroUsize>,
+    /// The zone of the days that are kept; `None`: UTC.
+    pub time_zone: Option<String>,
+    pub verify_every: Option<Duration>,
+    pub bytes_per_second_max: Option<NonZeroU64>,
+    pub snapshot_bytes: Option<u64>,
+    pub scratch_dir: Option<PathBuf>,
+    pub no_freeze: bool,
+    pub no_guest_state: bool,
+}
+
+impl BackupPlan {
+    /// How often earlier backups are verified by default.
+    pub const VERIFY_EVERY: Duration = Duration::from_secs(7 * 24 * 3600);
+
+    /// The arguments of `twinadm` that make such a backup now.
+    #[must_use]
+    pub fn words(&self) -> Vec<String> {
+        let count = |it: Option<NonZeroUsize>| it.map(|it| it.to_string());
+        let options = [
+            ("--to", Some(self.to.display().to_string())),
+            ("--keep", count(self.keep_last)),
+            ("--keep-hourly", count(self.keep_hourly)),
+            ("--keep-daily", count(self.keep_daily)),
+            ("--keep-weekly", count(self.keep_weekly)),
+            ("--keep-monthly", count(self.keep_monthly)),
+            ("--time-zone", self.time_zone.clone()),
+            (
+                "--max-rate",
+                self.bytes_per_second_max.map(|it| format!("{it}B/s")),
+            ),
+            (
+                "--snapshot-size",
+                self.snapshot_bytes.map(|it| format!("{it}B")),
+            ),
+            (
+                "--scratch-dir",
+                self.scratch_dir.as_ref().map(|it| it.display().to_string()),
+            ),
+        ];
+        let mut words = vec!["backup".to_owned(), self.resource.clone()];
+        words.extend(
+            options
+                .into_iter()
+                .filter_map(|(name, value)| Some([name.to_owned(), value?]))
+                .flatten(),
+        );
+        words.extend(self.no_freeze.then(|| "--no-freeze".to_owned()));
+        words.extend(self.no_guest_state.then(|| "--no-guest-state".to_owned()));
+        words
+    }
+}

@@ -1,0 +1,145 @@
+//! Rules for a Primary whose clients wait.
+
+use super::{Facts, Text, advice, votes};
+use replicator::types::DiskState::{Diskless, Failed, Inconsistent};
+
+pub(crate) fn for_snapshots(facts: Facts<'_>) -> Option<Text> {
+    let name = &facts.resource.name;
+    (facts.resource.suspended.as_deref()? == "user").then(|| Text::new(
+        "writes are suspended for snapshots: guests' writes wait, reads continue",
+        advice!("`snapshot create` and `backup` resume them automatically. After `suspend-io`, once your \
+                 snapshots are taken: " ["twinadm resume-io {name}"]),
+    ))
+}
+
+pub(crate) fn by_fault(facts: Facts<'_>) -> Option<Text> {
+    let node = facts.node;
+    Some(match facts.resource.suspended.as_deref()? {
+        "user" => return None,
+        // Each change of roles causes this for a moment, and a lost peer is left out of the view as quickly.
+        "peer" if facts.reconnects() => return None,
+        "quorum" => no_quorum(facts, "holds all reads and writes"),
+        "io-error" => no_quorum(
+            facts,
+            "answers all reads and writes with errors, as `on-no-quorum` says",
+        ),
+        "no-data" => no_copy(facts),
+        "disk" => Text::new(
+            format!("the disk of {node} has the only copy and does not answer: requests wait"),
+            advice!(
+                "fix the disk; the waiting requests then continue, and no data is lost by waiting"
+            ),
+        ),
+        "quiesce" => facts.transient("reads and writes are held while the role changes".to_owned()),
+        _ => no_disk(facts).unwrap_or_else(|| peer_silent(facts)),
+    })
+}
+
+/// `effect`: what the node does to requests meanwhile.
+fn no_quorum(facts: Facts<'_>, effect: &str) -> Text {
+    let (name, node, peer) = facts.names();
+    let (seen, voters) = (facts.cluster.voters_seen, facts.cluster.voters);
+    let votes = votes::too_few(facts).unwrap_or(format!("{seen} of {voters} voters"));
+    let sees = format!("{node} sees {votes} and {effect}");
+    let returns = match &facts.resource.guest {
+        Some(guest) if guest.phase() == replicator::types::GuestPhase::Frozen && !guest.service => {
+            "the frozen guest then continues"
+        }
+        // It was killed when its lease expired.
+        Some(_) => "the guest then boots again",
+        None => "I/O then resumes",
+    };
+    match facts.cluster.arbitrator.as_ref().map(|voter| &voter.node) {
+        Some(arbitrator) => Text::new(
+            format!("{sees}; {peer} may have taken over"),
+            advice!(
+                "restore the link to {peer} or {arbitrator}; {returns}, or, if {peer} took over, {node} rejoins as \
+                 Secondary automatically"
+            ),
+        ),
+        // Without an arbitrator no node takes over automatically.
+        None => Text::new(
+            sees,
+            advice!("bring back {peer} or the link to it; {returns}. If {peer} is lost permanently: "
+                ["twinadm why {name}"] " says what helps"),
+        ),
+    }
+}
+
+fn no_copy(facts: Facts<'_>) -> Text {
+    let (name, node, peer) = facts.names();
+    let what = "no up-to-date copy is reachable, so all reads and writes are held";
+    if facts.is_in_sync(node) && facts.is_in_sync(peer) && !facts.is_connected() {
+        return Text::new(
+            what,
+            advice!(
+                "bring back {peer} or the link to it; no data is lost then. Otherwise fix the disk: it is attached \
+                 automatically, which may lose unflushed writes and restart the guest"
+            ),
+        );
+    }
+    Text::new(
+        what,
+        advice!("fix the disk and run `" ["twinadm attach {name}"] "`, or bring {peer} back"),
+    )
+}
+
+/// Requests wait for the peer because the disk here cannot serve them.
+fn no_disk(facts: Facts<'_>) -> Option<Text> {
+    let (name, node, peer) = facts.names();
+    let here = |state| (facts.resource.volumes.iter()).any(|volume| volume.disk == Some(state));
+    let there = |state| {
+        facts.is_connected() && facts.peer.volumes.iter().any(|volume| volume.disk == state)
+    };
+    // A peer that was about to be added may be missed, too. It helps only if it still has everything.
+    if facts.has_only_copy(node) && here(Failed) {
+        return Some(no_copy(facts));
+    }
+    // Two disks of the same size run full at the same write. The one here stays in use until the other one is back.
+    if (here(Failed) || here(Diskless)) && (there(Failed) || there(Diskless)) {
+        return Some(Text::new(
+            "neither disk accepts writes, so reads and writes are held",
+            advice!("free space on both disks, or fix them, then on {peer}: " [peer => "twinadm attach {name}"]),
+        ));
+    }
+    if facts.has_only_copy(peer) && there(Inconsistent) {
+        return Some(Text::new(
+            format!(
+                "the last copy is on {peer}, and is marked failed or inconsistent: reads and writes are held"
+            ),
+            advice!(["twinadm secondary {name}"] "; then, on {peer}: " [peer => "twinadm primary {name} --force"]
+                ", which first says what may be lost"),
+        ));
+    }
+    // The peer may fall silent before a view leaves the failed disk out.
+    let is_leaving = here(Failed) && !facts.is_connected() && facts.is_in_sync(peer);
+    if !facts.has_only_copy(peer) && !is_leaving {
+        return None;
+    }
+    Some(Text::new(
+        format!(
+            "the only up-to-date copy is on {peer}, which does not answer: reads and writes are held"
+        ),
+        advice!("bring back {peer} or the link to it; I/O then resumes. If {peer} is lost permanently, once the disk \
+                 here works: " ["twinadm secondary {name} && twinadm attach {name} && twinadm primary {name} --force"]
+            ", which first says what this copy may lack"),
+    ))
+}
+
+fn peer_silent(facts: Facts<'_>) -> Text {
+    let (name, _, peer) = facts.names();
+    let what = format!("reads and writes are held until {peer} answers or is marked outdated");
+    let repair = match (facts.cluster.quorum, facts.resource.without_vote.first()) {
+        (true, None) => return facts.transient(what),
+        (true, Some(voter)) => format!(
+            "{voter} lost its store and has no vote, so I/O cannot continue without {peer}: bring {peer} back"
+        ),
+        (false, _) => {
+            format!("there is no quorum to continue without {peer}: bring it or another voter back")
+        }
+    };
+    Text::new(
+        what,
+        advice!("{repair}; " ["twinadm why {name}"] " says what else helps"),
+    )
+}

@@ -1,0 +1,101 @@
+//! Rules for a resource that is down, removed, new or demoted.
+
+use super::{Facts, Text, advice};
+use crate::Place;
+
+/// An operator who takes a resource down on both nodes wants that. On one node alone it leaves a single copy in use.
+pub(crate) fn down_here(facts: Facts<'_>) -> Option<Text> {
+    let (name, node, peer) = facts.names();
+    (!facts.resource.up && facts.peer.serves == Some(true)).then(|| {
+        let what = format!("it is not up on {node}, so {peer} serves it from the only copy");
+        Text::new(what, advice!(["twinadm up {name}"]))
+    })
+}
+
+/// It is down here, and the node that served it last has fallen silent.
+pub(crate) fn down_without_primary(facts: Facts<'_>) -> Option<Text> {
+    let ((name, node, peer), resource) = (facts.names(), facts.resource);
+    let primary = facts.cluster.other_node(resource.view_primary.as_ref()?)?;
+    let is_silent = !primary.heard && !primary.udp_blocked && facts.peer.serves != Some(true);
+    (is_silent && !resource.held && !resource.removed).then(|| {
+        Text::new(
+            format!("it is not up on {node}, and {peer}, which served it last, does not answer"),
+            advice!("bring back {peer}, or try to serve it here: "["twinadm up {name}"]),
+        )
+    })
+}
+
+/// The resource was removed while this node was away, and its name may belong to another one by now. The suggested
+/// commands may only affect what is left here, whenever they are typed.
+pub(crate) fn removed(facts: Facts<'_>) -> Option<Text> {
+    let (name, node, peer) = facts.names();
+    if !(facts.resource.up && facts.resource.removed) {
+        return None;
+    }
+    let advice = match facts.resource.view {
+        None => advice!(["twinadm remove {name} --left-over"]),
+        // The other node has refused this replica, and does not connect again by itself.
+        Some(_) => advice!("to have a copy of the present {name} on {node}, run there: "
+            [node => "twinadm down {name} && twinadm wipe-md {name} --yes && twinadm create-md {name} && \
+                      twinadm up {name}"]
+            "; then, on the other node: " [peer => "twinadm connect {name}"]),
+    };
+    let what = format!(
+        "{node} still has data of a removed resource that was also called {name}; nothing uses it"
+    );
+    Some(Text::new(what, advice))
+}
+
+/// The resource counts as up, but does not run yet. It has no disk and no connection, although neither is broken.
+pub(crate) fn not_running(facts: Facts<'_>) -> Option<Text> {
+    let ((name, node, _), resource) = (facts.names(), facts.resource);
+    let has_error = (resource.volumes.iter()).any(|volume| volume.disk_error.is_some());
+    if resource.changing && !facts.is_primary() && !facts.is_connected() && !has_error {
+        return Some(facts.transient(format!("{node} is attaching or detaching its disk")));
+    }
+    resource.not_started.then(|| {
+        Text::new(
+            format!("it was not started on {node}, because its file was missing or had an error"),
+            advice!(["twinadm up {name}"]),
+        )
+    })
+}
+
+pub(crate) fn never_promoted(facts: Facts<'_>) -> Option<Text> {
+    let name = &facts.resource.name;
+    facts.is_new().then(|| {
+        Text::new(
+            "new: no node has been Primary yet",
+            advice!([Place::Chosen => "twinadm primary {name}"] " on the node that has the data"),
+        )
+    })
+}
+
+pub(crate) fn demoted(facts: Facts<'_>) -> Option<Text> {
+    let name = &facts.resource.name;
+    facts.resource.held.then(|| Text::new(
+        "demoted by hand: no node promotes itself",
+        advice!([Place::Chosen => "twinadm primary {name}"] " on the node that should serve it"),
+    ))
+}
+
+/// Adds that this node does not take over. An operator who reads that the other replica is away has to know.
+pub(super) fn mention_demotion(facts: Facts<'_>, text: Text) -> Text {
+    let (name, node, peer) = facts.names();
+    if !facts.resource.held || facts.is_primary() {
+        return text;
+    }
+    // Without a majority this node would not learn of a later promotion.
+    let what = match facts.cluster.quorum || facts.is_connected() {
+        true => format!("demoted by hand, so no node serves it; {}", text.what),
+        false => format!(
+            "demoted by hand, so {node} does not take over; {}",
+            text.what
+        ),
+    };
+    let advice = text.advice.map(|repair| match facts.has_only_copy(peer) {
+        true => repair,
+        false => advice!("to serve it here: " ["twinadm primary {name}"] "; otherwise: " repair),
+    });
+    Text { what, advice }
+}

@@ -1,0 +1,98 @@
+//! Rules for voters that have lost their store. Such a voter answers, but has no vote.
+
+use super::{Advice, Facts, Text, advice};
+use crate::Place;
+use crate::status::{PeerStatus, ResourceStatus};
+use replicator::types::{ConnectionState, ReplicationProtocol, Role, VoterSet};
+
+/// How many voters with a vote about the resource are seen, in words; `None` if they are enough to change a view.
+pub(super) fn too_few(facts: Facts<'_>) -> Option<String> {
+    let (strangers, voters) = (&facts.resource.without_vote, facts.cluster.voters);
+    let votes = usize::from(facts.cluster.voters_seen).saturating_sub(strangers.len());
+    (!facts.cluster.quorum || votes < VoterSet::MAJORITY).then(|| match strangers.first() {
+        None => format!("{votes} of {voters} voters"),
+        Some(name) => format!("{votes} of {voters} voters with a vote ({name} lost its store)"),
+    })
+}
+
+/// If the voter is a data node, its replica does not count either until it has a vote again.
+pub(crate) fn store_is_new(facts: Facts<'_>) -> Option<Text> {
+    let (name, voter) = (&facts.resource.name, facts.resource.without_vote.first()?);
+    let what = format!("the voter store of {voter} is new, so {voter} has no vote");
+    Some(match facts.resource.too_few_votes {
+        true => Text::new(
+            what + ", and too few other voters are left to readmit it",
+            advice!("on the node with the newest data, see what force would lose: "
+                [Place::Chosen => "twinadm primary {name} --force"]),
+        ),
+        false => Text::new(
+            what,
+            advice!(["twinadm voter readmit {voter}"] "; for a new machine instead: " ["twinadm node replace {voter}"]),
+        ),
+    })
+}
+
+/// The Primary of record cannot serve: its disk failed or was exchanged, or lost writes that the other node kept. That
+/// other one lost its voter store, and without a vote it takes nothing over. So each waits for the other.
+pub(crate) fn survivor_has_none(facts: Facts<'_>) -> Option<Text> {
+    let (name, resource) = (&facts.resource.name, facts.resource);
+    let (primary, survivor) = deadlocked(resource).filter(|_| !resource.held)?;
+    let waits = "does not take over, because it lost its voter store";
+    Some(match promote_without_loss(resource) {
+        Some(advice) => Text::new(
+            format!("no node serves it: {survivor} has all data, but {waits}"),
+            advice,
+        ),
+        None => Text::new(
+            format!("no node serves it: {primary} was Primary, and {survivor} {waits}"),
+            advice!([primary => "twinadm why {name} {primary}"] " says what {primary} waits for; to go on without it, \
+                     which loses writes that were never sent to {survivor}: "
+                [survivor => "twinadm secondary {name} --node {primary} && twinadm primary {name} --node {survivor}"]),
+        ),
+    })
+}
+
+pub(crate) fn survivor_has_none_while_held(facts: Facts<'_>) -> Option<Text> {
+    let (_, survivor) = deadlocked(facts.resource).filter(|_| facts.resource.held)?;
+    let what = format!("demoted by hand; {survivor} has all data, but lost its voter store");
+    Some(Text::new(what, promote_without_loss(facts.resource)?))
+}
+
+impl ResourceStatus {
+    /// What to do if no node serves the resource because the one that has all data has no vote; `None` otherwise.
+    #[must_use]
+    pub fn steps_without_vote(&self) -> Option<[String; 2]> {
+        let (_, survivor) = deadlocked(self)?;
+        let readmit = format!("after that: twinadm voter readmit {survivor}");
+        Some([promote_without_loss(self)?.to_string(), readmit])
+    }
+}
+
+/// Once the Primary of record is held, the other node needs no vote of its own to be promoted. Force would do, too, but
+/// it begins another history, and the disk of the old Primary would be refused when it returns.
+fn promote_without_loss(resource: &ResourceStatus) -> Option<Advice> {
+    let (name, (primary, survivor)) = (&resource.name, deadlocked(resource)?);
+    let may_lack_writes = resource.in_sync.len() > 1 && resource.protocol == ReplicationProtocol::A;
+    let hold = match resource.held {
+        true => String::new(),
+        false => format!("twinadm secondary {name} --node {primary} && "),
+    };
+    let promote = advice!([survivor => "{hold}twinadm primary {name} --node {survivor}"]);
+    (!may_lack_writes).then(|| advice!("this gives up no data: " promote))
+}
+
+/// If neither node serves: the Primary of record, and the other node if it has no vote, but a copy that counts.
+fn deadlocked(resource: &ResourceStatus) -> Option<(&str, &str)> {
+    let primary = resource.view_primary.as_deref()?;
+    let survivor = resource.in_sync.iter().find(|node| *node != primary)?;
+    let waits = resource.without_vote.contains(survivor) && neither_serves(resource);
+    waits.then_some((primary, survivor.as_str()))
+}
+
+/// Whether both nodes are connected, and neither is Primary.
+pub(super) fn neither_serves(resource: &ResourceStatus) -> bool {
+    let waits = |peer: &PeerStatus| {
+        peer.connection == ConnectionState::Connected && peer.role == Role::Secondary
+    };
+    resource.role == Some(Role::Secondary) && resource.peers.iter().all(waits)
+}

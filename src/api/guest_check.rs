@@ -1,0 +1,29 @@
+//! What `guest protect` and the daemons tell each other about a guest that is not managed yet.
+
+use serde::{Deserialize, Serialize};
+
+use replicator::types::HostRequirement;
+
+/// Extension of the file beside a resource's NBD socket that lists, one a line, the processes which got the resource as
+/// their disk while they ran. The socket is not on their command lines, by which the daemon otherwise finds a guest.
+pub const PIVOTED_EXTENSION: &str = "pivoted";
+
+/// Whether a host could run a guest, and send one to its peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GuestCheckReport {
+    /// What the host lacks.
+    pub unmet: Vec<UnmetRequirement>,
+    /// The name of its processor.
+    pub cpu_model: Option<String>,
+    /// The values of `migrate-to` that it offers, the best one first.
+    pub migration_uris: Vec<String>,
+}
+
+/// Something that a host lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnmetRequirement {
+    /// What the guest needs.
+    pub requirement: HostRequirement,
+    /// What the host has instead, or what libvirt said; for people.
+    pub found: String,
+}

@@ -1,0 +1,171 @@
+//! Messages about a guest's state outside its volumes: its libvirt definition, UEFI variables and TPM state.
+
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// What [`Verb::GuestState`](super::Verb::GuestState) asks for. None of the steps needs a `[guest]` table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum GuestStateStep {
+    /// To the Primary: done once the peer has the present state, durably.
+    Send { domain: String },
+    /// From the Primary to its peer: fetch the state, and install it. A request is too short to carry it.
+    Pull { domain: String },
+    /// From the Primary to its peer: the guest's disk `target` is a `file` there, so the volume lacks its newest data.
+    Unmirrored {
+        domain: String,
+        target: String,
+        file: String,
+    },
+    /// To the Primary, from its peer or its own host; answered by [`Response::GuestState`](super::Response::GuestState).
+    Fetch { domain: String },
+    /// To a node that is not Primary: keep a copy of the state, and undefine the domain.
+    Forget { domain: String },
+    /// To the Primary, from its own host: define the domain with the [`GuestStateReport`] in this file, unless it is
+    /// defined. A defined one that is not the resource's guest gets the UEFI variables and TPM state.
+    Define { domain: String, file: String },
+}
+
+/// A guest's state on the Primary at one instant. It names no file: the receiver derives those from the definition.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GuestStateReport {
+    /// Number of the view in which the sender is Primary.
+    pub view: u64,
+    /// The definition for the next start, with its secrets.
+    pub definition: String,
+    /// The NVRAM file in base64, if there is one.
+    pub nvram: Option<String>,
+    /// The permanent state of the TPM in base64, if there is one.
+    pub tpm: Option<String>,
+    /// The guest does not run on the sender, and both files are as the sender has received them.
+    pub is_unused: bool,
+    /// Path of the resource's NBD socket on the sender.
+    pub nbd_socket: String,
+    /// Path of its first vhost-user socket there.
+    pub vhost_socket: String,
+    /// The unreplicated disks and directories that the sender has on storage of its own; `None` if that is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_stores: Option<Vec<String>>,
+    /// Digest of the definition that the sender has last received from its peer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub received_definition: Option<String>,
+}
+
+/// Leaves the secrets out.
+impl fmt::Debug for GuestStateReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut report = f.debug_struct("GuestStateReport");
+        report.field("view", &self.view).finish_non_exhaustive()
+    }
+}
+
+/// Whether the Secondary has the Primary's definition, UEFI variables and TPM state of a guest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct GuestStateStatus {
+    /// On the Primary: the peer has confirmed the present state. Otherwise: this node has what it received last.
+    pub current: bool,
+    /// Why not, if that is known.
+    pub why: Option<String>,
+    /// That has lasted for ten seconds, although the peer is heard.
+    pub overdue: bool,
+    /// Directory with the definition that was changed on this node, and replaced by the Primary's.
+    pub replaced: Option<String>,
+}
+
+/// A file of a guest's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StatePart {
+    /// The UEFI variables.
+    Nvram,
+    /// The permanent state of the TPM.
+    Tpm,
+}
+
+impl StatePart {
+    /// Both.
+    pub const ALL: [Self; 2] = [Self::Nvram, Self::Tpm];
+
+    /// Its name on the command line.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Nvram => "nvram",
+            Self::Tpm => "tpm",
+        }
+    }
+}
+
+impl fmt::Display for StatePart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Nvram => "UEFI variables",
+            Self::Tpm => "TPM state",
+        })
+    }
+}
+
+/// What a definition says about the guest's state files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateLayout {
+    /// UUID of the domain.
+    pub uuid: String,
+    /// Path of the UEFI variables.
+    pub nvram: Option<String>,
+    /// Path of the firmware's blank variables, if the definition names the firmware.
+    pub template: Option<String>,
+    /// Path of the TPM state.
+    pub tpm: Option<String>,
+}
+
+impl StateLayout {
+    /// `None` if the guest has no such file.
+    #[must_use]
+    pub fn path(&self, part: StatePart) -> Option<&str> {
+        match part {
+            StatePart::Nvram => self.nvram.as_deref(),
+            StatePart::Tpm => self.tpm.as_deref(),
+        }
+    }
+}
+
+/// What [`Command::GuestPart`](super::Command::GuestPart) asks for. A [`PartReport`](super::PartReport) answers each.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum GuestPart {
+    /// Refuse unless the resource's guest has this UUID here, and can get this name.
+    CheckName { uuid: String, name: String },
+    /// Delete the disks of a resource that has ended, and its guest, which is called `domain` or as its table says.
+    Delete { domain: String, dry_run: bool },
+}
+
+/// What [`Command::GuestGeneration`](super::Command::GuestGeneration) asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum GenerationStep {
+    /// List the states that this host has kept.
+    List,
+    /// To the Primary: install a state that either host has kept.
+    Restore { copy: Option<String> },
+    /// To the Primary: begin a generation without these files, or if there are none, with the present state.
+    Begin { reset: Vec<StatePart> },
+    /// From the Primary to its peer: give these files up, too.
+    FollowReset { parts: Vec<StatePart> },
+    /// Between hosts; answered by a [`GuestStateReport`], or by `done` if there is no such state.
+    Fetch { copy: Option<String> },
+}
+
+/// A replaced state of a guest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptState {
+    /// Its name, which begins with the time of its replacement.
+    pub copy: String,
+    /// The host that has it.
+    pub node: String,
+    /// UUID of the domain.
+    pub uuid: String,
+    /// Its intact files.
+    pub parts: Vec<StatePart>,
+}

@@ -1,0 +1,103 @@
+//! What a daemon asks of its worker, `twinadm worker`. The worker answers with lines of [`Response`](super::Response).
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::backup::BackupPlan;
+use super::operation::Operation;
+use super::provision::{DiskOrder, PartOrder, RemoveStep};
+use super::replace::ReplicaOrder;
+use super::snapshot::StorageOrder;
+
+/// Work that may hang in LVM, libvirt or a filesystem, and so gets a process of its own.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Job {
+    /// Create this node's part of a resource.
+    Part(PartOrder),
+    /// Create or extend disks.
+    Disks(DiskOrder),
+    /// Create the disks and metadata of a replaced host.
+    Replica(ReplicaOrder),
+    /// Remove this node's part of a resource.
+    Remove { resource: String, step: RemoveStep },
+    /// This host's part in renaming or deleting a resource's guest.
+    Guest {
+        resource: String,
+        part: super::GuestPart,
+    },
+    /// Work on the snapshots that preserve these disks during a resync.
+    ResyncSnapshot {
+        step: ResyncSnapshotStep,
+        disks: Vec<PathBuf>,
+    },
+    /// Make the backup of that due time, if it is this node's turn, or if it steps in for its Secondary.
+    Backup {
+        plan: Box<BackupPlan>,
+        due_unix_seconds: u64,
+        steps_in: bool,
+    },
+    /// Become `twinadm` with these arguments, if a client may ask for that.
+    Command {
+        words: Vec<String>,
+        is_query: bool,
+        json: bool,
+        is_from_arbitrator: bool,
+    },
+    /// Work on named snapshots.
+    Storage(StorageOrder),
+    /// Extend thick snapshots that are short of space. The answer is a `Result` of a
+    /// [`ContentReport`](super::ContentReport).
+    GrowSnapshots(Vec<GrowthRequest>),
+    /// Read these chunks as a guest would, and answer likewise.
+    ServedDigests {
+        volume: ServedVolume,
+        size_bytes: u64,
+        offsets: Vec<u64>,
+    },
+    /// Finish or undo what an interrupted operation has left.
+    Recover(Box<Operation>),
+    /// Answer with `done` if the goal of an interrupted operation holds, and otherwise not at all.
+    CheckGoal(Box<Operation>),
+    /// Give the peer the definition of a guest whose disks were just pivoted.
+    Handoff { resource: String, domain: String },
+    /// Answer a probe of `twinadm qualify`, which only that understands.
+    Probe { payload: String, state_dir: PathBuf },
+}
+
+/// The writes that one thick snapshot has to be ready for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrowthRequest {
+    /// Its device.
+    pub path: PathBuf,
+    /// The id of a named snapshot; `None` for that of a resync.
+    pub id: Option<String>,
+    /// How fast its origin is being written.
+    pub bytes_per_second: u64,
+    /// What a rollback or restore is about to write.
+    pub announced_bytes: u64,
+}
+
+/// Where the Primary serves a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ServedVolume {
+    Export { socket: PathBuf, name: String },
+    MappedDevice(PathBuf),
+}
+
+/// A step of [`Job::ResyncSnapshot`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ResyncSnapshotStep {
+    /// Take the snapshots.
+    Take {
+        /// How much the resync will copy.
+        bytes: u64,
+    },
+    /// Check whether they are usable.
+    Look,
+    /// Remove them.
+    Drop,
+}

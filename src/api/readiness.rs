@@ -1,0 +1,147 @@
+//! What hosts tell each other, and `guest protect`, about their readiness for a guest or service.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::problem::Problem;
+
+/// A request about readiness.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "step", rename_all = "kebab-case")]
+pub enum ReadinessStep {
+    /// Could this node run the guest or service of `resource` now? Answered by a [`ReadinessReport`].
+    Assess { resource: String },
+    /// Could this node run `domain` as the node `home` defines it? Those of the report's `remedies` that are `agreed`
+    /// are carried out first. Answered by a [`ReadinessReport`].
+    Prepare {
+        domain: String,
+        home: String,
+        agreed: Vec<String>,
+    },
+    /// Answered by the length and a checksum of each of these files.
+    Fingerprints { paths: Vec<String> },
+    /// Refuse if anybody but the domain `own` uses one of these files or devices, also as a backing file.
+    CheckUnused {
+        paths: Vec<String>,
+        own: Option<String>,
+    },
+    /// Answered by whether dm-crypt lies below this disk, which need not exist yet.
+    Encryption { path: String },
+    /// Answered by a [`GuestDescription`].
+    Describe { domain: String },
+    /// Send one of the description's `files`, which must still have `len` bytes. They follow one line of progress.
+    SendFile {
+        domain: String,
+        path: String,
+        len: u64,
+    },
+    /// Answered by a [`MigrationSource`] with those of `domains` that this node knows.
+    MigrationSource { domains: Vec<String> },
+}
+
+/// Whether a host could run a guest or service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReadinessReport {
+    /// Why a start would fail now.
+    pub obstacles: Vec<Problem>,
+    /// All other problems.
+    pub warnings: Vec<Problem>,
+    /// What the host could do about them, as the steps of a plan.
+    pub remedies: Vec<String>,
+    /// Whether an obstacle would remain after those.
+    pub needs_operator: bool,
+    /// The unreplicated disks and directories that keep the guest on one host.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub local_storage: Vec<String>,
+    /// Why the guest could not migrate live to this host; `None` if that was not found out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub migration_blockers: Option<Vec<Problem>>,
+}
+
+/// A host and its guests, for the host to which they may migrate.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MigrationSource {
+    /// The host.
+    pub host: HostProfile,
+    /// The guests, by name.
+    pub guests: BTreeMap<String, PresentGuest>,
+}
+
+/// What two hosts compare about themselves. A field that is not known is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostProfile {
+    /// The UUID by which libvirt tells hosts apart.
+    pub uuid: String,
+    /// The name under which its libvirt awaits a guest's memory by default.
+    pub migration_host: String,
+    /// The major and minor version of its libvirt.
+    pub libvirt_version: Option<(u32, u32)>,
+    /// The same of its QEMU.
+    pub qemu_version: Option<(u32, u32)>,
+    /// The security drivers of its libvirt.
+    pub security_models: Vec<String>,
+    /// Its processor.
+    pub processor: Processor,
+    /// The offsets of its time zone in January and in July, such as `+01:00`.
+    pub utc_offsets: Vec<String>,
+}
+
+/// A processor, as `/proc/cpuinfo` describes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Processor {
+    /// Such as `GenuineIntel`.
+    pub vendor: String,
+    /// The numbers of its family and model.
+    pub model: String,
+    /// Its product name.
+    pub name: String,
+    /// Its features, by the kernel's names.
+    pub flags: BTreeSet<String>,
+    /// The width of a physical address.
+    pub address_bits: Option<u32>,
+}
+
+/// A guest as it is now, running or not.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PresentGuest {
+    /// Its present definition, without secrets.
+    pub definition: String,
+    /// The number of libvirt's snapshots of it.
+    pub snapshots: usize,
+    /// Why its QEMU would refuse to migrate it; `None` if QEMU was not asked, or did not answer.
+    pub qemu_blockers: Option<Vec<String>>,
+}
+
+/// A guest, for the other host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GuestDescription {
+    /// Its definition for the next start, without secrets.
+    pub definition: String,
+    /// Each local file that it only reads, by path.
+    pub files: BTreeMap<String, GuestFile>,
+    /// The directories on the way to those files, and to its logs and sockets.
+    pub directories: BTreeMap<String, GuestFile>,
+}
+
+/// A file that can be copied to the other host, or a directory that can be created there.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GuestFile {
+    /// Its length in bytes.
+    pub len: u64,
+    /// Its permissions.
+    pub mode: u32,
+    /// It admits users that `mode` does not show, as by an ACL.
+    pub has_further_users: bool,
+    /// Name of its owner.
+    pub user: String,
+    /// Name of its group.
+    pub group: String,
+}

@@ -1,0 +1,340 @@
+//! Messages about named snapshots of a resource, and about replacing its content (docs/snapshots.md).
+
+use serde::{Deserialize, Serialize};
+
+/// Longest name of a snapshot. It becomes part of the name of a logical volume.
+pub const SNAPSHOT_NAME_LEN_MAX: usize = 48;
+
+/// How the `what` of a refused snapshot ends if one without a freeze could succeed.
+pub const NOT_FROZEN: &str = "cannot be frozen";
+
+/// Whether `name` can be part of the names of files and logical volumes. LVM reserves several words with `_`.
+#[must_use]
+pub fn is_snapshot_name(name: &str) -> bool {
+    name.len() <= SNAPSHOT_NAME_LEN_MAX
+        && name.starts_with(|it: char| it.is_ascii_alphanumeric())
+        && (name.bytes()).all(|it| it.is_ascii_alphanumeric() || b".-".contains(&it))
+}
+
+/// The id of a resource's `number`th snapshot. Older versions keep no other field for the number, and pass an id on as
+/// it is.
+#[must_use]
+pub fn snapshot_id(number: u32, random: u128) -> String {
+    format!("{number:08x}{random:032x}")
+}
+
+/// Orders the snapshots of a resource, oldest first. The time decides only among those of older versions, whose number
+/// is 0: a clock may have been wrong.
+#[must_use]
+pub fn snapshot_order(info: &SnapshotInfo) -> (u32, u64) {
+    let digits = info.id.get(..8).filter(|_| info.id.len() == 8 + 32);
+    let number = digits.and_then(|it| u32::from_str_radix(it, 16).ok());
+    (number.unwrap_or(0), info.unix_millis)
+}
+
+/// What [`Verb::Snapshot`](super::Verb::Snapshot) asks of a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SnapshotStep {
+    /// Answer with a [`SnapshotReport`].
+    List,
+    /// The same without the snapshots, so that LVM is not asked.
+    Show,
+    /// To the Primary: take a snapshot.
+    Create(NewSnapshot),
+    /// From the Primary: check that this node can take it, and record it as incomplete.
+    Prepare(SnapshotInfo, Option<u64>),
+    /// From the Primary, while writes are suspended: take it.
+    Take(SnapshotInfo, Option<u64>),
+    /// From the Primary: nothing was written meanwhile, so record it as ready.
+    Commit(SnapshotInfo),
+    /// Remove this node's copy, unless it has another `id`.
+    Remove { name: String, id: Option<String> },
+    /// Answer with the guest's state in a snapshot.
+    GuestState { name: String },
+    /// To the Primary: keep the guest off and all other processes out, until this connection is closed. One progress
+    /// line says that this holds.
+    Reserve,
+    /// From the process that has reserved it: a replacement begins. Unless it `resumes` one, the peer may refuse.
+    Begin {
+        origin: ContentOrigin,
+        resumes: bool,
+        /// UEFI variables or TPM state will be restored.
+        has_guest_files: bool,
+    },
+    /// From the process that has reserved it: make all writes durable on every replica in sync.
+    Sync,
+    /// From that process: discard the guest's saved memory, and install the
+    /// [`GuestStateReport`](super::GuestStateReport) in this file. An answer without `changed` says what is left out.
+    RestoreGuest { file: Option<String> },
+    /// From that process: the content is whole and durable, so forget the replacement.
+    End,
+    /// From the Primary: it has forgotten the replacement, so check whether this node can, too.
+    Follow,
+}
+
+impl SnapshotStep {
+    /// The step for the history of its resource, if that records it.
+    pub(super) fn words(&self) -> Option<String> {
+        Some(match self {
+            Self::Create(new) => format!("snapshot create {}", new.name),
+            Self::Remove { name, id: None } => format!("snapshot remove {name}"),
+            Self::Begin { origin, .. } => match origin {
+                ContentOrigin::Snapshot { name } => format!("snapshot rollback {name}"),
+                ContentOrigin::External { command } => command.clone(),
+            },
+            Self::End => "end of the replacement".to_owned(),
+            _ => return None,
+        })
+    }
+}
+
+/// A snapshot to take.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewSnapshot {
+    /// Its name.
+    pub name: String,
+    /// Where to take it.
+    pub hosts: SnapshotHosts,
+    /// Bytes for the changes of each thick logical volume; `None`: the default.
+    pub room: Option<u64>,
+    /// Whether the guest's agent, if it has one, freezes its filesystems.
+    pub freeze: bool,
+    /// The caller checks it against the resource's checksums afterwards.
+    #[serde(default)]
+    pub will_be_checked: bool,
+}
+
+/// The hosts that take a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SnapshotHosts {
+    /// Both, or none.
+    Both,
+    /// Each one that is up to date and can take it.
+    UpToDate,
+    /// The one with this name.
+    Only(String),
+}
+
+/// One host's copy of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotInfo {
+    /// Its name.
+    pub name: String,
+    /// Hex digits: see [`snapshot_id`]. Copies with the same id have the same content.
+    pub id: String,
+    /// When it was taken, in milliseconds since 1970-01-01 UTC.
+    pub unix_millis: u64,
+    /// Whether the guest's filesystems were frozen.
+    pub consistency: Consistency,
+    /// Whether this host has the guest's definition, UEFI variables and TPM state of that time.
+    pub has_guest_state: bool,
+    /// Whether it can be used.
+    pub state: SnapshotState,
+    /// In the order of their numbers.
+    pub volumes: Vec<SnapshotVolume>,
+}
+
+/// One volume of a snapshot on one host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotVolume {
+    /// Number of the volume.
+    pub volume: u16,
+    /// Its size. The file or device may be longer.
+    pub size_bytes: u64,
+    /// The disk of the replica.
+    pub disk: String,
+    /// The file or device to read.
+    pub path: String,
+    /// How it is stored.
+    pub kind: SnapshotKind,
+    /// Where it is stored, as `--pool` names it: `VG`, `VG/THINPOOL` or `/DIR`.
+    pub pool: String,
+    /// How much of a thick snapshot's space, or of the thin pool, is used.
+    pub used_percent: Option<u8>,
+    /// The size with which a thick snapshot begins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub initial_bytes: Option<u64>,
+    /// `None` if the resource had no checksums, or an older version has taken the snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<ContentCheck>,
+}
+
+/// Whether a volume of a snapshot holds what the resource's checksums described when it was taken.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ContentCheck {
+    /// The check has not ended, or was interrupted.
+    Pending,
+    /// It did, and its content had this digest.
+    Passed(String),
+}
+
+/// How a snapshot is stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SnapshotKind {
+    /// An LVM snapshot in the thin pool of its origin.
+    Thin,
+    /// An LVM snapshot with space of its own.
+    Thick,
+    /// A file that shares its blocks with the origin.
+    #[default]
+    Reflink,
+}
+
+/// What a guest finds in a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Consistency {
+    /// Its filesystems were frozen.
+    Filesystem,
+    /// What a power cut leaves.
+    Crash,
+}
+
+impl Consistency {
+    /// The word for people.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Filesystem => "filesystem-consistent",
+            Self::Crash => "crash-consistent",
+        }
+    }
+}
+
+/// Whether a copy of a snapshot can be used, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SnapshotState {
+    /// It can.
+    Ready,
+    /// It can, but its space is running out.
+    Filling,
+    /// It has overflowed, or a file or device of it is missing.
+    Invalid,
+    /// It is being taken or removed, or that was interrupted.
+    Incomplete,
+}
+
+impl SnapshotState {
+    /// Whether it can be read.
+    #[must_use]
+    pub fn is_usable(self) -> bool {
+        self <= Self::Filling
+    }
+
+    /// The word for people.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Filling => "filling",
+            Self::Invalid => "invalid",
+            Self::Incomplete => "incomplete",
+        }
+    }
+}
+
+/// The record that a resource may be half written. A node that has it admits only the process that has reserved the
+/// resource, and starts no guest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replacement {
+    /// Tells this record from later ones.
+    pub id: String,
+    /// Where the new content comes from.
+    pub origin: ContentOrigin,
+}
+
+/// Where the new content of a resource comes from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ContentOrigin {
+    /// One of its snapshots. The Primary finishes an interrupted rollback automatically.
+    Snapshot {
+        /// Name of the snapshot.
+        name: String,
+    },
+    /// Something that only an operator can provide again, such as a backup.
+    External {
+        /// The command that finishes the replacement. It is shown, and never run.
+        command: String,
+    },
+}
+
+/// What a node knows about the snapshots of a resource.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotReport {
+    /// Oldest first.
+    pub snapshots: Vec<SnapshotInfo>,
+    /// The replacement that the node has recorded.
+    pub replacement: Option<Replacement>,
+    /// The process that has reserved the resource.
+    pub writer: Option<i32>,
+    /// The node is Primary, and both replicas are equal. This was checked after `replacement` was read.
+    pub is_in_sync: bool,
+    /// Path of the resource's NBD socket.
+    pub nbd_socket: String,
+    /// Number and bytes of each volume.
+    pub sizes: Vec<(u16, u64)>,
+}
+
+/// What a daemon asks of its own `twinadm`, which answers with the snapshots in a [`SnapshotReport`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StorageOrder {
+    /// What to do with each snapshot.
+    pub step: StorageStep,
+    /// The snapshots.
+    pub snapshots: Vec<SnapshotInfo>,
+    /// See [`NewSnapshot::room`].
+    pub room: Option<u64>,
+    /// A directory to lock while anything is changed, so that a removal waits for an LVM that was given up.
+    pub lock: String,
+}
+
+/// A step of a [`StorageOrder`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StorageStep {
+    /// Check that it can be taken, and fill in how and where each volume will be stored.
+    Plan,
+    /// Do most of the work for its reflinks, while the guest still writes.
+    Stage,
+    /// Take it.
+    Take,
+    /// Fill in its state.
+    Inspect,
+    /// Remove what exists of it.
+    Remove,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshots_are_ordered_by_number_after_those_that_have_none() {
+        let snapshot = |id: String, unix_millis| SnapshotInfo {
+            name: String::new(),
+            id,
+            unix_millis,
+            consistency: Consistency::Crash,
+            has_guest_state: false,
+            state: SnapshotState::Ready,
+            volumes: Vec::new(),
+        };
+        let oldest_first = [
+            snapshot("f".repeat(32), 50),
+            snapshot("0".repeat(32), 60),
+            snapshot(snapshot_id(9, u128::MAX), 70),
+            snapshot(snapshot_id(16, 0), 1),
+        ];
+        assert!(oldest_first.is_sorted_by_key(snapshot_order));
+        assert!(
+            is_snapshot_name(&snapshot_id(u32::MAX, u128::MAX)),
+            "daemons check an id as a name"
+        );
+    }
+}

@@ -1,0 +1,377 @@
+//! Formats `status` for people: DRBD's indent and `key:value` words, problems in plain sentences.
+
+use crate::{
+    Advice, ClusterStatus, Finding, GuestStatus, MappedDevice, MappingState, PeerStatus,
+    PeerVolumeStatus, ResourceStatus, Status,
+};
+use replicator::types::{ConnectionState, DiskState, GuestPhase, ReplicationState, Role};
+
+use super::action::action_lines;
+use super::resync::{resync_line, verify_line};
+use super::size::{duration, size_word};
+
+/// Width at which long text is wrapped, so that it fits an 80-column terminal.
+pub(super) const WIDTH: usize = 79;
+
+/// What to show besides the states.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Detail {
+    /// Show only resources with a problem.
+    pub problems_only: bool,
+    /// Also show view, event loop, size, clients and the URIs of the exports.
+    pub verbose: bool,
+}
+
+/// The whole status, with a line break at the end of each line.
+#[must_use]
+pub fn status_text(status: &Status, detail: Detail) -> String {
+    let mut lines = vec![header(status)];
+    for resource in &status.resources {
+        if !detail.problems_only || resource.problem.is_some() {
+            push_resource(resource, detail, &mut lines);
+        }
+    }
+    push_drill(status, &mut lines);
+    for finding in status.further_findings() {
+        push_finding(&finding, &mut lines);
+    }
+    lines.join("\n") + "\n"
+}
+
+/// Reports that a drill is under way.
+fn push_drill(status: &Status, lines: &mut Vec<String>) {
+    if status.cluster.cut_off {
+        let node = &status.node;
+        let text = format!(
+            "a drill cuts {node} off from the other nodes on purpose; it ends automatically."
+        );
+        lines.extend(wrapped("status:", &text));
+    }
+}
+
+fn push_finding(finding: &Finding, lines: &mut Vec<String>) {
+    let (id, what) = (finding.cause.id(), &finding.what);
+    let text = match &finding.why {
+        Some(why) => format!("{what} ({id}): {why}."),
+        None => format!("{what}."),
+    };
+    lines.extend(wrapped("status:", &text));
+    for advice in &finding.advice {
+        lines.extend(action_lines(advice, "."));
+    }
+}
+
+/// A resource on one line, without numbers that change all the time: there is one line for each real change.
+#[must_use]
+pub fn resource_line(resource: &ResourceStatus) -> String {
+    let mut words = vec![own_words(resource, Detail::default())];
+    // One that is down knows nothing of its peers.
+    for peer in resource.peers.iter().filter(|_| resource.up) {
+        words.push(format!("| {}", peer_words(peer, false)));
+    }
+    words.join(" ")
+}
+
+fn header(status: &Status) -> String {
+    let ClusterStatus {
+        name,
+        quorum,
+        voters,
+        voters_seen,
+        resources,
+        ..
+    } = &status.cluster;
+    let mut words = vec![
+        name.clone(),
+        format!("node:{}", status.node),
+        format!(
+            "quorum:{}({voters_seen}/{voters})",
+            if *quorum { "yes" } else { "no" }
+        ),
+    ];
+    if let Some(arbitrator) = &status.cluster.arbitrator {
+        let state = if arbitrator.seen { "ok" } else { "lost" };
+        words.push(format!("arbitrator:{}({state})", arbitrator.node));
+    }
+    let shown = status.resources.len();
+    let resources = resources.map_or(shown.to_string(), |all| all.to_string());
+    words.push(format!("resources:{resources}"));
+    words.push(problems_word(status));
+    if status.cluster.watchdog.as_ref().is_some_and(|it| it.armed) {
+        words.push("watchdog:armed".to_owned());
+    }
+    if status.cluster.standby {
+        words.push("standby:yes".to_owned());
+    }
+    if status.is_cluster_stopped() {
+        words.push("CLUSTER:stopped".to_owned());
+    } else if status.cluster.maintenance {
+        words.push("MAINTENANCE:on".to_owned());
+    }
+    if status.cluster.frozen {
+        words.push("AUTOMATION:frozen".to_owned());
+    }
+    if status.cluster.cut_off {
+        words.push("DRILL:cut-off".to_owned());
+    }
+    if status.cluster.insecure {
+        words.push("INSECURE:clear-text".to_owned());
+    }
+    if status.cluster.tls.as_deref() == Some("control-only") {
+        words.push("tls:control-only(data-in-clear-text)".to_owned());
+    }
+    words.join("  ")
+}
+
+/// The number of problems that are described below, and of those that are not because only some resources are shown.
+fn problems_word(status: &Status) -> String {
+    let (cluster, resources) = (&status.cluster, &status.resources);
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let are_all_shown = cluster
+        .resources
+        .is_none_or(|all| count(resources.len()) >= all);
+    let shown = count(status.problems().iter().filter(|it| it.is_alarm()).count());
+    match cluster.problems.saturating_sub(shown) {
+        hidden if hidden == 0 || are_all_shown => format!("problems:{}", cluster.problems),
+        hidden => format!("problems:{shown}({hidden}-elsewhere)"),
+    }
+}
+
+fn push_resource(resource: &ResourceStatus, detail: Detail, lines: &mut Vec<String>) {
+    lines.push(own_words(resource, detail));
+    let mapped = resource.volumes.iter().filter_map(|it| it.mapped.as_ref());
+    lines.extend(mapped.map(mapped_line));
+    if resource.up {
+        push_volumes(resource, lines);
+        if detail.verbose {
+            push_exports(resource, lines);
+        }
+        for peer in &resource.peers {
+            push_peer(peer, lines);
+        }
+    }
+    if let Some(sentence) = &resource.status {
+        lines.extend(wrapped(
+            "status:",
+            &format!("{}: {sentence}.", resource.name),
+        ));
+        let action = resource
+            .action
+            .as_deref()
+            .unwrap_or("none; it continues automatically.");
+        lines.extend(action_lines(&Advice::parse(action, &[]), ""));
+    }
+}
+
+fn own_words(resource: &ResourceStatus, detail: Detail) -> String {
+    let mut words = vec![resource.name.clone()];
+    if !resource.up {
+        words.push("up:no".to_owned());
+        return words.join(" ");
+    }
+    words.push(format!("role:{}", resource.role.unwrap_or(Role::Unknown)));
+    if let [volume] = resource.volumes.as_slice() {
+        words.push(format!(
+            "disk:{}",
+            volume.shown_disk().unwrap_or(DiskState::Diskless)
+        ));
+    }
+    if let Some(reason) = &resource.suspended {
+        if ["quorum", "io-error"].contains(&reason.as_str()) {
+            words.push("quorum:no".to_owned());
+        }
+        words.push(match reason.as_str() {
+            "io-error" => "on-no-quorum:io-error".to_owned(),
+            _ => format!("suspended:{reason}"),
+        });
+    }
+    let flags = [
+        ("held:yes", resource.held),
+        ("pause-sync:yes", resource.sync_paused),
+        ("lossy:yes", resource.lossy),
+        ("flush-sync:no", !resource.flush_sync),
+    ];
+    words.extend(
+        flags
+            .iter()
+            .filter(|(_, on)| *on)
+            .map(|(word, _)| (*word).to_owned()),
+    );
+    if let Some(prefer) = &resource.prefer {
+        words.push(format!("prefer:{prefer}"));
+    }
+    if let Some(kept) = &resource.resync_snapshot {
+        let taken = kept.taken.as_deref().filter(|_| kept.why.is_none());
+        words.push(format!("resync-snapshot:{}", taken.unwrap_or("none")));
+    }
+    let placement = resource.placement.as_ref().map(|it| it.word.as_str());
+    if let Some(word) = placement.filter(|word| !["home", "not-here", "none"].contains(word)) {
+        words.push(format!("failback:{word}"));
+    }
+    words.extend(resource.guest.as_ref().map(guest_word));
+    push_details(resource, detail, &mut words);
+    words.join(" ")
+}
+
+/// Adds the event loop if it is not the usual one, and with `verbose` all details.
+fn push_details(resource: &ResourceStatus, detail: Detail, words: &mut Vec<String>) {
+    if let Some(backend) = &resource.io_backend
+        && (detail.verbose || backend != "io_uring")
+    {
+        words.push(format!("io:{backend}"));
+    }
+    if detail.verbose {
+        words.extend(resource.view.map(|view| format!("view:{view}")));
+        words.push(format!("protocol:{}", resource.protocol));
+        for volume in &resource.volumes {
+            words.extend(
+                volume
+                    .size_bytes
+                    .map(|bytes| format!("size:{}", size_word(bytes))),
+            );
+            words.push(format!("clients:{}", volume.nbd_clients));
+        }
+        if !resource.idle_clients.is_empty() {
+            words.push(format!("idle-clients:{}", resource.idle_clients.len()));
+        }
+    }
+}
+
+fn guest_word(guest: &GuestStatus) -> String {
+    let node = guest
+        .node
+        .as_ref()
+        .map_or(String::new(), |node| format!("@{node}"));
+    let state = match guest.phase() {
+        GuestPhase::Running => String::new(),
+        // Only the other node knows.
+        _ if guest.is_unknown() => "(?)".to_owned(),
+        _ => format!("({})", guest.state),
+    };
+    format!("{}:{}{node}{state}", guest.noun(), guest.domain)
+}
+
+/// As in DRBD, volumes get their own lines only if there are several.
+fn push_volumes(resource: &ResourceStatus, lines: &mut Vec<String>) {
+    if resource.volumes.len() > 1 {
+        for volume in &resource.volumes {
+            let disk = volume.shown_disk().unwrap_or(DiskState::Diskless);
+            lines.push(format!("  volume:{} disk:{disk}", volume.volume));
+        }
+    }
+}
+
+fn mapped_line(mapped: &MappedDevice) -> String {
+    let MappedDevice { path, device, .. } = mapped;
+    match mapped.state {
+        MappingState::Connected => format!("  mapped:{path} device:{device}"),
+        MappingState::Waiting => format!("  mapped:{path} device:{device} (I/O waits)"),
+        MappingState::Failed => format!("  device:{device} (failed: unmount it)"),
+    }
+}
+
+/// Where clients find the volumes. Each URI has a line of its own, so that it can be copied as a whole.
+fn push_exports(resource: &ResourceStatus, lines: &mut Vec<String>) {
+    for volume in &resource.volumes {
+        let exports = [
+            ("export", &volume.export),
+            ("export-read-only", &volume.export_read_only),
+            ("export-tcp", &volume.export_tcp),
+            ("export-vhost-user", &volume.export_vhost_user),
+        ];
+        for (word, uri) in exports {
+            lines.extend(uri.as_ref().map(|uri| format!("  {word}:{uri}")));
+        }
+    }
+}
+
+fn push_peer(peer: &PeerStatus, lines: &mut Vec<String>) {
+    lines.push(format!("  {}", peer_words(peer, true)));
+    let several = peer.volumes.len() > 1;
+    for volume in &peer.volumes {
+        if several && peer.connection == ConnectionState::Connected {
+            let mut words = vec![format!("volume:{}", volume.volume)];
+            push_peer_volume(volume, true, &mut words);
+            lines.push(format!("    {}", words.join(" ")));
+        }
+        if let Some(resync) = &volume.resync {
+            lines.push(format!("    {}", resync_line(resync)));
+        }
+        if let Some(verify) = &volume.verify {
+            lines.push(format!("    {}", verify_line(verify)));
+        }
+    }
+}
+
+/// Describes a connected peer by its role, any other by its connection. `numbers`: include those that change all
+/// the time.
+fn peer_words(peer: &PeerStatus, numbers: bool) -> String {
+    let mut words = vec![peer.node.clone()];
+    if peer.connection == ConnectionState::Connected {
+        words.push(format!("role:{}", peer.role));
+    } else {
+        words.push(format!("connection:{}", peer.connection));
+        if let Some(seconds) = peer.last_seen_seconds.filter(|_| numbers) {
+            #[allow(
+                clippy::cast_possible_truncation,
+                clippy::cast_sign_loss,
+                reason = "`as` saturates"
+            )]
+            let seconds = seconds as u64;
+            words.push(format!("last-seen:{}", duration(seconds)));
+        }
+    }
+    if let Some(path) = peer.detour() {
+        words.push(format!("path:{}", path.address));
+    }
+    if peer.sync_paused {
+        words.push("pause-sync:yes".to_owned());
+    }
+    if let [volume] = peer.volumes.as_slice() {
+        if peer.connection == ConnectionState::Connected {
+            push_peer_volume(volume, numbers, &mut words);
+        } else {
+            push_out_of_sync(volume, numbers, &mut words);
+        }
+    }
+    words.join(" ")
+}
+
+fn push_peer_volume(volume: &PeerVolumeStatus, numbers: bool, words: &mut Vec<String>) {
+    if !matches!(
+        volume.replication,
+        ReplicationState::Established | ReplicationState::Off
+    ) {
+        words.push(format!("replication:{}", volume.replication));
+    }
+    words.push(format!("peer-disk:{}", volume.disk));
+    if volume.assumed_equal {
+        words.push("equal:assumed".to_owned());
+    }
+    if volume.resync.is_none() {
+        push_out_of_sync(volume, numbers, words);
+    }
+}
+
+fn push_out_of_sync(volume: &PeerVolumeStatus, numbers: bool, words: &mut Vec<String>) {
+    let bytes = volume
+        .out_of_sync_bytes
+        .filter(|bytes| numbers && *bytes > 0);
+    words.extend(bytes.map(|bytes| format!("out-of-sync:{}", size_word(bytes))));
+}
+
+/// `head` and `text` on as many lines as needed; further lines are indented by the length of `head`.
+#[must_use]
+pub fn wrapped(head: &str, text: &str) -> Vec<String> {
+    let mut lines = vec![head.to_owned()];
+    for word in text.split_whitespace() {
+        let last = lines.last_mut().expect("there is a first line");
+        if last.chars().count() + 1 + word.chars().count() <= WIDTH {
+            last.push(' ');
+            last.push_str(word);
+        } else {
+            lines.push(format!("{} {word}", " ".repeat(head.len())));
+        }
+    }
+    lines
+}

@@ -1,0 +1,145 @@
+//! The preconditions that a command can miss, and their messages.
+
+use super::{ErrorId, ErrorReport};
+use replicator::types::DiskState;
+
+/// Work that the Primary does on both replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PairWork {
+    /// `verify`.
+    Verify,
+    /// A volume grows, joins or leaves.
+    Resize,
+}
+
+/// Why a node refuses a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unmet<'a> {
+    /// The resource is down.
+    NotUp,
+    /// The command names this node as the peer.
+    NoSuchPeer(&'a str),
+    /// The command names this volume.
+    NoSuchVolume(u16),
+    /// No Primary is known.
+    NoPrimary(PairWork),
+    /// The Primary has no connection.
+    Disconnected(PairWork),
+    /// The replicas do not mirror; with the Primary's disk and its peer's.
+    NotInSync(PairWork, [DiskState; 2]),
+    /// A repair would overwrite the copy of this node, which is to be kept.
+    OverwritesKept(&'a str),
+    /// The Primary's replica would be invalidated.
+    InvalidatesPrimary,
+    /// Writes cannot be suspended here, since the peer serves them.
+    WritesOnPeer,
+    /// Writes cannot be suspended, since nobody serves them.
+    NoWrites,
+}
+
+impl Unmet<'_> {
+    /// The refusal of `node` about the resource `name`.
+    #[must_use]
+    pub fn report(self, name: &str, node: &str, peer: &str) -> ErrorReport {
+        let (id, why) = self.cause(node, peer);
+        let report = ErrorReport::new(id, self.what(name, node, peer), why);
+        self.advice(name, peer)
+            .into_iter()
+            .fold(report, ErrorReport::next)
+    }
+
+    fn what(self, name: &str, node: &str, peer: &str) -> String {
+        match self {
+            Self::NotUp => format!("{name} is not up on {node}"),
+            Self::NoSuchPeer(named) => format!("{named} is not the peer of {node}"),
+            Self::NoSuchVolume(volume) => format!("{name} has no volume {volume}"),
+            Self::NoPrimary(work) | Self::Disconnected(work) | Self::NotInSync(work, _) => {
+                match work {
+                    PairWork::Verify => format!("{name} is not compared"),
+                    PairWork::Resize => format!("{name} is not resized"),
+                }
+            }
+            Self::OverwritesKept(_) => format!("{name} is not repaired"),
+            Self::InvalidatesPrimary => {
+                format!("refusing `invalidate {name} --from {peer}` on {node}")
+            }
+            Self::WritesOnPeer | Self::NoWrites => {
+                format!("no writes to {name} are held on {node}")
+            }
+        }
+    }
+
+    fn cause(self, node: &str, peer: &str) -> (ErrorId, String) {
+        match self {
+            Self::NotUp => (
+                ErrorId::NotUp,
+                "it has no disk and no connection here".to_owned(),
+            ),
+            Self::NoSuchPeer(_) => (ErrorId::NoSuchPart, format!("its peer is {peer}")),
+            Self::NoSuchVolume(_) => (ErrorId::NoSuchPart, "it is not configured".to_owned()),
+            Self::NoPrimary(_) => (
+                ErrorId::NoPrimary,
+                "only the Primary can do this, and as far as is known here no node is Primary"
+                    .to_owned(),
+            ),
+            Self::Disconnected(_) => (ErrorId::NodeUnreachable, format!("{peer} is not connected")),
+            Self::NotInSync(_, [own, theirs]) => (
+                ErrorId::NotUpToDate,
+                format!("both replicas must be up to date: here {own}, on {peer} {theirs}"),
+            ),
+            Self::OverwritesKept(kept) => (
+                ErrorId::WouldDiscard,
+                format!("{node} is Primary, so its blocks would be written over those of {kept}"),
+            ),
+            Self::InvalidatesPrimary => (
+                ErrorId::LastGoodCopy,
+                format!("{node} is Primary: its guests read and write this data"),
+            ),
+            Self::WritesOnPeer => (
+                ErrorId::PeerIsPrimary,
+                format!("{peer} is Primary, so guests write there"),
+            ),
+            Self::NoWrites => (
+                ErrorId::NoPrimary,
+                format!("{node} is not Primary, so no guest writes here"),
+            ),
+        }
+    }
+
+    /// What meets the precondition.
+    #[must_use]
+    pub fn advice(self, name: &str, peer: &str) -> Vec<String> {
+        match self {
+            Self::NotUp => vec![format!("twinadm up {name}")],
+            Self::Disconnected(_) => vec![
+                format!("twinadm connect {name}"),
+                format!("then: twinadm wait-connect {name}"),
+            ],
+            Self::NotInSync(_, disks) => {
+                // A replica without a disk never catches up by itself.
+                let attach =
+                    match disks.map(|it| matches!(it, DiskState::Diskless | DiskState::Failed)) {
+                        [true, _] => Some(format!("twinadm attach {name}")),
+                        [false, true] => Some(format!("on {peer}: twinadm attach {name}")),
+                        [false, false] => None,
+                    };
+                attach
+                    .into_iter()
+                    .chain([format!("twinadm wait-sync {name}")])
+                    .collect()
+            }
+            Self::OverwritesKept(_) => vec![format!(
+                "if {peer}'s copy is the good one: twinadm move {name} {peer}, then run this command there"
+            )],
+            Self::InvalidatesPrimary => vec![
+                format!("twinadm secondary {name}"),
+                format!("then, on {peer}: twinadm primary {name}"),
+                format!("then: twinadm invalidate {name} --from {peer}"),
+            ],
+            Self::WritesOnPeer => vec![format!("run the command with --node {peer}")],
+            Self::NoSuchPeer(_) | Self::NoSuchVolume(_) | Self::NoPrimary(_) | Self::NoWrites => {
+                Vec::new()
+            }
+        }
+    }
+}

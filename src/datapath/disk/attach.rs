@@ -1,0 +1,273 @@
+//! Has a resource's devices opened, and tries again while they are in use.
+//!
+//! Opening a device may take any time, so a separate thread does it, at most one for each resource, and its result
+//! comes back as a command. The shard serves everybody else meanwhile. After a detach, or when the resource is
+//! removed, nobody waits for the thread: what it opens is closed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use core::time::Duration;
+
+use nix::errno::Errno;
+use replicator::io::{Disk, OpenError};
+use replicator::meta::evidence::Evidence;
+use replicator::types::slab::Key;
+use replicator::types::{Instant, NodeId, ResourceId};
+
+use super::markers::Markers;
+use super::open::{Opener, Opening, first_of};
+use super::owner_check::own_superblock;
+use crate::api::{AttachSetup, ResourceSetup, ShardCommand, ShardHandle};
+use crate::reactor::{Reactor, Timer};
+use crate::resources::Resources;
+use crate::save_watch::SaveWatch;
+
+/// Devices in use are tried again this often, and given up after [`ATTACH_WAIT`].
+const ATTACH_PAUSE: Duration = Duration::from_millis(100);
+/// How long an attach waits for operations of an earlier process to end (R14). A disk completes or fails its
+/// operations within this time. If the device is still in use then, something else has it, and an administrator must
+/// look.
+const ATTACH_WAIT: Duration = Duration::from_secs(10);
+
+/// An attach whose devices are being opened, or are in use and will be tried again.
+pub(super) struct Attaching {
+    setup: AttachSetup,
+    /// Number of this attach; devices opened for another one are not used.
+    order: u64,
+    /// Why the last try failed; `None` before the first failure, which alone is logged.
+    refused: Option<OpenError>,
+    retry_at: Instant,
+    give_up_at: Instant,
+    findings: Arc<Mutex<Findings>>,
+}
+
+/// What the thread has found on the disks that it has opened.
+#[derive(Default)]
+pub(super) struct Findings {
+    pub(super) markers: Markers,
+    pub(super) evidence: Option<Evidence>,
+}
+
+impl Attaching {
+    pub(super) fn setup(&self) -> &AttachSetup {
+        &self.setup
+    }
+
+    pub(super) fn take_findings(&self) -> Findings {
+        std::mem::take(&mut *self.findings.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// Makes the saved memory of the resource's guest stale if the disks may have changed while they were closed. The
+/// source of a resync gets no write that would do that.
+fn end_save_if_changed(
+    watch: &SaveWatch,
+    meta_path: &Path,
+    meta: &Disk,
+    is_reverting: bool,
+) -> Result<(), OpenError> {
+    if !watch.may_have_save() {
+        return Ok(());
+    }
+    let superblock = own_superblock(meta_path, meta)?;
+    let may_have_changed = is_reverting || superblock.is_none_or(|own| own.full_sync_needed);
+    if may_have_changed && !watch.admit_write() {
+        let (path, errno) = (meta_path.to_owned(), Errno::EROFS);
+        return Err(OpenError::Os { path, errno });
+    }
+    Ok(())
+}
+
+/// The attaches of a shard that wait for their devices. Its methods return an error when they give an attach up.
+pub(super) struct Attacher {
+    node: NodeId,
+    opener: Opener,
+    pending: BTreeMap<Key, Attaching>,
+    /// Resources whose devices a thread is opening. The thread may outlive its attach, and its resource.
+    opening: BTreeSet<ResourceId>,
+    /// Attaches that were begun so far.
+    orders: u64,
+}
+
+impl Attacher {
+    pub(super) fn new(node: NodeId, opener: Opener) -> Self {
+        Self {
+            node,
+            opener,
+            pending: BTreeMap::new(),
+            opening: BTreeSet::new(),
+            orders: 0,
+        }
+    }
+
+    /// Replaces any earlier attach of the resource; [`Self::try_open`] has to follow.
+    pub(super) fn begin(&mut self, now: Instant, key: Key, setup: AttachSetup) {
+        self.orders += 1;
+        let attaching = Attaching {
+            setup,
+            order: self.orders,
+            refused: None,
+            retry_at: now,
+            give_up_at: now.plus(ATTACH_WAIT),
+            findings: Arc::default(),
+        };
+        self.pending.insert(key, attaching);
+    }
+
+    pub(super) fn cancel(&mut self, key: Key) {
+        self.pending.remove(&key);
+    }
+
+    pub(super) fn is_pending(&self, key: Key) -> bool {
+        self.pending.contains_key(&key)
+    }
+
+    pub(super) fn is_due(&self, key: Key, now: Instant) -> bool {
+        self.pending.get(&key).is_some_and(|it| it.retry_at <= now)
+    }
+
+    /// Makes a try. `is_closing`: the devices of an earlier attach are not closed yet.
+    pub(super) fn try_open(
+        &mut self,
+        io: &mut Reactor,
+        key: Key,
+        resource: &ResourceSetup,
+        is_closing: bool,
+    ) -> Result<(), OpenError> {
+        let Some(mut attaching) = self.pending.remove(&key) else {
+            return Ok(());
+        };
+        let path = first_of(&attaching.setup.disks);
+        if is_closing {
+            // The last operations of the earlier attach still hold the lock.
+            self.retry(io, key, resource, attaching, OpenError::InUse { path })
+        } else if !self.opening.contains(&resource.resource) {
+            self.open_in_thread(io, key, resource, attaching)
+        } else if io.now() >= attaching.give_up_at {
+            // Only the last of several tries has not ended yet, so an earlier error is reported if there was one.
+            Err(attaching.refused.unwrap_or(OpenError::NoAnswer { path }))
+        } else {
+            // The thread's result comes before that, or never.
+            attaching.retry_at = attaching.give_up_at;
+            self.wait(io, key, attaching);
+            Ok(())
+        }
+    }
+
+    /// Has a thread open the devices, whose result comes back as [`ShardCommand::Opened`].
+    fn open_in_thread(
+        &mut self,
+        io: &mut Reactor,
+        key: Key,
+        resource: &ResourceSetup,
+        mut attaching: Attaching,
+    ) -> Result<(), OpenError> {
+        let (id, order) = (resource.resource, attaching.order);
+        let opening = Opening::new(
+            Arc::clone(&self.opener),
+            self.node,
+            resource,
+            &attaching.setup,
+        );
+        let (queue, name) = (io.queue(), resource.name.clone());
+        let path = first_of(&attaching.setup.disks);
+        let (row, findings) = (resource.row.clone(), Arc::clone(&attaching.findings));
+        let (watch, meta_path) = (
+            Arc::clone(&resource.save_watch),
+            attaching.setup.meta.path.clone(),
+        );
+        let open = move || {
+            let opened = catch_unwind(AssertUnwindSafe(|| opening.open()));
+            let opened = opened.unwrap_or_else(|_| {
+                // A bug; but without an answer the resource could never be attached again.
+                tracing::error!(
+                    resource = name,
+                    "opening a device panicked; its message is above"
+                );
+                let errno = Errno::EIO;
+                Err(OpenError::Os { path, errno })
+            });
+            let opened = opened.and_then(|opened| {
+                let ((_, meta), identified, _) = &opened;
+                end_save_if_changed(&watch, &meta_path, meta, identified.reverting)?;
+                Ok(opened)
+            });
+            let devices = opened.map(|(devices, identified, evidence)| {
+                let markers = Markers::read(&row, &devices.0);
+                *findings.lock().unwrap_or_else(PoisonError::into_inner) =
+                    Findings { markers, evidence };
+                Box::new((devices, identified))
+            });
+            queue.send(ShardCommand::Opened {
+                resource: id,
+                order,
+                devices,
+            });
+        };
+        let thread = std::thread::Builder::new().name("open".to_owned());
+        attaching.retry_at = match thread.spawn(open) {
+            Ok(_) => {
+                self.opening.insert(id);
+                attaching.give_up_at
+            }
+            Err(error) if io.now() < attaching.give_up_at => {
+                tracing::warn!(%error, "cannot start a thread that opens a device; it is tried again");
+                io.now().plus(ATTACH_PAUSE)
+            }
+            Err(error) => {
+                let errno = error.raw_os_error().map_or(Errno::EAGAIN, Errno::from_raw);
+                let path = first_of(&attaching.setup.disks);
+                return Err(OpenError::Os { path, errno });
+            }
+        };
+        self.wait(io, key, attaching);
+        Ok(())
+    }
+
+    pub(super) fn note_thread_ended(&mut self, id: ResourceId) {
+        self.opening.remove(&id);
+    }
+
+    /// Takes the resource's attach, if that is the one with this number.
+    pub(super) fn take(&mut self, key: Key, order: u64) -> Option<Attaching> {
+        self.pending.get(&key).filter(|it| it.order == order)?;
+        self.pending.remove(&key)
+    }
+
+    /// Tries again later if the error may pass and there is time left.
+    pub(super) fn retry(
+        &mut self,
+        io: &mut Reactor,
+        key: Key,
+        resource: &ResourceSetup,
+        mut attaching: Attaching,
+        error: OpenError,
+    ) -> Result<(), OpenError> {
+        if !error.is_transient() || io.now() >= attaching.give_up_at {
+            return Err(error);
+        }
+        if attaching.refused.is_none() {
+            tracing::info!(resource = resource.name, %error, "the disk cannot be attached yet");
+        }
+        attaching.refused = Some(error);
+        attaching.retry_at = io.now().plus(ATTACH_PAUSE);
+        self.wait(io, key, attaching);
+        Ok(())
+    }
+
+    fn wait(&mut self, io: &mut Reactor, key: Key, attaching: Attaching) {
+        io.set_timer(attaching.retry_at, Timer::Attach(key));
+        self.pending.insert(key, attaching);
+    }
+
+    pub(super) fn check_invariants(&self, resources: &Resources) {
+        assert!(
+            self.pending
+                .keys()
+                .all(|key| resources.live(*key).is_some())
+        );
+    }
+}

@@ -1,0 +1,56 @@
+//! Hands connections over that arrive at one shard and are for a resource of another.
+//!
+//! All shards share the daemon's ports, and a connection says what it is for only after it was accepted. So the
+//! listening shard greets it, and as soon as the resource is known hands it over with its session, its TLS and the
+//! bytes that were received already. The receiving shard decides about what it asked for.
+//!
+//! Invariant: nothing is handed over while an operation on it is in flight, since its bytes could get out of order.
+
+use core::fmt;
+
+use replicator::types::ResourceId;
+
+use super::api::ShardCommand;
+use super::nbd::NbdHandover;
+use super::peer::LinkHandover;
+use twinblk_net::forward::ClientKind;
+use twinblk_net::wire::Wire;
+
+/// Something that one shard hands to another.
+pub struct Moved(pub(super) MovedTo);
+
+/// The part that it is for.
+pub(super) enum MovedTo {
+    Nbd(NbdHandover),
+    Links(LinkHandover),
+    /// From the thread that has taken the peer's call.
+    Forwarded(ResourceId, Wire, ClientKind),
+}
+
+impl ShardCommand {
+    /// Like [`Self::Forwarded`], with what the peer says about the client.
+    pub fn forwarded(resource: ResourceId, stream: Wire, kind: ClientKind) -> Self {
+        Self::Moved(Moved(MovedTo::Forwarded(resource, stream, kind)))
+    }
+}
+
+impl fmt::Debug for Moved {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.0 {
+            MovedTo::Nbd(_) | MovedTo::Forwarded(..) => "Moved(nbd)",
+            MovedTo::Links(_) => "Moved(link)",
+        })
+    }
+}
+
+impl From<NbdHandover> for ShardCommand {
+    fn from(handover: NbdHandover) -> Self {
+        Self::Moved(Moved(MovedTo::Nbd(handover)))
+    }
+}
+
+impl From<LinkHandover> for ShardCommand {
+    fn from(handover: LinkHandover) -> Self {
+        Self::Moved(Moved(MovedTo::Links(handover)))
+    }
+}

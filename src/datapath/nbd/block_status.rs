@@ -1,0 +1,254 @@
+//! Answers BLOCK_STATUS: the disk knows which parts are holes, the engine which ones differ from the peer.
+//!
+//! Holes of a file are searched for on a thread, since the filesystem may have to read from its disk. For a block
+//! device, the queue of its operations knows what was zeroed since it was opened, and the pool of a thin
+//! volume is asked once (`disk/survey.rs`). Then the engine is asked for a
+//! read of length 0: only what passes its gate may be answered (R2), and during a role change the request waits
+//! there, or is dropped, like any other.
+//!
+//! ```text
+//! begin_status ──file, read by guests──▶ FindExtents ──▶ on_extents_found ─┐
+//!       └───────any other disk, or not asked───────────────────────────────┴▶ engine ─▶ answer
+//! ```
+//!
+//! A disk that does not answer delays a block status by at most [`LOOK_TIMEOUT`], and a thin pool by some seconds:
+//! then the request goes on without the result of the search.
+//!
+//! Invariant: a hole is reported only on the disk that guests read when the answer is given; for a file, they must
+//! have read it before the search, too. What is not known is left out, and the session takes it for data.
+
+// SPDX-License-Identifier: MIT OR Apache-2.0
+
+use std::sync::Arc;
+
+use core::time::Duration;
+
+use nbd_frontend::proto::constants::status;
+use nbd_frontend::session::limits::STATUS_EXTENT_COUNT_MAX;
+use nbd_frontend::{BlockStatus, StatusExtent};
+use replicator::engine::{GuestError, GuestReply, MarkRun, spans};
+use replicator::io::{Completion, KnownExtent, Op};
+use replicator::types::slab::{Key, Slab};
+use replicator::types::{BLOCK_LEN, ByteRange, Instant, Payload};
+
+use super::shared::SharedNbd;
+use crate::frontend::{Context, Volume};
+use crate::reactor::{Counted, NbdOp, NbdTimer};
+use crate::resources::Resource;
+use twinblk_bridge as bridge;
+use twinblk_bridge::StatusQuestion;
+
+/// Most searches for holes at once, of all resources. Each occupies one of the backend's eight threads for blocking
+/// file operations, for as long as its disk hangs; the other threads are left for reads and writes. Further
+/// requests are answered without a search.
+const LOOKS_MAX: usize = 4;
+/// How long one search may take: a healthy filesystem answers in microseconds, or after a few reads.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A block status request that is being answered.
+#[derive(Debug)]
+pub(super) struct StatusQuery {
+    request: Key,
+    /// The volume asked about; the range in `question` counts from its start.
+    volume: Volume,
+    question: StatusQuestion,
+    holes: Vec<KnownExtent>,
+    /// When the search for holes is given up; `None` while there is none.
+    look_until: Option<Instant>,
+    /// The survey that it waits for instead of a search.
+    survey: Option<u64>,
+}
+
+/// The block status requests under way, with the holes found so far.
+pub(super) struct StatusQueries {
+    statuses: Slab<StatusQuery>,
+    /// One for each search for holes under way, including those whose client no longer waits.
+    looks: Vec<Counted>,
+    shared: Arc<SharedNbd>,
+}
+
+impl StatusQueries {
+    pub(super) fn new(shared: Arc<SharedNbd>) -> Self {
+        Self {
+            statuses: Slab::default(),
+            looks: Vec::new(),
+            shared,
+        }
+    }
+
+    /// Begins a request. Its engine's reply has to be given to [`StatusQuery::answer`].
+    pub(super) fn begin_status(
+        &mut self,
+        cx: &mut Context<'_>,
+        request: Key,
+        volume: Volume,
+        question: StatusQuestion,
+    ) -> Key {
+        let (resource, place) = (volume.resource(), volume.place());
+        let own = cx
+            .resources
+            .get(resource)
+            .filter(|_| question.contexts.allocation);
+        let file = own.and_then(|own| {
+            cx.disks
+                .replica(resource)?
+                .file_of_guests(own, place)
+                .cloned()
+        });
+        let file = file.filter(|_| self.shared.looks.get() < LOOKS_MAX);
+        let survey = own.and_then(|own| cx.disks.survey_to_await(cx.io, resource, own, place));
+        let look_until = match survey {
+            Some((_, until)) => Some(until),
+            None => file.is_some().then(|| cx.io.now().plus(LOOK_TIMEOUT)),
+        };
+        let key = self.statuses.insert(StatusQuery {
+            request,
+            volume,
+            holes: Vec::new(),
+            question,
+            look_until,
+            survey: survey.map(|(number, _)| number),
+        });
+        match look_until {
+            Some(until) => cx.io.set_timer(until, NbdTimer::Look(key)),
+            None => cx.pass_gate(request, volume),
+        }
+        if let Some(file) = file {
+            self.looks.push(self.shared.looks.one_more());
+            let find = Op::FindExtents {
+                file,
+                offset: question.range.offset().0,
+                len: question.range.len().0,
+                count_max: extent_count_max(question),
+                found: Vec::new(),
+            };
+            cx.io.submit(NbdOp::Extents(key), find);
+        }
+        key
+    }
+
+    pub(super) fn on_extents_found(
+        &mut self,
+        cx: &mut Context<'_>,
+        key: Key,
+        completion: Completion,
+    ) {
+        self.looks.pop();
+        let holes = match (completion.result, completion.op) {
+            (Ok(_), Op::FindExtents { found, .. }) => found,
+            (result, _) => {
+                tracing::debug!(?result, "looking for holes");
+                Vec::new()
+            }
+        };
+        self.end_look(cx, key, holes);
+    }
+
+    /// Ends the search for holes, or gives it up, and asks the engine next. Does so only once for each request.
+    pub(super) fn end_look(&mut self, cx: &mut Context<'_>, key: Key, holes: Vec<KnownExtent>) {
+        // None: its client was dropped meanwhile.
+        let Some(query) = self.statuses.get_mut(key) else {
+            return;
+        };
+        let Some(until) = query.look_until.take() else {
+            return;
+        };
+        query.holes = holes;
+        cx.io.clear_timer(until, NbdTimer::Look(key));
+        cx.pass_gate(query.request, query.volume);
+    }
+
+    /// Goes on with the requests that wait for this survey.
+    pub(super) fn on_surveyed(&mut self, cx: &mut Context<'_>, survey: u64) {
+        for key in self.statuses.keys_where(|it| it.survey == Some(survey)) {
+            self.end_look(cx, key, Vec::new());
+        }
+    }
+
+    /// Ends a request.
+    pub(super) fn remove(&mut self, key: Key) -> Option<StatusQuery> {
+        self.statuses.remove(key)
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.statuses.len()
+    }
+}
+
+impl StatusQuery {
+    /// Puts the answer together, in the same step in which the engine's gate was passed.
+    pub(super) fn answer(
+        self,
+        cx: &Context<'_>,
+        result: Result<GuestReply, GuestError>,
+    ) -> nbd_frontend::Completion<Payload> {
+        if result.is_err() {
+            return bridge::completion(result);
+        }
+        let mut known = BlockStatus::default();
+        let (key, place) = (self.volume.resource(), self.volume.place());
+        if let (Some(resource), Some(replica)) = (cx.resources.get(key), cx.disks.replica(key)) {
+            let count_max = extent_count_max(self.question);
+            if replica.file_of_guests(resource, place).is_some() {
+                known.allocation = self.holes.iter().map(allocation).collect();
+            } else if self.question.contexts.allocation {
+                let range = self.question.range;
+                let asked = (range.offset().0, range.len().0);
+                let extents = replica.known_extents(resource, place, asked, count_max);
+                known.allocation = extents.iter().map(allocation).collect();
+            }
+            if self.question.contexts.wants_dirty()
+                && let Some(runs) = marks(resource, place, self.question.range, count_max)
+            {
+                let runs = runs.iter().map(|run| StatusExtent {
+                    len: run.count.bytes().0,
+                    status: if run.is_marked { status::DIRTY } else { 0 },
+                });
+                known.dirty = from_within(runs.collect(), self.question.range);
+            }
+        }
+        nbd_frontend::Completion::Status(known)
+    }
+}
+
+/// The runs of marked and unmarked blocks in a range of the volume at `place`, at most `count_max`.
+fn marks(
+    resource: &Resource,
+    place: usize,
+    range: ByteRange,
+    count_max: usize,
+) -> Option<Vec<MarkRun>> {
+    let mut runs = Vec::new();
+    for (offset, len) in spans(&resource.setup().row, place, range.offset(), range.len()) {
+        let blocks = ByteRange::new(offset, len)?.blocks_outward();
+        runs.extend(resource.engine().marks(blocks, count_max - runs.len())?);
+    }
+    Some(runs)
+}
+
+fn extent_count_max(question: StatusQuestion) -> usize {
+    if question.one {
+        1
+    } else {
+        STATUS_EXTENT_COUNT_MAX
+    }
+}
+
+fn allocation(extent: &KnownExtent) -> StatusExtent {
+    StatusExtent {
+        len: extent.len,
+        status: match (extent.is_zero, extent.is_unmapped) {
+            (true, true) => status::HOLE | status::ZERO,
+            (true, false) => status::ZERO,
+            (false, _) => 0,
+        },
+    }
+}
+
+/// Cuts off what lies before the first byte of `range` in extents that begin with a whole block.
+fn from_within(mut extents: Vec<StatusExtent>, range: ByteRange) -> Vec<StatusExtent> {
+    if let Some(first) = extents.first_mut() {
+        first.len -= range.offset().0 % BLOCK_LEN;
+    }
+    extents
+}

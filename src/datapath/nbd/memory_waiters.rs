@@ -1,0 +1,226 @@
+//! Queues the clients that wait for memory, and finds those that hold it without making progress.
+//!
+//! A write is begun only when all of its payload is here, so a few clients that stop sending, or take no answers, could
+//! hold all the memory. While others wait, they lose their connection; a client that still runs connects again and
+//! repeats its requests (docs/dev/design.md#stalled-clients).
+
+use core::time::Duration;
+
+use replicator::types::Instant;
+use replicator::types::slab::Key;
+
+use super::client::Client;
+use crate::buffers::{Buffers, Pressure};
+use crate::reactor::{KeyMap, NbdTimer, Reactor};
+
+/// How often a client that was never answered goes before those that were.
+const NEWCOMER_EVERY: Duration = Duration::from_secs(1);
+/// A payload has stalled if neither its end nor [`PAYLOAD_STEP`] more bytes arrive in this time. By then, TCP has sent a
+/// lost packet again several times.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Bytes that count as progress: a byte now and then keeps no memory. Also the most that one receive into a payload
+/// waits for, since nothing is seen of it before it ends.
+pub(super) const PAYLOAD_STEP: usize = 1 << 20;
+/// Interval between further checks while a client waits for memory.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// Clients that take no answers are left alone while those of a shard hold fewer bytes than this: then they are not why
+/// memory is short.
+const DEAF_BYTES_MIN: usize = 8 << 20;
+
+/// The progress of a payload that has arrived only in part.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival {
+    /// When its present step began, and the bytes received since.
+    since: Instant,
+    received: usize,
+}
+
+impl Arrival {
+    pub(super) fn begin(since: Instant) -> Self {
+        Self { since, received: 0 }
+    }
+
+    /// Notes that `count` more bytes of its client's stream have come.
+    pub(super) fn note(&mut self, count: usize, now: Instant) {
+        self.received += count;
+        if self.received >= PAYLOAD_STEP {
+            *self = Self::begin(now);
+        }
+    }
+}
+
+/// The clients that wait for free buffer memory.
+pub(super) struct MemoryWaiters {
+    waiting: Vec<Key>,
+    /// Earliest time at which a client that was never answered goes before those that were.
+    newcomer_next: Instant,
+    /// [`NbdTimer::Payloads`] is set.
+    is_watching: bool,
+}
+
+impl MemoryWaiters {
+    pub(super) fn new() -> Self {
+        Self {
+            waiting: Vec::new(),
+            newcomer_next: Instant::ZERO,
+            is_watching: false,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(super) fn push(&mut self, io: &mut Reactor, key: Key, client: &mut Client) {
+        if !std::mem::replace(&mut client.starved, true) {
+            self.waiting.push(key);
+        }
+        self.watch(io);
+    }
+
+    /// Takes all clients, each for [`Self::may_retry`]. Those that were answered before come first: otherwise a guest
+    /// would wait until each of the clients that stop in their first write had its turn. But one of the others may go
+    /// before them from time to time, since busy guests may use all the memory for hours.
+    pub(super) fn take_in_order(&mut self, now: Instant, clients: &KeyMap<Client>) -> Vec<Key> {
+        let mut waiting = std::mem::take(&mut self.waiting);
+        let is_new = |key: &Key| clients.get(*key).is_some_and(|it| !it.had_answer);
+        put_in_order(&mut waiting, now >= self.newcomer_next, is_new);
+        waiting
+    }
+
+    /// Whether a client that has waited might get its memory now; if not, it is queued again.
+    pub(super) fn may_retry(
+        &mut self,
+        io: &mut Reactor,
+        buffers: &Buffers,
+        key: Key,
+        client: &mut Client,
+    ) -> bool {
+        client.starved = false;
+        if !client.might_get_memory(buffers) {
+            self.push(io, key, client);
+            return false;
+        }
+        if !client.had_answer {
+            self.newcomer_next = io.now().plus(NEWCOMER_EVERY);
+        }
+        true
+    }
+
+    pub(super) fn pressure(
+        &self,
+        now: Instant,
+        buffers: &Buffers,
+        clients: &KeyMap<Client>,
+    ) -> Pressure {
+        let mut pressure = Pressure::None;
+        let waiting = self.waiting.iter().filter_map(|key| clients.get(*key));
+        for client in waiting.filter(|it| !it.might_get_memory(buffers)) {
+            // A client for which an answer has waited for long only waits behind that.
+            if client
+                .sends_since
+                .is_none_or(|since| now < since.plus(LOOK_INTERVAL))
+            {
+                return Pressure::Starved;
+            }
+            pressure = Pressure::Waiting;
+        }
+        pressure
+    }
+
+    /// Begins to watch for stalled clients, since another one waits for memory.
+    pub(super) fn watch(&mut self, io: &mut Reactor) {
+        if !std::mem::replace(&mut self.is_watching, true) {
+            io.set_timer(io.now().plus(STALL_TIMEOUT), NbdTimer::Payloads);
+        }
+    }
+
+    /// Returns whether a client of any shard still waits, so that stalled ones have to be cut off.
+    pub(super) fn on_timer(
+        &mut self,
+        io: &mut Reactor,
+        buffers: &Buffers,
+        clients: &KeyMap<Client>,
+    ) -> bool {
+        let now = io.now();
+        self.is_watching = self.pressure(now, buffers, clients) != Pressure::None
+            || buffers.is_short_elsewhere(now);
+        if self.is_watching {
+            io.set_timer(now.plus(LOOK_INTERVAL), NbdTimer::Payloads);
+        }
+        self.is_watching
+    }
+
+    /// The client that holds most memory for answers which it does not take, if one that takes its own waits for
+    /// memory, on any shard.
+    pub(super) fn deaf_reader(
+        &self,
+        now: Instant,
+        buffers: &Buffers,
+        clients: &KeyMap<Client>,
+    ) -> Option<Key> {
+        let stands = |since: Instant| now >= since.plus(STALL_TIMEOUT);
+        let deaf = || {
+            clients
+                .iter()
+                .filter(|(_, it)| it.sends_since.is_some_and(stands))
+        };
+        let held: usize = deaf().map(|(_, it)| it.account.read_room()).sum();
+        let is_anybody_starved = || {
+            self.pressure(now, buffers, clients) == Pressure::Starved
+                || buffers.is_starved_elsewhere(now)
+        };
+        if held < DEAF_BYTES_MIN || !is_anybody_starved() {
+            return None;
+        }
+        deaf()
+            .max_by_key(|(_, it)| it.account.read_room())
+            .map(|(key, _)| key)
+    }
+
+    pub(super) fn check_invariants(&self, clients: &KeyMap<Client>) {
+        let queued = self.waiting.iter().filter_map(|key| clients.get(*key));
+        assert!(queued.clone().all(|it| it.starved));
+        assert_eq!(
+            queued.count(),
+            clients.iter().filter(|(_, it)| it.starved).count()
+        );
+    }
+}
+
+/// The clients whose payloads have stalled.
+pub(super) fn stalled_writers(now: Instant, clients: &KeyMap<Client>) -> Vec<Key> {
+    let stands = |it: Arrival| now >= it.since.plus(STALL_TIMEOUT);
+    clients.keys_where(|it| it.account.holds_payload() && it.arrival.is_some_and(stands))
+}
+
+/// Puts those that are new last, each group in its old order. `newcomer_first`: the first new one goes before all
+/// others.
+fn put_in_order<T>(waiting: &mut [T], newcomer_first: bool, is_new: impl Fn(&T) -> bool) {
+    waiting.sort_by_key(&is_new);
+    let newcomer = waiting.partition_point(|it| !is_new(it));
+    if newcomer_first && newcomer < waiting.len() {
+        waiting[..=newcomer].rotate_right(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Story: after a failover hundreds of guests repeat their writes and keep the disks busy. One of them is not
+    /// answered yet, and must not wait until all the others have nothing to write.
+    #[test]
+    fn who_was_answered_goes_first_but_not_always() {
+        let sorted = |newcomer_first| {
+            let mut waiting = ["new 1", "old 1", "new 2", "old 2"];
+            put_in_order(&mut waiting, newcomer_first, |it| it.starts_with("new"));
+            waiting
+        };
+        assert_eq!(sorted(false), ["old 1", "old 2", "new 1", "new 2"]);
+        assert_eq!(sorted(true), ["new 1", "old 1", "old 2", "new 2"]);
+        let mut old = ["old"];
+        put_in_order(&mut old, true, |_| false);
+        assert_eq!(old, ["old"]);
+    }
+}

@@ -1,0 +1,325 @@
+//! Receives from clients and feeds their sessions, in the clear or within TLS, as far as there is memory.
+
+use nbd_frontend::{DirectReceive, Pause, Phase};
+use replicator::io::{Completion, Op};
+use replicator::types::slab::Key;
+
+use super::Sessions;
+use super::closing::LEFTOVERS_MAX;
+use crate::buffers::Pressure;
+use crate::frontend::Context;
+use crate::nbd::client::{Incoming, SessionPool};
+use crate::nbd::delivery::Reading;
+use crate::nbd::memory_waiters::{Arrival, PAYLOAD_STEP};
+use crate::nbd::tcp::log_tls_failure;
+use crate::reactor::{NbdOp, NbdTimer};
+
+impl Sessions {
+    pub(crate) fn on_received(&mut self, cx: &mut Context<'_>, key: Key, completion: Completion) {
+        let count = completion.count();
+        let Op::Recv { buf, start, .. } = completion.op else {
+            return;
+        };
+        let Some(client) = self.clients.get_mut(key) else {
+            return;
+        };
+        client.receives_since = None;
+        // Records may be all padding, so within TLS only what is decrypted counts.
+        if let (None, Some(arrival)) = (&client.tls, &mut client.arrival) {
+            arrival.note(count.unwrap_or(0), cx.io.now());
+        }
+        if client.lingering.is_some() {
+            let (start, end) = (0, 0);
+            client.incoming = Incoming::Here {
+                buffer: buf,
+                start,
+                end,
+            };
+            client.leftovers += count.unwrap_or(0);
+            let goes_on = count.is_ok_and(|count| count > 0) && client.leftovers <= LEFTOVERS_MAX;
+            return match goes_on {
+                true => self.receive_leftovers(cx, key),
+                false => self.drop_client(cx, key),
+            };
+        }
+        match std::mem::replace(&mut client.incoming, Incoming::Receiving) {
+            Incoming::Direct { buffer } => {
+                // More may have arrived behind the payload.
+                client.was_full = true;
+                client.incoming = Incoming::Here {
+                    buffer,
+                    start: 0,
+                    end: 0,
+                };
+                let direct = DirectReceive::from_parts(buf, start);
+                let received = count.unwrap_or(0);
+                client
+                    .session
+                    .end_direct_receive(direct, received, &mut self.outbox);
+            }
+            Incoming::Receiving | Incoming::Here { .. } => {
+                let end = count.unwrap_or(0);
+                client.was_full = end == buf.len();
+                client.sends_much |= client.was_full;
+                client.incoming = Incoming::Here {
+                    buffer: buf,
+                    start: 0,
+                    end,
+                };
+            }
+        }
+        if count.is_ok_and(|count| count > 0) {
+            self.take_outputs(cx, key);
+            self.pump(cx, key);
+        } else {
+            client.session.handle_eof(&mut self.outbox);
+            cx.buffers
+                .note_awaited(&mut client.account, client.session.awaited_len());
+            self.note_stage(cx, key);
+            self.forget_requests_of(cx, key);
+            self.take_outputs(cx, key);
+        }
+    }
+
+    /// Gives received bytes to the session, and receives more as long as the session accepts them.
+    pub(crate) fn pump(&mut self, cx: &mut Context<'_>, key: Key) {
+        match self.clients.get_mut(key).map(|it| it.reading(cx.io, key)) {
+            Some(Reading::Allowed) => self.renew_refusals(cx, key),
+            Some(Reading::CutOff) => return self.cut_off(cx, key),
+            Some(Reading::HeldBack) | None => return,
+        }
+        let Some(client) = self.clients.get_mut(key).filter(|it| !it.is_on_its_way()) else {
+            return;
+        };
+        if client.tls.is_some() {
+            return self.pump_secured(cx, key);
+        }
+        let before = client.session.phase();
+        let Incoming::Here { buffer, start, end } = &mut client.incoming else {
+            return;
+        };
+        let allowance = cx.allowance(key, &mut client.account, client.session.in_flight_count());
+        let mut pool = SessionPool::new(allowance, client.is_deaf);
+        let bytes = &buffer.as_ref()[*start..*end];
+        *start += client
+            .session
+            .handle_bytes(bytes, &mut pool, &mut self.outbox);
+        drop(pool);
+        let all_taken = start == end;
+        self.end_pump(cx, key, before, all_taken);
+    }
+
+    /// Follows up after the session has taken what it can: attaches a client whose handshake has ended, and
+    /// receives more.
+    fn end_pump(&mut self, cx: &mut Context<'_>, key: Key, before: Phase, all_taken: bool) {
+        let Some(client) = self.clients.get_mut(key) else {
+            return;
+        };
+        cx.buffers
+            .note_awaited(&mut client.account, client.session.awaited_len());
+        let phase = client.session.phase();
+        let starved = client.session.pause() == Some(Pause::Pool);
+        if !starved {
+            client.account.forget_denial();
+        }
+        let receive = all_taken && client.session.can_receive();
+        if client.note_receiving(receive)
+            && let Some(volume) = client.volume.filter(|_| client.is_attached())
+        {
+            self.successors.note_unread(volume.resource(), key);
+        }
+        if before == Phase::Handshake {
+            self.tell_refusal(cx, key);
+            if phase != Phase::Handshake && !self.end_handshake(cx, key) {
+                return;
+            }
+        }
+        self.note_stage(cx, key);
+        if starved && let Some(client) = self.clients.get_mut(key) {
+            self.memory_waiters.push(cx.io, key, client);
+        }
+        if receive {
+            self.receive_from_client(cx, key);
+        }
+        self.take_outputs(cx, key);
+        // Only now: a request in front of the payload has just ended the arrival of its own.
+        if let Some(client) = self.clients.get_mut(key) {
+            let arrival = client.arrival.unwrap_or(Arrival::begin(cx.io.now()));
+            client.arrival = client.account.holds_payload().then_some(arrival);
+        }
+    }
+
+    fn receive_from_client(&mut self, cx: &mut Context<'_>, key: Key) {
+        let Some(client) = self.clients.get_mut(key) else {
+            return;
+        };
+        let Incoming::Here { buffer, .. } =
+            std::mem::replace(&mut client.incoming, Incoming::Receiving)
+        else {
+            return;
+        };
+        let socket = client.socket.clone();
+        // TLS records have to be decrypted first, so they are not received into a payload.
+        let direct = match client.tls {
+            None => client.session.begin_direct_receive(&mut self.outbox),
+            Some(_) => None,
+        };
+        let receive = match direct {
+            Some(direct) => {
+                client.incoming = Incoming::Direct { buffer };
+                let (buf, start) = direct.into_parts();
+                let end = buf.len().min(start + PAYLOAD_STEP);
+                Op::Recv {
+                    socket,
+                    buf,
+                    start,
+                    end,
+                    fill: true,
+                }
+            }
+            None => {
+                let buf = client.receive_buffer(buffer, cx.buffers);
+                let end = buf.len();
+                Op::Recv {
+                    socket,
+                    buf,
+                    start: 0,
+                    end,
+                    fill: false,
+                }
+            }
+        };
+        cx.io.submit(NbdOp::Recv(key), receive);
+        client.receives_since = Some(cx.io.turns());
+    }
+
+    /// Decrypts what was received and gives it to the session, as long as that takes more.
+    fn pump_secured(&mut self, cx: &mut Context<'_>, key: Key) {
+        let mut inside = std::mem::take(&mut self.plaintext);
+        inside.clear();
+        while self.pump_round(cx, key, &mut inside) {
+            inside.clear();
+        }
+        self.plaintext = inside;
+    }
+
+    /// One round of [`Self::pump_secured`]. Returns whether there may be another.
+    fn pump_round(&mut self, cx: &mut Context<'_>, key: Key, inside: &mut Vec<u8>) -> bool {
+        let client = self.clients.get_mut(key);
+        let Some(client) = client.filter(|it| !it.is_on_its_way()) else {
+            return false;
+        };
+        let (Some(tls), Incoming::Here { buffer, start, end }) =
+            (&mut client.tls, &mut client.incoming)
+        else {
+            return false;
+        };
+        if tls.kept().is_empty() && start != end {
+            let handshaking = tls.is_handshaking();
+            let mut open = || tls.open(&buffer.as_ref()[*start..*end], inside);
+            let opened = match self.tls.as_mut().filter(|_| handshaking) {
+                Some(acceptor) => acceptor.step(open),
+                None => Ok(open()),
+            };
+            match opened {
+                Err(wait_until) => {
+                    let born = cx.clients.get(key).map_or(0, |it| it.born);
+                    cx.io
+                        .set_timer(wait_until, NbdTimer::Handshake { born, client: key });
+                    return false;
+                }
+                Ok(Ok(taken)) => *start += taken,
+                Ok(Err(error)) => {
+                    *start = *end;
+                    return self.fail_tls(cx, key, &error);
+                }
+            }
+            if handshaking && !tls.is_handshaking() {
+                self.greet_secured(cx, key);
+            }
+        }
+        self.give_inside(cx, key, inside)
+    }
+
+    /// Gives the session the decrypted bytes that it has not taken yet. Returns whether it took all of them and
+    /// there is more to decrypt.
+    fn give_inside(&mut self, cx: &mut Context<'_>, key: Key, inside: &[u8]) -> bool {
+        let Some(client) = self.clients.get_mut(key) else {
+            return false;
+        };
+        let before = client.session.phase();
+        let Some(tls) = &mut client.tls else {
+            return false;
+        };
+        let allowance = cx.allowance(key, &mut client.account, client.session.in_flight_count());
+        let mut pool = SessionPool::new(allowance, client.is_deaf);
+        if tls.kept().is_empty() {
+            let taken = client
+                .session
+                .handle_bytes(inside, &mut pool, &mut self.outbox);
+            tls.keep(&inside[taken..]);
+        } else {
+            let taken = client
+                .session
+                .handle_bytes(tls.kept(), &mut pool, &mut self.outbox);
+            tls.drop_kept(taken);
+        }
+        drop(pool);
+        let (all_given, has_ended) = (tls.kept().is_empty(), tls.has_ended());
+        if let Some(arrival) = &mut client.arrival {
+            arrival.note(inside.len(), cx.io.now());
+        }
+        let all_opened = match &client.incoming {
+            Incoming::Here { start, end, .. } => start == end,
+            Incoming::Receiving | Incoming::Direct { .. } => true,
+        };
+        if has_ended && all_given && client.session.can_receive() {
+            client.session.handle_eof(&mut self.outbox);
+            self.forget_requests_of(cx, key);
+        }
+        self.mark_dirty(key);
+        self.end_pump(cx, key, before, all_given && all_opened);
+        all_given && !all_opened
+    }
+
+    /// Ends a client whose TLS failed; it is only sent an alert.
+    fn fail_tls(&mut self, cx: &mut Context<'_>, key: Key, error: &rustls::Error) -> bool {
+        let address = cx.clients.get(key).and_then(|it| it.identity.address);
+        log_tls_failure(self.tls.as_mut(), cx.io.now(), address, error);
+        if let Some(client) = self.clients.get_mut(key) {
+            client.session.handle_eof(&mut self.outbox);
+        }
+        self.forget_requests_of(cx, key);
+        self.take_outputs(cx, key);
+        self.mark_dirty(key);
+        false
+    }
+
+    pub(crate) fn has_starved(&self) -> bool {
+        !self.memory_waiters.is_empty()
+    }
+
+    /// Retries clients that waited for buffers. Buffers return through this loop's own work, so no wake-up is needed;
+    /// for those of other shards see [`Buffers::ask_again`](crate::buffers::Buffers::ask_again).
+    pub(crate) fn retry_starved(&mut self, cx: &mut Context<'_>) {
+        for key in self
+            .memory_waiters
+            .take_in_order(cx.io.now(), &self.clients)
+        {
+            let client = self.clients.get_mut(key);
+            if client.is_some_and(|it| self.memory_waiters.may_retry(cx.io, cx.buffers, key, it)) {
+                self.pump(cx, key);
+            }
+        }
+    }
+
+    /// See [`NbdServer::poll_memory`](crate::nbd::NbdServer::poll_memory).
+    pub(crate) fn poll_memory(&mut self, cx: &mut Context<'_>) -> Pressure {
+        let now = cx.io.now();
+        let pressure = self.memory_waiters.pressure(now, cx.buffers, &self.clients);
+        if pressure == Pressure::None && cx.buffers.is_short_elsewhere(now) {
+            self.memory_waiters.watch(cx.io);
+        }
+        pressure
+    }
+}

@@ -1,0 +1,151 @@
+//! What NBD clients need only by TCP: socket options, and the server's side of TLS.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use core::time::Duration;
+
+use nix::errno::Errno;
+use nix::sys::socket::{setsockopt, sockopt};
+use replicator::io::{Socket, clock};
+use replicator::types::Instant;
+
+use crate::frontend::Identity;
+use crate::net::{HandshakeBudget, Tls, send_at_once};
+use twinblk_net::certificates::Certificates;
+use twinblk_net::security::LogRateLimiter;
+
+/// Leading bits of an IPv6 address that identify a site; whoever owns the site can choose the rest.
+const SITE_BITS: u32 = 64;
+/// Keep-alive: a client whose host is gone is noticed after about a minute, so that it does not keep a resource
+/// from being demoted for ever.
+const KEEP_ALIVE_IDLE_S: u32 = 30;
+const KEEP_ALIVE_INTERVAL_S: u32 = 10;
+const KEEP_ALIVE_COUNT: u32 = 3;
+const UNANSWERED_MS: u32 = 120_000;
+/// Failed handshakes are logged at most this often, so that unknown clients cannot fill the log.
+const TELL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The TLS handshakes of clients. Only the listening shard has one, and only with certificates.
+pub(super) struct TlsAcceptor {
+    certificates: Arc<Certificates>,
+    budget: HandshakeBudget,
+    /// No failed handshake is logged before this time.
+    tell_next: Instant,
+    /// Failed handshakes since the last message about one.
+    untold: u64,
+}
+
+impl TlsAcceptor {
+    pub(super) fn new(certificates: Arc<Certificates>, now: Instant) -> Self {
+        Self {
+            certificates,
+            budget: HandshakeBudget::new(now),
+            tell_next: now,
+            untold: 0,
+        }
+    }
+
+    /// TLS for a client; see [`Tls::new`].
+    pub(super) fn accept(&self, in_the_clear: usize) -> Result<Tls, rustls::Error> {
+        Tls::new(self.certificates.current(), in_the_clear)
+    }
+
+    /// Makes a step of a handshake; the error says until when that has to wait.
+    pub(super) fn step<T>(&mut self, step: impl FnOnce() -> T) -> Result<T, Instant> {
+        let begun = clock::now();
+        if let Some(until) = self.budget.wait_until(begun) {
+            return Err(until);
+        }
+        let outcome = step();
+        self.budget.note_step(begun, clock::now());
+        Ok(outcome)
+    }
+}
+
+/// Logs that TLS with the client at `address` has failed.
+pub(super) fn log_tls_failure(
+    acceptor: Option<&mut TlsAcceptor>,
+    now: Instant,
+    address: Option<SocketAddr>,
+    error: &rustls::Error,
+) {
+    let client = address.map_or_else(|| "?".to_owned(), |address| address.to_string());
+    let Some(acceptor) = acceptor else {
+        // The client came from another shard, or is passed on by the peer.
+        static TOLD: LogRateLimiter = LogRateLimiter::new();
+        if TOLD.is_due(now, TELL_INTERVAL) {
+            tracing::warn!(client, %error, "the TLS connection to an NBD client broke");
+        }
+        return;
+    };
+    if now < acceptor.tell_next {
+        acceptor.untold += 1;
+        tracing::debug!(client, %error, "the TLS handshake with an NBD client failed");
+        return;
+    }
+    let untold = std::mem::take(&mut acceptor.untold);
+    acceptor.tell_next = now.plus(TELL_INTERVAL);
+    tracing::warn!(client, %error, untold, "the TLS handshake with an NBD client failed");
+}
+
+/// The site that a client comes from: addresses that one owner can easily have many of count as one.
+pub(super) fn site_of(client: &Identity) -> Option<u128> {
+    client.address.map(|address| match address.ip() {
+        IpAddr::V4(ip) => u128::from(ip.to_bits()),
+        IpAddr::V6(ip) => ip.to_bits() >> SITE_BITS << SITE_BITS,
+    })
+}
+
+pub(super) fn make_ready(socket: &Socket) {
+    send_at_once(socket);
+    if let Err(errno) = keep_alive(socket) {
+        tracing::debug!(%errno, "keep-alive of an NBD client");
+    }
+}
+
+fn keep_alive(socket: &Socket) -> Result<(), Errno> {
+    setsockopt(socket, sockopt::KeepAlive, &true)?;
+    setsockopt(socket, sockopt::TcpKeepIdle, &KEEP_ALIVE_IDLE_S)?;
+    setsockopt(socket, sockopt::TcpKeepInterval, &KEEP_ALIVE_INTERVAL_S)?;
+    setsockopt(socket, sockopt::TcpKeepCount, &KEEP_ALIVE_COUNT)?;
+    // Keep-alive sends no probes while data is unacknowledged, so that case has its own limit.
+    setsockopt(socket, sockopt::TcpUserTimeout, &UNANSWERED_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use nix::sys::socket::getsockopt;
+    use replicator::io::{Backend, Portable};
+
+    use super::*;
+
+    /// An answer of a few bytes must not wait until the one before was acknowledged.
+    #[test]
+    fn answers_by_tcp_leave_at_once_and_a_host_that_is_gone_is_noticed() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (server, _) = listener.accept().unwrap();
+        let socket = Portable::new().unwrap().adopt(server.into()).unwrap();
+        make_ready(&socket);
+        assert!(getsockopt(&socket, sockopt::TcpNoDelay).unwrap());
+        assert!(getsockopt(&socket, sockopt::KeepAlive).unwrap());
+        drop(client);
+    }
+
+    #[test]
+    fn addresses_that_are_cheap_to_have_count_as_one() {
+        let site = |address: &str| {
+            site_of(&Identity {
+                address: Some(SocketAddr::new(address.parse().unwrap(), 7)),
+                ..Identity::default()
+            })
+        };
+        assert_eq!(site("2001:db8::1"), site("2001:db8::ffff:1"));
+        assert_ne!(site("2001:db8::1"), site("2001:db8:0:1::1"));
+        assert_ne!(site("10.0.0.1"), site("10.0.0.2"));
+        assert_eq!(site_of(&Identity::default()), None);
+    }
+}

@@ -1,0 +1,58 @@
+//! Follows the lease that the controller thread stores for a resource.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use replicator::types::Instant;
+
+/// Which value of [`ResourceSetup::lease`](crate::api::ResourceSetup::lease) the engine has.
+pub(super) struct Lease {
+    stored: Arc<AtomicU64>,
+    seen: u64,
+    /// The stored lease was granted before the machine slept and does not count.
+    is_void: bool,
+}
+
+impl Lease {
+    pub(super) fn new(stored: Arc<AtomicU64>) -> Self {
+        Self {
+            stored,
+            seen: 0,
+            is_void: false,
+        }
+    }
+
+    pub(super) fn has_changed(&self) -> bool {
+        let stored = self.stored.load(Ordering::Acquire);
+        stored != self.seen && (!self.is_void || stored == 0)
+    }
+
+    /// Makes the stored lease count as new. An engine forgets its lease when it is activated, but the stored one
+    /// may have been granted for this very activation and have arrived first.
+    pub(super) fn repeat(&mut self) {
+        if !self.is_void {
+            self.seen = 0;
+        }
+    }
+
+    /// Ignores all leases until the controller thread has noticed the suspension, too, and stores a zero. Before
+    /// that it may still store leases from before the suspension.
+    pub(super) fn void(&mut self) {
+        self.seen = self.stored.load(Ordering::Acquire);
+        self.is_void = self.seen != 0;
+    }
+
+    pub(super) fn take(&mut self) -> Instant {
+        self.seen = self.stored.load(Ordering::Acquire);
+        self.is_void = false;
+        Instant(self.seen)
+    }
+
+    /// The lease that the engine has. Given to it again, it only tells the engine the time.
+    pub(super) fn in_force(&self) -> Instant {
+        match self.is_void {
+            true => Instant::ZERO,
+            false => Instant(self.seen),
+        }
+    }
+}

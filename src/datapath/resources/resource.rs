@@ -1,0 +1,293 @@
+//! One resource on the shard: its engine, its lease, and its published state.
+
+use std::sync::Arc;
+
+use core::time::Duration;
+
+use replicator::engine::{
+    Action, Counters, GuestError, GuestKind, HeldReason, Input, Outbox, Snapshot,
+};
+use replicator::io::clock;
+use replicator::meta::evidence::Evidence;
+use replicator::protocol::Message;
+use replicator::types::time::earliest;
+use replicator::types::{BlockCount, Instant, Role, VolumeRow};
+
+use super::engine::ReplicationEngine;
+use super::lease::Lease;
+use super::publication::Publication;
+use crate::api::{NbdClient, ResourceSetup, ShardSnapshot, Traffic, VolumeSnapshot};
+
+type ClientList = Arc<[NbdClient]>;
+
+/// A resource on the shard that runs it.
+pub(crate) struct Resource {
+    setup: ResourceSetup,
+    engine: Box<dyn ReplicationEngine>,
+    lease: Lease,
+    publication: Publication,
+    /// Guests' traffic by volume, if the resource has or had several; the engine counts that of a single volume.
+    traffic: Vec<Traffic>,
+    /// The last argument and result of [`Self::by_disk_index`].
+    renumbered: Option<(ClientList, ClientList)>,
+    /// The engine was Primary after its last input.
+    was_primary: bool,
+    secondary_since: Duration,
+    removing: bool,
+    /// The last error that a client has got since the last publication.
+    client_error: Option<GuestError>,
+}
+
+impl Resource {
+    pub(super) fn new(
+        setup: ResourceSetup,
+        engine: Box<dyn ReplicationEngine>,
+        now: Instant,
+    ) -> Self {
+        let traffic = match setup.row.is_several() {
+            true => vec![Traffic::default(); setup.row.count()],
+            false => Vec::new(),
+        };
+        Self {
+            lease: Lease::new(Arc::clone(&setup.lease)),
+            publication: Publication::new(engine.snapshot(), now),
+            setup,
+            engine,
+            traffic,
+            renumbered: None,
+            was_primary: false,
+            secondary_since: clock::since_boot(),
+            removing: false,
+            client_error: None,
+        }
+    }
+
+    pub(crate) fn handle(&mut self, now: Instant, input: Input, out: &mut Outbox) {
+        let (is_tick, is_beat) = (matches!(input, Input::Tick), is_beat(&input));
+        self.engine.handle(now, input, out);
+        // A tick that sends nothing may still have changed any part of the state.
+        let may_be_idle = is_beat || is_tick && !out.is_empty();
+        let is_idle =
+            may_be_idle && out.iter().all(is_ping) && self.engine.held() == self.published().held;
+        self.publication.note_activity(is_idle);
+        let is_primary = self.role() == Role::Primary;
+        if std::mem::replace(&mut self.was_primary, is_primary) && !is_primary {
+            self.secondary_since = clock::since_boot();
+        }
+    }
+
+    pub(crate) fn setup(&self) -> &ResourceSetup {
+        &self.setup
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.setup.name
+    }
+
+    /// The engine, for questions; inputs go through [`Resources::push`](super::Resources::push).
+    pub(crate) fn engine(&self) -> &dyn ReplicationEngine {
+        self.engine.as_ref()
+    }
+
+    pub(crate) fn allow_durable_writes(&mut self, is_allowed: bool) {
+        self.engine.allow_durable_writes(is_allowed);
+    }
+
+    pub(crate) fn set_write_through(&mut self, write_through: bool) {
+        self.engine.set_write_through(write_through);
+    }
+
+    pub(crate) fn note_device_busy(&mut self, now: Instant, place: Option<usize>) {
+        self.engine.note_device_busy(now, place);
+    }
+
+    pub(crate) fn set_evidence(&mut self, evidence: Evidence) {
+        self.engine.set_evidence(evidence);
+    }
+
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        self.engine.snapshot()
+    }
+
+    pub(crate) fn role(&self) -> Role {
+        self.engine.role()
+    }
+
+    /// The engine's state at the last publication, which follows each of its events in the same turn.
+    pub(crate) fn published(&self) -> &Snapshot {
+        self.publication.state()
+    }
+
+    /// Time since boot at which the resource was added, or this node last ceased to be its Primary.
+    pub(crate) fn secondary_since(&self) -> Duration {
+        self.secondary_since
+    }
+
+    /// Whether the engine would answer no request now, for its role or its lease (R2).
+    pub(crate) fn is_gate_shut(&self) -> bool {
+        let snapshot = self.snapshot();
+        snapshot.role != Role::Primary || snapshot.held == Some(HeldReason::Lease)
+    }
+
+    pub(super) fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    pub(super) fn lease_mut(&mut self) -> &mut Lease {
+        &mut self.lease
+    }
+
+    /// From now on the engine gets no input; the resource stays only until its last disk operation has ended.
+    pub(crate) fn begin_removal(&mut self) {
+        self.removing = true;
+    }
+
+    pub(crate) fn is_removing(&self) -> bool {
+        self.removing
+    }
+
+    /// Whether the resource still has a volume that was offered with `len` bytes. All volumes but the first
+    /// may leave, and others may get their place or their blocks.
+    pub(crate) fn still_has(&self, place: usize, len: u64) -> bool {
+        let row = &self.setup.row;
+        place == 0 || row.size_of(place, self.engine.offered_blocks()).bytes().0 >= len.max(1)
+    }
+
+    /// The clients as others know their volumes: by the index in the configuration, which lacks removed ones. The same
+    /// list gives the same allocation, since readers tell changes by that.
+    pub(crate) fn by_disk_index(&mut self, clients: Arc<[NbdClient]>) -> Arc<[NbdClient]> {
+        let row = &self.setup.row;
+        if row.disk_places().count() == row.count() {
+            return clients;
+        }
+        let known = self
+            .renumbered
+            .take()
+            .filter(|(from, _)| Arc::ptr_eq(from, &clients));
+        let renumber = |it: &NbdClient| NbdClient {
+            place: row.disk_index(it.place).unwrap_or(0),
+            ..it.clone()
+        };
+        let to = known.map_or_else(|| clients.iter().map(renumber).collect(), |(_, to)| to);
+        self.renumbered = Some((clients, Arc::clone(&to)));
+        to
+    }
+
+    /// Replaces the row of volumes: its end has changed beyond the view, or a removed volume has lost its disk.
+    pub(crate) fn set_row(&mut self, row: VolumeRow) {
+        if self.traffic.is_empty() {
+            // The engine counted the traffic of the only volume so far.
+            let Counters {
+                reads,
+                read_bytes,
+                writes,
+                written_bytes,
+                flushes,
+                discarded_bytes,
+                ..
+            } = self.snapshot().counters;
+            self.traffic.push(Traffic {
+                reads,
+                read_bytes,
+                writes,
+                written_bytes,
+                flushes,
+                discarded_bytes,
+            });
+        }
+        self.traffic.resize(row.count(), Traffic::default());
+        self.renumbered = None;
+        self.setup.row = row;
+        self.note_change();
+    }
+
+    /// Counts a guest's request to the volume at `place`.
+    pub(crate) fn count_request(&mut self, place: usize, kind: &GuestKind) {
+        if let Some(traffic) = self.traffic.get_mut(place) {
+            traffic.note(kind);
+        }
+    }
+
+    /// Notes that the resource's state may differ from the published one, and has it published in this turn.
+    pub(crate) fn note_change(&mut self) {
+        self.publication.note_change();
+    }
+
+    /// Notes a change that can wait for the next regular publication.
+    pub(crate) fn note_minor_change(&mut self) {
+        self.publication.note_activity(false);
+    }
+
+    pub(crate) fn note_client_error(&mut self, error: GuestError) {
+        self.client_error = Some(error);
+        self.note_minor_change();
+    }
+
+    pub(crate) fn take_client_error(&mut self) -> Option<GuestError> {
+        self.client_error.take()
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        match self.removing {
+            true => None,
+            false => earliest(self.engine.next_deadline(), self.publication.publish_at()),
+        }
+    }
+
+    pub(crate) fn is_publication_due(&self, now: Instant) -> bool {
+        !self.removing && self.publication.is_due(now)
+    }
+
+    /// Begins a publication. Returns whether it is a regular one, which includes minor changes.
+    pub(crate) fn begin_publication(&mut self, now: Instant) -> bool {
+        let is_regular = self.publication.is_interval_over(now);
+        self.publication.begin(self.engine.snapshot(), now);
+        is_regular
+    }
+
+    /// Returns the snapshot to publish; `None` if nothing has changed since the last one.
+    pub(crate) fn end_publication(&mut self, snapshot: ShardSnapshot) -> Option<ShardSnapshot> {
+        self.publication.end(snapshot)
+    }
+
+    /// The state of each volume; empty if there is only one.
+    pub(crate) fn volumes(&self) -> Vec<VolumeSnapshot> {
+        let total = BlockCount(self.published().size_blocks.unwrap_or(0));
+        let row = &self.setup.row;
+        if self.traffic.is_empty() {
+            return Vec::new();
+        }
+        row.disk_places()
+            .map(|place| {
+                let marked = row
+                    .ranges(place, total)
+                    .map(|it| self.engine.marked_blocks(it).0);
+                VolumeSnapshot {
+                    start: row.start(place),
+                    size_blocks: row.size_of(place, total).0,
+                    marked_blocks: marked.sum(),
+                    traffic: self.traffic.get(place).copied().unwrap_or_default(),
+                }
+            })
+            .collect()
+    }
+}
+
+/// Whether an idle pair gets such inputs all the time: they only renew what is known.
+fn is_beat(input: &Input) -> bool {
+    match input {
+        Input::Lease { until } => *until > Instant::ZERO,
+        Input::Received { message, .. } => matches!(message, Message::Ping | Message::Pong),
+        _ => false,
+    }
+}
+
+fn is_ping(action: &Action) -> bool {
+    matches!(
+        action,
+        Action::Send {
+            message: Message::Ping | Message::Pong,
+            ..
+        }
+    )
+}

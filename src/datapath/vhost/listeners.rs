@@ -1,0 +1,222 @@
+//! The vhost-user sockets: two for each volume, since the protocol can neither name one nor ask for small requests.
+//!
+//! Every resource has them, since a definition may name one at any time: after `virsh edit`, or a restore. One that cannot
+//! be created keeps no NBD client out; the readiness of a guest that needs it reports that.
+//!
+//! They are not kept across a restart as those of NBD are: QEMU connects again until it succeeds.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use replicator::io::{Completion, Done, Op, OpKey, Socket};
+use replicator::types::VolumeId;
+use replicator::types::slab::{Key, Slab};
+
+use crate::api::ResourceSetup;
+use crate::net::ACCEPT_PAUSE;
+use crate::reactor::{KeyMap, Reactor, VhostOp, VhostTimer};
+use twinblk_host::config::vhost_socket_of;
+use twinblk_os::socket_group;
+use twinblk_policy::guests::definition::queue::SHORT_SOCKET_SUFFIX;
+
+/// A listening socket. Its path is removed with it.
+struct VolumeSocket {
+    volume: VolumeId,
+    /// It is for guests with a short queue.
+    is_short: bool,
+    path: PathBuf,
+    socket: Socket,
+}
+
+impl VolumeSocket {
+    /// Listens for the volume, in place of what a killed daemon has left. `None` if the resource has no vhost-user.
+    fn open(
+        io: &Reactor,
+        setup: &ResourceSetup,
+        volume: VolumeId,
+        is_short: bool,
+    ) -> io::Result<Option<Self>> {
+        let Some(first) = setup
+            .vhost_socket
+            .as_ref()
+            .filter(|first| **first != setup.nbd_socket)
+        else {
+            return Ok(None);
+        };
+        let mut path = vhost_socket_of(first, &setup.row, volume);
+        if is_short {
+            path.as_mut_os_string().push(SHORT_SOCKET_SUFFIX);
+        }
+        match listen(io, &path, setup) {
+            Ok(socket) => Ok(Some(Self {
+                volume,
+                is_short,
+                path,
+                socket,
+            })),
+            Err(error) => Err(io::Error::new(
+                error.kind(),
+                format!("{}: {error}", path.display()),
+            )),
+        }
+    }
+}
+
+impl Drop for VolumeSocket {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_file(&self.path) {
+            tracing::warn!(path = %self.path.display(), %error, "removing the vhost-user socket");
+        }
+    }
+}
+
+fn listen(io: &Reactor, path: &Path, setup: &ResourceSetup) -> io::Result<Socket> {
+    if let Some(directory) = path.parent() {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o755)
+            .create(directory)?;
+    }
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Ok(()) | Err(_) => {}
+    }
+    let listener = UnixListener::bind(path)?;
+    match io.has_vhost_key(setup.resource) {
+        true => socket_group::share_like(path, &setup.nbd_socket)?,
+        false => socket_group::share_no_wider(path, &setup.nbd_socket)?,
+    }
+    Ok(io.adopt(OwnedFd::from(listener))?)
+}
+
+struct Listener {
+    resource: Key,
+    socket: VolumeSocket,
+    /// `None` during the pause after an error.
+    accept: Option<OpKey>,
+}
+
+/// A client that has connected.
+pub(super) struct Accepted {
+    pub(super) resource: Key,
+    pub(super) volume: VolumeId,
+    pub(super) is_short: bool,
+    pub(super) socket: Socket,
+}
+
+/// The listening vhost-user sockets of a shard.
+#[derive(Default)]
+pub(super) struct Listeners {
+    all: Slab<Listener>,
+    /// For each resource: the volumes for which a socket was made, or tried.
+    volumes: KeyMap<Vec<VolumeId>>,
+}
+
+impl Listeners {
+    pub(super) fn add_resource(&mut self, io: &mut Reactor, resource: Key, setup: &ResourceSetup) {
+        self.volumes.insert(resource, Vec::new());
+        self.update(io, resource, setup);
+    }
+
+    pub(super) fn remove_resource(&mut self, io: &mut Reactor, resource: Key) {
+        self.volumes.remove(resource);
+        self.remove_where(io, |it| it.resource == resource);
+    }
+
+    pub(super) fn has_resource(&self, resource: Key) -> bool {
+        self.volumes.get(resource).is_some()
+    }
+
+    /// Makes the sockets of a resource follow its volumes.
+    pub(super) fn update(&mut self, io: &mut Reactor, resource: Key, setup: &ResourceSetup) {
+        let known = self.volumes.get_mut(resource);
+        let Some(known) = known.filter(|it| !setup.row.disk_ids().eq(it.iter().copied())) else {
+            return;
+        };
+        let before = std::mem::replace(known, setup.row.disk_ids().collect());
+        self.remove_where(io, |it| {
+            it.resource == resource && setup.row.disk_ids().all(|id| id != it.socket.volume)
+        });
+        for volume in setup.row.disk_ids().filter(|it| !before.contains(it)) {
+            for is_short in [false, true] {
+                self.open(io, resource, setup, volume, is_short);
+            }
+        }
+    }
+
+    fn open(
+        &mut self,
+        io: &mut Reactor,
+        resource: Key,
+        setup: &ResourceSetup,
+        volume: VolumeId,
+        is_short: bool,
+    ) {
+        match VolumeSocket::open(io, setup, volume, is_short) {
+            Ok(socket) => socket.into_iter().for_each(|it| self.add(io, resource, it)),
+            Err(error) => {
+                tracing::warn!(resource = setup.name, %error, "a vhost-user socket cannot be created")
+            }
+        }
+    }
+
+    pub(super) fn accept(&mut self, io: &mut Reactor, key: Key) {
+        if let Some(it) = self.all.get_mut(key) {
+            let listener = it.socket.socket.clone();
+            it.accept = Some(io.submit(VhostOp::Accept(key), Op::Accept { listener }));
+        }
+    }
+
+    pub(super) fn on_accepted(
+        &mut self,
+        io: &mut Reactor,
+        key: Key,
+        completion: Completion,
+    ) -> Option<Accepted> {
+        let listener = self.all.get_mut(key)?;
+        let (resource, volume) = (listener.resource, listener.socket.volume);
+        let accepted = match completion.result {
+            Ok(Done::Accepted(socket)) => Some(Accepted {
+                resource,
+                volume,
+                is_short: listener.socket.is_short,
+                socket,
+            }),
+            Ok(Done::Count(_)) | Err(Errno::ECONNABORTED) => None,
+            Err(errno) => {
+                tracing::warn!(path = %listener.socket.path.display(), %errno, "accepting a vhost-user client");
+                listener.accept = None;
+                io.set_timer(io.now().plus(ACCEPT_PAUSE), VhostTimer::Accept(key));
+                return None;
+            }
+        };
+        self.accept(io, key);
+        accepted
+    }
+
+    fn add(&mut self, io: &mut Reactor, resource: Key, socket: VolumeSocket) {
+        let accept = None;
+        let key = self.all.insert(Listener {
+            resource,
+            socket,
+            accept,
+        });
+        self.accept(io, key);
+    }
+
+    fn remove_where(&mut self, io: &mut Reactor, is_gone: impl Fn(&Listener) -> bool) {
+        for accept in self
+            .all
+            .remove_where(is_gone)
+            .into_iter()
+            .filter_map(|it| it.accept)
+        {
+            io.cancel(accept);
+        }
+    }
+}

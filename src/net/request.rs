@@ -1,0 +1,100 @@
+//! The client of a request: who it is, and how it is answered.
+
+use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use replicator::types::NodeId;
+use twinblk_api::Response;
+
+use super::wire::Wire;
+
+/// The client that sent a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Asker {
+    /// Whether it may change anything: root or the daemon's own user.
+    pub may_change: bool,
+    /// The node that passed the request on says that the client may change things, but that was not believed: the
+    /// caller need not be that node's daemon.
+    pub doubted: bool,
+    /// Its user id, named in refusals.
+    pub uid: u32,
+    /// Its process id, if it runs on this machine.
+    pub pid: Option<i32>,
+    /// The node that passed the request on; `None`: the client is on this machine.
+    pub relayed_by: Option<NodeId>,
+}
+
+impl Asker {
+    /// This daemon itself, when it gives another node an order that no client has given.
+    pub const DAEMON: Self = Self {
+        may_change: true,
+        doubted: false,
+        uid: 0,
+        pid: None,
+        relayed_by: None,
+    };
+}
+
+/// Sends a handler's answers to the client.
+pub trait Answers {
+    /// Sends one answer as a line.
+    ///
+    /// # Errors
+    /// When the client is gone or does not read.
+    fn send(&mut self, response: &Response) -> io::Result<()> {
+        let mut line = serde_json::to_vec(response)?;
+        line.push(b'\n');
+        self.send_line(&line)
+    }
+    /// Sends one line as it is, its end included.
+    ///
+    /// # Errors
+    /// When the client is gone or does not read.
+    fn send_line(&mut self, line: &[u8]) -> io::Result<()>;
+    /// Whether the client has closed its end. Streams check this while they have nothing to send.
+    fn is_gone(&self) -> bool;
+    /// The connection itself, if another node made it: for data that is not sent in lines.
+    fn wire(&mut self) -> Option<&mut Wire> {
+        None
+    }
+}
+
+/// A client's socket, from this machine or from another node; blocking.
+pub trait ClientStream: Read + Write + AsFd {
+    /// The events to poll for, and those that mean that the client is gone. A hang-up is reported without being asked
+    /// for.
+    fn gone(&self) -> (PollFlags, PollFlags);
+    /// Whether the other end is gone. Does not wait.
+    fn is_gone(&self) -> bool {
+        let (asked, gone) = self.gone();
+        let mut fds = [PollFd::new(self.as_fd(), asked)];
+        poll(&mut fds, PollTimeout::ZERO).is_ok_and(|ready| {
+            ready > 0
+                && fds[0]
+                    .revents()
+                    .is_some_and(|events| events.intersects(gone))
+        })
+    }
+    /// Sets after which time a read fails.
+    fn limit_read(&self, timeout: Duration) -> io::Result<()>;
+    /// Tells the client that nothing more will come. TLS needs this to tell an end from a cut connection.
+    fn send_close_notify(&mut self) {}
+    /// See [`Answers::wire`].
+    fn wire(&mut self) -> Option<&mut Wire> {
+        None
+    }
+}
+
+impl ClientStream for UnixStream {
+    fn gone(&self) -> (PollFlags, PollFlags) {
+        // A client that only shut its sending side still listens.
+        (PollFlags::empty(), PollFlags::POLLHUP | PollFlags::POLLERR)
+    }
+
+    fn limit_read(&self, timeout: Duration) -> io::Result<()> {
+        self.set_read_timeout(Some(timeout))
+    }
+}

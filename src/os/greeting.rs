@@ -1,0 +1,79 @@
+//! Waits until a helper process, such as a guardian, says that it is ready.
+//!
+//! On an overloaded host a helper may miss its time without any error of its own, so nothing is in the log. The
+//! administrator has to be told which of the two has happened.
+
+use std::io::{self, BufRead, BufReader};
+use std::process::Child;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use twinblk_host::wait::Wait;
+
+use super::threads::spawn_named;
+
+const READER_STACK_LEN: usize = 64 * 1024;
+
+/// Why a helper is not ready. Each text follows the helper's name.
+#[derive(Debug, thiserror::Error)]
+pub enum NotReady {
+    #[error("was not ready within {0:?}; the host may be overloaded")]
+    TimedOut(Duration),
+    #[error("ended before it was ready; see the daemon's log")]
+    Ended,
+    #[error("cannot start: {0}")]
+    Refused(String),
+    #[error("cannot be awaited: {0}")]
+    NoThread(io::Error),
+}
+
+/// Waits for the first line that `child` prints: `ready`, or the reason why it is not.
+pub fn await_greeting(child: &mut Child, ready: &str, timeout: Duration) -> Result<(), NotReady> {
+    let stdout = child.stdout.take().ok_or(NotReady::Ended)?;
+    let (sender, line) = mpsc::channel();
+    // The thread ends with the child at the latest.
+    let read = move || {
+        let mut text = String::new();
+        BufReader::new(stdout).read_line(&mut text).ok();
+        sender.send(text).ok();
+    };
+    spawn_named("greeting", READER_STACK_LEN, read).map_err(NotReady::NoThread)?;
+    let text = Wait::new(timeout).recv(&line).result();
+    match text.map_err(|_| NotReady::TimedOut(timeout))?.trim_end() {
+        text if text == ready => Ok(()),
+        "" => Err(NotReady::Ended),
+        why => Err(NotReady::Refused(why.to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    fn greeting_of(script: &str, timeout: Duration) -> Result<(), String> {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", script]).stdout(Stdio::piped());
+        let mut child = shell.spawn().unwrap();
+        let result = await_greeting(&mut child, "guards", timeout);
+        child.kill().ok();
+        child.wait().unwrap();
+        result.map_err(|it| it.to_string())
+    }
+
+    #[test]
+    fn a_helper_that_is_slow_is_told_from_one_that_fails() {
+        let long = Duration::from_secs(60);
+        assert_eq!(greeting_of("echo guards", long), Ok(()));
+        let refused = greeting_of("echo no socket", long).unwrap_err();
+        assert_eq!(refused, "cannot start: no socket");
+        let ended = greeting_of("exit 1", long).unwrap_err();
+        assert!(ended.starts_with("ended before"), "{ended}");
+        let slow = greeting_of("exec sleep 100", Duration::from_millis(10)).unwrap_err();
+        assert_eq!(
+            slow,
+            "was not ready within 10ms; the host may be overloaded"
+        );
+    }
+}

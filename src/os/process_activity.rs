@@ -1,0 +1,139 @@
+//! What another process does, as far as `/proc` shows it. Nothing here touches the files that the process has open, so
+//! it works while their server hangs.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use nix::sys::signal::Signal;
+
+use super::process_stat::ProcessStat;
+
+/// The lines of `/proc/PID/status`, which describe the main thread.
+pub struct MainThread {
+    pid: i32,
+    status: String,
+}
+
+impl MainThread {
+    /// `None` if the process is gone or not visible.
+    pub fn of(pid: i32) -> Option<Self> {
+        let status = fs::read(format!("/proc/{pid}/status")).ok()?;
+        let status = String::from_utf8_lossy(&status).into_owned();
+        Some(Self { pid, status })
+    }
+
+    /// The letter that `ps` shows.
+    pub fn state(&self) -> Option<char> {
+        field(&self.status, "State")?.chars().next()
+    }
+
+    pub fn is_child_of_this_process(&self) -> bool {
+        number(&self.status, "PPid") == u64::from(std::process::id())
+    }
+
+    /// Whether the process is killed or exits. It may stay in the kernel for any time, but runs no more of its program.
+    pub fn is_dying(&self) -> bool {
+        let has_kill = |name| {
+            let pending = field(&self.status, name).and_then(|it| u64::from_str_radix(it, 16).ok());
+            pending.is_some_and(|it| it & (1 << (Signal::SIGKILL as u32 - 1)) != 0)
+        };
+        has_kill("SigPnd")
+            || has_kill("ShdPnd")
+            || ProcessStat::of(self.pid).is_ok_and(|it| it.is_ending)
+    }
+
+    /// How often it has slept, plus the clock ticks in which it has computed.
+    pub fn activity(&self) -> u64 {
+        let stat = self.thread_file("stat");
+        let ticks = ProcessStat::parse(&stat).map_or(0, |it| it.user_ticks + it.system_ticks);
+        number(&self.status, "voluntary_ctxt_switches") + ticks
+    }
+
+    /// For each process that it has started: its clock ticks, plus the quarters of a MiB that it has read or written.
+    pub fn work_of_children(&self) -> BTreeMap<i32, u64> {
+        let work = |pid: i32| {
+            let stat = ProcessStat::of(pid).ok()?;
+            let io = fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
+            let bytes = number(&io, "rchar") + number(&io, "wchar");
+            Some((pid, stat.user_ticks + stat.system_ticks + (bytes >> 18)))
+        };
+        let children = self.thread_file("children");
+        let children = children.split_whitespace().filter_map(|it| it.parse().ok());
+        children.filter_map(work).collect()
+    }
+
+    fn thread_file(&self, name: &str) -> String {
+        fs::read_to_string(format!("/proc/{0}/task/{0}/{name}", self.pid)).unwrap_or_default()
+    }
+}
+
+fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    let mut lines = text.lines();
+    lines.find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
+}
+
+fn number(text: &str, name: &str) -> u64 {
+    field(text, name)
+        .and_then(|it| it.parse().ok())
+        .unwrap_or(0)
+}
+
+/// The other processes that hold the exclusive `flock` on a local file, also by an inherited descriptor.
+pub fn lock_holders(path: &Path) -> Vec<i32> {
+    let Ok(file) = fs::metadata(path) else {
+        return Vec::new();
+    };
+    let inode = format!(":{} ", file.ino());
+    let holds = |pid: &i32| {
+        let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter();
+        descriptors.flatten().flatten().any(|descriptor| {
+            // Only the names are compared, since the process may see the directory under another path.
+            let target = fs::read_link(descriptor.path());
+            target.is_ok_and(|it| it.file_name() == path.file_name()) && {
+                let info = format!("/proc/{pid}/fdinfo/{}", descriptor.file_name().display());
+                let info = fs::read_to_string(info).unwrap_or_default();
+                field(&info, "lock").is_some_and(|it| it.contains("WRITE") && it.contains(&inode))
+            }
+        })
+    };
+    let all = fs::read_dir("/proc").into_iter().flatten().flatten();
+    all.filter_map(|it| it.file_name().to_str()?.parse().ok())
+        .filter(|pid: &i32| pid.cast_unsigned() != std::process::id())
+        .filter(holds)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+    use std::process::Command;
+
+    use rustix::fs::{FlockOperation, flock};
+    use test_common::TestDir;
+
+    use super::*;
+
+    #[test]
+    fn a_child_with_the_locked_descriptor_is_a_holder_and_a_reader_is_none() {
+        let dir = TestDir::new("holders");
+        let path = dir.join("0a1b2c3d");
+        let locked = File::create(&path).unwrap();
+        flock(&locked, FlockOperation::LockExclusive).unwrap();
+        let mut children = [locked, File::open(&path).unwrap()]
+            .map(|file| Command::new("sleep").arg("60").stdin(file).spawn().unwrap());
+        let [holder, reader] = [0, 1].map(|it| children[it].id().cast_signed());
+
+        let found = lock_holders(&path);
+        assert!(found.contains(&holder) && !found.contains(&reader));
+        let thread = MainThread::of(holder).unwrap();
+        assert!(thread.is_child_of_this_process() && !thread.is_dying());
+
+        for child in &mut children {
+            child.kill().unwrap();
+            assert!(MainThread::of(child.id().cast_signed()).unwrap().is_dying());
+            child.wait().unwrap();
+        }
+    }
+}

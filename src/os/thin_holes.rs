@@ -1,0 +1,32 @@
+//! Finds the chunks of a thin volume that its pool has not mapped (docs/dev/design.md#trim-and-thin-volumes).
+
+use replicator::io::{Holes, ThinVolume};
+
+use super::subprocess;
+use twinblk_host::lvm::LvmError;
+use twinblk_host::lvm::thin::ThinPool;
+
+/// Why the holes of a thin volume are not known.
+#[derive(Debug, thiserror::Error)]
+pub enum HolesError {
+    #[error("it no longer zeroes or frees chunks")]
+    Changed,
+    #[error("thin_dump: {0}")]
+    Dump(#[from] LvmError),
+}
+
+/// The holes among the first `len` bytes of the device with this number, at one moment during the call. May take
+/// seconds, and hangs with the pool.
+pub fn find(number: u64, len: u64) -> Result<Holes, HolesError> {
+    let volume = ThinVolume::with_number(number).ok_or(HolesError::Changed)?;
+    let pool = ThinPool {
+        device: volume.pool,
+        metadata: volume.metadata,
+        chunk_len: volume.chunk_len,
+    };
+    let mut holes = Holes::all(len);
+    pool.mappings(subprocess::command("sh"), volume.id, len, |it| {
+        holes.fill(&it)
+    })?;
+    Ok(holes)
+}

@@ -1,0 +1,90 @@
+//! Reads what the files of swtpm and of edk2 (OVMF) reveal about their identity and completeness.
+//!
+//! For example, a TPM that libvirt has just created has the path and about the size of the lost one, but other seeds.
+//! A format that is not recognised gives `None` or [`Fact::Unknown`].
+
+use twinblk_api::StatePart;
+
+use crate::evidence::Fact;
+
+/// Marks `PERSISTENT_DATA` in the state of libtpms.
+pub(super) const TPM_DATA_MAGIC: [u8; 4] = [0x12, 0x21, 0x34, 0x43];
+
+/// Name of the UEFI variable that counts boots, in UTF-16. Its value follows directly.
+pub(super) const BOOT_COUNTER: &[u8] = b"M\0T\0C\0\0\0";
+
+/// The seeds from which a TPM 2.0 derives its keys.
+#[derive(PartialEq, Eq)]
+pub(super) struct Seeds<'a> {
+    endorsement: &'a [u8],
+    /// Changes when the guest clears its TPM.
+    storage: &'a [u8],
+    /// Stays for the life of the TPM.
+    pub(super) platform: &'a [u8],
+}
+
+fn field<const LEN: usize>(file: &[u8], offset: usize) -> Option<[u8; LEN]> {
+    file.get(offset..)?.first_chunk().copied()
+}
+
+/// Whether the file has the length that its header states.
+pub(super) fn is_whole(part: StatePart, file: &[u8]) -> Fact {
+    let stated = if part == StatePart::Tpm {
+        let has_header = matches!(file, [1..=2, 1, 0, 10, ..]);
+        let len = field(file, 6).filter(|_| has_header);
+        len.map(|len| u64::from(u32::from_be_bytes(len)))
+    } else {
+        let has_header = field(file, 40) == Some(*b"_FVH");
+        field(file, 32)
+            .filter(|_| has_header)
+            .map(u64::from_le_bytes)
+    };
+    stated.map(|len| file.len() as u64 >= len).into()
+}
+
+pub(super) fn seeds(tpm: &[u8]) -> Option<Seeds<'_>> {
+    let magic = tpm.windows(4).position(|bytes| bytes == TPM_DATA_MAGIC)?;
+    // The magic, a version, a flag and three algorithms precede the buffers.
+    let mut rest = tpm.get(magic + 13..)?;
+    // Three policies and three passwords precede the seeds.
+    let mut buffers = [&[][..]; 9];
+    for buffer in &mut buffers {
+        let (len, tail) = rest.split_first_chunk()?;
+        (*buffer, rest) = tail.split_at_checked(u16::from_be_bytes(*len).into())?;
+    }
+    let [.., endorsement, storage, platform] = buffers;
+    let is_plausible = [endorsement, storage, platform]
+        .iter()
+        .all(|seed| matches!(seed.len(), 32 | 64));
+    is_plausible.then_some(Seeds {
+        endorsement,
+        storage,
+        platform,
+    })
+}
+
+/// Superseded values stay in the file until the firmware compacts it, so the highest one counts.
+fn boot_count(nvram: &[u8]) -> u32 {
+    let values = nvram.windows(BOOT_COUNTER.len() + 4);
+    let values = values.filter_map(|bytes| field(bytes.strip_prefix(BOOT_COUNTER)?, 0));
+    values.map(u32::from_le_bytes).max().unwrap_or(0)
+}
+
+/// Whether `new` results from routine use of `old`.
+pub(super) fn continues(part: StatePart, old: &[u8], new: &[u8]) -> Fact {
+    match (is_whole(part, old), is_whole(part, new)) {
+        _ if old == new => Fact::Yes,
+        (Fact::Yes, Fact::No | Fact::Unknown) => Fact::No,
+        _ if part == StatePart::Tpm => seeds(old).map(|old| Some(old) == seeds(new)).into(),
+        (Fact::Yes, Fact::Yes) if old.len() != new.len() => Fact::No,
+        // Writing to flash only clears bits.
+        _ if old.len() == new.len() && old.iter().zip(new).all(|(old, new)| new & !old == 0) => {
+            Fact::Yes
+        }
+        // It was erased: by a reset, or by the compaction after some dozen boots.
+        _ => match (boot_count(old), boot_count(new)) {
+            (before @ 1.., after) if after < before.max(2) => Fact::No,
+            _ => Fact::Unknown,
+        },
+    }
+}

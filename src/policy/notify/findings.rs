@@ -1,0 +1,171 @@
+//! The first stage of notifications: groups the problems in a node's status by [`Topic`], and gives each topic an
+//! [`Urgency`].
+//!
+//! Many problems share a cause, or need no operator. For example, "peer disconnected" and "resyncing" both belong to
+//! the topic that the resource is degraded. A resync that proceeds by itself is `Transient`, and never reported. A
+//! warning during an operator's task is `Planned`, and reported only after the allowed downtime. A `Symptom` is
+//! reported unless the outage of a host explains it, and a `Fault` always. `incidents` decides when a message is sent.
+//!
+//! The cluster has two hosts, A and B, and an arbitrator that only votes. A node is *silent* if this node does not hear
+//! it.
+
+use std::collections::BTreeMap;
+
+use replicator::types::NodeId;
+use twinblk_api::{Code, Operation, OperationKind, Problem, Severity, Status, Topic, Urgency};
+
+/// The most urgent evidence for a topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// Whether and how soon it is reported.
+    pub urgency: Urgency,
+    /// The problem behind it; `None` if the topic needs no details.
+    pub(crate) problem: Option<Problem>,
+}
+
+/// A node's current findings, one for each topic.
+pub(crate) type Findings = BTreeMap<Topic, Finding>;
+
+impl From<Urgency> for Finding {
+    fn from(urgency: Urgency) -> Self {
+        Self {
+            urgency,
+            problem: None,
+        }
+    }
+}
+
+/// The arbitrator's findings. It reports only what no host can: that both hosts are `silent`.
+pub fn of_arbitrator(silent: &[NodeId]) -> Findings {
+    let is_alone = [NodeId::A, NodeId::B]
+        .iter()
+        .all(|host| silent.contains(host));
+    Findings::from_iter(is_alone.then(|| (Topic::Hosts, Urgency::Fault.into())))
+}
+
+/// The findings of the host `node`, from its `status`, the `silent` nodes and the administrative `operations`.
+pub fn of_host(
+    node: NodeId,
+    silent: &[NodeId],
+    status: &Status,
+    operations: &[Operation],
+) -> Findings {
+    let mut findings = Findings::new();
+    let is_peer_running = (status.cluster.arbitrator.iter())
+        .any(|arbitrator| arbitrator.seen && arbitrator.hears_peer == Some(true));
+    for other in silent {
+        // If only the link between the hosts is broken, both notice. Only A reports it.
+        let urgency = match *other == NodeId::A && is_peer_running {
+            true => Urgency::Transient,
+            false => Urgency::Fault,
+        };
+        findings.insert(Topic::Node(*other), urgency.into());
+    }
+    // A resource shows only its worst problem, which may hide this one.
+    for resource in status
+        .resources
+        .iter()
+        .filter(|resource| resource.up && resource.view.is_some() && !resource.held)
+    {
+        if resource.problem.is_some() && resource.in_sync.len() < 2 {
+            findings.insert(
+                Topic::Degraded(resource.name.clone()),
+                Urgency::Transient.into(),
+            );
+        }
+    }
+    let is_alone = silent.contains(&node.peer());
+    for problem in status.problems().into_iter().filter(Problem::is_alarm) {
+        let modifies_resource = |operation: &&Operation| {
+            operation.is_running()
+                && !operation.is_stalled()
+                && !matches!(operation.kind, OperationKind::Backup | OperationKind::Clone)
+                && problem
+                    .resource
+                    .as_deref()
+                    .is_some_and(|name| operation.concerns(name))
+        };
+        let task = operations.iter().find(modifies_resource);
+        let task = task.filter(|_| !is_alone).map(|task| &task.kind);
+        let Some(urgency) = urgency_of(&problem, is_alone, task) else {
+            continue;
+        };
+        let topic = topic_of(&problem);
+        if findings
+            .get(&topic)
+            .is_none_or(|finding| finding.urgency < urgency)
+        {
+            findings.insert(
+                topic,
+                Finding {
+                    urgency,
+                    problem: Some(problem),
+                },
+            );
+        }
+    }
+    findings
+}
+
+fn topic_of(problem: &Problem) -> Topic {
+    let is_of_replica = matches!(
+        Code::from_code(&problem.id),
+        Some(
+            Code::Resyncing
+                | Code::PeerAway
+                | Code::LocalDiskAway
+                | Code::PeerDiskAway
+                | Code::Flapping
+                | Code::LeftBehind
+                | Code::LinkStalled
+                | Code::StandsStill
+                | Code::SyncPaused
+                | Code::FileMissing
+        )
+    );
+    match problem.resource.clone() {
+        // The volume may be available again, while its clients still need a repair.
+        name if problem.is(Code::ClientErrors) => Topic::Problem(problem.id.clone(), name),
+        Some(name) if problem.severity == Severity::Critical => Topic::Unavailable(name),
+        Some(name) if is_of_replica => Topic::Degraded(name),
+        // One topic, so that only one host reports a node that cannot notify.
+        _ if problem.is(Code::OtherNodeCannotNotify) => {
+            Topic::Problem(Code::NotificationFailed.code().to_owned(), None)
+        }
+        resource => Topic::Problem(problem.id.clone(), resource),
+    }
+}
+
+/// `task` is a running task that modifies the problem's resource.
+fn urgency_of(problem: &Problem, is_alone: bool, task: Option<&OperationKind>) -> Option<Urgency> {
+    let has_task = task.is_some();
+    let has_clients = !matches!(task, Some(OperationKind::Create | OperationKind::Remove));
+    let Some(code) = Code::from_code(&problem.id) else {
+        return Some(Urgency::Fault);
+    };
+    Some(match code {
+        // An operator has chosen these.
+        Code::Standby | Code::Maintenance | Code::AutomationFrozen | Code::EqualityAssumed => {
+            return None;
+        }
+        // A lost arbitrator has its own topic. The peer reports the causes of the others.
+        Code::ArbitratorLost | Code::NoFailover | Code::PeerProblem => return None,
+        // Neither the setup of a receiver, node by node, nor its short outage is worth a message.
+        Code::NotificationFailed | Code::OtherNodeCannotNotify => Urgency::Planned,
+        Code::Resyncing | Code::LocalDiskAway | Code::PeerDiskAway if problem.next.is_empty() => {
+            Urgency::Transient
+        }
+        Code::PeerAway | Code::PeerDiskAway if is_alone => Urgency::Transient,
+        Code::BeingReplaced | Code::DiskNotReplicated if has_task => Urgency::Transient,
+        Code::WritesSuspended => Urgency::Planned,
+        Code::TaskStalled => Urgency::Fault,
+        // No task explains that clients wait for longer than `delay`.
+        _ if problem.severity == Severity::Critical && has_clients => Urgency::Fault,
+        Code::SyncPaused | Code::OldKeysAccepted => Urgency::Planned,
+        _ if has_task => Urgency::Planned,
+        Code::Flapping | Code::PathAway | Code::LeftBehind | Code::GuestStateStale => {
+            Urgency::Symptom
+        }
+        _ => Urgency::Fault,
+    })
+}
