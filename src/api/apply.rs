@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::request::ConfigChange;
+use super::reply::ConfigChange;
 
 /// What `apply` did, or would do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

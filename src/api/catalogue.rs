@@ -3,76 +3,102 @@
 //! An id never changes its meaning, and a retired one is never reused. The text of a report is written where the
 //! error occurs, with its own numbers; the next steps here hold for every case of the id.
 
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
 use super::report::exit;
 
-macro_rules! entries {
-    ($(#[$meta:meta])* $name:ident {
-        $($(#[doc = $doc:literal])+ $variant:ident = $code:literal, $exit:expr, [$($next:literal),+ $(,)?];)+
-    }) => {
-        $(#[$meta])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum $name { $($(#[doc = $doc])+ $variant),+ }
+macro_rules! catalogue {
+    ($($(#[doc = $doc:literal])+ $variant:ident = $code:literal, $exit:expr, [$($next:literal),+ $(,)?];)+) => {
+        /// One kind of error or warning. In JSON it is its id, such as `"W0108"`.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[serde(into = "String", try_from = "String")]
+        pub enum Code {
+            $($(#[doc = $doc])+ $variant,)+
+            /// An id that only another version knows, in ASCII.
+            Unknown([u8; 5]),
+        }
 
-        impl $name {
+        impl Code {
             /// All entries.
             pub const ALL: &'static [Self] = &[$(Self::$variant),+];
 
             /// The stable id: `E` (an error) or `W` (a warning) and four digits.
-            #[must_use]
-            pub fn code(self) -> &'static str {
-                match self { $(Self::$variant => $code),+ }
+            pub fn code(&self) -> &str {
+                match self {
+                    $(Self::$variant => $code,)+
+                    Self::Unknown(id) => str::from_utf8(id).unwrap_or_default(),
+                }
             }
 
             /// What it means in general, in one sentence. This is the doc comment of the variant, so users read it.
-            #[must_use]
             pub fn meaning(self) -> &'static str {
-                match self { $(Self::$variant => concat!($($doc),+).trim_ascii()),+ }
+                match self {
+                    $(Self::$variant => concat!($($doc),+).trim_ascii(),)+
+                    Self::Unknown(_) => "Only another version of twinblk knows this id.",
+                }
             }
 
             /// Exit code of a command that ends with this error.
-            #[must_use]
             pub fn exit(self) -> u8 {
-                match self { $(Self::$variant => $exit),+ }
+                match self {
+                    $(Self::$variant => $exit,)+
+                    Self::Unknown(_) if self.is_warning() => exit::DEGRADED,
+                    Self::Unknown(_) => exit::UNAVAILABLE,
+                }
             }
 
-            /// What to do next in every case; never empty.
-            #[must_use]
+            /// What to do next in every case; empty only for an unknown id.
             pub fn next(self) -> &'static [&'static str] {
-                match self { $(Self::$variant => &[$($next),+]),+ }
-            }
-
-            /// The entry with this id.
-            #[must_use]
-            pub fn from_code(code: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|id| id.code() == code)
-            }
-
-            /// Whether it is a warning.
-            #[must_use]
-            pub fn is_warning(self) -> bool {
-                self.code().starts_with('W')
+                match self {
+                    $(Self::$variant => &[$($next),+],)+
+                    Self::Unknown(_) => &[],
+                }
             }
         }
     };
 }
 
-macro_rules! catalogue {
-    ($($(#[doc = $doc:literal])+ $variant:ident = $code:literal, $exit:expr, $next:tt;)+ @open $($later:tt)+) => {
-        entries! {
-            /// One kind of error or warning of version 0.2.0. This list is closed; [`Code`] has all kinds.
-            ErrorId { $($(#[doc = $doc])+ $variant = $code, $exit, $next;)+ }
-        }
-        entries! {
-            /// One kind of error or warning.
-            Code { $($(#[doc = $doc])+ $variant = $code, $exit, $next;)+ $($later)+ }
-        }
+impl Code {
+    /// The entry with this id.
+    pub fn from_code(code: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|entry| entry.code() == code)
+    }
 
-        impl From<ErrorId> for Code {
-            fn from(id: ErrorId) -> Self {
-                match id { $(ErrorId::$variant => Self::$variant),+ }
-            }
-        }
-    };
+    /// Whether it is a warning.
+    pub fn is_warning(self) -> bool {
+        self.code().starts_with('W')
+    }
+}
+
+impl fmt::Display for Code {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.pad(self.code())
+    }
+}
+
+impl From<Code> for String {
+    fn from(code: Code) -> Self {
+        code.to_string()
+    }
+}
+
+impl TryFrom<String> for Code {
+    type Error = &'static str;
+
+    fn try_from(id: String) -> Result<Self, Self::Error> {
+        let is_plain = id.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        let unknown = id.as_bytes().try_into().ok().filter(|_| is_plain);
+        let code = Self::from_code(&id).or(unknown.map(Self::Unknown));
+        code.ok_or("an id is a letter and four digits")
+    }
+}
+
+impl PartialEq<&str> for Code {
+    fn eq(&self, id: &&str) -> bool {
+        self.code() == *id
+    }
 }
 
 catalogue! {
@@ -764,10 +790,6 @@ catalogue! {
     VerifyUnfinished = "E1011", exit::FAILED, ["once both are up to date: twinadm verify RES"];
     /// The system refused memory, a thread or a file descriptor, or the output could not be written.
     SystemRefused = "E1030", exit::FAILED, ["free that resource or raise its limit, then run the command again"];
-
-    // New entries go below: outside programs match `ErrorId` exhaustively.
-    @open
-
     /// The command is undecided: a voter may have accepted its change, so it may still take effect.
     Undecided = "E0610", exit::QUORUM, [
         "bring back the other voters, see the result in twinadm history RES, and repeat the command if you still want it",

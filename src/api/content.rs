@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
+use crate::timeout::Timeout::{Brief, Cluster, Storage};
 use serde::{Deserialize, Serialize};
 
 use replicator::types::View;
@@ -51,6 +53,16 @@ pub enum ContentQuery {
     UnixMillis,
     /// The highest number among the node's snapshots.
     SnapshotNumber,
+}
+
+impl ContentQuery {
+    pub(crate) fn work_time(&self) -> Duration {
+        match self {
+            Self::UnixMillis | Self::SnapshotNumber | Self::Generations(Some(_)) => Brief.get(),
+            Self::CheckUnused => Cluster.get(),
+            _ => Storage.get(),
+        }
+    }
 }
 
 impl ContentQuery {

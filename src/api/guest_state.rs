@@ -1,6 +1,9 @@
 //! Messages about a guest's state outside its volumes: its libvirt definition, UEFI variables and TPM state.
 
+use crate::Access;
+use crate::timeout::Timeout::{Change, Cluster, Disk, Peer, Query};
 use core::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -18,13 +21,32 @@ pub enum GuestStateStep {
         target: String,
         file: String,
     },
-    /// To the Primary, from its peer or its own host; answered by [`Response::GuestState`](super::Response::GuestState).
+    /// To the Primary, from its peer or its own host; answered by [`Response::GuestState`](super::Reply::GuestState).
     Fetch { domain: String },
     /// To a node that is not Primary: keep a copy of the state, and undefine the domain.
     Forget { domain: String },
     /// To the Primary, from its own host: define the domain with the [`GuestStateReport`] in this file, unless it is
     /// defined. A defined one that is not the resource's guest gets the UEFI variables and TPM state.
     Define { domain: String, file: String },
+}
+
+impl GuestStateStep {
+    pub(crate) fn access(&self) -> Access {
+        match self {
+            Self::Fetch { .. } | Self::Forget { .. } | Self::Send { .. } => Access::Configure,
+            Self::Define { .. } => Access::Local,
+            Self::Pull { .. } | Self::Unmirrored { .. } => Access::Daemon,
+        }
+    }
+
+    pub(crate) fn work_time(&self) -> Duration {
+        match self {
+            Self::Fetch { .. } => Cluster.get(),
+            Self::Pull { .. } => Peer + Cluster + Disk,
+            Self::Unmirrored { .. } => Peer + Disk,
+            _ => Change + Change,
+        }
+    }
 }
 
 /// A guest's state on the Primary at one instant. It names no file: the receiver derives those from the definition.
@@ -155,6 +177,22 @@ pub enum GenerationStep {
     FollowReset { parts: Vec<StatePart> },
     /// Between hosts; answered by a [`GuestStateReport`], or by `done` if there is no such state.
     Fetch { copy: Option<String> },
+}
+
+impl GenerationStep {
+    pub(crate) fn access(&self) -> Access {
+        match self {
+            Self::List | Self::Restore { .. } | Self::Begin { .. } => Access::Configure,
+            Self::Fetch { .. } | Self::FollowReset { .. } => Access::Daemon,
+        }
+    }
+
+    pub(crate) fn work_time(&self) -> Duration {
+        match self {
+            Self::Fetch { .. } | Self::FollowReset { .. } => Query.get(),
+            _ => Change + Change,
+        }
+    }
 }
 
 /// A replaced state of a guest.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::report::ErrorReport;
 
-use super::request::VersionInfo;
+use super::reply::VersionInfo;
 use super::status::WatchdogStatus;
 
 /// Value of [`HostReport::schema`].

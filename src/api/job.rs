@@ -1,4 +1,4 @@
-//! What a daemon asks of its worker, `twinadm worker`. The worker answers with lines of [`Response`](super::Response).
+//! What a daemon asks of its worker, `twinadm worker`. The worker answers with lines of [`Response`](super::Reply).
 
 use std::path::PathBuf;
 

@@ -18,15 +18,12 @@ mod access;
 mod apply;
 mod background;
 mod backup;
-mod call;
 mod catalogue;
-mod compat;
 mod compression;
 mod content;
 mod disk_speed;
 mod durability;
 mod event;
-mod finding;
 mod guest_check;
 mod guest_state;
 mod history;
@@ -45,16 +42,18 @@ mod problem;
 mod provision;
 mod readiness;
 mod replace;
+mod reply;
 mod report;
 mod request;
 #[doc(hidden)]
 pub mod samples;
 mod snapshot;
 mod status;
-mod status_report;
 pub mod text;
 mod time;
+pub mod timeout;
 mod unmet;
+mod verb;
 pub mod version;
 mod what_if;
 mod why;
@@ -63,9 +62,7 @@ pub use access::{Access, Caller};
 pub use apply::{ApplyReport, Delivery, FileChange, FileOffer, FileState, NodeApplied};
 pub use background::{BackgroundRequest, CommandOutput, TASK_RESULT_VARIABLE, TaskResult};
 pub use backup::{BackupEvent, BackupPlan};
-pub use call::{Call, Command, Reply, TunnelStream};
-pub use catalogue::{Code, ErrorId};
-pub use compat::{GuestObstacle, command_spans};
+pub use catalogue::Code;
 pub use compression::CompressionStatus;
 pub use content::{
     ContentQuery, ContentReport, Generations, OmittedStorage, PoolSpace, ResourceIdentity,
@@ -74,7 +71,6 @@ pub use content::{
 pub use disk_speed::DiskSpeed;
 pub use durability::DurabilityStatus;
 pub use event::{Event, EventKind};
-pub use finding::{Advice, Cause, Finding, Place, Step, Trouble};
 pub use guest_check::{GuestCheckReport, PIVOTED_EXTENSION, UnmetRequirement};
 pub use guest_state::{
     GenerationStep, GuestPart, GuestStateReport, GuestStateStatus, GuestStateStep, KeptState,
@@ -98,7 +94,7 @@ pub use power::{
     PowerAction, PowerReport, PowerRequest, RunIntent, StopBeginning, StopLeftovers, StopPhase,
     StopReport, WorkloadStatus,
 };
-pub use problem::{Problem, Severity};
+pub use problem::{Advice, Place, Problem, Severity, command_spans};
 pub use provision::{
     Allocation, DiskOrder, DiskOrigin, NodePath, PartOrder, PartReport, PartStep, RememberedView,
     RemoveStep, SizedDisk,
@@ -108,29 +104,27 @@ pub use readiness::{
     ReadinessReport, ReadinessStep,
 };
 pub use replace::{ReplaceStep, ReplicaOrder};
-pub use report::{ErrorReport, exit};
-pub use request::{
-    ChangeEffect, ConfigChange, ConfigDigest, DRILL_DELAY, MaxRate, NewDisk, Request, Response,
-    RoomReport, Verb, VersionInfo, VolumeUse, drill_time_is_sane,
+pub use reply::{
+    ChangeEffect, ConfigChange, ConfigDigest, NewDisk, Reply, RoomReport, VersionInfo, VolumeUse,
 };
+pub use report::{ErrorCause, ErrorReport, exit};
+pub use request::{DRILL_DELAY, MaxRate, Request, TunnelStream, drill_time_is_sane};
 pub use snapshot::{
-    Consistency, ContentCheck, ContentOrigin, NOT_FROZEN, NewSnapshot, Replacement,
-    SNAPSHOT_NAME_LEN_MAX, SnapshotHosts, SnapshotInfo, SnapshotKind, SnapshotReport,
-    SnapshotState, SnapshotStep, SnapshotVolume, StorageOrder, StorageStep, is_snapshot_name,
-    snapshot_id, snapshot_order,
+    Consistency, ContentCheck, ContentOrigin, NewSnapshot, Replacement, SNAPSHOT_NAME_LEN_MAX,
+    SnapshotHosts, SnapshotInfo, SnapshotKind, SnapshotReport, SnapshotState, SnapshotStep,
+    SnapshotVolume, StorageOrder, StorageStep, is_snapshot_name, snapshot_id, snapshot_order,
 };
 pub use status::{
-    AilingStore, ArbitratorStatus, ByteSpan, CertificateStatus, ClusterStatus, FailoverStatus,
-    GuestStatus, LastResync, LastVerify, LeasesStatus, MappedDevice, MappingState,
-    NEWEST_ELSEWHERE, NO_SPACE, NOT_FENCED, NodeStatus, OUTSIDE_WRITES, PAUSED_BY_USER, PathStatus,
-    PeerStatus, PeerVolumeStatus, PingStatus, PlacementStatus, ResourceStatus,
-    ResyncSnapshotStatus, ResyncStatus, SCHEMA, STILL_LEAVING, Status, UNREADABLE_BYTE, UnusedFile,
-    VERIFY_DONE, VERIFY_REFUTED, Verification, VerifyStatus, VolumeStatistics, VolumeStatus,
-    WatchdogStatus,
+    AilingStore, ArbitratorStatus, ByteSpan, CertificateStatus, ClusterStatus, DiskFault,
+    FailoverStatus, GuestObstacle, GuestStatus, LastResync, LastVerify, LeasesStatus, MappedDevice,
+    MappingState, NodeStatus, PAUSED_BY_USER, PathStatus, PeerStatus, PeerVolumeStatus, PingStatus,
+    PlacementStatus, ResourceStatus, ResyncSnapshotStatus, ResyncStatus, SCHEMA, Status,
+    UNREADABLE_BYTE, UnusedFile, VERIFY_DONE, VERIFY_REFUTED, Verification, VerifyStatus,
+    VolumeStatistics, VolumeStatus, WatchdogStatus,
 };
-pub use status_report::StatusReport;
 pub use time::{rfc3339_millis, rfc3339_seconds, unix_seconds};
 pub use unmet::{PairWork, Unmet};
+pub use verb::Verb;
 pub use what_if::{FateKind, FateReport, WHAT_IF_SCHEMA, WhatIfReport};
 pub use why::{
     BallotReport, GrantReport, LeaseReport, PeerReport, PreconditionReport, QUORUM_SCHEMA,

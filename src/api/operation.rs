@@ -1,10 +1,14 @@
 //! The record of a long change to a resource, and the requests about such records (docs/operations.md#tasks).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::text::quoted;
+use crate::timeout::AT_ONCE;
+use crate::timeout::Timeout::{Cluster, Disk, Peer, Query, Storage};
+use crate::{Access, BackgroundRequest};
 
 /// The directory, in the run directory, of a daemon that records operations. An operation of `twinadm` runs while the
 /// file with its id there is locked, so it outlasts a restart of the daemon. The file's text is what the operation
@@ -211,6 +215,36 @@ pub enum OperationRequest {
     Background(super::BackgroundRequest),
     /// Pass `payload` to this host's part of `twinadm qualify`. [`CommandOutput`](super::CommandOutput) answers it.
     Probe { payload: String },
+}
+
+impl OperationRequest {
+    pub(crate) fn access(&self) -> Access {
+        match self {
+            Self::List | Self::Refresh | Self::Background(BackgroundRequest::List { .. }) => {
+                Access::Read
+            }
+            // Only `twinadm` can parse a command line, so the worker limits those of the arbitrator further.
+            Self::Background(
+                BackgroundRequest::Start(_)
+                | BackgroundRequest::Query { .. }
+                | BackgroundRequest::Log { .. }
+                | BackgroundRequest::Cancel { .. },
+            ) => Access::Operate,
+            // Half-written volumes are served again afterwards.
+            Self::Abandon { .. } => Access::Discard,
+            Self::Probe { .. } => Access::Configure,
+            Self::Begin { .. } | Self::Update { .. } => Access::Local,
+        }
+    }
+
+    pub(crate) fn work_time(&self) -> Duration {
+        match self {
+            Self::List | Self::Background(BackgroundRequest::List { with_peer: false }) => AT_ONCE,
+            Self::Refresh => Peer + Disk,
+            Self::Background(BackgroundRequest::Query { .. }) => Storage + Query,
+            _ => Cluster + Disk,
+        }
+    }
 }
 
 /// A change to the record of a running operation.

@@ -1,7 +1,11 @@
 //! Requests that start and stop guests, services and the whole cluster, and what the hosts tell each other about that.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use crate::Access;
+use crate::timeout::AT_ONCE;
+use crate::timeout::Timeout::{Brief, Change, Peer};
 use serde::{Deserialize, Serialize};
 
 /// A request about what runs.
@@ -29,6 +33,27 @@ pub enum PowerRequest {
     Report,
     /// The same, after the asked host has fetched and stored that of its peer.
     Refresh,
+}
+
+impl PowerRequest {
+    pub(crate) fn access(&self) -> Access {
+        match self {
+            Self::Report | Self::Refresh => Access::Read,
+            Self::Workload { .. }
+            | Self::KeepOff { .. }
+            | Self::ClusterStop { .. }
+            | Self::ClusterStart { .. } => Access::Operate,
+        }
+    }
+
+    pub(crate) fn work_time(&self) -> Duration {
+        match self {
+            Self::Report => AT_ONCE,
+            // A cluster stop must not wait behind an exchange with a peer whose disk hangs.
+            Self::Refresh => Peer + Brief,
+            _ => Change.get(),
+        }
+    }
 }
 
 /// What is done with a guest or service.

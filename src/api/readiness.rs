@@ -1,10 +1,12 @@
 //! What hosts tell each other, and `guest protect`, about their readiness for a guest or service.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::problem::Problem;
+use crate::timeout::Timeout::{Brief, Change, Peer, Query, Storage};
 
 /// A request about readiness.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +40,18 @@ pub enum ReadinessStep {
     },
     /// Answered by a [`MigrationSource`] with those of `domains` that this node knows.
     MigrationSource { domains: Vec<String> },
+}
+
+impl ReadinessStep {
+    pub(crate) fn work_time(&self) -> Duration {
+        match self {
+            Self::Fingerprints { .. } => Brief.get(),
+            Self::MigrationSource { .. } => Query.get(),
+            Self::Assess { .. } => Change.get(),
+            Self::Prepare { .. } => Peer + Storage + Change,
+            _ => Storage.get(),
+        }
+    }
 }
 
 /// Whether a host could run a guest or service.

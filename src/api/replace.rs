@@ -25,7 +25,7 @@ pub enum ReplaceStep {
         /// Candidates for new disks and metadata.
         paths: Vec<PathBuf>,
     },
-    /// Answered by [`Response::Part`](super::Response::Part).
+    /// Answered by [`Response::Part`](super::Reply::Part).
     Replica(ReplicaOrder),
 }
 

@@ -41,7 +41,7 @@ pub mod exit {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorReport {
     /// Stable id, `E` and four digits.
-    pub id: String,
+    pub id: Code,
     /// What was not done; no full stop.
     pub what: String,
     /// Why; no full stop. May be empty when `what` says it all.
@@ -50,28 +50,80 @@ pub struct ErrorReport {
     pub next: Vec<String>,
     /// Exit code of the command.
     pub exit: u8,
+    /// The cause, where a caller acts on more than the id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<ErrorCause>,
+}
+
+/// Tells errors with the same id apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+pub enum ErrorCause {
+    /// The daemon knows nothing of the resource, not even a file with an error.
+    NotConfigured,
+    /// The guest's filesystems cannot be frozen. A snapshot without a freeze could succeed.
+    NotFrozen,
+    /// The command would discard this much data, which `--yes-discard` has to confirm.
+    WouldDiscard { bytes: u64 },
+    /// A cause that only another version knows.
+    #[serde(other)]
+    Unknown,
 }
 
 impl ErrorReport {
     /// A report with the catalogue's next steps.
     #[must_use]
-    pub fn new(id: impl Into<Code>, what: impl Into<String>, why: impl Into<String>) -> Self {
-        let id = id.into();
+    pub fn new(id: Code, what: impl Into<String>, why: impl Into<String>) -> Self {
         Self {
-            id: id.code().to_owned(),
+            id,
             what: what.into(),
             why: why.into(),
             next: id.next().iter().map(|step| (*step).to_owned()).collect(),
             exit: id.exit(),
+            cause: None,
         }
+    }
+
+    /// Adds the cause.
+    #[must_use]
+    pub fn caused_by(self, cause: ErrorCause) -> Self {
+        Self {
+            cause: Some(cause),
+            ..self
+        }
+    }
+
+    /// Removes the next steps that contain `word`, unless no others are left.
+    #[must_use]
+    pub fn without_step(mut self, word: &str) -> Self {
+        if self.next.iter().any(|step| !step.contains(word)) {
+            self.next.retain(|step| !step.contains(word));
+        }
+        self
+    }
+
+    /// Names `node` in the next steps that are commands for it: this report will be read on another node.
+    #[must_use]
+    pub fn read_elsewhere(mut self, node: &str) -> Self {
+        for step in &mut self.next {
+            if step.contains("--node") {
+                continue;
+            }
+            if step.starts_with("twinadm ") {
+                *step = format!("on {node}: {step}");
+            } else if let Some(command) = step.strip_prefix("then: ") {
+                *step = format!("then, on {node}: {command}");
+            }
+        }
+        self
     }
 
     /// Whether the command has neither succeeded nor been refused: it may have taken effect, or may still do so.
     #[must_use]
     pub fn is_undecided(&self) -> bool {
         matches!(
-            Code::from_code(&self.id),
-            Some(Code::Undecided | Code::Unconfirmed | Code::DaemonGone)
+            self.id,
+            Code::Undecided | Code::Unconfirmed | Code::DaemonGone
         )
     }
 
@@ -86,7 +138,7 @@ impl ErrorReport {
     #[must_use]
     pub fn steps(mut self, steps: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let mut steps = steps.into_iter().map(Into::into).peekable();
-        let general = Code::from_code(&self.id).map_or(&[][..], Code::next);
+        let general = self.id.next();
         if steps.peek().is_some() && self.next == general {
             self.next.clear();
         }

@@ -28,6 +28,7 @@ pub fn healthy() -> Status {
             ..ClusterStatus::default()
         },
         resources: vec![resource("vm-web", Role::Primary, "kvm-a")],
+        ..Status::default()
     }
 }
 

@@ -1,12 +1,12 @@
 //! Messages about named snapshots of a resource, and about replacing its content (docs/snapshots.md).
 
+use crate::Access;
+use crate::timeout::Timeout::{Change, Cluster, Guest, Peer, Storage};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Longest name of a snapshot. It becomes part of the name of a logical volume.
 pub const SNAPSHOT_NAME_LEN_MAX: usize = 48;
-
-/// How the `what` of a refused snapshot ends if one without a freeze could succeed.
-pub const NOT_FROZEN: &str = "cannot be frozen";
 
 /// Whether `name` can be part of the names of files and logical volumes. LVM reserves several words with `_`.
 #[must_use]
@@ -71,6 +71,38 @@ pub enum SnapshotStep {
     End,
     /// From the Primary: it has forgotten the replacement, so check whether this node can, too.
     Follow,
+}
+
+impl SnapshotStep {
+    pub(crate) fn access(&self) -> Access {
+        match self {
+            Self::Commit(_)
+            | Self::Create(_)
+            | Self::Follow
+            | Self::GuestState { .. }
+            | Self::List
+            | Self::Prepare(..)
+            | Self::Remove { .. }
+            | Self::Show
+            | Self::Take(..) => Access::Configure,
+            // The peer reserves nothing with it, but learns where the command must run.
+            Self::Reserve => Access::Configure,
+            Self::Begin { .. } | Self::End | Self::RestoreGuest { .. } | Self::Sync => {
+                Access::Local
+            }
+        }
+    }
+
+    pub(crate) fn work_time(&self) -> Duration {
+        match self {
+            Self::Follow => Peer.get(),
+            Self::Show | Self::GuestState { .. } => Cluster.get(),
+            Self::Commit(_) => Peer + Cluster + Change,
+            Self::Prepare(..) => Storage + Storage + Change,
+            // Both hosts prepare, and a guest is frozen or stopped.
+            _ => (Storage + Storage + Guest) * 2,
+        }
+    }
 }
 
 impl SnapshotStep {

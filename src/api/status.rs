@@ -6,6 +6,7 @@
 mod guest;
 mod mapping;
 mod node;
+mod reasons;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,10 +15,19 @@ pub use self::node::{
     AilingStore, ArbitratorStatus, CertificateStatus, LeasesStatus, NodeStatus, PingStatus,
     UnusedFile, WatchdogStatus,
 };
+pub use self::reasons::{DiskFault, GuestObstacle};
+use super::compression::CompressionStatus;
+use super::disk_speed::DiskSpeed;
+use super::durability::DurabilityStatus;
 use super::latency::{LatencyStatus, WaitsStatus};
+use super::operation::Operation;
+use super::path_quality::PathQuality;
+use super::power::WorkloadStatus;
 use super::problem::Problem;
+use crate::Code;
 use replicator::types::{
-    Ailment, ConnectionState, DiskState, Failover, ReplicationProtocol, ReplicationState, Role,
+    Ailment, ConnectionState, DiskState, Failover, GuestPhase, ReplicationProtocol,
+    ReplicationState, Role,
 };
 
 /// Value of [`Status::schema`].
@@ -30,26 +40,8 @@ pub const PAUSED_BY_USER: &str = "paused:user";
 /// the only node that has it.
 pub const UNREADABLE_BYTE: &str = "unreadable:byte ";
 
-/// Begins the reason in [`GuestStatus::why`] for not starting a guest whose newest data are not in the volume, but in a
-/// file of the other node's host. The name of that node follows.
-pub const NEWEST_ELSEWHERE: &str = "what it wrote last is only on ";
-
-/// Begins the reason in [`GuestStatus::why`] for not starting a guest while the hook `fence` has not succeeded.
-pub const NOT_FENCED: &str = "it may still run on the other host: ";
-
-/// [`VolumeStatus::disk_error`] of a disk that has no space for writes: nothing is broken.
-pub const NO_SPACE: &str = "no space is left below it (a thin pool, or a filesystem)";
-/// [`VolumeStatus::disk_error`] of a disk that others wrote to while it was not attached: an operator has to say which
-/// copy to keep.
-pub const OUTSIDE_WRITES: &str =
-    "somebody wrote directly to it while twinblk did not use it, so the two copies differ";
-
-/// [`VolumeStatus::disk_error`] of a resource that was taken down and is still there.
-pub const STILL_LEAVING: &str =
-    "it was taken down, but operations on its disk have not ended and could still change the disk";
-
 /// The state of the cluster and its resources, as one node knows it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Status {
     /// Name and version of this format: [`SCHEMA`].
@@ -62,6 +54,45 @@ pub struct Status {
     pub cluster: ClusterStatus,
     /// The resources, ordered by name.
     pub resources: Vec<ResourceStatus>,
+    /// The running and interrupted operations of both hosts; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub operations: Vec<Operation>,
+    /// The guests and services of both hosts, in start order; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub workloads: Vec<WorkloadStatus>,
+    /// The network paths from this host to the other nodes; absent on the arbitrator.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<PathQuality>,
+    /// How this node sends each resource's data. A resource is left out while compression is off and nothing was saved.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub compression: Vec<CompressionStatus>,
+    /// The speed of this node's disks; absent if none has had a request lately.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disks: Vec<DiskSpeed>,
+    /// Whether each attached disk of this node uses FUA or flushes; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub durability: Vec<DurabilityStatus>,
+}
+
+impl Status {
+    /// The status for people: each guest has its state from `workloads`, or `stopped`.
+    #[must_use]
+    pub fn for_display(&self) -> Self {
+        let mut status = self.clone();
+        for resource in &mut status.resources {
+            let workload = self
+                .workloads
+                .iter()
+                .find(|it| it.resource == resource.name);
+            if let (Some(guest), Some(workload)) = (&mut resource.guest, workload) {
+                guest.state.clone_from(&workload.state);
+                if workload.stopped && (guest.is_unknown() || guest.phase() == GuestPhase::Off) {
+                    "stopped".clone_into(&mut guest.state);
+                }
+            }
+        }
+        status
+    }
 }
 
 /// The cluster as one node sees it.
@@ -311,7 +342,8 @@ pub struct ResourceStatus {
     /// What to do about it. `None` if nothing has to be done.
     pub action: Option<String>,
     /// Error id of the problem, for alerts and `--problems`. `None` if all is well.
-    pub problem: Option<String>,
+    #[cfg_attr(feature = "schema", schemars(with = "Option<String>"))]
+    pub problem: Option<Code>,
 }
 
 /// The takeovers by this node for one reason.
@@ -363,6 +395,12 @@ pub struct GuestStatus {
     /// The reason for the state, if the state alone does not explain it.
     #[serde(default)]
     pub why: Option<String>,
+    /// The kind of that reason, if it has a remedy of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<GuestObstacle>,
+    /// For a guest that writes past its volume: which disk is which file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unmirrored_disk: Option<String>,
     /// How this node freezes the guest if it loses its lease: `cgroup2`, `cgroup1`, or `signal` for SIGSTOP alone. `None`
     /// unless the guest runs here.
     #[serde(default)]
@@ -411,6 +449,9 @@ pub struct VolumeStatus {
     /// Why the backing device could not be attached, or why it failed.
     #[serde(default)]
     pub disk_error: Option<String>,
+    /// The kind of that error, if it has a remedy of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_fault: Option<DiskFault>,
     /// Size that the nodes agreed on, or of the attached device. `None` if neither is known.
     pub size_bytes: Option<u64>,
     /// Path of the backing device on this node.

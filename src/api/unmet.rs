@@ -1,6 +1,6 @@
 //! The preconditions that a command can miss, and their messages.
 
-use super::{ErrorId, ErrorReport};
+use super::{Code, ErrorReport};
 use replicator::types::DiskState;
 
 /// Work that the Primary does on both replicas.
@@ -69,38 +69,38 @@ impl Unmet<'_> {
         }
     }
 
-    fn cause(self, node: &str, peer: &str) -> (ErrorId, String) {
+    fn cause(self, node: &str, peer: &str) -> (Code, String) {
         match self {
             Self::NotUp => (
-                ErrorId::NotUp,
+                Code::NotUp,
                 "it has no disk and no connection here".to_owned(),
             ),
-            Self::NoSuchPeer(_) => (ErrorId::NoSuchPart, format!("its peer is {peer}")),
-            Self::NoSuchVolume(_) => (ErrorId::NoSuchPart, "it is not configured".to_owned()),
+            Self::NoSuchPeer(_) => (Code::NoSuchPart, format!("its peer is {peer}")),
+            Self::NoSuchVolume(_) => (Code::NoSuchPart, "it is not configured".to_owned()),
             Self::NoPrimary(_) => (
-                ErrorId::NoPrimary,
+                Code::NoPrimary,
                 "only the Primary can do this, and as far as is known here no node is Primary"
                     .to_owned(),
             ),
-            Self::Disconnected(_) => (ErrorId::NodeUnreachable, format!("{peer} is not connected")),
+            Self::Disconnected(_) => (Code::NodeUnreachable, format!("{peer} is not connected")),
             Self::NotInSync(_, [own, theirs]) => (
-                ErrorId::NotUpToDate,
+                Code::NotUpToDate,
                 format!("both replicas must be up to date: here {own}, on {peer} {theirs}"),
             ),
             Self::OverwritesKept(kept) => (
-                ErrorId::WouldDiscard,
+                Code::WouldDiscard,
                 format!("{node} is Primary, so its blocks would be written over those of {kept}"),
             ),
             Self::InvalidatesPrimary => (
-                ErrorId::LastGoodCopy,
+                Code::LastGoodCopy,
                 format!("{node} is Primary: its guests read and write this data"),
             ),
             Self::WritesOnPeer => (
-                ErrorId::PeerIsPrimary,
+                Code::PeerIsPrimary,
                 format!("{peer} is Primary, so guests write there"),
             ),
             Self::NoWrites => (
-                ErrorId::NoPrimary,
+                Code::NoPrimary,
                 format!("{node} is not Primary, so no guest writes here"),
             ),
         }

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::files;
 use crate::lock::{LockError, PrivilegedLock};
@@ -44,14 +44,14 @@ impl From<EditError> for ErrorReport {
             EditError::Locked {
                 holder: Some(pid), ..
             } => Self::new(
-                ErrorId::Busy,
+                Code::Busy,
                 what,
                 format!("process {pid} is editing them, and does not finish"),
             )
             .next(format!("if it is stopped: kill -CONT {pid}"))
             .next("then run the command again"),
             EditError::Locked { .. } => {
-                Self::new(ErrorId::Busy, what, "another process is editing them")
+                Self::new(Code::Busy, what, "another process is editing them")
             }
             EditError::Io { source, .. } => system_error::unwritable(what, &source),
         }

@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::disk_users::{how_to_end, machine_or_loop};
 use crate::libvirt::defined::{definitions, used_among};
@@ -80,7 +80,7 @@ pub fn check_unused(
 #[must_use]
 pub fn unknown_users(what: &str, error: &LibvirtError) -> ErrorReport {
     let why = format!("it is not known whether a guest needs the data: {error}");
-    ErrorReport::new(ErrorId::LibvirtFailed, what, why)
+    ErrorReport::new(Code::LibvirtFailed, what, why)
         .next("start libvirt, then run the command again")
 }
 
@@ -93,13 +93,13 @@ impl DiskUse {
             DiskUser::Guest(guest) => {
                 let why = format!("{guest} uses {disk}, as a disk or as a backing file");
                 let guest = quoted(guest);
-                ErrorReport::new(ErrorId::DiskOfOthers, what, why)
+                ErrorReport::new(Code::DiskOfOthers, what, why)
                     .next(format!("to copy a backing file into the overlay, while the guest runs: virsh blockpull {guest} DISK --wait"))
                     .next(format!("or take that disk out of the guest: virsh edit {guest}"))
             }
             DiskUser::Opener(opener) => {
                 let why = format!("{opener} has {disk} open");
-                ErrorReport::new(ErrorId::DeviceInUse, what, why).next(how_to_end(opener))
+                ErrorReport::new(Code::DeviceInUse, what, why).next(how_to_end(opener))
             }
         };
         report.next("then run the command again")
@@ -147,7 +147,7 @@ mod tests {
         };
 
         let refusal = check(&base, Some("web")).unwrap_err();
-        assert_eq!(refusal.id, ErrorId::DiskOfOthers.code());
+        assert_eq!(refusal.id, Code::DiskOfOthers);
         assert!(refusal.why.starts_with("kid uses"), "{refusal:?}");
         check(&base, Some("kid")).unwrap();
         check(&spare, None).unwrap();
@@ -162,6 +162,6 @@ mod tests {
         fs::write(&disk, "data").unwrap();
         let libvirt = Libvirt::new(&format!("test+unix:///default?socket={}", socket.display()));
         let refusal = simulated(|| check_unused(&libvirt, &[disk], None, "it stays")).unwrap_err();
-        assert_eq!(refusal.id, ErrorId::LibvirtFailed.code());
+        assert_eq!(refusal.id, Code::LibvirtFailed);
     }
 }

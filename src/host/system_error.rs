@@ -3,7 +3,7 @@
 use std::io;
 
 use nix::errno::Errno;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 /// What to do about `errno` if no device is to blame for it; `None` if one may be.
 #[must_use]
@@ -42,14 +42,14 @@ pub fn remedy(errno: Errno) -> Option<&'static str> {
 pub fn report(what: impl Into<String>, error: &io::Error) -> ErrorReport {
     match error.raw_os_error().map(Errno::from_raw).and_then(remedy) {
         Some(_) => without_device(what, error),
-        None => ErrorReport::new(ErrorId::DeviceFailed, what, error.to_string()),
+        None => ErrorReport::new(Code::DeviceFailed, what, error.to_string()),
     }
 }
 
 /// The error of an operation that concerns no device, such as starting a thread.
 #[must_use]
 pub fn without_device(what: impl Into<String>, error: &io::Error) -> ErrorReport {
-    let report = ErrorReport::new(ErrorId::SystemRefused, what, error.to_string());
+    let report = ErrorReport::new(Code::SystemRefused, what, error.to_string());
     let remedy = error.raw_os_error().map(Errno::from_raw).and_then(remedy);
     remedy.into_iter().fold(report, ErrorReport::next)
 }
@@ -58,8 +58,8 @@ pub fn without_device(what: impl Into<String>, error: &io::Error) -> ErrorReport
 #[must_use]
 pub fn unwritable(what: impl Into<String>, error: &io::Error) -> ErrorReport {
     let id = match error.kind() {
-        io::ErrorKind::PermissionDenied => ErrorId::Permission,
-        _ => ErrorId::DirectoryUnusable,
+        io::ErrorKind::PermissionDenied => Code::Permission,
+        _ => Code::DirectoryUnusable,
     };
     ErrorReport::new(id, what, error.to_string())
 }
@@ -84,22 +84,29 @@ const NOT_PERMISSIONS: [Errno; 9] = [
 /// here before it is printed. By then its cause is text, since it may come from another process or node.
 #[must_use]
 pub fn attribute(mut report: ErrorReport) -> ErrorReport {
-    let is_named = |errno: &Errno| report.quotes_errno(*errno as i32, &format!("{errno:?}"));
-    let blames_directory = report.id == ErrorId::DirectoryUnusable.code();
+    let is_named = |errno: &Errno| quotes(&report, *errno);
+    let blames_directory = report.id == Code::DirectoryUnusable;
     if let Some(step) = LIMITS.into_iter().find(is_named).and_then(remedy) {
         if blames_directory {
-            return ErrorReport::new(ErrorId::SystemRefused, report.what, report.why).next(step);
+            return ErrorReport::new(Code::SystemRefused, report.what, report.why).next(step);
         }
         // Steps for this particular case stay: they may say how to resume.
         report = report.next(step);
         report.next.retain(|it| it != step);
         report.next.insert(0, step.to_owned());
-    } else if report.next == ErrorId::DirectoryUnusable.next()
+    } else if report.next == Code::DirectoryUnusable.next()
         && let Some(step) = NOT_PERMISSIONS.into_iter().find(is_named).and_then(remedy)
     {
         report = report.next(step);
     }
     report
+}
+
+/// Whether `report` quotes this error of the system, as the standard library or nix prints it. The description does not
+/// count, since it depends on the C library of the node that made the report.
+fn quotes(report: &ErrorReport, errno: Errno) -> bool {
+    let text = format!("{} {}", report.what, report.why);
+    text.contains(&format!("(os error {})", errno as i32)) || text.contains(&format!("{errno:?}: "))
 }
 
 /// The remedy, if `error` is a limit that says nothing about the file or device in use.
@@ -115,11 +122,11 @@ mod tests {
     #[test]
     fn a_limit_is_not_blamed_on_the_object_that_met_it() {
         for (id, errno, step) in [
-            (ErrorId::DirectoryUnusable, Errno::EMFILE, "ulimit -n"),
-            (ErrorId::DirectoryUnusable, Errno::ENOSPC, "free some space"),
-            (ErrorId::DirectoryUnusable, Errno::EACCES, "writable"),
-            (ErrorId::DaemonUnreachable, Errno::ENFILE, "fs.file-max"),
-            (ErrorId::LibvirtFailed, Errno::ENOMEM, "free some memory"),
+            (Code::DirectoryUnusable, Errno::EMFILE, "ulimit -n"),
+            (Code::DirectoryUnusable, Errno::ENOSPC, "free some space"),
+            (Code::DirectoryUnusable, Errno::EACCES, "writable"),
+            (Code::DaemonUnreachable, Errno::ENFILE, "fs.file-max"),
+            (Code::LibvirtFailed, Errno::ENOMEM, "free some memory"),
         ] {
             let of_other_libc = format!("Other words (os error {})", errno as i32);
             for why in [
@@ -140,7 +147,7 @@ mod tests {
     #[test]
     fn only_an_error_of_a_device_advises_to_replace_it() {
         let of = |errno: Errno| report("it cannot be used", &errno.into());
-        assert_eq!(of(Errno::EIO).id, ErrorId::DeviceFailed.code());
+        assert_eq!(of(Errno::EIO).id, Code::DeviceFailed);
         for (errno, remedy) in [
             (Errno::ENOSPC, "free some space"),
             (Errno::EMFILE, "ulimit -n"),
@@ -148,7 +155,7 @@ mod tests {
             (Errno::ENOTDIR, "correct the path"),
         ] {
             let report = of(errno);
-            assert_eq!(report.id, ErrorId::SystemRefused.code());
+            assert_eq!(report.id, Code::SystemRefused);
             assert!(
                 matches!(&report.next[..], [only] if only.contains(remedy)),
                 "{report:?}"

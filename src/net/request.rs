@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use replicator::types::NodeId;
-use twinblk_api::Response;
+use twinblk_api::Reply;
 
 use super::wire::Wire;
 
@@ -44,7 +44,7 @@ pub trait Answers {
     ///
     /// # Errors
     /// When the client is gone or does not read.
-    fn send(&mut self, response: &Response) -> io::Result<()> {
+    fn send(&mut self, response: &Reply) -> io::Result<()> {
         let mut line = serde_json::to_vec(response)?;
         line.push(b'\n');
         self.send_line(&line)

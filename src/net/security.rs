@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use twinblk_host::config::{Config, Tls};
 use twinblk_host::identity::files::{self, KeysError, KeysStamp, NodeKeys};
@@ -72,7 +72,7 @@ impl Security {
         let names = NodeId::ALL.map(|id| config.node_name(id).to_owned());
         let keys = read(&config.cluster, node, &names, state_dir);
         let (cluster_id, in_force) = keys.map_err(|mut report| {
-            if report.id == ErrorId::TlsKeysMissing.code() && living_node(config, node).is_some() {
+            if report.id == Code::TlsKeysMissing && living_node(config, node).is_some() {
                 report.next = steps_to_join(config.node_name(node)).into();
             }
             report
@@ -141,7 +141,7 @@ impl Security {
         if cluster_id != self.cluster_id {
             let what = "the new keys are not used";
             let why = "they belong to a new authority: the daemons of all nodes must be restarted";
-            return Err(ErrorReport::new(ErrorId::KeysUnusable, what, why));
+            return Err(ErrorReport::new(Code::KeysUnusable, what, why));
         }
         *self.in_force.lock() = in_force;
         Ok(())
@@ -167,7 +167,7 @@ fn read(
     let own = &names[node.index()];
     let unusable = |why: String| {
         let what = format!("the keys in {} cannot be used", state_dir.display());
-        ErrorReport::new(ErrorId::KeysUnusable, what, why)
+        ErrorReport::new(Code::KeysUnusable, what, why)
     };
     for keys in core::iter::once(&keys).chain(&next) {
         if keys.cluster != cluster || keys.node != *own {
@@ -204,7 +204,7 @@ fn refusal(cluster: &str, error: &KeysError) -> ErrorReport {
         KeysError::Missing(_) => {
             let what = "refusing to start: this node has no keys for TLS";
             let why = format!("[net] tls is not \"off\", and {error}");
-            ErrorReport::new(ErrorId::TlsKeysMissing, what, why)
+            ErrorReport::new(Code::TlsKeysMissing, what, why)
                 .next(format!(
                     "on the cluster's first node: twinadm init {cluster}"
                 ))
@@ -215,11 +215,11 @@ fn refusal(cluster: &str, error: &KeysError) -> ErrorReport {
             if system.kind() == std::io::ErrorKind::PermissionDenied =>
         {
             let what = "the keys cannot be read";
-            ErrorReport::new(ErrorId::Permission, what, error.to_string())
+            ErrorReport::new(Code::Permission, what, error.to_string())
         }
         _ => {
             let what = "the keys cannot be used";
-            ErrorReport::new(ErrorId::KeysUnusable, what, error.to_string())
+            ErrorReport::new(Code::KeysUnusable, what, error.to_string())
         }
     }
 }

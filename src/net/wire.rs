@@ -9,7 +9,7 @@ use nix::poll::PollFlags;
 use replicator::io::clock;
 use replicator::types::Instant;
 use rustls::Connection;
-use twinblk_api::Response;
+use twinblk_api::Reply;
 
 use super::request::ClientStream;
 use twinblk_host::identity::stream::SecureStream;
@@ -67,7 +67,7 @@ impl Wire {
     }
 
     /// Reads the first line of another node's answer. Reads single bytes, so as not to take any that follow the line.
-    pub fn first_answer(&mut self, patience: Duration) -> io::Result<Response> {
+    pub fn first_answer(&mut self, patience: Duration) -> io::Result<Reply> {
         let deadline = clock::now().plus(patience);
         let mut line = Vec::new();
         while line.last() != Some(&b'\n') {

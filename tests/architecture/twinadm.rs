@@ -7,7 +7,6 @@ use crate::{assert_none, sources};
 
 /// From the bottom up.
 const LAYERS: &[&str] = &[
-    "compat",
     "drbd",
     "render",
     "cli",

@@ -10,12 +10,10 @@
 //! | [`cli`] | words to values |
 //! | [`render`] | values to text |
 //! | [`drbd`] | DRBD's formats |
-//! | `compat` | values that released messages carry as sentences |
 
 pub mod cli;
 mod client;
 mod commands;
-mod compat;
 mod context;
 pub mod drbd;
 mod operations;

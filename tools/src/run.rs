@@ -9,7 +9,7 @@ use std::slice::from_ref;
 use clap::CommandFactory;
 use clap::error::ErrorKind;
 use twinblk_api as admin;
-use twinblk_api::{ErrorId, ErrorReport, exit};
+use twinblk_api::{Code, ErrorReport, exit};
 use twinblk_host::config::Extensions;
 use twinblk_host::wait::set_scale;
 
@@ -377,7 +377,7 @@ fn usage_report(text: &str) -> ErrorReport {
     let what = parts.next().unwrap_or_default();
     let rest: Vec<_> = parts.filter(|part| !part.starts_with("For more")).collect();
     let what = what.strip_prefix("error: ").unwrap_or(&what);
-    ErrorReport::new(ErrorId::BadCommandLine, what, rest.join("; "))
+    ErrorReport::new(Code::BadCommandLine, what, rest.join("; "))
 }
 
 /// The program that an unknown verb stands for. It gets everything behind the verb unchanged. Of the options

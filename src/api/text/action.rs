@@ -1,7 +1,7 @@
 //! Wraps advice without breaking the commands in it, so that each can be pasted into a shell.
 
 use super::status::WIDTH;
-use crate::finding::{Advice, Part};
+use crate::Advice;
 
 /// The `action:` lines for `advice`. A command is never split, even if its line becomes too long.
 pub(super) fn action_lines(advice: &Advice, full_stop: &str) -> Vec<String> {
@@ -23,24 +23,14 @@ pub(super) fn action_lines(advice: &Advice, full_stop: &str) -> Vec<String> {
 /// the `full_stop`, unless that could be taken for a part of a command.
 fn units(advice: &Advice, full_stop: &str) -> Vec<String> {
     let (mut units, mut unit, mut has_command) = (Vec::new(), String::new(), false);
-    for part in &advice.0 {
-        match part {
-            Part::Step(step) => {
-                unit.push_str(&step.command);
-                has_command = true;
-            }
-            Part::Prose(text) => {
-                for char in text.chars() {
-                    let is_in_clause =
-                        has_command && !unit.ends_with([';', ',', '.', ':', ')', '`']);
-                    if !char.is_whitespace() || is_in_clause {
-                        unit.push(char);
-                    } else if !unit.is_empty() {
-                        units.push(core::mem::take(&mut unit));
-                        has_command = false;
-                    }
-                }
-            }
+    for (offset, char) in advice.char_indices() {
+        has_command |= advice.is_in_command(offset);
+        let is_in_clause = has_command && !unit.ends_with([';', ',', '.', ':', ')', '`']);
+        if !char.is_whitespace() || is_in_clause || advice.is_in_command(offset) {
+            unit.push(char);
+        } else if !unit.is_empty() {
+            units.push(core::mem::take(&mut unit));
+            has_command = false;
         }
     }
     units.push(if has_command { unit } else { unit + full_stop });
@@ -60,7 +50,7 @@ mod tests {
         );
         let text = format!("run on the other node: {command}; then wait for it");
         assert_eq!(
-            action_lines(&Advice::parse(&text, &[]), "."),
+            action_lines(&Advice::from(text), "."),
             [
                 "action: run on the other node:".to_owned(),
                 format!("        {command};"),
@@ -71,7 +61,7 @@ mod tests {
 
     #[test]
     fn no_full_stop_follows_a_command() {
-        let as_sentence = |text| units(&Advice::parse(text, &[]), ".").join(" ");
+        let as_sentence = |text: &str| units(&Advice::from(text), ".").join(" ");
         assert_eq!(as_sentence("then: twinadm adjust"), "then: twinadm adjust");
         assert_eq!(as_sentence("twinadm adjust; wait"), "twinadm adjust; wait.");
     }

@@ -1,8 +1,8 @@
 //! Formats `status` for people: DRBD's indent and `key:value` words, problems in plain sentences.
 
 use crate::{
-    Advice, ClusterStatus, Finding, GuestStatus, MappedDevice, MappingState, PeerStatus,
-    PeerVolumeStatus, ResourceStatus, Status,
+    Advice, ClusterStatus, GuestStatus, MappedDevice, MappingState, PeerStatus, PeerVolumeStatus,
+    Problem, ResourceStatus, Status,
 };
 use replicator::types::{ConnectionState, DiskState, GuestPhase, ReplicationState, Role};
 
@@ -32,8 +32,8 @@ pub fn status_text(status: &Status, detail: Detail) -> String {
         }
     }
     push_drill(status, &mut lines);
-    for finding in status.further_findings() {
-        push_finding(&finding, &mut lines);
+    for problem in status.node_problems() {
+        push_problem(&problem, &mut lines);
     }
     lines.join("\n") + "\n"
 }
@@ -49,14 +49,14 @@ fn push_drill(status: &Status, lines: &mut Vec<String>) {
     }
 }
 
-fn push_finding(finding: &Finding, lines: &mut Vec<String>) {
-    let (id, what) = (finding.cause.id(), &finding.what);
-    let text = match &finding.why {
+fn push_problem(problem: &Problem, lines: &mut Vec<String>) {
+    let (id, what) = (problem.id, &problem.what);
+    let text = match &problem.why {
         Some(why) => format!("{what} ({id}): {why}."),
         None => format!("{what}."),
     };
     lines.extend(wrapped("status:", &text));
-    for advice in &finding.advice {
+    for advice in &problem.next {
         lines.extend(action_lines(advice, "."));
     }
 }
@@ -159,7 +159,7 @@ fn push_resource(resource: &ResourceStatus, detail: Detail, lines: &mut Vec<Stri
             .action
             .as_deref()
             .unwrap_or("none; it continues automatically.");
-        lines.extend(action_lines(&Advice::parse(action, &[]), ""));
+        lines.extend(action_lines(&Advice::from(&action[..]), ""));
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicUsize;
 
 use nix::poll::{PollFd, PollFlags};
 use replicator::protocol::ForwardPreamble;
-use twinblk_api::{Call, ErrorId, ErrorReport, Request, Response, Verb};
+use twinblk_api::{Code, ErrorReport, Reply, Request, Verb};
 
 use super::cluster::Cluster;
 use super::ports::ports_of;
@@ -149,17 +149,11 @@ impl ControlHandler for Handler {
             let what = format!("{program} is not restarted on {name}");
             let why = "it is the arbitrator of other clusters, too";
             let next = format!("on {name}: systemctl restart {program}");
-            let report = ErrorReport::new(ErrorId::RestartRefused, what, why).next(next);
-            return answers.send(&Response::Error(report));
+            let report = ErrorReport::new(Code::RestartRefused, what, why).next(next);
+            return answers.send(&Reply::Error(report));
         }
         about_cluster(self.further.as_ref(), || {
             self.dispatcher.handle(request, asker, answers)
-        })
-    }
-
-    fn handle_call(&self, call: Call, asker: Asker, answers: &mut dyn Answers) -> io::Result<()> {
-        about_cluster(self.further.as_ref(), || {
-            self.dispatcher.handle_call(call, asker, answers)
         })
     }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 use nix::poll::{PollFd, PollFlags};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::cluster::Cluster;
 use super::ports::Ports;
@@ -178,7 +178,7 @@ impl Keeper {
             return Ok(());
         };
         let what = format!("cannot use {}", flags.config.display());
-        Err(ErrorReport::new(ErrorId::ClusterShape, what, why).next(next))
+        Err(ErrorReport::new(Code::ClusterShape, what, why).next(next))
     }
 
     /// The first cluster, and the further ones. If those cannot be listed, none counts as removed.

@@ -29,7 +29,7 @@ use std::sync::atomic::Ordering;
 use nix::poll::{PollFd, PollFlags};
 use nix::sys::signal::Signal;
 use nix::sys::signalfd::SignalFd;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use self::keeper::Keeper;
 use self::shared::Shared;
@@ -139,5 +139,5 @@ fn wait_for_the_end(shared: &Shared, signals: &SignalFd) -> Result<bool, String>
 
 fn gone(why: String) -> ErrorReport {
     let what = format!("{} ends", Program::Arbitrator.name());
-    ErrorReport::new(ErrorId::DaemonGone, what, why)
+    ErrorReport::new(Code::DaemonGone, what, why)
 }

@@ -13,7 +13,7 @@ use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use replicator::io::clock;
-use twinblk_api::{BackupEvent, Command, ErrorReport, Problem};
+use twinblk_api::{BackupEvent, ErrorReport, Problem, Verb};
 
 pub(crate) use self::log::Pending;
 use self::log::{BackupLog, Entry};
@@ -44,7 +44,7 @@ fn time_file(settings: &Settings, resource: &str) -> StateFile<u64> {
         .at(settings.state_dir(), &format!("backups/{resource}.time"))
 }
 
-/// Carries out [`Command::BackupEvent`].
+/// Carries out [`Verb::BackupEvent`].
 pub(crate) fn record_event(
     settings: &Settings,
     resource: &str,
@@ -96,7 +96,7 @@ pub(crate) fn announce(
     resource: &str,
     event: BackupEvent,
 ) {
-    let command = Command::BackupEvent {
+    let command = Verb::BackupEvent {
         resource: resource.to_owned(),
         event: event.clone(),
         stamp: None,
@@ -107,7 +107,7 @@ pub(crate) fn announce(
             "the result of its backup is not recorded: {what}: {why}"
         );
     }
-    peers.ask(rpc::command(command)).ok();
+    peers.ask(rpc::verb(command)).ok();
 }
 
 /// The scheduled backups that have failed, are overdue or are damaged.
@@ -202,12 +202,12 @@ impl BackupSender {
             // Newest first, so that the peer never reports a failure that has ended.
             for Entry { stamp, event } in log.entries().iter().rev().cloned() {
                 let (resource, stamp) = (resource.clone(), Some(stamp));
-                let command = Command::BackupEvent {
+                let command = Verb::BackupEvent {
                     resource,
                     event,
                     stamp,
                 };
-                match peers.ask(rpc::command(command)) {
+                match peers.ask(rpc::verb(command)) {
                     Err(RpcError::Unknown(..)) => return true,
                     Err(RpcError::Refused(_)) => is_delivered = false,
                     Ok(_) => {}

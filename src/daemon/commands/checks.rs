@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use replicator::engine::Snapshot;
 use replicator::types::{DiskState, NodeId, ResourceId};
-use twinblk_api::{ErrorId, ErrorReport, PairWork, Unmet};
+use twinblk_api::{Code, ErrorCause, ErrorReport, PairWork, Unmet};
 
 use super::role::pre_promote::quote_hook;
 use crate::commands::local::Local;
@@ -24,7 +24,9 @@ use twinblk_quorum::controller::{Done, Order, OrderRefusal};
 pub(crate) fn no_such_resource(name: &str) -> ErrorReport {
     let what = format!("there is no resource {name}");
     let next = "if it was added to the files after the daemon started: twinadm adjust";
-    ErrorReport::new(ErrorId::NoSuchResource, what, "it is not configured").next(next)
+    ErrorReport::new(Code::NoSuchResource, what, "it is not configured")
+        .caused_by(ErrorCause::NotConfigured)
+        .next(next)
 }
 
 /// Names the user who asks, for people.
@@ -41,7 +43,7 @@ pub(crate) fn check_known(settings: &Settings, resource: Option<&str>) -> Result
             let what = format!("{} does not know the state of {name}", settings.name());
             let why = "it is the arbitrator: it votes and holds no data";
             let node = settings.node_name(NodeId::A);
-            Err(ErrorReport::new(ErrorId::NoSuchResource, what, why)
+            Err(ErrorReport::new(Code::NoSuchResource, what, why)
                 .next(format!("ask a data node: --node {node}")))
         }
         Some(name) if settings.resources().named(name).is_none() => Err(no_such_resource(name)),
@@ -67,7 +69,7 @@ pub(crate) fn find_resource(
 pub(crate) fn holds_no_data(settings: &Settings) -> ErrorReport {
     let what = format!("{} accepts no commands for resources", settings.name());
     let why = "it is the arbitrator: it votes and holds no data";
-    ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why)
+    ErrorReport::new(Code::ArbitratorHoldsNoData, what, why)
 }
 
 pub(crate) fn check_peer(settings: &Settings, peer: Option<&str>) -> Result<(), ErrorReport> {
@@ -169,7 +171,7 @@ pub(crate) fn find_node(settings: &Settings, name: &str) -> Result<NodeId, Error
         let what = format!("there is no node {name}");
         let names = Vec::from_iter(config.nodes.iter().map(|node| node.name.as_str()));
         let why = format!("the nodes are {}", names.join(", "));
-        ErrorReport::new(ErrorId::NoSuchNode, what, why).next("name one of them")
+        ErrorReport::new(Code::NoSuchNode, what, why).next("name one of them")
     })
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use replicator::engine::Snapshot;
 use replicator::types::{ResourceId, Role, View};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::report::errors::names_of;
 use crate::report::refusals::Names;
@@ -127,7 +127,7 @@ impl<'a> Local<'a> {
                 "repair or replace that disk first: twinadm status {}",
                 self.name()
             );
-            Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why).next(next))
+            Err(ErrorReport::new(Code::LastGoodCopy, what, why).next(next))
         })
     }
 

@@ -1,6 +1,6 @@
 //! Finds hooks that are installed, but cannot be run.
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::{DIRECTORY, Hook, defect, run};
 use crate::state::hook_state::{FENCE, PRE_PROMOTE};
@@ -28,5 +28,5 @@ fn hook_finding(settings: &Settings, name: &str) -> Option<ErrorReport> {
         Err(refusal) => refusal.to_string(),
     };
     let what = format!("{} on {} cannot be run", path.display(), settings.name());
-    Some(ErrorReport::new(ErrorId::HookUnusable, what, why))
+    Some(ErrorReport::new(Code::HookUnusable, what, why))
 }

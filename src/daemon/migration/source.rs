@@ -10,7 +10,7 @@ use std::{fs, io};
 use nix::poll::{PollFd, PollFlags};
 use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::Uid;
-use twinblk_api::{Command, ErrorReport, TunnelStream};
+use twinblk_api::{ErrorReport, TunnelStream, Verb};
 
 use super::spawn;
 use crate::peer::relay::{PeerClient, RELAYS_MAX};
@@ -166,7 +166,7 @@ impl Tunnel<'_> {
     }
 
     fn open(&self, stream: TunnelStream) -> Result<Wire, TunnelError> {
-        let command = Command::Tunnel {
+        let command = Verb::Tunnel {
             resource: self.resource.to_owned(),
             ticket: self.ticket,
             stream,
@@ -190,9 +190,7 @@ impl Tunnel<'_> {
 /// Whether the peer would connect a migration of this resource to a libvirt that answers.
 pub(crate) fn is_usable(peers: &PeerClient, resource: &str) -> bool {
     let resource = resource.to_owned();
-    peers
-        .ask(rpc::command(Command::TunnelCheck { resource }))
-        .is_ok()
+    peers.ask(rpc::verb(Verb::TunnelCheck { resource })).is_ok()
 }
 
 fn is_privileged(client: &UnixStream) -> bool {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{io, mem, thread};
 
 use replicator::types::ResourceId;
-use twinblk_api::{ErrorId, ErrorReport, Response, TunnelStream};
+use twinblk_api::{Code, ErrorReport, Reply, TunnelStream};
 
 use super::spawn;
 use crate::report::outcome::{Outcome, done};
@@ -41,7 +41,7 @@ enum Refusal {
 impl Refusal {
     fn report(&self, settings: &Settings) -> ErrorReport {
         let what = format!("{} refuses the tunnel", settings.name());
-        ErrorReport::new(ErrorId::GuestNotMigrated, what, self.to_string())
+        ErrorReport::new(Code::GuestNotMigrated, what, self.to_string())
     }
 }
 
@@ -75,10 +75,10 @@ impl TunnelTarget<'_> {
     ) -> io::Result<()> {
         let (id, local, _memory_dir) = match self.connect(ticket, stream) {
             Ok(connected) => connected,
-            Err(refusal) => return answers.send(&Response::Error(refusal.report(self.settings))),
+            Err(refusal) => return answers.send(&Reply::Error(refusal.report(self.settings))),
         };
         let message = "connected".to_owned();
-        answers.send(&Response::Progress { message })?;
+        answers.send(&Reply::Progress { message })?;
         let wire = answers.wire().ok_or(io::ErrorKind::Unsupported)?;
         let spent = Wire::Clear(wire.socket().try_clone()?);
         let wire = mem::replace(wire, spent);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use replicator::types::NodeId;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::scheduler::{Monitor, Node};
 use crate::commands::apply::files::{note_versions, others};
@@ -68,7 +68,7 @@ impl Monitor for AppliedFilesMonitor {
             let refusal = deliver(settings, &node.board, &node.peers, other).err();
             let refusal = refusal.filter(|_| has_offers);
             // A version that cannot receive files refuses them until it is upgraded.
-            let is_older = |it: &ErrorReport| it.id == ErrorId::BadRequest.code();
+            let is_older = |it: &ErrorReport| it.id == Code::BadRequest;
             self.is_pending |= has_offers && !refusal.as_ref().is_some_and(is_older);
             let words = refusal.map(|it| format!("{} ({})", it.what, it.why));
             let logged = &mut self.logged[other.index()];

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::io::clock;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::scheduler::{Monitor, Node};
 use crate::state::board::{Publisher, subject};
@@ -42,7 +42,7 @@ impl KeyMonitor {
         if let Err(report) = self.look(settings)
             && self.told.is_due(clock::now(), TELL_INTERVAL)
         {
-            tracing::error!(id = report.id, "{} ({})", report.what, report.why);
+            tracing::error!(id = report.id.code(), "{} ({})", report.what, report.why);
         }
     }
 
@@ -79,7 +79,7 @@ impl Monitor for KeyMonitor {
 
 fn unreplaced(error: &KeysError) -> ErrorReport {
     let what = "the old keys cannot be deleted, so they are still accepted";
-    ErrorReport::new(ErrorId::KeysUnusable, what, error.to_string())
+    ErrorReport::new(Code::KeysUnusable, what, error.to_string())
 }
 
 /// What is accepted now.

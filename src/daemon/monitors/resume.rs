@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::{ConnectionState, GuestPhase, Instant, ResourceId, Role, VolumeId};
-use twinblk_api::{Code, Command, Problem, Severity};
+use twinblk_api::{Code, Problem, Severity, Verb};
 
 use super::guest_clock::ClockChecks;
 use super::reconnect::may_reconnect;
@@ -139,11 +139,11 @@ impl ResumeMonitor {
                 .shard_state(resource.id())
                 .map_or(0, |shard| shard.nbd_clients.len())
         });
-        let check = Command::CheckForwarded {
+        let check = Verb::CheckForwarded {
             resource: resource.name.clone(),
             count,
         };
-        node.peers.ask(rpc::command(check)).is_ok()
+        node.peers.ask(rpc::verb(check)).is_ok()
     }
 
     fn resume(&self, node: &Node, pause: &Pause) -> Result<(), Obstacle> {

@@ -235,7 +235,11 @@ fn describe(settings: &Settings, incident: &Incident) -> Problem {
         (Some(problem), _) => Problem {
             what: one_line(&problem.what),
             why: problem.why.as_deref().map(one_line),
-            next: problem.next.iter().map(|it| one_line(it)).collect(),
+            next: problem
+                .next
+                .iter()
+                .map(|step| one_line(step).into())
+                .collect(),
             ..problem.clone()
         },
         (None, Topic::Node(NodeId::ARBITRATOR)) => Problem::new(

@@ -74,7 +74,7 @@ pub(super) fn answer(node: &str, receivers: &[Receiver], name: &str, message: &s
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
-    use twinblk_api::{Call, Code, Command, Problem};
+    use twinblk_api::{Code, Problem, Request, Verb};
 
     use super::super::format::tests::message;
     use super::*;
@@ -90,11 +90,11 @@ mod tests {
             assert_eq!(relayed["title"], "title");
             assert!(relayed["message"].as_str().unwrap().starts_with(word));
             assert!(count > 1 || relayed == fields);
-            let command = Command::NotifyRelay {
+            let command = Verb::NotifyRelay {
                 receiver: format!("webhook {}", "w".repeat(64)),
                 message: encoded,
             };
-            let call = Call::new(command, Some(&"n".repeat(64)));
+            let call = Request::new(command, Some(&"n".repeat(64)));
             assert!(serde_json::to_string(&call).unwrap().len() < REQUEST_LEN_MAX);
         }
     }

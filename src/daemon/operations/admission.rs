@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::NodeId;
-use twinblk_api::{ErrorReport, Operation, OperationKind, Response};
+use twinblk_api::{ErrorReport, Operation, OperationKind, Reply};
 use twinblk_host::wait::{Timeout, Wait};
 
 use super::reconcile::{self, PeerError};
@@ -77,7 +77,7 @@ pub(super) fn admit<'a>(
         };
         let message = format!("waiting for {}", text::name(&other));
         if clock::now().since(began) >= wait
-            || answers.send(&Response::Progress { message }).is_err()
+            || answers.send(&Reply::Progress { message }).is_err()
             || it
                 .board
                 .wait(pause, |board| board.stopping.then_some(()))

@@ -12,7 +12,7 @@ use replicator::io::clock;
 use rustix::fs::{FlockOperation, flock};
 use serde::de::DeserializeOwned;
 use twinblk_api::{
-    BackgroundRequest, CommandOutput, ErrorId, ErrorReport, Job, Operation, OperationList,
+    BackgroundRequest, Code, CommandOutput, ErrorReport, Job, Operation, OperationList,
     OperationRequest, OperationState, Reply, TASK_RESULT_VARIABLE, TaskResult, exit,
 };
 
@@ -57,7 +57,7 @@ pub(super) fn answer(
     };
     let failed = |error: io::Error| {
         let what = format!("{} cannot carry out the command", settings.name());
-        ErrorReport::new(ErrorId::SystemRefused, what, error.to_string())
+        ErrorReport::new(Code::SystemRefused, what, error.to_string())
     };
     let find = |id: &str| match tasks.all().into_iter().find(|it| it.id == id) {
         Some(task) if is_from_arbitrator && task.subject != OF_ARBITRATOR => Err(no_access(id)),
@@ -117,13 +117,13 @@ pub(super) fn probe(settings: &Settings, payload: String) -> Result<Reply, Error
     });
     output.map(Reply::CommandOutput).map_err(|error| {
         let what = format!("{} cannot do its part of qualify", settings.name());
-        ErrorReport::new(ErrorId::PartFailed, what, error.to_string())
+        ErrorReport::new(Code::PartFailed, what, error.to_string())
     })
 }
 
 fn no_access(id: &str) -> ErrorReport {
     let what = format!("the arbitrator has no access to task {id}");
-    ErrorReport::new(ErrorId::NotFromElsewhere, what, "a host has started it")
+    ErrorReport::new(Code::NotFromElsewhere, what, "a host has started it")
         .next("run the command on either host")
 }
 
@@ -205,10 +205,8 @@ impl Tasks {
         }
         if running.len() >= RUNNING_MAX {
             let why = format!("{RUNNING_MAX} are running in the background already");
-            return Err(
-                ErrorReport::new(ErrorId::Busy, "the task is not started", why)
-                    .next("wait for one, or cancel it: twinadm tasks"),
-            );
+            return Err(ErrorReport::new(Code::Busy, "the task is not started", why)
+                .next("wait for one, or cancel it: twinadm tasks"));
         }
         Ok(())
     }
@@ -245,7 +243,7 @@ impl Tasks {
     pub(super) fn note_killed(&self, id: &str) -> io::Result<()> {
         let mut result = TaskResult::default();
         (result.unix_millis, result.exit) = (clock::unix_millis(), exit::INTERRUPTED);
-        result.error = Some(ErrorReport::new(ErrorId::PartFailed, KILLED, ""));
+        result.error = Some(ErrorReport::new(Code::PartFailed, KILLED, ""));
         files::replace_private(&self.path(id, "result"), serde_json::to_vec(&result)?)
     }
 

@@ -20,7 +20,7 @@ use std::io;
 use std::time::Duration;
 
 use twinblk_api::{
-    ErrorReport, Operation, OperationChange, OperationKind, OperationState, Request, Response,
+    ErrorReport, Operation, OperationChange, OperationKind, OperationState, Reply, Request,
     SnapshotStep, Verb,
 };
 use twinblk_host::wait::Timeout;
@@ -47,7 +47,7 @@ pub(crate) fn guard(
         Ok(None) => serve(request, answers),
         Ok(Some(Permit::Announced(_until_served))) => serve(request, answers),
         Ok(Some(Permit::Recorded(hold))) => serve(request, &mut OutcomeRecorder { hold, answers }),
-        Err(report) => answers.send(&Response::Error(report)),
+        Err(report) => answers.send(&Reply::Error(report)),
     }
 }
 
@@ -197,8 +197,8 @@ impl Answers for OutcomeRecorder<'_, '_> {
     fn send_line(&mut self, line: &[u8]) -> io::Result<()> {
         use OperationChange::{End, TakeOver};
         match serde_json::from_slice(line) {
-            Ok(Response::Progress { .. }) => {}
-            Ok(Response::Error(report)) => {
+            Ok(Reply::Progress { .. }) => {}
+            Ok(Reply::Error(report)) => {
                 let error = format!("{}: {}", report.what, report.why);
                 self.hold
                     .note(&[End(OperationState::after(&report), Some(error))]);

@@ -4,9 +4,7 @@
 //! for it before it writes to them, before the peer joins `in_sync`, and before a replaced peer gets its vote.
 
 use replicator::types::{ConnectionState, DiskState, ResourceId, Role};
-use twinblk_api::{
-    ErrorId, ErrorReport, Operation, OperationKind, OperationList, OperationRequest,
-};
+use twinblk_api::{Code, ErrorReport, Operation, OperationKind, OperationList, OperationRequest};
 
 use super::{Operations, lock, store};
 use crate::state::board::{Board, BoardState};
@@ -180,7 +178,7 @@ pub(super) fn share_lock(context: Operations<'_>, name: &str) -> Result<(), Erro
             let peer = context.settings.peer_name();
             let what = format!("{peer} has not recorded that {name} is being overwritten");
             return Err(
-                ErrorReport::new(ErrorId::NodeUnreachable, what, error.to_string()).next(format!(
+                ErrorReport::new(Code::NodeUnreachable, what, error.to_string()).next(format!(
                     "check {peer}, or go on without it: twinadm disconnect {name}"
                 )),
             );

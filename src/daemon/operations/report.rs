@@ -2,8 +2,7 @@
 
 use std::io;
 
-use serde::Serialize;
-use twinblk_api::{Event, EventKind, Operation, Status, StatusReport};
+use twinblk_api::{Event, EventKind, Operation, Status};
 
 use super::store;
 use crate::report::status::compression::compression;
@@ -14,13 +13,6 @@ use crate::state::board::Board;
 use crate::state::settings::Settings;
 use twinblk_net::request::Answers;
 use twinblk_policy::operations::exclusion::scratch_resource;
-
-/// A client of version 0.2.0 reads this as `Response::Status`.
-#[derive(Serialize)]
-#[serde(tag = "reply", rename_all = "kebab-case")]
-enum StatusLine {
-    Status(StatusReport),
-}
 
 /// The records of one resource, or of all.
 pub(crate) fn records_of(board: &Board, resource: Option<&str>) -> Vec<Operation> {
@@ -55,36 +47,21 @@ pub(crate) fn without_scratch(board: &Board, mut status: Status) -> Status {
 pub(crate) fn with_operations(
     settings: &Settings,
     board: &Board,
-    status: Status,
+    mut status: Status,
     resource: Option<&str>,
-) -> StatusReport {
-    let mut report = StatusReport::from(status);
-    report.workloads = board.read(|board| workloads(board, &report.status));
-    sort_in_start_order(&mut report.workloads, &settings.resources().all());
+) -> Status {
+    status.workloads = board.read(|board| workloads(board, &status));
+    sort_in_start_order(&mut status.workloads, &settings.resources().all());
     let configured = settings.extensions().compression();
-    report.compression = board.read(|board| compression(board, configured, &report.status));
+    status.compression = board.read(|board| compression(board, configured, &status));
     let disks = board.read(|board| board.disks.clone());
-    report.disks = disks.unwrap_or_default().speeds_of(resource);
-    report.paths = board.read(|board| path_quality::figures(settings.config(), board));
+    status.disks = disks.unwrap_or_default().speeds_of(resource);
+    status.paths = board.read(|board| path_quality::figures(settings.config(), board));
     let allows_fua = settings.extensions().allows_fua();
-    report.durability = board.read(|board| durability(board, allows_fua, &report.status));
-    report.operations = records_of(board, resource);
-    report.operations.retain(Operation::is_unfinished);
-    report
-}
-
-/// Answers with `status` and the unfinished operations.
-pub(crate) fn send_status(
-    settings: &Settings,
-    board: &Board,
-    status: Status,
-    resource: Option<&str>,
-    answers: &mut dyn Answers,
-) -> io::Result<()> {
-    let report = with_operations(settings, board, status, resource);
-    let mut line = serde_json::to_vec(&StatusLine::Status(report))?;
-    line.push(b'\n');
-    answers.send_line(&line)
+    status.durability = board.read(|board| durability(board, allows_fua, &status));
+    status.operations = records_of(board, resource);
+    status.operations.retain(Operation::is_unfinished);
+    status
 }
 
 pub(crate) fn existing(records: &[Operation], unix_millis: u64) -> impl Iterator<Item = Event> {

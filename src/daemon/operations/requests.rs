@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use replicator::types::{ResourceId, Role};
 use twinblk_api::{
-    ErrorId, ErrorReport, Operation, OperationChange, OperationList, OperationRequest,
-    OperationState, Reply, UndoAction,
+    Code, ErrorReport, Operation, OperationChange, OperationList, OperationRequest, OperationState,
+    Reply, UndoAction,
 };
 use twinblk_host::wait::{Timeout, Wait};
 
@@ -81,7 +81,7 @@ fn checked(
     {
         let why = "it needs a new id, and must not have changed anything yet";
         return Err(ErrorReport::new(
-            ErrorId::BadValue,
+            Code::BadValue,
             "the operation is not recorded",
             why,
         ));
@@ -129,7 +129,7 @@ fn update(it: Operations<'_>, id: &str, changes: &[OperationChange]) -> Result<(
         );
         let what = format!("the guest of {} is not frozen", own.resource);
         return Err(ErrorReport::new(
-            ErrorId::OrderUnderWay,
+            Code::OrderUnderWay,
             what,
             "a command is moving, stopping or suspending it",
         ));
@@ -163,7 +163,7 @@ fn check_primary(it: Operations<'_>, name: &str) -> Result<(), ErrorReport> {
     }
     let what = format!("{name} cannot be written on {}", it.settings.name());
     Err(
-        ErrorReport::new(ErrorId::NoPrimary, what, "this host is not its Primary").next(format!(
+        ErrorReport::new(Code::NoPrimary, what, "this host is not its Primary").next(format!(
             "run the command on the Primary: twinadm status {name}"
         )),
     )

@@ -10,8 +10,7 @@ use std::sync::Arc;
 use nix::fcntl::{Flock, FlockArg};
 use replicator::io::clock;
 use twinblk_api::{
-    ErrorId, ErrorReport, OPERATION_LOCKS, Operation, OperationChange, OperationKind,
-    OperationState,
+    Code, ErrorReport, OPERATION_LOCKS, Operation, OperationChange, OperationKind, OperationState,
 };
 
 use super::text;
@@ -150,7 +149,7 @@ fn save(settings: &Settings, board: &Board, new: &mut Vec<Operation>) -> Result<
     settings.operations().note_saved(error.clone());
     error.map_or(Ok(()), |why| {
         let what = format!("{} cannot record the operation", settings.name());
-        Err(ErrorReport::new(ErrorId::SystemRefused, what, why)
+        Err(ErrorReport::new(Code::SystemRefused, what, why)
             .next("repair that filesystem or free some space, then run the command again"))
     })
 }

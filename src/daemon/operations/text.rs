@@ -2,8 +2,7 @@
 
 use twinblk_api::text::quoted;
 use twinblk_api::{
-    Code, ErrorId, ErrorReport, Operation, OperationKind, Problem, Severity, UndoAction,
-    rfc3339_seconds,
+    Code, ErrorReport, Operation, OperationKind, Problem, Severity, UndoAction, rfc3339_seconds,
 };
 
 use super::cancel::Cause;
@@ -226,7 +225,7 @@ fn locked(lock: &Operation) -> Problem {
     };
     Problem {
         severity,
-        ..Problem::new(ErrorId::BeingReplaced, what)
+        ..Problem::new(Code::BeingReplaced, what)
             .why(format!("{} may be half written, {effect}", volumes(lock)))
             .steps(ways_to_complete(lock))
             .about(resource)
@@ -255,7 +254,7 @@ fn not_undone(record: &Operation) -> Option<Problem> {
         UndoAction::Thaw => {
             let domain = &undo.target;
             let what = format!("the filesystems of {domain} may still be frozen: {cause}");
-            Problem::new(ErrorId::GuestFrozen, what).steps([format!(
+            Problem::new(Code::GuestFrozen, what).steps([format!(
                 "check the agent in the guest; this is repeated automatically: virsh domfsthaw {}",
                 quoted(domain)
             )])

@@ -5,9 +5,7 @@
 use std::fs;
 
 use replicator::types::{ResourceId, Role};
-use twinblk_api::{
-    ErrorId, ErrorReport, Operation, OperationChange, OperationKind, Undo, UndoAction,
-};
+use twinblk_api::{Code, ErrorReport, Operation, OperationChange, OperationKind, Undo, UndoAction};
 
 use super::store::{self, Hold};
 use super::text;
@@ -64,7 +62,7 @@ pub(crate) fn owe<'a>(
     debt.ok_or_else(|| {
         let what = format!("the guest of {resource} is busy");
         ErrorReport::new(
-            ErrorId::OrderUnderWay,
+            Code::OrderUnderWay,
             what,
             "an earlier freeze or pause has not ended",
         )

@@ -4,7 +4,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use twinblk_api::{ErrorId, ErrorReport, Job, Operation, REQUEST_LEN_MAX, Response};
+use twinblk_api::{Code, ErrorReport, Job, Operation, REQUEST_LEN_MAX, Reply};
 
 use crate::state::settings::Settings;
 use twinblk_host::program::{NO_TIMEOUT, Program, Running};
@@ -49,7 +49,7 @@ pub(crate) fn run(settings: &Settings, job: &Job, answers: &mut dyn Answers) -> 
 }
 
 /// Passes the answers of `child` on until it ends. If none of them was final, returns the one that is missing.
-fn hand_on(mut child: Running, answers: &mut dyn Answers) -> io::Result<Option<Response>> {
+fn hand_on(mut child: Running, answers: &mut dyn Answers) -> io::Result<Option<Reply>> {
     let mut gone = Ok(());
     let mut is_answered = false;
     let mut lines = BufReader::new(&mut child);
@@ -60,7 +60,7 @@ fn hand_on(mut child: Running, answers: &mut dyn Answers) -> io::Result<Option<R
             .read_until(b'\n', &mut line)?
             > 0
     {
-        let Ok(response) = serde_json::from_slice::<Response>(&line) else {
+        let Ok(response) = serde_json::from_slice::<Reply>(&line) else {
             break;
         };
         is_answered = response.is_final();
@@ -74,7 +74,7 @@ fn hand_on(mut child: Running, answers: &mut dyn Answers) -> io::Result<Option<R
 }
 
 /// Waits for a worker whose job has a single answer.
-pub(crate) fn answer_of(worker: Running) -> io::Result<Response> {
+pub(crate) fn answer_of(worker: Running) -> io::Result<Reply> {
     let output = worker.finish(NO_TIMEOUT).map_err(io::Error::other)?;
     serde_json::from_slice(&output.stdout)
         .map_err(|_| io::Error::other(format!("it ended with {}", output.status)))
@@ -86,12 +86,12 @@ pub(crate) fn has_reached_goal(settings: &Settings, record: Operation) -> bool {
     let output = worker.and_then(|worker| worker.run(Timeout::Storage.get()).ok());
     output.is_some_and(|output| {
         let mut lines = output.stdout.split(|byte| *byte == b'\n');
-        lines.any(|line| matches!(serde_json::from_slice(line), Ok(Response::Done { .. })))
+        lines.any(|line| matches!(serde_json::from_slice(line), Ok(Reply::Done { .. })))
     })
 }
 
-fn failed(why: &str) -> Response {
+fn failed(why: &str) -> Reply {
     let what = "twinadm could not do this node's part";
-    let report = ErrorReport::new(ErrorId::PartFailed, what, why);
-    Response::Error(report)
+    let report = ErrorReport::new(Code::PartFailed, what, why);
+    Reply::Error(report)
 }

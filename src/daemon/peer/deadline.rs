@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
-use twinblk_api::{Call, Command, ContentQuery, GenerationStep, ReadinessStep, Verb};
+use twinblk_api::{ContentQuery, GenerationStep, ReadinessStep, Request, Verb};
 
 use twinblk_host::wait::Timeout;
 
 /// `limit` is how long the caller waits. A part of it is kept for the round trip.
-pub(super) fn with_deadline(mut call: Call, limit: Duration) -> Call {
-    if is_question(&call.command) {
+pub(super) fn with_deadline(mut call: Request, limit: Duration) -> Request {
+    if is_question(&call.verb) {
         let time = limit.saturating_sub(Timeout::Peer.get().min(limit / 4));
         call.deadline_ms = u64::try_from(time.as_millis()).ok();
     }
@@ -20,24 +20,24 @@ pub(super) fn with_deadline(mut call: Call, limit: Duration) -> Call {
 }
 
 /// Whether the command changes nothing, and its answer may wait for a thread, a disk or libvirt.
-fn is_question(command: &Command) -> bool {
+fn is_question(command: &Verb) -> bool {
     match command {
-        Command::Verb(Verb::Room {
+        Verb::Room {
             size, gives_way, ..
-        }) => size.is_none() && !gives_way,
-        Command::Verb(Verb::Adjust { dry_run, .. }) => *dry_run,
-        Command::Verb(verb) => matches!(verb, Verb::VolumeUse { .. } | Verb::WhatIf { .. }),
-        Command::Content { query, .. } => matches!(query, ContentQuery::CheckUnused),
-        Command::GuestGeneration { step, .. } => matches!(step, GenerationStep::Fetch { .. }),
-        Command::Readiness(step) => !matches!(step, ReadinessStep::Prepare { .. }),
-        Command::CheckFiles { .. } | Command::TunnelCheck { .. } => true,
+        } => size.is_none() && !gives_way,
+        Verb::Adjust { dry_run, .. } => *dry_run,
+        Verb::VolumeUse { .. } | Verb::WhatIf { .. } => true,
+        Verb::Content { query, .. } => matches!(query, ContentQuery::CheckUnused),
+        Verb::GuestGeneration { step, .. } => matches!(step, GenerationStep::Fetch { .. }),
+        Verb::Readiness(step) => !matches!(step, ReadinessStep::Prepare { .. }),
+        Verb::CheckFiles { .. } | Verb::TunnelCheck { .. } => true,
         _ => false,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use twinblk_api::{Code, ErrorReport, Response};
+    use twinblk_api::{Code, ErrorReport, Reply};
 
     use super::*;
     use crate::tests::{Peer, pair};
@@ -56,7 +56,7 @@ mod tests {
             } else {
                 Code::Busy
             };
-            Some(Response::Error(ErrorReport::new(id, "", "")))
+            Some(Reply::Error(ErrorReport::new(id, "", "")))
         }));
         let peers = a.peers();
         within(LIMIT, || {
@@ -82,10 +82,7 @@ mod tests {
         ] {
             let line = serde_json::to_string(&with_deadline(call.clone(), LIMIT)).unwrap();
             assert!(line.contains("deadline_ms"));
-            assert_eq!(
-                serde_json::from_str::<Command>(&line).unwrap(),
-                call.command
-            );
+            assert_eq!(serde_json::from_str::<Verb>(&line).unwrap(), call.verb);
         }
     }
 }

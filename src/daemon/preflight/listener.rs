@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use replicator::types::NodeId;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::prepare::bind_refusal;
 use crate::state::process_status::Need;
@@ -122,7 +122,7 @@ impl OptionalListener {
         let what = "there are no usable certificates for NBD over TCP";
         Some(Shortfall {
             need: Need::NbdCertificates(certificates.dir().to_owned()),
-            cause: ErrorReport::new(ErrorId::NbdCertificates, what, error.to_string()),
+            cause: ErrorReport::new(Code::NbdCertificates, what, error.to_string()),
         })
     }
 

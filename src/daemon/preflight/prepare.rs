@@ -13,7 +13,7 @@ use nix::sys::stat::{Mode, SFlag, mknod};
 use replicator::io::clock;
 use replicator::types::{NodeId, VoterId};
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::restart_changes::of_place;
 use crate::report::errors::directory_refusal;
@@ -65,7 +65,7 @@ pub(crate) fn log_level(config: &LogConfig) -> Result<String, ErrorReport> {
 
 pub(crate) fn log_refusal(error: impl std::fmt::Display) -> ErrorReport {
     let why = error.to_string();
-    ErrorReport::new(ErrorId::BadValue, "the log cannot be started", why)
+    ErrorReport::new(Code::BadValue, "the log cannot be started", why)
 }
 
 /// Binds, and retries while a killed predecessor still has the address: its sockets close only once the kernel has
@@ -84,16 +84,16 @@ pub(super) fn bind_refusal(address: SocketAddr, protocol: &str, error: &io::Erro
     let what = format!("cannot listen on {address} ({protocol})");
     match error.kind() {
         io::ErrorKind::AddrInUse => ErrorReport::new(
-            ErrorId::AddressTaken,
+            Code::AddressTaken,
             what,
             "another program uses that address",
         ),
         io::ErrorKind::PermissionDenied => {
             let why = "this user may not use ports below 1024";
-            ErrorReport::new(ErrorId::Permission, what, why)
+            ErrorReport::new(Code::Permission, what, why)
         }
         io::ErrorKind::AddrNotAvailable => ErrorReport::new(
-            ErrorId::AddressTaken,
+            Code::AddressTaken,
             what,
             "this machine does not have that address",
         )
@@ -110,7 +110,7 @@ pub(super) fn run_dir(dir: &Path) -> Result<Flock<File>, ErrorReport> {
         if errno == nix::errno::Errno::EWOULDBLOCK {
             let what = format!("{} is in use by another daemon", dir.display());
             let why = "each node needs a run directory of its own";
-            ErrorReport::new(ErrorId::AlreadyRunning, what, why)
+            ErrorReport::new(Code::AlreadyRunning, what, why)
         } else {
             directory_refusal(dir, &errno.into())
         }
@@ -245,7 +245,7 @@ fn check_place(config: &Config, node: NodeId, store: &VoterStore) -> Result<(), 
     let (name, other) = (config.node_name(node), config.node_name(node.peer()));
     let harm = of_place(name, node.peer(), other);
     let what = format!("{name} is not the same node as before");
-    Err(ErrorReport::new(ErrorId::ClusterShape, what, harm.why).next(harm.next))
+    Err(ErrorReport::new(Code::ClusterShape, what, harm.why).next(harm.next))
 }
 
 fn identity(config: &Config, node: NodeId) -> Result<StoreIdentity, ErrorReport> {
@@ -262,14 +262,14 @@ fn store_refusal(dir: &Path, error: &OpenStoreError) -> ErrorReport {
     let what = format!("cannot use {}", dir.display());
     let why = error.to_string();
     match error {
-        OpenStoreError::Locked { .. } => ErrorReport::new(ErrorId::AlreadyRunning, what, why),
+        OpenStoreError::Locked { .. } => ErrorReport::new(Code::AlreadyRunning, what, why),
         OpenStoreError::System { error, .. } => directory_refusal(dir, error),
-        OpenStoreError::Foreign { .. } => ErrorReport::new(ErrorId::DirectoryUnusable, what, why)
+        OpenStoreError::Foreign { .. } => ErrorReport::new(Code::DirectoryUnusable, what, why)
             .next("name this node's own directory with --state-dir DIR"),
         OpenStoreError::Copied { path } => {
             let [store, note] = [path, &dir.join(twinblk_host::voter_store::ORIGIN_FILE)]
                 .map(|file| quoted(&file.to_string_lossy()).into_owned());
-            ErrorReport::new(ErrorId::StoreDamaged, what, why)
+            ErrorReport::new(Code::StoreDamaged, what, why)
                 .next(format!(
                     "if it was restored, start again as a new voter: mv {store} {store}.restored"
                 ))
@@ -277,9 +277,9 @@ fn store_refusal(dir: &Path, error: &OpenStoreError) -> ErrorReport {
                     "only if you have moved it while this daemon was stopped, and it has not run since: rm {note}"
                 ))
         }
-        OpenStoreError::Newer { .. } => ErrorReport::new(ErrorId::MetadataTooNew, what, why),
+        OpenStoreError::Newer { .. } => ErrorReport::new(Code::MetadataTooNew, what, why),
         OpenStoreError::Damaged { path, .. } => {
-            ErrorReport::new(ErrorId::StoreDamaged, what, why).next(format!(
+            ErrorReport::new(Code::StoreDamaged, what, why).next(format!(
                 "move {} away, but keep it, and start again: this node then starts as a new voter, without a vote on \
                  resources that already exist",
                 quoted(&path.to_string_lossy())
@@ -306,6 +306,6 @@ mod tests {
         let full = steps(io::ErrorKind::StorageFull);
         assert_eq!(full, ["free space on the file system of that directory"]);
         let general = steps(io::ErrorKind::NotFound);
-        assert_eq!(general, ErrorId::DirectoryUnusable.next());
+        assert_eq!(general, Code::DirectoryUnusable.next());
     }
 }

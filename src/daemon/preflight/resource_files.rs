@@ -8,7 +8,7 @@ use std::path::Path;
 use replicator::io::clock;
 use serde::{Deserialize, Serialize};
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport, UnusedFile};
+use twinblk_api::{Code, ErrorReport, UnusedFile};
 
 use twinblk_host::config::{self, Diagnostic, Earlier, FileKind, RefusedFile, SourceFile, Usable};
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
@@ -127,7 +127,7 @@ fn reason(file: &RefusedFile) -> String {
 pub(crate) fn refusal(file: &RefusedFile, config_dir: &Path) -> ErrorReport {
     let id = match file.id() {
         // The exit code of a missing permission would be about the operator.
-        ErrorId::Permission => ErrorId::ConfigUnreadable,
+        Code::Permission => Code::ConfigUnreadable,
         id => id,
     };
     ErrorReport::new(id, format!("{} is not valid", file.path), reason(file))

@@ -11,9 +11,7 @@ use std::time::Duration;
 use nix::sys::statvfs::statvfs;
 use replicator::io::clock;
 use twinblk_api::text::{resync_line, size};
-use twinblk_api::{
-    Command, ErrorId, ErrorReport, GuestDescription, ReadinessStep, Response, ResyncStatus,
-};
+use twinblk_api::{Code, ErrorReport, GuestDescription, ReadinessStep, Reply, ResyncStatus, Verb};
 
 use super::permissions::{QemuAccess, create_directories, imitate, is_easier_to_reach};
 use crate::peer::relay::PeerClient;
@@ -46,7 +44,7 @@ pub(crate) fn send(
     let what = format!("{path} is not sent");
     if guest.files.get(path).is_none_or(|it| it.len != len) || answers.wire().is_none() {
         let why = "only a file that the guest reads is sent, unchanged, and only to the other host";
-        return Err(ErrorReport::new(ErrorId::BadRequest, what, why));
+        return Err(ErrorReport::new(Code::BadRequest, what, why));
     }
     let mut transfer = || {
         let file = File::open(path)?;
@@ -55,7 +53,7 @@ pub(crate) fn send(
                 .map(|it| (it.len(), it.mtime(), it.mtime_nsec()))
         };
         let before = stamp()?;
-        answers.send(&Response::Progress {
+        answers.send(&Reply::Progress {
             message: format!("sending {path}"),
         })?;
         let wire = answers.wire().ok_or(ErrorKind::NotConnected)?;
@@ -110,7 +108,7 @@ pub(super) fn fetch(
         len,
     };
     let mut wire = peers
-        .open(&rpc::stream(Command::Readiness(step)))
+        .open(&rpc::stream(Verb::Readiness(step)))
         .map_err(|error| refused(error.into()))?;
     let file = File::options()
         .write(true)
@@ -142,7 +140,7 @@ fn refused(report: ErrorReport) -> io::Error {
 
 fn expect_answer(wire: &mut Wire) -> io::Result<()> {
     match wire.first_answer(Timeout::Storage.get())? {
-        Response::Error(report) => Err(refused(report)),
+        Reply::Error(report) => Err(refused(report)),
         _ => Ok(()),
     }
 }

@@ -7,7 +7,7 @@ mod permissions;
 pub(crate) mod prepare;
 pub(crate) mod transport;
 
-use twinblk_api::{ErrorId, ErrorReport, Problem, ReadinessReport};
+use twinblk_api::{Code, ErrorReport, Problem, ReadinessReport};
 
 use self::comparison::{Comparison, route};
 use self::own_storage::OwnStorage;
@@ -70,16 +70,16 @@ impl Assessment {
             };
             match finding {
                 Finding::NotReplicated { is_local: true, .. } => {
-                    problem
-                        .next
-                        .extend(resource.map(|name| step_to_allow(name, &local, &guest.allowed)));
+                    problem.next.extend(
+                        resource.map(|name| step_to_allow(name, &local, &guest.allowed).into()),
+                    );
                 }
                 Finding::Unmet {
                     need: Need::Path(path),
                     lack: Lack::Missing,
                     ..
                 } if is_share(path) => {
-                    problem.next[0] = step_to_share(path, subject.node);
+                    problem.next[0] = step_to_share(path, subject.node).into();
                 }
                 _ => {}
             }
@@ -200,7 +200,9 @@ pub(crate) fn assess_all(
                     blockers.retain(|_| migration.is_active());
                     let problems = blockers.iter().map(|blocker| {
                         let mut problem = migration::problem(blocker, &subject, subject.node);
-                        problem.next.push(migration::step_to_turn_off(name, how));
+                        problem
+                            .next
+                            .push(migration::step_to_turn_off(name, how).into());
                         problem.about(name)
                     });
                     problems.collect()
@@ -266,7 +268,7 @@ pub(crate) fn assess_now(
 pub(crate) fn libvirt_failed(settings: &Settings, fault: &Fault) -> ErrorReport {
     let node = settings.name();
     let what = format!("the libvirt of {node} cannot be used");
-    let report = ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(fault));
+    let report = ErrorReport::new(Code::LibvirtFailed, what, guest_fault(fault));
     match fault {
         Fault::TimedOut => report
             .next(format!("on {node}, start it if this fails: virsh list"))

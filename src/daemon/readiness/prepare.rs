@@ -5,7 +5,7 @@ use std::path::Path;
 use std::slice::from_ref;
 
 use twinblk_api::text::size;
-use twinblk_api::{Code, ErrorId, ErrorReport, GuestDescription, Problem, ReadinessReport};
+use twinblk_api::{Code, ErrorReport, GuestDescription, Problem, ReadinessReport};
 
 use super::comparison::Comparison;
 use super::{Assessment, copy, libvirt_failed, libvirt_guest, own_storage, permissions};
@@ -146,7 +146,7 @@ pub(crate) fn prepare(
             };
             done.map_err(|error| twinblk_host::system_error::without_device(&what, &error))?;
             settings.libvirt().apply(remedy).map_err(|error| {
-                ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&error.into())).next(
+                ErrorReport::new(Code::LibvirtFailed, what, guest_fault(&error.into())).next(
                     format!("fix that on {}, then run the command again", subject.node),
                 )
             })?;

@@ -9,12 +9,11 @@ use replicator::io::OpenError;
 use replicator::protocol::PreambleStatus;
 use replicator::types::{DiskError, NodeId, ResourceId};
 use twinblk_api::text::{quoted, size};
-use twinblk_api::{
-    Code, ErrorId, ErrorReport, GuestStatus, NEWEST_ELSEWHERE, NO_SPACE, NOT_FENCED,
-};
+use twinblk_api::{Code, ErrorReport, GuestObstacle, GuestStatus};
 
 use super::refusals::{MAY_TAKE_EFFECT, Names};
 use crate::state::board::BoardState;
+use crate::state::newer_there::UNKNOWN_PLACE;
 use crate::state::settings::Settings;
 use twinblk_datapath::snapshot::AttachFailure;
 use twinblk_host::config::{ResourceConfig, duration_text};
@@ -23,8 +22,6 @@ use twinblk_host::system_error::remedy;
 use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::guests::{Blocked, Fault, KillReason, State};
 use twinblk_quorum::controller::{Blocker, Done, Order, OrderRefusal};
-
-pub(crate) use twinblk_api::STILL_LEAVING;
 
 /// Last line of advice about disks that are lost or another one's.
 const MORE_ABOUT_DISKS: &str = "more: /usr/share/doc/twinblk/recovery.md";
@@ -50,49 +47,49 @@ pub(crate) fn names_for<'a>(settings: &'a Settings, resource: &'a str) -> Names<
 
 /// The id of the error catalogue for the reason why a command has not succeeded.
 #[deny(clippy::wildcard_enum_match_arm)]
-fn id_of(refusal: &OrderRefusal) -> ErrorId {
+fn id_of(refusal: &OrderRefusal) -> Code {
     let blockers = match refusal {
-        OrderRefusal::UnknownResource => return ErrorId::NoSuchResource,
-        OrderRefusal::Busy | OrderRefusal::Superseded => return ErrorId::OrderUnderWay,
+        OrderRefusal::UnknownResource => return Code::NoSuchResource,
+        OrderRefusal::Busy | OrderRefusal::Superseded => return Code::OrderUnderWay,
         OrderRefusal::Blocked { blockers, .. } | OrderRefusal::Undecided { blockers, .. } => {
             blockers
         }
     };
     let Some(blocker) = Blocker::first_of(blockers.iter().copied()) else {
-        return ErrorId::NoQuorum;
+        return Code::NoQuorum;
     };
     match blocker {
-        Blocker::NotUp => ErrorId::NotUp,
-        Blocker::NoReplica => ErrorId::NotAttached,
-        Blocker::OtherDevice => ErrorId::OtherDisk,
-        Blocker::WrongReplica => ErrorId::MetadataForeign,
+        Blocker::NotUp => Code::NotUp,
+        Blocker::NoReplica => Code::NotAttached,
+        Blocker::OtherDevice => Code::OtherDisk,
+        Blocker::WrongReplica => Code::MetadataForeign,
         Blocker::Ineligible | Blocker::NotInSync { .. } | Blocker::PeerKeptMore { .. } => {
-            ErrorId::NotUpToDate
+            Code::NotUpToDate
         }
         Blocker::NotBlank
         | Blocker::PeerNotBlank
         | Blocker::LeftOver { .. }
-        | Blocker::OutsideWrites => ErrorId::Unrelated,
-        Blocker::PeerActive { .. } => ErrorId::PeerIsPrimary,
-        Blocker::LeaseWait { .. } => ErrorId::NoLease,
-        Blocker::NotQuiet | Blocker::StoreSlow | Blocker::AwaitsPeer => ErrorId::TimedOut,
-        Blocker::HookAsked => ErrorId::TimedOut,
-        Blocker::HookRefused => ErrorId::HookRefused,
-        Blocker::Leaving => ErrorId::OrderUnderWay,
-        Blocker::NobodyServes => ErrorId::NobodyServes,
+        | Blocker::OutsideWrites => Code::Unrelated,
+        Blocker::PeerActive { .. } => Code::PeerIsPrimary,
+        Blocker::LeaseWait { .. } => Code::NoLease,
+        Blocker::NotQuiet | Blocker::StoreSlow | Blocker::AwaitsPeer => Code::TimedOut,
+        Blocker::HookAsked => Code::TimedOut,
+        Blocker::HookRefused => Code::HookRefused,
+        Blocker::Leaving => Code::OrderUnderWay,
+        Blocker::NobodyServes => Code::NobodyServes,
         Blocker::PeerNotInSync { .. } | Blocker::PeerNotReady | Blocker::PeerNotUp => {
-            ErrorId::PeerCannotFollow
+            Code::PeerCannotFollow
         }
-        Blocker::PeerSilent | Blocker::VoterSilent => ErrorId::NodeUnreachable,
-        Blocker::NotTaken => ErrorId::NotTaken,
-        Blocker::NoVote => ErrorId::VoterNotAdmitted,
-        Blocker::MayServe { .. } => ErrorId::StillServed,
-        Blocker::NoData => ErrorId::NoDataHere,
-        Blocker::ViewMoved { .. } => ErrorId::WouldLose,
-        Blocker::PeerHeard { .. } | Blocker::VoterAlive => ErrorId::StillAlive,
-        Blocker::DecidedAlone { .. } => ErrorId::DecidedAlone,
+        Blocker::PeerSilent | Blocker::VoterSilent => Code::NodeUnreachable,
+        Blocker::NotTaken => Code::NotTaken,
+        Blocker::NoVote => Code::VoterNotAdmitted,
+        Blocker::MayServe { .. } => Code::StillServed,
+        Blocker::NoData => Code::NoDataHere,
+        Blocker::ViewMoved { .. } => Code::WouldLose,
+        Blocker::PeerHeard { .. } | Blocker::VoterAlive => Code::StillAlive,
+        Blocker::DecidedAlone { .. } => Code::DecidedAlone,
         Blocker::NoQuorum { .. } | Blocker::Undecided | Blocker::OthersNeeded { .. } => {
-            ErrorId::NoQuorum
+            Code::NoQuorum
         }
         // These only keep a node from becoming Primary automatically; no order is refused for them.
         Blocker::NotFounded
@@ -102,7 +99,7 @@ fn id_of(refusal: &OrderRefusal) -> ErrorId {
         | Blocker::Maintenance
         | Blocker::Frozen
         | Blocker::AfterOutage { .. }
-        | Blocker::HeadStart { .. } => ErrorId::NoQuorum,
+        | Blocker::HeadStart { .. } => Code::NoQuorum,
     }
 }
 
@@ -115,7 +112,7 @@ pub(crate) fn refusal_report(
     let explanation = names.explain(refusal, order);
     let id = id_of(refusal);
     let code = match refusal {
-        OrderRefusal::Undecided { .. } if id == ErrorId::TimedOut => Code::Unconfirmed,
+        OrderRefusal::Undecided { .. } if id == Code::TimedOut => Code::Unconfirmed,
         OrderRefusal::Undecided { .. } => Code::Undecided,
         _ => id.into(),
     };
@@ -123,13 +120,13 @@ pub(crate) fn refusal_report(
     let steps = match (id, order) {
         // How the resource could be served without the other voters does not help an operator who wants to stop
         // serving it.
-        (ErrorId::NoQuorum, Order::End) => {
+        (Code::NoQuorum, Order::End) => {
             vec![format!(
                 "bring back {}, then run the command again",
                 names.other_voters()
             )]
         }
-        (ErrorId::NoQuorum, Order::Down | Order::Secondary) => {
+        (Code::NoQuorum, Order::Down | Order::Secondary) => {
             let (node, peer) = (names.node, names.peer);
             vec![
                 format!("bring back {peer} or another voter, then run the command again"),
@@ -257,7 +254,7 @@ pub(crate) fn attach_failure_words(failure: &AttachFailure) -> String {
 /// Why a disk that was in use failed.
 pub(crate) fn disk_failure_words(error: DiskError) -> String {
     match error {
-        DiskError::NoSpace => NO_SPACE.to_owned(),
+        DiskError::NoSpace => "no space is left below it (a thin pool, or a filesystem)".to_owned(),
         DiskError::Io => "the device reports an I/O error".to_owned(),
         DiskError::Timeout => "it did not answer within `disk-timeout`".to_owned(),
         other => other.to_string(),
@@ -301,7 +298,7 @@ pub(crate) fn preamble_refusal(status: PreambleStatus) -> &'static str {
 }
 
 /// The id of the error catalogue for a failed attach.
-fn attach_failure_id(failure: &AttachFailure, resource: &ResourceConfig, node: NodeId) -> ErrorId {
+fn attach_failure_id(failure: &AttachFailure, resource: &ResourceConfig, node: NodeId) -> Code {
     let is_meta = |path: &Path| {
         resource
             .volumes
@@ -310,42 +307,42 @@ fn attach_failure_id(failure: &AttachFailure, resource: &ResourceConfig, node: N
     };
     match failure {
         AttachFailure::Open(OpenError::InUse { .. } | OpenError::WrittenTo { .. }) => {
-            ErrorId::DeviceInUse
+            Code::DeviceInUse
         }
-        AttachFailure::Open(OpenError::MergePostponed { .. }) => ErrorId::VolumeManager,
-        AttachFailure::Open(OpenError::OfOther { .. }) => ErrorId::DiskOfOthers,
-        AttachFailure::Open(OpenError::Exchanged { .. }) => ErrorId::OtherDisk,
-        AttachFailure::Open(OpenError::Permission { .. }) => ErrorId::Permission,
-        AttachFailure::Open(OpenError::NotFound { path }) if is_meta(path) => ErrorId::NoMetadata,
-        AttachFailure::Open(OpenError::NotFound { .. }) => ErrorId::DeviceUnusable,
-        AttachFailure::Engine(AttachError::NoMetadata) => ErrorId::NoMetadata,
+        AttachFailure::Open(OpenError::MergePostponed { .. }) => Code::VolumeManager,
+        AttachFailure::Open(OpenError::OfOther { .. }) => Code::DiskOfOthers,
+        AttachFailure::Open(OpenError::Exchanged { .. }) => Code::OtherDisk,
+        AttachFailure::Open(OpenError::Permission { .. }) => Code::Permission,
+        AttachFailure::Open(OpenError::NotFound { path }) if is_meta(path) => Code::NoMetadata,
+        AttachFailure::Open(OpenError::NotFound { .. }) => Code::DeviceUnusable,
+        AttachFailure::Engine(AttachError::NoMetadata) => Code::NoMetadata,
         AttachFailure::Engine(AttachError::DeviceTooSmall)
-        | AttachFailure::Open(OpenError::TooShort { .. }) => ErrorId::DeviceTooSmall,
+        | AttachFailure::Open(OpenError::TooShort { .. }) => Code::DeviceTooSmall,
         AttachFailure::Engine(AttachError::Foreign | AttachError::OtherReplica) => {
-            ErrorId::MetadataForeign
+            Code::MetadataForeign
         }
-        AttachFailure::Engine(AttachError::TooNew) => ErrorId::MetadataTooNew,
+        AttachFailure::Engine(AttachError::TooNew) => Code::MetadataTooNew,
         AttachFailure::Engine(AttachError::OtherDevice { .. } | AttachError::PutBack) => {
-            ErrorId::OtherDisk
+            Code::OtherDisk
         }
-        AttachFailure::Engine(AttachError::BeginZeroed) => ErrorId::MetadataDamaged,
-        AttachFailure::Engine(AttachError::Serving) => ErrorId::LastGoodCopy,
-        AttachFailure::Engine(AttachError::OnlyCopyMissing) => ErrorId::OnlyCopyMissing,
+        AttachFailure::Engine(AttachError::BeginZeroed) => Code::MetadataDamaged,
+        AttachFailure::Engine(AttachError::Serving) => Code::LastGoodCopy,
+        AttachFailure::Engine(AttachError::OnlyCopyMissing) => Code::OnlyCopyMissing,
         AttachFailure::Open(
             OpenError::NotADisk { .. }
             | OpenError::NoDirectIo { .. }
             | OpenError::SectorTooLarge { .. },
-        ) => ErrorId::SystemRefused,
+        ) => Code::SystemRefused,
         AttachFailure::Open(OpenError::Os { errno, .. }) if remedy(*errno).is_some() => {
-            ErrorId::SystemRefused
+            Code::SystemRefused
         }
-        _ => ErrorId::DeviceFailed,
+        _ => Code::DeviceFailed,
     }
 }
 
 /// What to do after an attach failed with this `id`; `node` is the name of this node.
 fn steps_after_attach(
-    id: ErrorId,
+    id: Code,
     failure: &AttachFailure,
     resource: &ResourceConfig,
     node: &str,
@@ -363,20 +360,20 @@ fn steps_after_attach(
         ];
     }
     match id {
-        ErrorId::VolumeManager => vec![
+        Code::VolumeManager => vec![
             "if lvs fails, repair that, and run the command again".to_owned(),
             format!(
                 "otherwise close whatever has the volumes or their snapshots open, then on {node}: twinadm undo-resync {name}"
             ),
         ],
-        ErrorId::MetadataForeign if gone => vec![
+        Code::MetadataForeign if gone => vec![
             "if the disk that was here still works: name it in `disk` and `meta` again".to_owned(),
             format!(
                 "if it is lost, and this disk should replace it: twinadm create-md {name} --force"
             ),
             MORE_ABOUT_DISKS.to_owned(),
         ],
-        ErrorId::SystemRefused => {
+        Code::SystemRefused => {
             let remedy = match failure {
                 AttachFailure::Open(OpenError::Os { errno, .. }) => remedy(*errno),
                 _ => None,
@@ -387,8 +384,8 @@ fn steps_after_attach(
                 format!("then: twinadm up {name}"),
             ]
         }
-        ErrorId::OtherDisk => steps_after_other_disk(failure, name, node),
-        ErrorId::DiskOfOthers => vec![
+        Code::OtherDisk => steps_after_other_disk(failure, name, node),
+        Code::DiskOfOthers => vec![
             format!(
                 "names like /dev/sdb can change at a restart: write the right disk as `disk` of {name}, by a name that \
                  stays the same: ls -l /dev/disk/by-id"
@@ -396,7 +393,7 @@ fn steps_after_attach(
             format!("then: twinadm up {name}"),
             MORE_ABOUT_DISKS.to_owned(),
         ],
-        ErrorId::OnlyCopyMissing => vec![
+        Code::OnlyCopyMissing => vec![
             format!(
                 "bring the old disk back: name it in `disk` and `meta` again, then: twinadm up {name}"
             ),
@@ -409,26 +406,26 @@ fn steps_after_attach(
             ),
             MORE_ABOUT_DISKS.to_owned(),
         ],
-        ErrorId::LastGoodCopy => vec![format!("twinadm secondary {name}")],
-        ErrorId::NoMetadata if resource.has_internal_meta() => vec![
+        Code::LastGoodCopy => vec![format!("twinadm secondary {name}")],
+        Code::NoMetadata if resource.has_internal_meta() => vec![
             "internal metadata are found by `size`: if that was changed, write it as it was"
                 .to_owned(),
             format!("if this replica is new: twinadm create-md {name}"),
         ],
-        ErrorId::NoMetadata => vec![format!("twinadm create-md {name}")],
-        ErrorId::MetadataDamaged => vec![
+        Code::NoMetadata => vec![format!("twinadm create-md {name}")],
+        Code::MetadataDamaged => vec![
             format!("if its volumes were created again: twinadm create-md {name} --force"),
             format!(
                 "if they are unchanged, and a power cut damaged the beginning: twinadm repair-md {name} --yes"
             ),
         ],
-        ErrorId::MetadataForeign if resource.volumes.len() > 1 => vec![
+        Code::MetadataForeign if resource.volumes.len() > 1 => vec![
             "check `meta` of this node".to_owned(),
             "the volumes of a resource, their `size` and its `layout` change only by command: \
              write them as they were, or copy the file from the other node"
                 .to_owned(),
         ],
-        ErrorId::MetadataForeign => vec![
+        Code::MetadataForeign => vec![
             "check `disk` and `meta` of this node: they may be swapped".to_owned(),
             format!("if a volume was deleted from the files of {name} too early: write it back"),
         ],
@@ -498,10 +495,10 @@ pub(crate) fn guest_why(state: &State, noun: &str) -> Option<String> {
             format!("it could not be started: {}", given_up(blocked))
         }
         State::Blocked(blocked @ (Blocked::Flapping | Blocked::InHand)) => given_up(blocked),
-        State::OffByHand => GuestStatus::SWITCHED_OFF.to_owned(),
+        State::OffByHand => "it was switched off from within the guest or by hand".to_owned(),
         State::Ended => "it stopped on its own, and automation is frozen".to_owned(),
         State::WaitingForFence { .. } => format!("the {noun} on the other host may still run"),
-        State::Unfenced(why) => format!("{NOT_FENCED}{why}"),
+        State::Unfenced(why) => format!("it may still run on the other host: {why}"),
         State::DiskFails { astray, error } => disk_fails(astray.as_ref(), error.as_deref()),
         State::Frozen => "the volume is not served here, or its lease is over".to_owned(),
         State::Killing(KillReason::Superseded) => "the other node serves the volume now".to_owned(),
@@ -521,6 +518,40 @@ pub(crate) fn given_up(why: &Blocked) -> String {
         Blocked::InHand => {
             "while it was off, another client used its volume, perhaps for a repair".to_owned()
         }
+    }
+}
+
+/// Why a resource that was taken down is still there.
+pub(crate) const STILL_LEAVING: &str =
+    "it was taken down, but operations on its disk have not ended and could still change the disk";
+
+/// Begins the reason for not starting a guest whose newest data are in a file of the other host. Stored records of
+/// failed starts have these words, too.
+pub(crate) const NEWEST_ELSEWHERE: &str = "what it wrote last is only on ";
+
+/// The kind of [`guest_why`].
+pub(crate) fn guest_obstacle(state: &State) -> Option<GuestObstacle> {
+    match state {
+        State::WaitingToRetry { fault, .. } | State::Blocked(Blocked::StartFailed(fault)) => {
+            newer_data_obstacle(fault)
+        }
+        State::OffByHand => Some(GuestObstacle::SwitchedOff),
+        State::Unfenced(_) => Some(GuestObstacle::NotFenced),
+        // These are the hypervisor's words.
+        State::DiskFails {
+            error: Some(error), ..
+        } if error.contains(": no space") => Some(GuestObstacle::NoSpace),
+        _ => None,
+    }
+}
+
+pub(crate) fn newer_data_obstacle(fault: &Fault) -> Option<GuestObstacle> {
+    match fault {
+        Fault::NewerThere(place) if place == UNKNOWN_PLACE => {
+            Some(GuestObstacle::NewerDataPlaceLost)
+        }
+        Fault::NewerThere(_) => Some(GuestObstacle::NewerDataElsewhere),
+        _ => None,
     }
 }
 
@@ -624,8 +655,8 @@ pub(crate) fn render(report: &ErrorReport) -> String {
 pub(crate) fn directory_refusal(dir: &Path, error: &io::Error) -> ErrorReport {
     let what = format!("cannot use {}", dir.display());
     let id = match error.kind() {
-        io::ErrorKind::PermissionDenied => ErrorId::Permission,
-        _ => ErrorId::DirectoryUnusable,
+        io::ErrorKind::PermissionDenied => Code::Permission,
+        _ => Code::DirectoryUnusable,
     };
     let report = ErrorReport::new(id, what, error.to_string());
     match error.kind() {

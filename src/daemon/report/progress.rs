@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::Instant;
-use twinblk_api::Response;
+use twinblk_api::Reply;
 
 use twinblk_net::request::Answers;
 
@@ -45,7 +45,7 @@ impl<'a> Voice<'a> {
 
     pub(crate) fn tell(&mut self, message: String) {
         self.last = clock::now();
-        self.answers.send(&Response::Progress { message }).ok();
+        self.answers.send(&Reply::Progress { message }).ok();
     }
 
     /// Sends a line if none was sent for [`SPEAKS_EVERY`].

@@ -1,7 +1,7 @@
 //! Applies the table of [`Access`] to a request: finds out who its caller is, and words the refusal.
 
 use replicator::types::NodeId;
-use twinblk_api::{Access, Caller, Command, ErrorId, ErrorReport};
+use twinblk_api::{Access, Caller, Code, ErrorReport, Verb};
 
 use crate::state::settings::Settings;
 use twinblk_net::request::Asker;
@@ -20,18 +20,18 @@ pub(super) fn caller(settings: &Settings, asker: Asker, target: NodeId) -> Calle
 /// Refuses a request that `asker` may not make of the node `target`.
 pub(super) fn authorize(
     settings: &Settings,
-    command: &Command,
+    command: &Verb,
     asker: Asker,
     target: NodeId,
 ) -> Result<(), ErrorReport> {
-    let (access, caller) = (Access::of(command), caller(settings, asker, target));
+    let (access, caller) = (command.access(), caller(settings, asker, target));
     if access.admits(caller) {
         return Ok(());
     }
     let name = settings.node_name(target);
     let (why, next) = match (caller, access) {
         (Caller::Reader, _) => return Err(only_reads(settings, asker)),
-        (_, Access::Peer) => (
+        (_, Access::Daemon) => (
             "only the daemon of another host may make it",
             "use the command of which it is a step: twinadm apply, or twinadm move".to_owned(),
         ),
@@ -49,14 +49,14 @@ pub(super) fn authorize(
         ),
     };
     let what = format!("{name} does not accept this request");
-    Err(ErrorReport::new(ErrorId::NotFromElsewhere, what, why).next(next))
+    Err(ErrorReport::new(Code::NotFromElsewhere, what, why).next(next))
 }
 
 fn only_reads(settings: &Settings, asker: Asker) -> ErrorReport {
     let by = asker.relayed_by.filter(|_| asker.doubted);
     let Some(by) = by.map(|by| settings.node_name(by)) else {
         let why = format!("user {} may only read the status", asker.uid);
-        return ErrorReport::new(ErrorId::Permission, "not permitted", why);
+        return ErrorReport::new(Code::Permission, "not permitted", why);
     };
     let why = format!(
         "the forwarding program cannot prove that it is the daemon of {by}: it has neither a port below 1024 \
@@ -66,13 +66,13 @@ fn only_reads(settings: &Settings, asker: Asker) -> ErrorReport {
         "run the daemon of {by} with CAP_NET_BIND_SERVICE, or run the command on {}",
         settings.name()
     );
-    ErrorReport::new(ErrorId::Permission, "not permitted", why).next(next)
+    ErrorReport::new(Code::Permission, "not permitted", why).next(next)
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
-    use twinblk_api::{Call, Code, OperationRequest, Verb};
+    use twinblk_api::{Code, OperationRequest, Request, Verb};
 
     use super::*;
     use crate::peer::relay::RELAYS_MAX;
@@ -92,7 +92,7 @@ mod tests {
     }
 
     /// The requests behind a word of the manual's table.
-    fn requests(example: &str) -> Vec<Command> {
+    fn requests(example: &str) -> Vec<Verb> {
         let verb = |verb: &str| json!({ "verb": verb });
         let with = |mut request: Value, key: &str, value: Value| {
             request[key] = value;
@@ -147,7 +147,7 @@ mod tests {
         };
         let parse = |request| {
             let line = with(request, "resource", json!("web")).to_string();
-            serde_json::from_str::<Call>(&line).expect(&line).command
+            serde_json::from_str::<Request>(&line).expect(&line).verb
         };
         all.into_iter().map(parse).collect()
     }
@@ -177,7 +177,7 @@ mod tests {
             assert!(!commands.is_empty(), "{row}");
             for command in commands {
                 for ((caller, asker, code), cell) in columns.into_iter().zip(&cells[1..]) {
-                    let is_admitted = Access::of(&command).admits(caller);
+                    let is_admitted = command.access().admits(caller);
                     assert_eq!(is_admitted, *cell == "yes", "{caller:?}: {command:?}");
                     if !is_admitted {
                         a.call_as(asker, command.clone(), None).assert_refused(code);
@@ -212,8 +212,8 @@ mod tests {
             watchers.push(a.spawn_as(READER, watch(), Some("kvm-b")));
             watchers.last_mut()?.refusal()
         });
-        assert_eq!(refusal.unwrap().id, Code::Busy.code());
-        let list = Command::Operation {
+        assert_eq!(refusal.unwrap().id, Code::Busy);
+        let list = Verb::Operation {
             request: OperationRequest::List,
         };
         a.call(list, Some("kvm-b")).assert_accepted();
@@ -222,7 +222,7 @@ mod tests {
     #[test]
     fn the_arbitrator_may_make_the_requests_of_its_own_daemon() {
         for verb in [Verb::ListFiles, Verb::Version, Verb::Quorum] {
-            assert!(Access::of(&Command::Verb(verb)).admits(Caller::Arbitrator));
+            assert!(verb.access().admits(Caller::Arbitrator));
         }
     }
 }

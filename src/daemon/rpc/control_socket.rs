@@ -22,7 +22,7 @@ use nix::unistd::Uid;
 use replicator::io::clock;
 use replicator::protocol::ForwardPreamble;
 use twinblk_api as admin;
-use twinblk_api::{ErrorId, ErrorReport, REQUEST_LEN_MAX, Request, Response};
+use twinblk_api::{Code, ErrorReport, REQUEST_LEN_MAX, Reply, Request};
 
 use super::incoming_calls::IncomingCalls;
 use twinblk_host::wait::fixed::REQUEST_MAX;
@@ -59,20 +59,6 @@ pub(crate) trait ControlHandler: Send + Sync + 'static {
     /// # Errors
     /// When the client is gone.
     fn handle(&self, request: Request, asker: Asker, answers: &mut dyn Answers) -> io::Result<()>;
-    /// Like [`Self::handle`], for a request that is not a [`Request`].
-    ///
-    /// # Errors
-    /// When the client is gone.
-    fn handle_call(
-        &self,
-        _call: admin::Call,
-        _asker: Asker,
-        answers: &mut dyn Answers,
-    ) -> io::Result<()> {
-        let what = "this daemon does not serve that request";
-        let report = ErrorReport::new(ErrorId::BadRequest, what, "");
-        answers.send(&Response::Error(report))
-    }
     /// Serves an NBD client that the peer forwards. The peer's call has not been answered yet.
     fn take_client(&self, stream: Wire, preamble: ForwardPreamble);
 }
@@ -247,9 +233,9 @@ pub(crate) fn spawn_client(serve: impl FnOnce() -> io::Result<()> + Send + 'stat
 fn refuse_busy(stream: UnixStream) {
     let mut answers = StreamAnswers(Box::new(stream));
     let why = format!("{CLIENTS_MAX} clients are being served");
-    let report = ErrorReport::new(ErrorId::Busy, "too many clients on the control socket", why);
+    let report = ErrorReport::new(Code::Busy, "too many clients on the control socket", why);
     // Does not block the accepting thread: the buffer of a new socket has room for one line.
-    drop(answers.send(&Response::Error(report)));
+    drop(answers.send(&Reply::Error(report)));
 }
 
 struct StreamAnswers(Box<dyn ClientStream>);
@@ -295,34 +281,20 @@ pub(crate) fn converse(
     let answered = match parse(&line) {
         Ok(Some(call)) => match call.deadline_ms.map(Duration::from_millis) {
             Some(limit) => within(limit.min(REQUEST_MAX), || {
-                handle(call, asker, handler, &mut answers)
+                handler.handle(call, asker, &mut answers)
             }),
-            None => handle(call, asker, handler, &mut answers),
+            None => handler.handle(call, asker, &mut answers),
         },
         // Opened and closed, by a health check for instance.
         Ok(None) => Ok(()),
         Err(why) => {
             let what = "this is not a request to twinblk";
-            let report = ErrorReport::new(ErrorId::BadRequest, what, why.to_string());
-            answers.send(&Response::Error(report))
+            let report = ErrorReport::new(Code::BadRequest, what, why.to_string());
+            answers.send(&Reply::Error(report))
         }
     };
     answers.0.send_close_notify();
     answered
-}
-
-fn handle(
-    call: admin::Call,
-    asker: Asker,
-    handler: &dyn ControlHandler,
-    answers: &mut dyn Answers,
-) -> io::Result<()> {
-    let admin::Command::Verb(verb) = call.command else {
-        return handler.handle_call(call, asker, answers);
-    };
-    let mut request = Request::from(verb);
-    (request.node, request.timeout_ms) = (call.node, call.timeout_ms);
-    handler.handle(request, asker, answers)
 }
 
 /// Reads the first line, but at most one byte more than a request may have. All of it has to come within
@@ -354,7 +326,7 @@ fn read_line(stream: &mut dyn ClientStream) -> io::Result<Vec<u8>> {
 }
 
 /// Parses a request; `None` if the line is empty.
-fn parse(line: &[u8]) -> serde_json::Result<Option<admin::Call>> {
+fn parse(line: &[u8]) -> serde_json::Result<Option<Request>> {
     if line.is_empty() {
         return Ok(None);
     }
@@ -362,10 +334,7 @@ fn parse(line: &[u8]) -> serde_json::Result<Option<admin::Call>> {
         let why = format!("the line is longer than {REQUEST_LEN_MAX} bytes");
         return Err(serde::de::Error::custom(why));
     }
-    // Only the error of a `Request` says which word or field is wrong.
-    serde_json::from_slice(line)
-        .or_else(|_| serde_json::from_slice::<Request>(line).map(admin::Call::from))
-        .map(Some)
+    serde_json::from_slice(line).map(Some)
 }
 
 #[cfg(test)]
@@ -394,11 +363,11 @@ mod tests {
             if matches!(request.verb, Verb::Events2 { .. }) {
                 while !answers.is_gone() {
                     let message = "still here".to_owned();
-                    answers.send(&Response::Progress { message })?;
+                    answers.send(&Reply::Progress { message })?;
                 }
                 return Ok(());
             }
-            answers.send(&Response::Version(VersionInfo {
+            answers.send(&Reply::Version(VersionInfo {
                 program: "echo".to_owned(),
                 version: "0".to_owned(),
                 node: "kvm-a".to_owned(),
@@ -422,7 +391,7 @@ mod tests {
     }
 
     /// What the daemon answers to these bytes, until it closes.
-    fn ask(dir: &Path, bytes: &[u8]) -> Vec<Response> {
+    fn ask(dir: &Path, bytes: &[u8]) -> Vec<Reply> {
         let mut stream = UnixStream::connect(dir.join(CONTROL_SOCKET)).unwrap();
         // The daemon may have closed before all of a huge line is written: its answer counts.
         drop(stream.write_all(bytes));
@@ -435,9 +404,9 @@ mod tests {
             .collect()
     }
 
-    fn refusal(answers: &[Response]) -> &ErrorReport {
+    fn refusal(answers: &[Reply]) -> &ErrorReport {
         match answers {
-            [Response::Error(report)] => report,
+            [Reply::Error(report)] => report,
             other => panic!("one refusal expected, not {other:?}"),
         }
     }
@@ -461,17 +430,13 @@ mod tests {
         ];
         for bytes in cases {
             let answers = ask(&dir, bytes);
-            assert_eq!(
-                refusal(&answers).id,
-                ErrorId::BadRequest.code(),
-                "{bytes:?}"
-            );
+            assert_eq!(refusal(&answers).id, Code::BadRequest, "{bytes:?}");
             assert!(!refusal(&answers).why.is_empty());
         }
         assert_eq!(ask(&dir, b""), [], "opened and closed");
         let version = ask(&dir, b"{\"verb\":\"version\"}\n");
         assert!(
-            matches!(&version[..], [Response::Version(_)]),
+            matches!(&version[..], [Reply::Version(_)]),
             "it still answers"
         );
     }
@@ -485,7 +450,7 @@ mod tests {
         stream.write_all(&vec![b'x'; REQUEST_LEN_MAX + 1]).unwrap();
         let mut text = String::new();
         stream.read_to_string(&mut text).unwrap();
-        let response: Response = serde_json::from_str(text.trim_end()).unwrap();
+        let response: Reply = serde_json::from_str(text.trim_end()).unwrap();
         assert!(refusal(&[response]).why.contains("longer than"));
     }
 
@@ -497,14 +462,14 @@ mod tests {
             .map(|_| UnixStream::connect(dir.join(CONTROL_SOCKET)).unwrap())
             .collect();
         let busy = ask(&dir, b"{\"verb\":\"version\"}\n");
-        assert_eq!(refusal(&busy).id, ErrorId::Busy.code());
+        assert_eq!(refusal(&busy).id, Code::Busy);
         drop(idle);
         // Their threads see the closed sockets one after the other.
         loop {
             let answers = ask(&dir, b"{\"verb\":\"version\"}\n");
             match &answers[..] {
-                [Response::Version(_)] => return,
-                _ => assert_eq!(refusal(&answers).id, ErrorId::Busy.code()),
+                [Reply::Version(_)] => return,
+                _ => assert_eq!(refusal(&answers).id, Code::Busy),
             }
         }
     }

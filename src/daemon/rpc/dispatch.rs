@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::protocol::ForwardPreamble;
-use twinblk_api::{Call, Command, ErrorReport, Reply, Request, Response, Verb};
+use twinblk_api::{ErrorReport, Reply, Request, Verb};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{fixed, within};
 
 use super::control_socket::ControlHandler;
-use super::first_look::{await_first_look, await_guests};
-use super::resource_verbs::{ResourceVerbs, misrouted};
-use super::route::{check, route};
+use super::first_look::await_first_look;
+use super::resource_verbs::ResourceVerbs;
+use super::route::route;
 use crate::commands::apply::receive::{check_files, fetch_files, list_files};
 use crate::commands::apply::send::Apply;
 use crate::commands::checks::{check_known, find_resource, holds_no_data, note_command};
@@ -53,7 +53,7 @@ use crate::migration::target::TunnelTarget;
 use crate::notifications::Notifier;
 use crate::operations::claims::Claims;
 use crate::operations::guest_pause::forwarded::{confirm_forwarded, pause_for_peer};
-use crate::operations::report::send_status;
+use crate::operations::report::with_operations;
 use crate::operations::{EntryPoints, Operations};
 use crate::peer::relay::PeerClient;
 use crate::quorum::handle::QuorumHandle;
@@ -178,7 +178,7 @@ impl Dispatcher {
         let (settings, board, peers) = (&*self.settings, &self.board, &*self.peers);
         let (claims, quorum, shards) = (&*self.claims, &*self.quorum, &*self.shards);
         if let Err(report) = await_first_look(board, &request.verb) {
-            return answers.send(&Response::Error(report));
+            return answers.send(&Reply::Error(report));
         }
         let resource = request.verb.resource().map(str::to_owned);
         let resource = resource.as_deref();
@@ -200,6 +200,14 @@ impl Dispatcher {
             Verb::AwaitGuest { resource, ticket } => {
                 receive_guest(settings, board, shards, &resource, ticket, answers)
             }
+            Verb::Tunnel {
+                resource,
+                ticket,
+                stream,
+            } => self.tunnel(&resource).serve(ticket, stream, answers),
+            Verb::PauseForwarded { resources } => {
+                pause_for_peer(settings, board, &resources, answers)
+            }
             Verb::Part { order } => make_node_part(settings, quorum, &order, asker, answers),
             Verb::Disks { order } => provide_disks(settings, &order, asker, answers),
             Verb::RemovePart { resource, step } => RemovePart {
@@ -217,16 +225,7 @@ impl Dispatcher {
                 if let Some(order) = order {
                     self.note_order(resource, &order, asker, &outcome);
                 }
-                match outcome {
-                    Ok(Response::Status(status)) => {
-                        send_status(settings, board, *status, resource, answers)
-                    }
-                    // The steps are read on the node that has relayed the request.
-                    Err(report) if asker.relayed_by.is_some() => {
-                        answers.send(&Response::Error(report.read_elsewhere(settings.name())))
-                    }
-                    outcome => answers.send(&outcome.unwrap_or_else(Response::Error)),
-                }
+                answers.send(&outcome.unwrap_or_else(Reply::Error))
             }
         }
     }
@@ -234,8 +233,8 @@ impl Dispatcher {
     /// Records who gave an order and how it ended, in the history of `only` one resource or of all.
     fn note_order(&self, only: Option<&str>, order: &str, asker: Asker, ended: &Outcome) {
         let text = match ended {
-            Ok(Response::Done { changed: false, .. }) => return,
-            Ok(Response::Done { message, .. }) => format!("{order}: {message}"),
+            Ok(Reply::Done { changed: false, .. }) => return,
+            Ok(Reply::Done { message, .. }) => format!("{order}: {message}"),
             Ok(_) => return,
             Err(report) if report.is_undecided() => {
                 format!("{order} undecided, {}: {}", report.id, report.why)
@@ -260,17 +259,18 @@ impl Dispatcher {
         let (settings, board, peers) = (&*self.settings, &self.board, &*self.peers);
         let (claims, quorum, reporter) = (&*self.claims, &*self.quorum, &*self.reporter);
         let (adjuster, switches) = (self.adjuster(), self.switches());
-        let adjusted = |dry_run| move |changes| Response::Adjusted { changes, dry_run };
+        let (history, losses) = (&*self.history, &*self.losses);
+        let adjusted = |dry_run| move |changes| Reply::Adjusted { changes, dry_run };
         match verb {
-            Verb::Version => Ok(Response::Version(version(settings))),
+            Verb::Version => Ok(Reply::Version(version(settings))),
             Verb::Status { resource } => {
                 check_known(settings, resource.as_deref())?;
                 if let Some(name) = resource.as_deref().filter(|_| asker.relayed_by.is_some()) {
                     recheck_guest(settings, board, name);
                 }
-                Ok(Response::Status(Box::new(
-                    reporter.status(resource.as_deref()),
-                )))
+                let status = reporter.status(resource.as_deref());
+                let status = with_operations(settings, board, status, resource.as_deref());
+                Ok(Reply::Status(Box::new(status)))
             }
             Verb::Quorum => show_quorum(settings, board, quorum),
             Verb::Host => describe_host(settings, board, reporter),
@@ -283,7 +283,7 @@ impl Dispatcher {
                 resource,
                 volume,
                 may_leave,
-            } => volume_use(settings, board, &resource, volume, may_leave).map(Response::VolumeUse),
+            } => volume_use(settings, board, &resource, volume, may_leave).map(Reply::VolumeUse),
             Verb::Apply {
                 resource,
                 dry_run,
@@ -318,117 +318,85 @@ impl Dispatcher {
             Verb::BenchNet { peer, time_ms } => {
                 bench_net(settings, peers, &peer, time_ms, asker, answers)
             }
+            Verb::Operation { request } => {
+                let calls = self
+                    .operation_calls
+                    .ok_or_else(|| holds_no_data(settings))?;
+                (calls.answer)(self.operations(), request, timeout, asker, answers)
+            }
+            Verb::Content { resource, query } => {
+                let resource = find_resource(settings, &resource)?;
+                content::answer(self.snapshots_of(&resource), query).map(Reply::Content)
+            }
+            Verb::Encryption => Ok(encryption::describe(settings)),
+            Verb::Measure(subject) => {
+                measure(settings, &self.quorum, peers, &subject, asker, answers)
+            }
+            Verb::NotifySync { intent } => Ok(self.notifier.answer_sync(intent, asker)),
+            Verb::NotifyRelay { receiver, message } => {
+                Ok(self.notifier.answer_relay(&receiver, &message))
+            }
+            Verb::NotifyTest => self.notifier.test(),
+            Verb::GuestGeneration { resource, step } => {
+                answer_generation(&self.guest_states(), &resource, &step)
+            }
+            Verb::Power(request) => {
+                let handles = self.mover.power();
+                power::answer(handles, &self.history, &request, timeout, asker, answers)
+            }
+            Verb::Readiness(step) => answer_readiness(settings, board, peers, &step, answers),
+            Verb::BackupEvent {
+                resource,
+                event,
+                stamp,
+            } => backup::record_event(settings, &resource, event, stamp),
+            Verb::CheckFiles { resource, force } => {
+                check_files(settings, board, peers, resource.as_deref(), force, asker)
+            }
+            Verb::CheckForwarded { resource, count } => confirm_forwarded(board, &resource, count),
+            Verb::ArrivePaused {
+                resource,
+                ticket,
+                paused,
+            } => set_paused(settings, &resource, ticket, paused),
+            Verb::TunnelCheck { resource } => self.tunnel(&resource).check(),
+            Verb::AcceptLoss { resource } => {
+                accept_loss(settings, board, losses, peers, history, &resource, asker)
+            }
+            Verb::GuestPart { resource, part } => {
+                guest_part(settings, &self.quorum, resource, part, asker)
+            }
+            Verb::Replace(step) => answer_replace(settings, board, step, asker),
+            // The rest of the hook's time is for the answer.
+            Verb::LibvirtHook(action) => within(fixed::LIBVIRT_HOOK * 3 / 5, || {
+                answer_hook(settings, board, peers, history, &action)
+            }),
+            Verb::DrillScratch { time_ms } => {
+                drill_scratch(settings, peers, Duration::from_millis(time_ms), asker)
+            }
+            Verb::DrainRestarting => self.drain().run(Unmigratable::Restarts, timeout, answers),
             verb => {
                 let carry_out = self.resource_verbs.ok_or_else(|| holds_no_data(settings))?;
                 carry_out(self, verb, timeout, asker, answers)
             }
         }
     }
-
-    fn carry_out_call(
-        &self,
-        call: Call,
-        asker: Asker,
-        answers: &mut dyn Answers,
-    ) -> Result<Reply, ErrorReport> {
-        let (settings, board, peers) = (&*self.settings, &self.board, &*self.peers);
-        let timeout = call.timeout_ms.map(Duration::from_millis);
-        match call.command {
-            Command::Operation { request } => {
-                let calls = self
-                    .operation_calls
-                    .ok_or_else(|| holds_no_data(settings))?;
-                (calls.answer)(self.operations(), request, timeout, asker, answers)
-            }
-            Command::Content { resource, query } => {
-                let resource = find_resource(settings, &resource)?;
-                content::answer(self.snapshots_of(&resource), query).map(Reply::Content)
-            }
-            Command::Encryption => Ok(encryption::describe(settings)),
-            Command::Measure(subject) => {
-                measure(settings, &self.quorum, peers, &subject, asker, answers)
-            }
-            Command::NotifySync { intent } => Ok(self.notifier.answer_sync(intent, asker)),
-            Command::NotifyRelay { receiver, message } => {
-                Ok(self.notifier.answer_relay(&receiver, &message))
-            }
-            Command::NotifyTest => self.notifier.test(),
-            Command::GuestGeneration { resource, step } => {
-                answer_generation(&self.guest_states(), &resource, &step)
-            }
-            Command::Power(request) => {
-                let handles = self.mover.power();
-                power::answer(handles, &self.history, &request, timeout, asker, answers)
-            }
-            Command::Readiness(step) => answer_readiness(settings, board, peers, &step, answers),
-            command => self
-                .carry_out_command(command, timeout, asker, answers)
-                .map(Reply::Response),
-        }
-    }
-
-    /// The commands that are answered like verbs.
-    fn carry_out_command(
-        &self,
-        command: Command,
-        timeout: Option<Duration>,
-        asker: Asker,
-        answers: &mut dyn Answers,
-    ) -> Outcome {
-        let (settings, board, peers) = (&*self.settings, &self.board, &*self.peers);
-        let (history, losses) = (&*self.history, &*self.losses);
-        match command {
-            Command::BackupEvent {
-                resource,
-                event,
-                stamp,
-            } => backup::record_event(settings, &resource, event, stamp),
-            Command::CheckFiles { resource, force } => {
-                check_files(settings, board, peers, resource.as_deref(), force, asker)
-            }
-            Command::CheckForwarded { resource, count } => {
-                confirm_forwarded(board, &resource, count)
-            }
-            Command::ArrivePaused {
-                resource,
-                ticket,
-                paused,
-            } => set_paused(settings, &resource, ticket, paused),
-            Command::TunnelCheck { resource } => self.tunnel(&resource).check(),
-            Command::AcceptLoss { resource } => {
-                accept_loss(settings, board, losses, peers, history, &resource, asker)
-            }
-            Command::GuestPart { resource, part } => {
-                guest_part(settings, &self.quorum, resource, part, asker)
-            }
-            Command::Replace(step) => answer_replace(settings, board, step, asker),
-            // The rest of the hook's time is for the answer.
-            Command::LibvirtHook(action) => within(fixed::LIBVIRT_HOOK * 3 / 5, || {
-                answer_hook(settings, board, peers, history, &action)
-            }),
-            Command::DrillScratch { time_ms } => {
-                drill_scratch(settings, peers, Duration::from_millis(time_ms), asker)
-            }
-            Command::DrainRestarting => {
-                await_guests(board, None)?;
-                let outcome = self.drain().run(Unmigratable::Restarts, timeout, answers);
-                self.note_order(None, "node drain --restart", asker, &outcome);
-                outcome
-            }
-            _ => Err(misrouted()),
-        }
-    }
 }
 
 impl ControlHandler for Dispatcher {
-    fn handle(&self, request: Request, asker: Asker, answers: &mut dyn Answers) -> io::Result<()> {
+    fn handle(
+        &self,
+        mut request: Request,
+        asker: Asker,
+        answers: &mut dyn Answers,
+    ) -> io::Result<()> {
+        let voice = &mut Voice::new(answers);
+        power::route(&self.settings, &self.board, &mut request, asker, voice);
         match route(&self.settings, &self.board, request, asker) {
             Ok((target, request)) => {
                 let serve = |request: Request, answers: &mut dyn Answers| match target {
                     None => self.carry_out_here(request, asker, answers),
-                    Some(other) => self
-                        .peers
-                        .pass_on(other, &Call::from(request), asker, answers),
+                    Some(other) => self.peers.pass_on(other, &request, asker, answers),
                 };
                 match self.operation_calls {
                     Some(calls) => {
@@ -437,39 +405,8 @@ impl ControlHandler for Dispatcher {
                     None => serve(request, answers),
                 }
             }
-            Err(report) => answers.send(&Response::Error(report)),
+            Err(report) => answers.send(&Reply::Error(report)),
         }
-    }
-
-    fn handle_call(
-        &self,
-        mut call: Call,
-        asker: Asker,
-        answers: &mut dyn Answers,
-    ) -> io::Result<()> {
-        let voice = &mut Voice::new(answers);
-        power::route(&self.settings, &self.board, &mut call, asker, voice);
-        let reply = match check(&self.settings, &call, asker) {
-            Ok(Some(other)) => return self.peers.pass_on(other, &call, asker, answers),
-            Ok(None) => match &call.command {
-                Command::Tunnel {
-                    resource,
-                    ticket,
-                    stream,
-                } => {
-                    return self.tunnel(resource).serve(*ticket, *stream, answers);
-                }
-                Command::PauseForwarded { resources } => {
-                    return pause_for_peer(&self.settings, &self.board, resources, answers);
-                }
-                _ => self.carry_out_call(call, asker, answers),
-            },
-            Err(report) => Err(report),
-        };
-        let reply = reply.unwrap_or_else(|report| Reply::Response(Response::Error(report)));
-        let mut line = serde_json::to_vec(&reply)?;
-        line.push(b'\n');
-        answers.send_line(&line)
     }
 
     fn take_client(&self, mut stream: Wire, preamble: ForwardPreamble) {

@@ -4,7 +4,7 @@
 //! guest for one that is off, and reboot it instead of migrating it; a snapshot would not freeze it.
 
 use replicator::types::ResourceId;
-use twinblk_api::{ErrorId, ErrorReport, Verb};
+use twinblk_api::{Code, ErrorReport, Verb};
 use twinblk_host::wait::Timeout;
 
 use crate::state::board::{Board, BoardState};
@@ -15,6 +15,7 @@ pub(super) fn await_first_look(board: &Board, verb: &Verb) -> Result<(), ErrorRe
         verb,
         Verb::Move { .. }
             | Verb::NodeDrain
+            | Verb::DrainRestarting
             | Verb::NodeEvacuate
             | Verb::Snapshot {
                 step: Create(_) | Reserve | Begin { .. } | RestoreGuest { .. },
@@ -33,18 +34,14 @@ pub(super) fn await_first_look(board: &Board, verb: &Verb) -> Result<(), ErrorRe
 }
 
 /// Waits until the guest of this resource is known, or else every guest.
-pub(super) fn await_guests(board: &Board, resource: Option<ResourceId>) -> Result<(), ErrorReport> {
+fn await_guests(board: &Board, resource: Option<ResourceId>) -> Result<(), ErrorReport> {
     let looked = board.wait(Timeout::Cluster, |board| {
         has_looked(board, resource).then_some(())
     });
     looked.ok_or_else(|| {
         let why = "the hypervisor has not answered since the daemon started";
-        ErrorReport::new(
-            ErrorId::TimedOut,
-            "it is not known yet which guests run",
-            why,
-        )
-        .next("check libvirt, then run the command again")
+        ErrorReport::new(Code::TimedOut, "it is not known yet which guests run", why)
+            .next("check libvirt, then run the command again")
     })
 }
 

@@ -8,9 +8,7 @@ use std::process::ExitCode;
 use std::sync::mpsc::sync_channel;
 
 use twinblk_api::text::quoted;
-use twinblk_api::{
-    Call, Code, Command, ErrorReport, LibvirtAction, LibvirtOperation, Response, exit,
-};
+use twinblk_api::{Code, ErrorReport, LibvirtAction, LibvirtOperation, Reply, Request, Verb, exit};
 use twinblk_host::wait::{Wait, fixed};
 
 use super::control_socket::CONTROL_SOCKET;
@@ -61,23 +59,23 @@ fn refusal(config_dir: &Path, run_dir: &Path, action: &LibvirtAction) -> Option<
     // A guest with ordinary disks never waits for the daemon.
     let answer = (!action.sockets.is_empty()).then(|| ask(run_dir, action));
     match answer.flatten() {
-        Some(Response::Done { .. }) => None,
-        Some(Response::Error(it)) if it.id == Code::LibvirtActionRefused.code() => Some(it),
+        Some(Reply::Done { .. }) => None,
+        Some(Reply::Error(it)) if it.id == Code::LibvirtActionRefused => Some(it),
         _ => refusal_without_daemon(config_dir, run_dir, action),
     }
 }
 
 /// Asks on a thread, since even `connect` blocks once a hung daemon's backlog is full.
-fn ask(run_dir: &Path, action: &LibvirtAction) -> Option<Response> {
+fn ask(run_dir: &Path, action: &LibvirtAction) -> Option<Reply> {
     let socket = run_dir.join(CONTROL_SOCKET);
-    let call = Call::new(Command::LibvirtHook(action.clone()), None);
+    let call = Request::new(Verb::LibvirtHook(action.clone()), None);
     let (sender, answer) = sync_channel(1);
     let run = move || sender.send(exchange(&socket, &call)).ok();
     spawn_named("ask", STACK_LEN, run).ok()?;
     Wait::new(fixed::LIBVIRT_HOOK).recv(&answer).known()?.ok()
 }
 
-fn exchange(socket: &Path, call: &Call) -> io::Result<Response> {
+fn exchange(socket: &Path, call: &Request) -> io::Result<Reply> {
     let mut stream = UnixStream::connect(socket)?;
     stream.write_all((serde_json::to_string(call)? + "\n").as_bytes())?;
     let mut line = String::new();

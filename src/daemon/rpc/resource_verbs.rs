@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::types::ViewNumber;
-use twinblk_api::{Access, ErrorId, ErrorReport, Verb};
+use twinblk_api::{Access, Code, ErrorReport, Verb};
 
 use super::access::caller;
 use super::dispatch::Dispatcher;
@@ -219,5 +219,5 @@ fn run(
 /// A mistake in this daemon is reported to the client, and the daemon goes on serving.
 pub(super) fn misrouted() -> ErrorReport {
     let why = "the request should have been handled elsewhere: this is a bug in the daemon";
-    ErrorReport::new(ErrorId::BadRequest, "this node cannot do this", why)
+    ErrorReport::new(Code::BadRequest, "this node cannot do this", why)
 }

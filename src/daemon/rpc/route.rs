@@ -2,7 +2,7 @@
 
 use replicator::engine::Snapshot;
 use replicator::types::{NodeId, Role};
-use twinblk_api::{Call, ErrorId, ErrorReport, Request, Verb};
+use twinblk_api::{Code, ErrorReport, Request, Verb};
 
 use super::access::authorize;
 use crate::commands::checks::{find_node, find_resource};
@@ -23,7 +23,7 @@ pub(super) fn route(
     asker: Asker,
 ) -> Result<(Option<NodeId>, Request), ErrorReport> {
     let mut request = as_promotion(settings, board, request, asker);
-    if let Some(wanted) = check(settings, &request.clone().into(), asker)? {
+    if let Some(wanted) = check(settings, &request, asker)? {
         return Ok((Some(wanted), request));
     }
     // The nodes may disagree about their roles, so a request follows those only once.
@@ -77,21 +77,21 @@ pub(super) fn route(
 }
 
 /// Checks that the asker may make the request. Returns the other node that the request is for, if any.
-pub(super) fn check(
+fn check(
     settings: &Settings,
-    request: &Call,
+    request: &Request,
     asker: Asker,
 ) -> Result<Option<NodeId>, ErrorReport> {
     let other = addressee(settings, request, asker)?;
     let target = other.unwrap_or(settings.node());
-    authorize(settings, &request.command, asker, target)?;
+    authorize(settings, &request.verb, asker, target)?;
     Ok(other)
 }
 
 /// The node that the request names, unless it is this one.
 fn addressee(
     settings: &Settings,
-    request: &Call,
+    request: &Request,
     asker: Asker,
 ) -> Result<Option<NodeId>, ErrorReport> {
     let Some(wanted) = request
@@ -106,10 +106,10 @@ fn addressee(
         let what = format!("{} does not forward a request twice", settings.name());
         let why = format!("{} asked it for {wanted}", settings.node_name(by));
         let next = "compare the configurations of the nodes: they must be the same";
-        return Err(ErrorReport::new(ErrorId::BadRequest, what, why).next(next));
+        return Err(ErrorReport::new(Code::BadRequest, what, why).next(next));
     }
     settings.config().node_id(wanted).map(Some).ok_or_else(|| {
         let what = format!("there is no node {wanted}");
-        ErrorReport::new(ErrorId::NoSuchNode, what, "it is not configured")
+        ErrorReport::new(Code::NoSuchNode, what, "it is not configured")
     })
 }

@@ -15,7 +15,7 @@ use nix::sys::signal::Signal;
 use nix::sys::signalfd::SignalFd;
 use replicator::io::{clock, realtime};
 use replicator::types::{Instant, NodeId, ResourceId};
-use twinblk_api::{ErrorId, ErrorReport, UnusedFile};
+use twinblk_api::{Code, ErrorReport, UnusedFile};
 
 use super::args::Flags;
 use super::certificate_renewal;
@@ -299,7 +299,7 @@ impl Running {
             EndReason::Restart => true,
             EndReason::Failure(why) => {
                 let what = format!("{} ends", self.node.settings.program());
-                return Err(ErrorReport::new(ErrorId::DaemonGone, what, why).into());
+                return Err(ErrorReport::new(Code::DaemonGone, what, why).into());
             }
         };
         // Neither systemd nor the peer waits longer for a slow host.
@@ -337,7 +337,7 @@ impl Running {
                 node.settings.program()
             );
             let why = "a disk does not answer, and a process that waits for a disk cannot start a new program";
-            return Err(ErrorReport::new(ErrorId::DaemonGone, what, why).into());
+            return Err(ErrorReport::new(Code::DaemonGone, what, why).into());
         }
         descriptors.extend(node.kept_listeners.take());
         Ok(End::Again {
@@ -456,7 +456,7 @@ impl Running {
             forwarded.on_peer(&node.peers, None, what, &mut Voice::new(&mut Nobody))
         });
         for report in [here, there].into_iter().filter_map(Result::err) {
-            tracing::error!(id = report.id, "{}; {}", report.why, report.what);
+            tracing::error!(id = report.id.code(), "{}; {}", report.why, report.what);
         }
         if again {
             planned_restart::announce(&node.quorum, node.settings.peer_name());
@@ -603,7 +603,7 @@ pub(crate) fn read_files_again(node: &Handles) {
                 tracing::info!("SIGHUP: new connections between nodes use the new keys");
             }
             Err(report) => tracing::error!(
-                id = report.id,
+                id = report.id.code(),
                 "SIGHUP: {} ({}); the previous keys stay in use",
                 report.what,
                 report.why
@@ -624,7 +624,7 @@ pub(crate) fn read_files_again(node: &Handles) {
                 changes.len()
             );
         }
-        Err(report) => tracing::error!(id = report.id, "{} ({})", report.what, report.why),
+        Err(report) => tracing::error!(id = report.id.code(), "{} ({})", report.what, report.why),
     }
 }
 
@@ -675,7 +675,7 @@ pub(crate) fn log_running(node: &Handles) {
 pub(crate) fn make_controller(settings: ControllerSettings) -> Result<Controller, ErrorReport> {
     Controller::new(settings, clock::now()).map_err(|error| {
         let what = "these deadlines are not safe";
-        ErrorReport::new(ErrorId::BadValue, what, error.to_string())
+        ErrorReport::new(Code::BadValue, what, error.to_string())
     })
 }
 

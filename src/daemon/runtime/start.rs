@@ -9,7 +9,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use replicator::types::NodeId;
-use twinblk_api::{ErrorId, ErrorReport, UnusedFile, exit};
+use twinblk_api::{Code, ErrorReport, UnusedFile, exit};
 
 use super::args::Flags;
 use super::running::{End, Prepared, Running};
@@ -164,7 +164,7 @@ pub(crate) fn rehearse(program: Program, flags: &Flags) -> Result<(), Failure> {
     let predecessor = Predecessor::from_variables(|name| std::env::var(name).ok());
     if node.is_data() && predecessor.is_too_old() {
         let why = "the running daemon is older than version 0.5.0, and would not pause its guests";
-        let refusal = ErrorReport::new(ErrorId::BadRequest, "the restart is not safe", why);
+        let refusal = ErrorReport::new(Code::BadRequest, "the restart is not safe", why);
         return Err(refusal
             .next("upgrade all nodes to version 0.5.0 first")
             .into());
@@ -265,9 +265,9 @@ fn load_config(
 
 fn refusal(mistakes: &[Diagnostic]) -> Failure {
     // If only permissions are missing, the exit code differs from that of a mistake in a file.
-    let id = match mistakes.iter().all(|it| it.id == ErrorId::Permission) {
-        true => ErrorId::Permission,
-        false => ErrorId::ConfigSyntax,
+    let id = match mistakes.iter().all(|it| it.id == Code::Permission) {
+        true => Code::Permission,
+        false => Code::ConfigSyntax,
     };
     Failure {
         text: mistakes.iter().map(Diagnostic::render).collect(),
@@ -280,13 +280,13 @@ fn unknown_node(program: Program, config: &Config, name: &str) -> ErrorReport {
     let what = format!("there is no [node.{}] in the configuration", key_text(name));
     let why = format!("it has {}", known.join(", "));
     let Some(like) = config.node_like(name) else {
-        return ErrorReport::new(ErrorId::UnknownNode, what, why)
+        return ErrorReport::new(Code::UnknownNode, what, why)
             .next("name one of them with --node NAME");
     };
     let why =
         format!("{why}; a node's name must equal `uname -n` exactly, in capitals and domain, too");
     let program = program.name();
-    ErrorReport::new(ErrorId::UnknownNode, what, why)
+    ErrorReport::new(Code::UnknownNode, what, why)
         .next(format!("start it with --node {like}; for the service, add that to ExecStart: systemctl edit --full {program}"))
         .next(format!("or rename this host: hostnamectl set-hostname {like}"))
 }
@@ -306,7 +306,7 @@ fn own_id(program: Program, config: &Config, flags: &Flags) -> Result<NodeId, Er
     let what = format!("{} does not run as {}", program.name(), flags.node);
     let why = "the configuration gives that node the other role";
     Err(
-        ErrorReport::new(ErrorId::ClusterShape, what, why).next(format!(
+        ErrorReport::new(Code::ClusterShape, what, why).next(format!(
             "start {} on that node, or name another node with --node",
             other.name()
         )),

@@ -28,7 +28,8 @@ pub(crate) const NAME: &str = "newer-there";
 const HEAD: &str = "twinblk-newer-there 1";
 
 /// Stands in for each place of an unreadable file.
-const UNKNOWN_PLACE: &str = GuestStatus::UNKNOWN_PLACE;
+pub(crate) const UNKNOWN_PLACE: &str =
+    "the other host if it has an external snapshot there; the record of that is lost";
 
 const KIND: Kind<BTreeMap<String, String>> =
     Kind::new(Format::new(text, parse), OnDamage::SetAside, OnFull::Retry);

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use twinblk_api::{
-    BackgroundRequest, Call, Code, Command, ErrorReport, OperationList, OperationRequest,
-    PowerAction, PowerRequest, Reply, Response, Verb,
+    BackgroundRequest, Code, ErrorReport, OperationList, OperationRequest, PowerAction,
+    PowerRequest, Reply, Request, Verb,
 };
 
 use super::DEADLINE;
@@ -16,7 +16,7 @@ use crate::rpc::dispatch::Dispatcher;
 use twinblk_net::request::Asker;
 
 /// The request that stands for a `twinadm` command line. `--timeout` takes milliseconds, as in `10ms`.
-pub(super) fn parse(line: &str) -> Call {
+pub(super) fn parse(line: &str) -> Request {
     let (mut force, mut dry_run, mut timeout_ms) = (false, false, None);
     let (mut all, mut words) = (line.split_whitespace(), Vec::new());
     while let Some(word) = all.next() {
@@ -31,24 +31,24 @@ pub(super) fn parse(line: &str) -> Call {
         }
     }
     let power = |action, resource: &str| {
-        Command::Power(PowerRequest::Workload {
+        Verb::Power(PowerRequest::Workload {
             resource: resource.to_owned(),
             action,
             force,
             dry_run,
         })
     };
-    let tasks = |request| Command::Operation { request };
+    let tasks = |request| Verb::Operation { request };
     let command = match words[..] {
         ["start", resource] => power(PowerAction::Start, resource),
         ["stop", resource] => power(PowerAction::Stop, resource),
         ["restart", resource] => power(PowerAction::Restart, resource),
-        ["cluster", "stop"] => Command::Power(PowerRequest::ClusterStop {
+        ["cluster", "stop"] => Verb::Power(PowerRequest::ClusterStop {
             within_ms: 60_000,
             resume_after_ms: 600_000,
             dry_run,
         }),
-        ["cluster", "start"] => Command::Power(PowerRequest::ClusterStart { dry_run }),
+        ["cluster", "start"] => Verb::Power(PowerRequest::ClusterStart { dry_run }),
         ["tasks"] => tasks(OperationRequest::Refresh),
         ["tasks", "--abandon", id] => tasks(OperationRequest::Abandon {
             id: id.to_owned(),
@@ -60,30 +60,30 @@ pub(super) fn parse(line: &str) -> Call {
                 id,
             }))
         }
-        ["node", "evacuate"] => Command::Verb(Verb::NodeEvacuate),
-        ["status"] => Command::Verb(Verb::Status { resource: None }),
-        ["node", "drain"] => Command::Verb(Verb::NodeDrain),
-        ["move", resource, to] => Command::Verb(Verb::Move {
+        ["node", "evacuate"] => Verb::NodeEvacuate,
+        ["status"] => Verb::Status { resource: None },
+        ["node", "drain"] => Verb::NodeDrain,
+        ["move", resource, to] => Verb::Move {
             resource: resource.to_owned(),
             to: to.to_owned(),
             passed_on: false,
             restart: false,
-        }),
-        ["secondary", resource] => Command::Verb(Verb::Secondary {
+        },
+        ["secondary", resource] => Verb::Secondary {
             resource: resource.to_owned(),
             force,
-        }),
+        },
         ["resize", name] => {
             let (resource, volume) = name.split_once('/').unwrap_or((name, "0"));
-            Command::Verb(Verb::Resize {
+            Verb::Resize {
                 resource: resource.to_owned(),
                 volume: Some(volume.parse().unwrap()),
                 size: None,
-            })
+            }
         }
         _ => panic!("teach `parse` this command: {line}"),
     };
-    let mut call = Call::new(command, None);
+    let mut call = Request::new(command, None);
     call.timeout_ms = timeout_ms;
     call
 }
@@ -96,7 +96,7 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    pub(super) fn send(dispatcher: Arc<Dispatcher>, asker: Asker, call: &Call) -> Self {
+    pub(super) fn send(dispatcher: Arc<Dispatcher>, asker: Asker, call: &Request) -> Self {
         let (mut near, far) = UnixStream::pair().unwrap();
         near.set_read_timeout(Some(DEADLINE)).unwrap();
         writeln!(near, "{}", serde_json::to_string(call).unwrap()).unwrap();
@@ -110,7 +110,7 @@ impl Pending {
     #[track_caller]
     pub(crate) fn progress(&mut self) -> String {
         match self.next_reply() {
-            Reply::Response(Response::Progress { message }) => message,
+            Reply::Progress { message } => message,
             reply => panic!("expected progress, got {reply:?}"),
         }
     }
@@ -119,7 +119,7 @@ impl Pending {
     #[track_caller]
     pub(crate) fn refusal(&mut self) -> Option<ErrorReport> {
         match self.next_reply() {
-            Reply::Response(Response::Error(report)) => Some(report),
+            Reply::Error(report) => Some(report),
             _ => None,
         }
     }
@@ -129,7 +129,7 @@ impl Pending {
     pub(crate) fn finish(mut self) -> Answer {
         loop {
             let reply = self.next_reply();
-            if !matches!(reply, Reply::Response(Response::Progress { .. })) {
+            if !matches!(reply, Reply::Progress { .. }) {
                 self.thread.join().unwrap().unwrap();
                 return Answer(reply);
             }
@@ -164,7 +164,7 @@ impl Answer {
     #[track_caller]
     pub(crate) fn assert_refused(self, code: Code) -> ErrorReport {
         match self.0 {
-            Reply::Response(Response::Error(report)) if report.id == code.code() => report,
+            Reply::Error(report) if report.id == code => report,
             reply => panic!("expected {code:?} ({}), got {reply:?}", code.code()),
         }
     }
@@ -181,7 +181,7 @@ impl Answer {
     #[track_caller]
     fn assert_done(self, expected: bool) -> String {
         match self.0 {
-            Reply::Response(Response::Done { changed, message }) if changed == expected => message,
+            Reply::Done { changed, message } if changed == expected => message,
             reply => panic!("expected success with changed = {expected}, got {reply:?}"),
         }
     }

@@ -8,8 +8,7 @@ use std::time::Duration;
 use replicator::engine::AdminRequest;
 use replicator::types::{AddId, Instant, NodeId, ReplicaId, ResourceId, ViewNumber};
 use twinblk_api::{
-    Call, Code, Command, Operation, OperationKind, OperationRequest, PowerRequest, Reply, Response,
-    Undo,
+    Code, Operation, OperationKind, OperationRequest, PowerRequest, Reply, Request, Undo, Verb,
 };
 
 use super::client::{Answer, Pending, parse};
@@ -79,19 +78,19 @@ impl Host {
     }
 
     /// Sends a request that has no command line, or is addressed to another node.
-    pub(crate) fn call(&self, command: Command, node: Option<&str>) -> Answer {
-        self.send(new_pid(), &Call::new(command, node)).finish()
+    pub(crate) fn call(&self, command: Verb, node: Option<&str>) -> Answer {
+        self.send(new_pid(), &Request::new(command, node)).finish()
     }
 
     /// Like [`Self::call`], from another client than root on this host.
-    pub(crate) fn call_as(&self, asker: Asker, command: Command, node: Option<&str>) -> Answer {
+    pub(crate) fn call_as(&self, asker: Asker, command: Verb, node: Option<&str>) -> Answer {
         self.spawn_as(asker, command, node).finish()
     }
 
     /// Like [`Self::call_as`], but returns while the request is served.
-    pub(crate) fn spawn_as(&self, asker: Asker, command: Command, node: Option<&str>) -> Pending {
+    pub(crate) fn spawn_as(&self, asker: Asker, command: Verb, node: Option<&str>) -> Pending {
         let dispatcher = self.node(|node| Arc::clone(&node.dispatcher));
-        Pending::send(dispatcher, asker, &Call::new(command, node))
+        Pending::send(dispatcher, asker, &Request::new(command, node))
     }
 
     /// A process that has not asked for the admission of its task yet.
@@ -107,7 +106,7 @@ impl Host {
         task
     }
 
-    pub(super) fn send(&self, pid: i32, call: &Call) -> Pending {
+    pub(super) fn send(&self, pid: i32, call: &Request) -> Pending {
         let asker = Asker {
             pid: Some(pid),
             ..Asker::DAEMON
@@ -300,7 +299,7 @@ impl Host {
     }
 
     /// The requests that this host has got from the other one since the last call.
-    pub(crate) fn take_requests(&self) -> Vec<Command> {
+    pub(crate) fn take_requests(&self) -> Vec<Verb> {
         std::mem::take(&mut self.cluster.settled().network.received[self.id.index()])
     }
 
@@ -321,7 +320,7 @@ impl Host {
 
     /// Whether this host knows that an operator has stopped the guest.
     pub(crate) fn keeps_guest_off(&self) -> bool {
-        match self.call(Command::Power(PowerRequest::Report), None).0 {
+        match self.call(Verb::Power(PowerRequest::Report), None).0 {
             Reply::Power(report) => report
                 .intents
                 .get("web")
@@ -339,8 +338,8 @@ impl Host {
     /// Whether `status` shows a problem with this id.
     pub(crate) fn warns_of(&self, code: Code) -> bool {
         match self.run("status").0 {
-            Reply::Response(Response::Status(status)) => {
-                (status.node_problems().iter()).any(|problem| problem.id == code.code())
+            Reply::Status(status) => {
+                (status.node_problems().iter()).any(|problem| problem.id == code)
             }
             reply => panic!("expected a status, got {reply:?}"),
         }
@@ -349,7 +348,7 @@ impl Host {
     /// The task records that this host has, without asking the other one.
     pub(crate) fn records(&self) -> Vec<Operation> {
         let request = OperationRequest::List;
-        let answer = self.call(Command::Operation { request }, None);
+        let answer = self.call(Verb::Operation { request }, None);
         answer.assert_accepted().operations
     }
 

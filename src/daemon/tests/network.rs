@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 
 use replicator::protocol::{ForwardPreamble, RelayPreamble};
-use twinblk_api::{Call, Command, ErrorId, ErrorReport, Request, Response, Verb};
+use twinblk_api::{Code, ErrorReport, Reply, Request, Verb};
 
 use super::cluster::Shared;
 use crate::peer::relay::PeerClient;
@@ -29,7 +29,7 @@ pub(crate) enum Peer {
     /// Its hook `pre-promote` vetoes every move to it.
     VetoesPromotion,
     /// The function answers in its place. The daemon gets the requests for which that returns `None`.
-    Scripted(fn(&Command) -> Option<Response>),
+    Scripted(fn(&Verb) -> Option<Reply>),
 }
 
 /// Both fields are by node id.
@@ -37,7 +37,7 @@ pub(crate) enum Peer {
 pub(super) struct Network {
     pub(super) conditions: [Peer; 2],
     /// The requests that each host has got from the other one.
-    pub(super) received: [Vec<Command>; 2],
+    pub(super) received: [Vec<Verb>; 2],
 }
 
 impl Network {
@@ -103,12 +103,12 @@ struct Callee {
 
 impl Callee {
     /// Notes the request. Returns the answer that the host's condition dictates, if any.
-    fn intercept(&self, command: &Command) -> Option<Response> {
+    fn intercept(&self, command: &Verb) -> Option<Reply> {
         self.cluster.lock().network.received[self.index].push(command.clone());
-        let refusal = |id, why| Some(Response::Error(ErrorReport::new(id, "refused", why)));
+        let refusal = |id, why| Some(Reply::Error(ErrorReport::new(id, "refused", why)));
         match (self.condition, command) {
-            (Peer::VetoesPromotion, Command::Verb(Verb::PrePromote { .. })) => {
-                refusal(ErrorId::HookRefused, "the hook says no")
+            (Peer::VetoesPromotion, Verb::PrePromote { .. }) => {
+                refusal(Code::HookRefused, "the hook says no")
             }
             (Peer::Scripted(script), _) => script(command),
             _ => None,
@@ -118,16 +118,9 @@ impl Callee {
 
 impl ControlHandler for Callee {
     fn handle(&self, request: Request, asker: Asker, answers: &mut dyn Answers) -> io::Result<()> {
-        match self.intercept(&Command::Verb(request.verb.clone())) {
+        match self.intercept(&request.verb) {
             Some(response) => answers.send(&response),
             None => self.dispatcher.handle(request, asker, answers),
-        }
-    }
-
-    fn handle_call(&self, call: Call, asker: Asker, answers: &mut dyn Answers) -> io::Result<()> {
-        match self.intercept(&call.command) {
-            Some(response) => answers.send(&response),
-            None => self.dispatcher.handle_call(call, asker, answers),
         }
     }
 

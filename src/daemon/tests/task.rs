@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicI32, Ordering};
 
 use nix::fcntl::{Flock, FlockArg};
 use twinblk_api::{
-    Call, Command, OPERATION_LOCKS, Operation, OperationChange, OperationKind, OperationRequest,
-    OperationState,
+    OPERATION_LOCKS, Operation, OperationChange, OperationKind, OperationRequest, OperationState,
+    Request, Verb,
 };
 
 use super::client::{Answer, Pending, parse};
@@ -63,7 +63,7 @@ impl<'a> Task<'a> {
             id: self.record.id.clone(),
             changes: vec![change],
         };
-        let call = Call::new(Command::Operation { request }, None);
+        let call = Request::new(Verb::Operation { request }, None);
         self.host.send(self.pid, &call).finish()
     }
 
@@ -100,7 +100,7 @@ impl<'a> Task<'a> {
     fn request_admission(&self, dry_run: bool, timeout_ms: u64) -> Pending {
         let operation = Box::new(self.record.clone());
         let request = OperationRequest::Begin { operation, dry_run };
-        let mut call = Call::new(Command::Operation { request }, None);
+        let mut call = Request::new(Verb::Operation { request }, None);
         call.timeout_ms = Some(timeout_ms);
         self.host.send(self.pid, &call)
     }

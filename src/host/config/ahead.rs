@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use replicator::types::{AheadTerms, ReplicationProtocol};
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 use super::configuration::DraftExtensions;
 use super::diagnostic::Findings;
@@ -44,11 +44,11 @@ pub(super) fn read(
         let fits = (BYTES_MIN..=AheadTerms::BYTES_MAX).contains(&terms.bytes);
         if let Some(span) = own.value_span("bytes").filter(|_| !fits) {
             let message = "`bytes` is too small or too large";
-            found.at(ErrorId::BadValue, span, message, "64KiB to 64MiB");
+            found.at(Code::BadValue, span, message, "64KiB to 64MiB");
         }
         if let Some(span) = own.key_span("age").filter(|_| terms.age < AGE_MIN) {
             let message = "`age` is too short";
-            found.at(ErrorId::BadValue, span, message, "at least 100ms");
+            found.at(Code::BadValue, span, message, "at least 100ms");
         }
         extensions.read(&congestion::TABLE, Some(resource), &mut own, found);
         own.finish(found);
@@ -71,7 +71,7 @@ pub(super) fn check(
     if let Some(span) = ahead.flush_sync.filter(|_| under_a) {
         let message = format!("{resource}: a takeover may lose data that guests have flushed");
         let label = "their FLUSH waits for the local disk alone";
-        found.at(ErrorId::FlushHereOnly, span, message, label);
+        found.at(Code::FlushHereOnly, span, message, label);
     }
     for (key, span) in [
         ("flush-sync", ahead.flush_sync),
@@ -80,7 +80,7 @@ pub(super) fn check(
         if let Some(span) = span.filter(|_| !under_a) {
             let message = format!("`{key}` of {resource} only has an effect with protocol \"A\"");
             let label = format!("the protocol is \"{}\"", protocol.word());
-            found.at(ErrorId::OnlyUnderA, span, message, label);
+            found.at(Code::OnlyUnderA, span, message, label);
         }
     }
 }

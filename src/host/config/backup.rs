@@ -4,7 +4,7 @@ use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::{Component, Path, PathBuf};
 
 use replicator::types::Zone;
-use twinblk_api::{BackupPlan, ErrorId};
+use twinblk_api::{BackupPlan, Code};
 
 use super::diagnostic::Findings;
 use super::keys::{Values, backup as keys};
@@ -56,7 +56,7 @@ impl BackupTable {
             (None, _, Some(Some(_))) => {
                 let message = "backups are scheduled, but have no `directory`";
                 found.at(
-                    ErrorId::MissingKey,
+                    Code::MissingKey,
                     span,
                     message,
                     "add directory = \"/mnt/backup\"",
@@ -64,17 +64,12 @@ impl BackupTable {
             }
             (Some(_), _, None) => {
                 let label = "add schedule = \"01:00\", or \"\" for never";
-                found.at(
-                    ErrorId::MissingKey,
-                    span,
-                    "backups have no `schedule`",
-                    label,
-                );
+                found.at(Code::MissingKey, span, "backups have no `schedule`", label);
             }
             (Some(directory), Some(point), _) if !directory.starts_with(point) => {
                 let label = "write the mount point of the filesystem that holds the directory";
                 found.at(
-                    ErrorId::BadValue,
+                    Code::BadValue,
                     span,
                     "`directory` is not below `mount-point`",
                     label,

@@ -283,7 +283,7 @@ impl Extensions {
 
 #[cfg(test)]
 mod tests {
-    use twinblk_api::ErrorId;
+    use twinblk_api::Code;
 
     use super::*;
     use crate::config::FileKind;
@@ -338,7 +338,7 @@ mod tests {
                     (_, false) => format!("[{path}]"),
                 };
                 let found = read(format!("{header}\n{} = 2001-01-01", key.name())).unwrap_err();
-                let is_read = found.iter().any(|error| error.id == ErrorId::WrongType);
+                let is_read = found.iter().any(|error| error.id == Code::WrongType);
                 assert!(is_read, "{header} {}: {found:?}", key.name());
             }
         }
@@ -349,7 +349,7 @@ mod tests {
         let with = |value: &str| with_guest(&format!("[net]\ncompression = '{value}'"));
         let (usual, lz4) = (with_guest("").unwrap(), with("lz4").unwrap());
         assert_eq!(with("off").unwrap(), usual);
-        assert_eq!(with("zstd").unwrap_err()[0].id, ErrorId::BadValue);
+        assert_eq!(with("zstd").unwrap_err()[0].id, Code::BadValue);
         assert_eq!(read(lz4.to_toml(false)).unwrap(), lz4);
         assert!(!usual.to_toml(false).contains("compression"));
         assert!(usual.to_toml(true).contains("compression = \"off\""));
@@ -401,10 +401,7 @@ mod tests {
             "restart = 'always'\non-failover = 'leave'",
         ] {
             let found = with_guest(wrong).unwrap_err();
-            assert!(
-                found.iter().any(|it| it.id == ErrorId::BadValue),
-                "{found:?}"
-            );
+            assert!(found.iter().any(|it| it.id == Code::BadValue), "{found:?}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::source::{SourceFile, SourceSpan, Span};
 
@@ -23,7 +23,7 @@ const MESSAGE_MAX: usize = 1000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
     /// Its id in the catalogue of errors and warnings.
-    pub id: ErrorId,
+    pub id: Code,
     /// What is wrong; no full stop.
     pub message: String,
     /// Its place in a file; `None` if no file is to blame.
@@ -37,7 +37,7 @@ pub struct Diagnostic {
 impl Diagnostic {
     /// A diagnostic without a place.
     #[must_use]
-    pub fn nowhere(id: ErrorId, message: impl Into<String>) -> Self {
+    pub fn nowhere(id: Code, message: impl Into<String>) -> Self {
         Self {
             id,
             message: message.into(),
@@ -188,7 +188,7 @@ impl Findings {
     /// Adds a finding at a place, and returns it so that the caller can set `next`.
     pub(super) fn at(
         &mut self,
-        id: ErrorId,
+        id: Code,
         span: Span,
         message: impl Into<String>,
         label: impl Into<String>,
@@ -201,7 +201,7 @@ impl Findings {
     }
 
     /// Adds a finding without a place.
-    pub(super) fn nowhere(&mut self, id: ErrorId, message: impl Into<String>) -> &mut Diagnostic {
+    pub(super) fn nowhere(&mut self, id: Code, message: impl Into<String>) -> &mut Diagnostic {
         self.note(None, Diagnostic::nowhere(id, message))
     }
 

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 use super::configuration::DraftExtensions;
 use super::diagnostic::Findings;
@@ -113,7 +113,7 @@ pub(super) fn read_guest(
     {
         let message = format!("{} cannot be used as the name of a domain", shown(name));
         let label = "virsh reads it as an option, an id or a UUID: rename the domain";
-        found.at(ErrorId::BadValue, at, message, label);
+        found.at(Code::BadValue, at, message, label);
     }
     let target = keys::TARGET.written(&mut section, found);
     let qemu = read_qemu(&mut section, found);
@@ -125,7 +125,7 @@ pub(super) fn read_guest(
     {
         let message = "a guest with on-failover = \"leave\" is never started automatically";
         let label = "remove this key, or `on-failover`";
-        found.at(ErrorId::BadValue, at, message, label);
+        found.at(Code::BadValue, at, message, label);
     }
     let on_demote = keys::ON_DEMOTE.read(&mut section, found);
     let migration = read_migration(&mut section, found);
@@ -136,7 +136,7 @@ pub(super) fn read_guest(
     {
         let message = "the state of a guest without libvirt cannot be replicated";
         let label = "remove this key, or `qemu` and `qmp`";
-        found.at(ErrorId::BadValue, at, message, label);
+        found.at(Code::BadValue, at, message, label);
     }
     let after = keys::AFTER.read(&mut section, found);
     let apart_from = keys::APART_FROM.read(&mut section, found);
@@ -165,7 +165,7 @@ fn read_migration(section: &mut Section<'_>, found: &mut Findings) -> Option<Mig
     if let (Some(at), Some(_)) = (section.key_span("migrate-to"), section.key_span("qemu")) {
         let message = "a guest without libvirt cannot be migrated";
         let label = "remove this key, or `qemu` and `qmp`";
-        found.at(ErrorId::BadValue, at, message, label);
+        found.at(Code::BadValue, at, message, label);
     }
     // Version 0.2.0 wrote this option, for another `migrate-to`.
     let is_clear_text = |options: &[String]| {
@@ -177,7 +177,7 @@ fn read_migration(section: &mut Section<'_>, found: &mut Findings) -> Option<Mig
     {
         let message = "the guest's memory would bypass the cluster's TLS, in clear text";
         let label = "remove --migrateuri: \"peer\" uses the replication link already";
-        found.at(ErrorId::BadValue, at, message, label);
+        found.at(Code::BadValue, at, message, label);
     }
     Some(MigrationConfig { to: to?, options })
 }

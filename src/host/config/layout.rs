@@ -4,7 +4,7 @@
 //! table does not name follow it, in the order of their numbers.
 
 use replicator::types::{BLOCK_LEN, BlockCount, BlockIndex, Segment, VolumeId, VolumeRow};
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 use super::diagnostic::Findings;
 use super::quantity::parse_size;
@@ -123,7 +123,7 @@ pub(super) fn check(
         ),
     };
     let message = format!("volume {} of {resource} {fault}", id.0);
-    found.at(ErrorId::BadValue, layout.span, message, hint);
+    found.at(Code::BadValue, layout.span, message, hint);
 }
 
 /// This configuration with the live values, the layout and the volumes of `new`. `None` unless one of the two has a

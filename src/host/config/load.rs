@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 use super::diagnostic::Diagnostic;
 use super::source::{FileKind, SourceFile};
@@ -87,12 +87,12 @@ pub fn load(directory: &Path, scope: Scope) -> Result<Checked, Vec<Diagnostic>> 
                 .map(|it| (FileKind::Resources, it)),
         );
     }
-    let is_unknown = |it: &Diagnostic| it.id == ErrorId::UnknownGuest;
+    let is_unknown = |it: &Diagnostic| it.id == Code::UnknownGuest;
     match load_files(&paths) {
         // All files were read, so no other one can define the guest.
         Ok(Checked { mut warnings, .. }) if warnings.iter().any(is_unknown) => {
             for unknown in warnings.iter_mut().filter(|it| is_unknown(it)) {
-                unknown.id = ErrorId::BadValue;
+                unknown.id = Code::BadValue;
             }
             Err([warnings, ignored].concat())
         }
@@ -249,7 +249,7 @@ fn is_scratch(path: &Path) -> bool {
 
 fn ignored_warning(path: &str) -> Diagnostic {
     let message = format!("{path} is ignored: {IGNORED_BECAUSE}");
-    Diagnostic::nowhere(ErrorId::FileIgnored, message)
+    Diagnostic::nowhere(Code::FileIgnored, message)
 }
 
 /// Reads one file without checking it. Its comments may be in Latin-1.
@@ -265,7 +265,7 @@ pub fn read_source(kind: FileKind, path: &Path) -> Result<SourceFile, Box<Diagno
         let message = format!("{path}: line {line} is not UTF-8 text");
         return Err(Box::new(Diagnostic {
             next: Some("save the file as UTF-8".to_owned()),
-            ..Diagnostic::nowhere(ErrorId::ConfigSyntax, message)
+            ..Diagnostic::nowhere(Code::ConfigSyntax, message)
         }));
     }
     Ok(SourceFile { kind, path, text })
@@ -274,25 +274,25 @@ pub fn read_source(kind: FileKind, path: &Path) -> Result<SourceFile, Box<Diagno
 fn unreadable(kind: FileKind, error: &ReadError) -> Diagnostic {
     let (id, next) = match &error.cause {
         Cause::Io(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            (ErrorId::Permission, None)
+            (Code::Permission, None)
         }
         Cause::Io(error)
             if error.kind() == io::ErrorKind::NotFound && kind == FileKind::Cluster =>
         {
             let next = "set up this host (/usr/share/doc/twinblk/installing.md), name another directory (--config \
                         DIR), or just try twinblk: twinadm demo";
-            (ErrorId::ConfigUnreadable, Some(next))
+            (Code::ConfigUnreadable, Some(next))
         }
-        _ if error.limit_remedy().is_some() => (ErrorId::ConfigUnreadable, error.limit_remedy()),
+        _ if error.limit_remedy().is_some() => (Code::ConfigUnreadable, error.limit_remedy()),
         Cause::NotText => (
-            ErrorId::ConfigSyntax,
+            Code::ConfigSyntax,
             Some("restore the file, for example from the other node"),
         ),
         _ if kind == FileKind::Resources => (
-            ErrorId::ConfigUnreadable,
+            Code::ConfigUnreadable,
             Some("restore it, or move it out of resources.d"),
         ),
-        _ => (ErrorId::ConfigUnreadable, None),
+        _ => (Code::ConfigUnreadable, None),
     };
     Diagnostic {
         next: next.map(str::to_owned),

@@ -1,7 +1,7 @@
 //! Rules of `[metrics]`: one address for all nodes, or one for each.
 
 use replicator::types::NodeId;
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 use super::address::lacks_scope;
 use super::diagnostic::Findings;
@@ -35,7 +35,7 @@ pub(super) fn resolve(
                     shown(name.value)
                 );
                 let label = node_hint(name.value, "nodes", nodes);
-                found.at(ErrorId::UnknownNode, name.span, message, label);
+                found.at(Code::UnknownNode, name.span, message, label);
             }
         }
     }

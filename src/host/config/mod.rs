@@ -47,7 +47,7 @@ mod workloads;
 mod zone;
 
 use toml::de::DeTable;
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 pub use address::NodeAddress;
 pub use configuration::Configuration;
@@ -146,12 +146,7 @@ fn parse_toml<'a>(index: usize, file: &'a SourceFile, found: &mut Findings) -> O
     if lexical::is_too_complex(&file.text) {
         let message = "this file has more keys and values than any configuration";
         let label = "is it the right file? If so, divide it among files in resources.d";
-        found.at(
-            ErrorId::ConfigSyntax,
-            Span::new(index, 0..0),
-            message,
-            label,
-        );
+        found.at(Code::ConfigSyntax, Span::new(index, 0..0), message, label);
         return None;
     }
     let errors = match DeTable::parse(&file.text) {
@@ -162,7 +157,7 @@ fn parse_toml<'a>(index: usize, file: &'a SourceFile, found: &mut Findings) -> O
     for error in errors {
         let span = Span::new(index, error.span().unwrap_or(0..0));
         let label = lexical::look_alike_hint(&file.text, span.start).unwrap_or(error.message());
-        found.at(ErrorId::ConfigSyntax, span, "this is not TOML", label);
+        found.at(Code::ConfigSyntax, span, "this is not TOML", label);
     }
     None
 }

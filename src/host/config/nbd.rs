@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use replicator::types::NodeId;
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 use super::address::lacks_scope;
 use super::canonical::key_text;
@@ -142,7 +142,7 @@ pub(super) fn refuse_taken(
     if let Some(node) = nodes.iter().find(of_node) {
         let message = format!("{wanted} is already an address of `{}`", node.name);
         let label = "write another port";
-        found.at(ErrorId::AddressTwice, address.span, message, label);
+        found.at(Code::AddressTwice, address.span, message, label);
     }
 }
 
@@ -170,7 +170,7 @@ fn warn_of_shared(
         .map(|it| format!("{} = \"IP:PORT\"", key_text(&it.name)))
         .collect();
     let label = format!("write {{ {} }}", each.join(", "));
-    found.at(ErrorId::ListenShared, second.span, message, label);
+    found.at(Code::ListenShared, second.span, message, label);
 }
 
 fn refuse_clear_text(listen: &[Option<Located<SocketAddr>>; 2], span: Span, found: &mut Findings) {
@@ -179,7 +179,7 @@ fn refuse_clear_text(listen: &[Option<Located<SocketAddr>>; 2], span: Span, foun
     if let Some(address) = abroad {
         let message = format!("`tls-dir` is empty, and {address} is not a loopback address");
         let label = "write the directory of the certificates: NBD between machines needs TLS";
-        found.at(ErrorId::NbdCertificates, span, message, label);
+        found.at(Code::NbdCertificates, span, message, label);
     }
 }
 
@@ -270,7 +270,7 @@ mod tests {
             let text = text.replace("off\"", "off\"\ninsecure = true");
             let text = text.replace("127.0.0.1:77", &format!("{nodes_at}:77"));
             let warnings = parse(&[file(text)]).unwrap().warnings;
-            warnings.iter().any(|it| it.id == ErrorId::ListenShared)
+            warnings.iter().any(|it| it.id == Code::ListenShared)
         };
         let (here, apart) = ("127.0.0.1", "10.0.0.9");
         for (listen, on_one_machine, on_two) in [

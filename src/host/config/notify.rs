@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 use super::Extensions;
 use super::diagnostic::Findings;
@@ -91,7 +91,7 @@ pub(super) fn read_list(
         };
         // The message reaches the log and the status, so it does not quote what may be a URL.
         found.at(
-            ErrorId::BadValue,
+            Code::BadValue,
             item.span,
             format!("`{key}` has an invalid entry"),
             hint,

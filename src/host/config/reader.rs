@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 use super::diagnostic::{Findings, printable};
 use super::source::{Located, Span};
@@ -84,7 +84,7 @@ impl<'a> Section<'a> {
                     true => String::new(),
                     false => self.explain_unknown(name, found),
                 };
-                found.at(ErrorId::UnknownKey, span, message, label);
+                found.at(Code::UnknownKey, span, message, label);
             }
         }
     }
@@ -107,7 +107,7 @@ impl<'a> Section<'a> {
             let message = format!("{} has no `{key}`", self.what);
             found.given_in(Some(self.span), &[key], |found| {
                 found.at(
-                    ErrorId::MissingKey,
+                    Code::MissingKey,
                     self.span,
                     message,
                     format!("add {example}"),
@@ -463,7 +463,7 @@ fn report_dotted(found: &mut Findings, name: &str, span: Span, quoted: &str) {
         shown(name)
     );
     found.at(
-        ErrorId::BadValue,
+        Code::BadValue,
         span,
         message,
         format!("write it in quotes: {quoted}"),
@@ -474,7 +474,7 @@ fn report_dotted(found: &mut Findings, name: &str, span: Span, quoted: &str) {
 fn refuse_empty(found: &mut Findings, key: &str, is_empty: bool, span: Span) {
     if is_empty {
         let message = format!("`{key}` is empty");
-        found.at(ErrorId::MissingKey, span, message, "at least one is needed");
+        found.at(Code::MissingKey, span, message, "at least one is needed");
     }
 }
 
@@ -487,7 +487,7 @@ pub(super) fn bad_value(
     hint: impl Into<String>,
 ) {
     let message = format!("`{key}` cannot be \"{}\"", shown(value));
-    found.at(ErrorId::BadValue, span, message, hint);
+    found.at(Code::BadValue, span, message, hint);
 }
 
 fn wrong_type(found: &mut Findings, key: &str, value: &DeValue<'_>, span: Span, wanted: &str) {
@@ -498,12 +498,7 @@ fn wrong_type(found: &mut Findings, key: &str, value: &DeValue<'_>, span: Span, 
         format!("`{key}`")
     };
     let message = format!("{key} is {}", with_article(value.type_str()));
-    found.at(
-        ErrorId::WrongType,
-        span,
-        message,
-        format!("expected {wanted}"),
-    );
+    found.at(Code::WrongType, span, message, format!("expected {wanted}"));
 }
 
 fn with_article(noun: &str) -> String {

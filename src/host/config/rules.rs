@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Component, Path, PathBuf};
 
 use replicator::types::{Failover, NodeId, ReplicationProtocol, ResourceId};
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 use super::ahead;
 use super::canonical::key_text;
@@ -76,7 +76,7 @@ fn check_pinged(pinged: &[Located<IpAddr>], nodes: &[NodeConfig], found: &mut Fi
         if let Some(node) = nodes.iter().find(owns) {
             let message = format!("{} is an address of `{}`", pinged.value, node.name);
             let label = "write one that neither data node has, such as the gateway's";
-            found.at(ErrorId::BadValue, pinged.span, message, label);
+            found.at(Code::BadValue, pinged.span, message, label);
         }
     }
 }
@@ -110,12 +110,12 @@ fn check_roles(drafts: &[DraftNode], found: &mut Findings) -> bool {
     for surplus in drafts.iter().take(data).skip(2) {
         let message = format!("`{}` is the third data node", shown(&surplus.name.value));
         let label = "a cluster has two; a third machine can be role = \"arbitrator\"";
-        found.at(ErrorId::ClusterShape, surplus.name.span, message, label);
+        found.at(Code::ClusterShape, surplus.name.span, message, label);
     }
     for surplus in drafts.iter().skip(data + 1) {
         let message = format!("`{}` is the second arbitrator", shown(&surplus.name.value));
         found.at(
-            ErrorId::ClusterShape,
+            Code::ClusterShape,
             surplus.name.span,
             message,
             "a cluster has at most one",
@@ -124,11 +124,11 @@ fn check_roles(drafts: &[DraftNode], found: &mut Findings) -> bool {
     if data < 2 {
         let message = format!("{data} data nodes are configured, a cluster has two");
         let example = "add [node.NAME] with address = [\"IP:PORT\"]";
-        found.nowhere(ErrorId::ClusterShape, message).next = Some(example.to_owned());
+        found.nowhere(Code::ClusterShape, message).next = Some(example.to_owned());
     }
     if data == 2 && drafts.len() == 2 {
         let message = "two data nodes and no arbitrator: a dead peer stops writes";
-        found.nowhere(ErrorId::NoArbitrator, message);
+        found.nowhere(Code::NoArbitrator, message);
     }
     data == 2 && drafts.len() <= 3
 }
@@ -152,7 +152,7 @@ fn check_addresses(nodes: &[DraftNode], found: &mut Findings) {
                     shown(first)
                 );
                 found.at(
-                    ErrorId::AddressTwice,
+                    Code::AddressTwice,
                     address.span,
                     message,
                     "write another IP or port",
@@ -183,7 +183,7 @@ fn check_protocol(
     let message = "protocol \"A\" with automatic failover can lose acknowledged writes";
     let label = "write \"B\" or \"C\", or failover = \"bounded\" or \"manual\" in the resource";
     found.given(&["failover", "protocol"], |found| {
-        found.at(ErrorId::ProtocolALossy, span, message, label);
+        found.at(Code::ProtocolALossy, span, message, label);
     });
 }
 
@@ -196,28 +196,23 @@ fn check_tls(net: &NetConfig, span: Option<Span>, nodes: &[NodeConfig], found: &
         (Tls::Off, Some(address), Some(span)) if !net.insecure => {
             let message = format!("tls = \"off\", and {address} is not a loopback address");
             let label = "if only the cluster uses that network, add insecure = true";
-            found.at(ErrorId::TlsOffNotAllowed, span, message, label);
+            found.at(Code::TlsOffNotAllowed, span, message, label);
         }
         (Tls::Off, Some(_), Some(span)) => {
             let message = "data and votes travel in clear text";
-            found.at(
-                ErrorId::Insecure,
-                span,
-                message,
-                "insecure = true allows it",
-            );
+            found.at(Code::Insecure, span, message, "insecure = true allows it");
         }
         (Tls::ControlOnly, Some(address), Some(span)) if !net.insecure => {
             let message =
                 format!("tls = \"control-only\", and {address} is not a loopback address");
             let label =
                 "if only the cluster uses the network of the data links, add insecure = true";
-            found.at(ErrorId::TlsOffNotAllowed, span, message, label);
+            found.at(Code::TlsOffNotAllowed, span, message, label);
         }
         (Tls::ControlOnly, Some(_), Some(span)) => {
             let message = "the guests' data travels in clear text between the nodes";
             let label = "write \"required\" if others use that network, too";
-            found.at(ErrorId::Insecure, span, message, label);
+            found.at(Code::Insecure, span, message, label);
         }
         (Tls::Off | Tls::Required | Tls::ControlOnly, ..) => {}
     }
@@ -240,7 +235,7 @@ fn check_guests(resources: &[Located<ResourceConfig>], found: &mut Findings) {
             let domain = &guest.domain;
             let message = format!("{first} and {name} have the same guest, domain {domain}");
             found.at(
-                ErrorId::BadValue,
+                Code::BadValue,
                 *span,
                 message,
                 "a guest has one resource, with a volume for each disk",
@@ -253,7 +248,7 @@ fn check_guests(resources: &[Located<ResourceConfig>], found: &mut Findings) {
             let message =
                 format!("the guests of {first} and {name} have the same `qmp`, {monitor}");
             found.at(
-                ErrorId::BadValue,
+                Code::BadValue,
                 *span,
                 message,
                 "give each guest a socket of its own",
@@ -268,7 +263,7 @@ fn check_guests(resources: &[Located<ResourceConfig>], found: &mut Findings) {
             );
             let next = "write on-failover = \"leave\", or remove `forward`";
             found.given(&["on-failover"], |found| {
-                found.at(ErrorId::BadValue, *span, message, next);
+                found.at(Code::BadValue, *span, message, next);
             });
         }
     }
@@ -290,7 +285,7 @@ fn unique_resources<'a>(
             }
             Some(first) if *first == name => {
                 let message = format!("resource `{}` is defined twice", shown(&name));
-                found.at(ErrorId::DefinedTwice, span, message, "the second one");
+                found.at(Code::DefinedTwice, span, message, "the second one");
             }
             Some(first) => {
                 let message = format!(
@@ -298,7 +293,7 @@ fn unique_resources<'a>(
                     shown(first),
                     shown(&name)
                 );
-                found.at(ErrorId::ResourceIdClash, span, message, "rename one");
+                found.at(Code::ResourceIdClash, span, message, "rename one");
             }
         }
     }
@@ -321,7 +316,7 @@ fn resolve(
         let message =
             format!("its vhost-user socket would be that of volume {number} of `{other}`");
         let next = "with `vhost-user`, a name must not end with a dot and a number";
-        found.at(ErrorId::BadValue, draft.name.span, message, next);
+        found.at(Code::BadValue, draft.name.span, message, next);
     }
     let resource = (draft.name.value.as_str(), draft.resync_snapshot);
     let volumes = volumes::resolve(resource, draft.volumes, nodes, devices, found);
@@ -366,7 +361,7 @@ pub(super) fn data_node(
             shown(name.value)
         );
         let label = node_hint(name.value, "data nodes", &nodes[..2]);
-        found.at(ErrorId::UnknownNode, name.span, message, label);
+        found.at(Code::UnknownNode, name.span, message, label);
     }
     [NodeId::A, NodeId::B].get(place?).copied()
 }
@@ -406,7 +401,7 @@ pub(super) fn paths(
                 if !each.iter().any(|(name, _)| name.value == node.name) {
                     let message = format!("`{key}` has no path for `{}`", node.name);
                     let label = format!("add {} = \"/path\"", key_text(&node.name));
-                    found.at(ErrorId::MissingKey, written.span, message, label);
+                    found.at(Code::MissingKey, written.span, message, label);
                 }
             }
             let [a, b] = paths;
@@ -481,12 +476,7 @@ impl Devices {
                 // A path that is written once for both nodes is reported only once.
                 if *node == NodeId::A || !seen.contains_key(&(NodeId::A, path.value.as_path())) {
                     let message = format!("{shown_path} is used twice: {first}, {what}");
-                    found.at(
-                        ErrorId::DeviceTwice,
-                        path.span,
-                        message,
-                        "write another path",
-                    );
+                    found.at(Code::DeviceTwice, path.span, message, "write another path");
                 }
             } else if one_machine
                 && *node == NodeId::B
@@ -494,7 +484,7 @@ impl Devices {
             {
                 let message = format!("both nodes are on this machine and share {shown_path}");
                 let label = "write { NODE = \"path\", NODE = \"path\" }";
-                found.at(ErrorId::SharedPath, path.span, message, label);
+                found.at(Code::SharedPath, path.span, message, label);
             }
         }
     }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::{Component, Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 use super::configuration::DraftExtensions;
 use super::diagnostic::Findings;
@@ -246,7 +246,7 @@ pub(super) fn check(
         let name = &value.name;
         let mut refuse = |what: String, next: &str| {
             let message = format!("the service of {name}: {what}");
-            found.at(ErrorId::BadValue, *span, message, next);
+            found.at(Code::BadValue, *span, message, next);
         };
         for claim in service.claims(name) {
             if let Some(owner) = owners.insert(claim.clone(), format!("the service of {name}")) {

@@ -8,7 +8,7 @@ use replicator::meta::activity_log::{SLOTS_MAX, SLOTS_MIN};
 use replicator::meta::{Granularity, MetaOptions};
 use replicator::types::{ByteLen, Failback, Failover, ReplicationProtocol, VolumeRow};
 use toml::de::DeTable;
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 use super::address::NodeAddress;
 use super::ahead::{self, DraftAhead};
@@ -137,12 +137,7 @@ fn refuse_cluster_keys(mut root: Section<'_>, found: &mut Findings) {
         root.accept(key);
         if let Some(span) = root.key_span(key) {
             let message = format!("`{key}` in a file of resources.d");
-            found.at(
-                ErrorId::UnknownKey,
-                span,
-                message,
-                "belongs in twinblk.toml",
-            );
+            found.at(Code::UnknownKey, span, message, "belongs in twinblk.toml");
         }
     }
     root.finish(found);
@@ -222,7 +217,7 @@ fn read_version(root: &mut Section<'_>, found: &mut Findings) {
     {
         let message = format!("config-version {} is not known here", version.value);
         let label = "this program reads version 1";
-        found.at(ErrorId::ConfigVersion, version.span, message, label);
+        found.at(Code::ConfigVersion, version.span, message, label);
     }
 }
 
@@ -230,7 +225,7 @@ fn read_version(root: &mut Section<'_>, found: &mut Findings) {
 pub(super) fn check_name(found: &mut Findings, what: &str, name: &str, span: Span) {
     if let Some(fault) = super::units::name_fault(name) {
         let message = format!("\"{}\" cannot be the name of a {what}", shown(name));
-        found.at(ErrorId::BadValue, span, message, fault);
+        found.at(Code::BadValue, span, message, fault);
     }
 }
 
@@ -295,11 +290,11 @@ fn check_watchdog(watchdog: &Located<WatchdogMode>, timing: TimingProfile, found
     let (id, label) = match watchdog.value {
         WatchdogMode::Off => return,
         WatchdogMode::Auto => (
-            ErrorId::NoWatchdog,
+            Code::NoWatchdog,
             "no watchdog is used: write \"off\", or another timing",
         ),
         WatchdogMode::Required => (
-            ErrorId::BadValue,
+            Code::BadValue,
             "write timing = \"default\", or \"off\" here",
         ),
     };
@@ -458,7 +453,7 @@ fn read_workload(
     if let (Some(_), Some(at)) = (section.key_span("guest"), section.key_span("service")) {
         let message = format!("{} has both a guest and a service", section.what());
         found.at(
-            ErrorId::BadValue,
+            Code::BadValue,
             at,
             message,
             "give each a resource of its own",
@@ -562,7 +557,7 @@ fn read_meta_options(section: &mut Section<'_>, found: &mut Findings) -> MetaOpt
     if let Some(none) = slots.as_ref().filter(|it| it.value == 0) {
         let message = "no activity log: after each crash of a host the whole resource is compared";
         let label = "until that has ended there is only one good copy";
-        found.at(ErrorId::NoActivityLog, none.span, message, label);
+        found.at(Code::NoActivityLog, none.span, message, label);
     }
     let slots = keys::volume::AL_EXTENTS.or_default(slots.map(|slots| slots.value));
     MetaOptions {

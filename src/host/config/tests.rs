@@ -174,7 +174,7 @@ fn a_key_is_unknown_until_it_can_do_something() {
         file(FileKind::Resources, "vm-web.toml", &text),
     ];
     let found = parse(&files).unwrap_err();
-    assert!(found.iter().any(|one| one.id == ErrorId::UnknownKey));
+    assert!(found.iter().any(|one| one.id == Code::UnknownKey));
 }
 
 #[test]
@@ -204,12 +204,12 @@ fn what_counts_under_protocol_a_is_read_and_loud_where_it_must_be() {
         flush_sync: false,
     };
     assert_eq!(full.config.resources[0].ahead, wanted);
-    assert!(known(&full, ErrorId::FlushHereOnly) && !known(&full, ErrorId::OnlyUnderA));
+    assert!(known(&full, Code::FlushHereOnly) && !known(&full, Code::OnlyUnderA));
     let again = file(FileKind::Cluster, "all.toml", &full.config.to_toml(false));
     let again = parse(&[again]).unwrap().config;
     assert_eq!(again.resources, full.config.resources);
     let under_c = read("flush-sync = false\n", table).unwrap();
-    assert!(known(&under_c, ErrorId::OnlyUnderA) && !known(&under_c, ErrorId::FlushHereOnly));
+    assert!(known(&under_c, Code::OnlyUnderA) && !known(&under_c, Code::FlushHereOnly));
     for wrong in [
         "bytes = \"1KiB\"",
         "bytes = \"1GiB\"",
@@ -274,7 +274,7 @@ fn a_disk_timeout_that_healthy_disks_would_miss_is_refused() {
         let result = parse(&files);
         assert_eq!(result.is_ok(), is_good, "{time}");
         if let Err(found) = result {
-            let refused = found.iter().find(|it| it.id == ErrorId::BadValue).unwrap();
+            let refused = found.iter().find(|it| it.id == Code::BadValue).unwrap();
             assert!(format!("{refused:?}").contains("100ms"), "{refused:?}");
         }
     }
@@ -333,7 +333,7 @@ fn protocol_a_needs_a_person_to_take_over() {
     ] {
         let found = with(resource, net).unwrap_err();
         assert!(
-            found.iter().any(|one| one.id == ErrorId::ProtocolALossy),
+            found.iter().any(|one| one.id == Code::ProtocolALossy),
             "{resource} {net}: {found:#?}"
         );
     }
@@ -486,12 +486,9 @@ fn a_guest_without_libvirt_has_a_program_and_a_socket() {
     };
     let (qemu, qmp) = ("qemu = \"/etc/web\"\n", "qmp = \"/run/web.qmp\"\n");
     for (keys, wrong) in [
-        (qemu, ErrorId::MissingKey),
-        (qmp, ErrorId::MissingKey),
-        (
-            "qemu = \"web\"\nqmp = \"/run/web.qmp\"\n",
-            ErrorId::BadValue,
-        ),
+        (qemu, Code::MissingKey),
+        (qmp, Code::MissingKey),
+        ("qemu = \"web\"\nqmp = \"/run/web.qmp\"\n", Code::BadValue),
     ] {
         let found = with(keys).unwrap_err();
         assert!(found.iter().any(|it| it.id == wrong), "{keys}");
@@ -514,7 +511,7 @@ fn a_guest_is_named_once_and_can_be_written_in_one_place_only() {
             file(FileKind::Resources, "vm-db.toml", db),
         ];
         let found = parse(&files).err().unwrap_or_default();
-        let wrong = |one: &&Diagnostic| one.id == ErrorId::BadValue;
+        let wrong = |one: &&Diagnostic| one.id == Code::BadValue;
         found.iter().filter(wrong).count()
     };
     assert_eq!(with(WEB, DB), 0);

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 use super::diagnostic::Diagnostic;
 use super::source::SourceFile;
@@ -43,10 +43,8 @@ pub struct RefusedFile {
 impl RefusedFile {
     /// The id of its first error.
     #[must_use]
-    pub fn id(&self) -> ErrorId {
-        self.errors
-            .first()
-            .map_or(ErrorId::ConfigSyntax, |it| it.id)
+    pub fn id(&self) -> Code {
+        self.errors.first().map_or(Code::ConfigSyntax, |it| it.id)
     }
 
     /// Its first error in one line, without the file's own path.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use replicator::meta::MetaOptions;
 use replicator::types::{BLOCK_LEN, ByteLen, NodeId, VolumeId, VolumeRow};
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 use super::diagnostic::Findings;
 use super::meta_place::INTERNAL;
@@ -98,7 +98,7 @@ fn read(
     for (key, span) in draft.of_replica.into_iter().filter(|_| !is_first) {
         let message = format!("`{key}` of volume {number} of {resource} has no effect");
         let label = "the value of volume 0 applies to all volumes: they form one replica";
-        found.at(ErrorId::NoEffectHere, span, message, label);
+        found.at(Code::NoEffectHere, span, message, label);
     }
     let disk = disk?;
     let meta = match meta {
@@ -128,19 +128,19 @@ fn read(
 fn check_numbers(resource: &str, volumes: &[Read], found: &mut Findings) {
     for pair in volumes.windows(2).filter(|pair| pair[0].id == pair[1].id) {
         let message = format!("volume {} of {resource} is defined twice", pair[1].id.0);
-        found.at(ErrorId::DefinedTwice, pair[1].at, message, "the second one");
+        found.at(Code::DefinedTwice, pair[1].at, message, "the second one");
     }
     if let Some(first) = volumes.first().filter(|first| first.id.0 != 0) {
         let message = format!("{resource} has no volume 0");
         let label = "the first volume has id = 0";
         found.given(&["id"], |found| {
-            found.at(ErrorId::BadValue, first.at, message, label);
+            found.at(Code::BadValue, first.at, message, label);
         });
     }
     if let Some(beyond) = volumes.get(VolumeRow::VOLUMES_MAX) {
         let message = format!("{resource} has {} volumes", volumes.len());
         let label = format!("a resource has at most {}", VolumeRow::VOLUMES_MAX);
-        found.at(ErrorId::BadValue, beyond.at, message, label);
+        found.at(Code::BadValue, beyond.at, message, label);
     }
 }
 
@@ -154,7 +154,7 @@ fn check_sizes(resource: &str, volumes: &[Read], found: &mut Findings) {
             format!("volume {number} of {resource} has no `size`, but another volume follows it");
         let label = "add a size, such as size = \"40GiB\"";
         found.given(&["size"], |found| {
-            found.at(ErrorId::MissingKey, volume.at, message, label);
+            found.at(Code::MissingKey, volume.at, message, label);
         });
     }
     let mut total = 0_u64;
@@ -185,14 +185,14 @@ fn check_internal(
             format!("the metadata of {resource} is internal, but its volume has no `size`");
         let label = "it begins where the volume ends: add a size, such as size = \"40GiB\"";
         found.given(&["size"], |found| {
-            found.at(ErrorId::MissingKey, at, message, label);
+            found.at(Code::MissingKey, at, message, label);
         });
     }
     if snapshot == ResyncSnapshot::Lvm {
         let message =
             format!("{resource} cannot have both internal metadata and `resync-snapshot`");
         let label = "going back to a snapshot would take the metadata back, too";
-        found.at(ErrorId::NotInThisVersion, at, message, label);
+        found.at(Code::NotInThisVersion, at, message, label);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use replicator::types::NodeId;
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 use super::diagnostic::Findings;
 use super::reader::shown;
@@ -115,7 +115,7 @@ pub(super) fn check(resources: &[Located<ResourceConfig>], found: &mut Findings)
                 // Only `check` refuses it: a broken file must not take the resources of others with it.
                 let message = format!("`{key}` of {name}: no guest is named {}", shown(other));
                 found.at(
-                    ErrorId::UnknownGuest,
+                    Code::UnknownGuest,
                     *span,
                     message,
                     "write the `domain` of a guest, or the resource of a service",
@@ -125,7 +125,7 @@ pub(super) fn check(resources: &[Located<ResourceConfig>], found: &mut Findings)
         if all.predecessors(name).contains(&name) {
             let message = format!("`after` has a cycle: {name} would wait for itself");
             found.at(
-                ErrorId::BadValue,
+                Code::BadValue,
                 *span,
                 message,
                 "remove one name of the cycle",
@@ -143,12 +143,7 @@ pub(super) fn check(resources: &[Located<ResourceConfig>], found: &mut Findings)
             },
         };
         let message = format!("`apart-from` of {name} cannot hold: {impossible}");
-        found.at(
-            ErrorId::BadValue,
-            *span,
-            message,
-            "remove one of these rules",
-        );
+        found.at(Code::BadValue, *span, message, "remove one of these rules");
     }
 }
 

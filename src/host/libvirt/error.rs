@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::program::{Output, ProgramError};
 use crate::wait::SCALE_KEY;
@@ -122,12 +122,12 @@ impl From<LibvirtError> for Fault {
 
 impl From<LibvirtError> for ErrorReport {
     fn from(error: LibvirtError) -> Self {
-        let (id, why) = (ErrorId::LibvirtFailed, error.to_string());
+        let (id, why) = (Code::LibvirtFailed, error.to_string());
         match error {
             LibvirtError::NotRun(cause) => Self::new(id, "virsh failed", cause.to_string())
                 .next("run this command on the host of the guest"),
             LibvirtError::NoDomain { .. } => {
-                Self::new(ErrorId::NoSuchGuest, "libvirt has no such guest", why)
+                Self::new(Code::NoSuchGuest, "libvirt has no such guest", why)
             }
             // Under AppArmor, libvirt 9.0 fails to release the disk that a block copy has left.
             LibvirtError::Failed { verb, .. } if verb == "blockcopy" => Self::new(
@@ -167,10 +167,7 @@ mod tests {
         let unknown = "error: failed to get domain 'web'\nerror: Domain not found\n\n";
         assert_eq!(Fault::from(error(unknown)), Fault::NoDomain);
         let report = ErrorReport::from(error(unknown));
-        assert_eq!(
-            (report.id.as_str(), report.exit),
-            ("E0704", exit::NOT_FOUND)
-        );
+        assert_eq!((report.id.code(), report.exit), ("E0704", exit::NOT_FOUND));
         assert_eq!(report.why, "Domain not found");
         let failed = "error: Failed to start domain 'web'\nerror: internal error: no disk\n\n";
         assert_eq!(

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{Domain, Launcher, LibvirtError, Result, Xml, field, reply};
 use crate::program::{Program, Running};
-use crate::wait::Timeout;
+use crate::wait::{Timeout, time_left};
 use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::guests::definition::with_pending_stop;
 
@@ -118,7 +118,7 @@ impl Domain {
         let program = (self.libvirt.program(&words).arg(xml))
             .stdin(lock.map_or_else(Stdio::null, Stdio::from))
             .process_group();
-        reply("backup-begin", program.run(Timeout::Storage.left())).map(drop)
+        reply("backup-begin", program.run(time_left(Timeout::Storage))).map(drop)
     }
 
     /// Whether it has a backup job whose name begins with `prefix`.

@@ -1,7 +1,7 @@
 //! Why LVM failed, and what the administrator can do.
 
 use serde_json::Value;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::Volume;
 use crate::config::size_text;
@@ -66,7 +66,7 @@ impl LvmError {
 
 impl From<LvmError> for ErrorReport {
     fn from(error: LvmError) -> Self {
-        let report = |what: String| Self::new(ErrorId::VolumeManager, what, error.to_string());
+        let report = |what: String| Self::new(Code::VolumeManager, what, error.to_string());
         let failed = |program: &str| report(format!("{program} failed"));
         match &error {
             LvmError::NotRun {

@@ -1,26 +1,24 @@
 //! Requests to a daemon that name their reply and their timeout, for `twinadm` and for the daemon's calls to its peer.
 //!
-//! On the wire, any [`Reply`] can follow any [`Command`]. [`status`] instead yields a `Status` or an [`RpcError`], so no
-//! caller handles a reply of another kind. A new request is a row in `requests.rs`, and in `timeouts.rs` if need be.
+//! On the wire, any [`Reply`] can follow any [`Verb`]. [`status`] instead yields a `Status` or an [`RpcError`], so no
+//! caller handles a reply of another kind. A verb whose reply is not `Done` has a row in `requests.rs`.
 
 mod requests;
 #[cfg(test)]
 mod tests;
-mod timeouts;
 
 use std::time::Duration;
 
-use twinblk_api::{Call, Code, Command, ErrorReport, Reply, Response};
+use twinblk_api::{Code, ErrorReport, Reply, Request, Verb};
 
 pub use self::requests::*;
 
 /// A request whose reply is an `R`.
 #[must_use]
 pub struct Rpc<R> {
-    call: Call,
+    call: Request,
     time: Duration,
     extract: fn(Reply) -> Option<R>,
-    decode: fn(&[u8]) -> Option<R>,
 }
 
 /// The reply to a command.
@@ -53,12 +51,11 @@ pub enum Silence {
 }
 
 impl<R> Rpc<R> {
-    fn new(command: Command, extract: fn(Reply) -> Option<R>) -> Self {
+    fn new(verb: Verb, extract: fn(Reply) -> Option<R>) -> Self {
         Self {
-            time: timeouts::work_time(&command),
-            call: Call::new(command, None),
+            time: verb.work_time(),
+            call: Request::new(verb, None),
             extract,
-            decode: |_| None,
         }
     }
 
@@ -82,16 +79,10 @@ impl<R> Rpc<R> {
 
     /// The line for `node`, or for the node that gets it.
     #[must_use]
-    pub fn call(&self, node: Option<&str>) -> Call {
+    pub fn call(&self, node: Option<&str>) -> Request {
         let mut call = self.call.clone();
         call.node = node.map(str::to_owned);
         call
-    }
-
-    /// Reads an answer that has more fields than a [`Reply`] can hold. Any other line is for [`Self::read`].
-    #[must_use]
-    pub fn decode(&self, line: &[u8]) -> Option<R> {
-        (self.decode)(line)
     }
 
     /// Reads the answer.
@@ -99,7 +90,7 @@ impl<R> Rpc<R> {
     /// # Errors
     /// If that is an error, or belongs to another request.
     pub fn read(&self, reply: Reply) -> Result<R, RpcError> {
-        if let Reply::Response(Response::Error(report)) = reply {
+        if let Reply::Error(report) = reply {
             return Err(report.into());
         }
         (self.extract)(reply)
@@ -130,8 +121,8 @@ impl RpcError {
     }
 
     /// Whether its report has this id.
-    pub fn is(&self, id: impl Into<Code>) -> bool {
-        self.report().id == id.into().code()
+    pub fn is(&self, id: Code) -> bool {
+        self.report().id == id
     }
 }
 
@@ -144,15 +135,15 @@ impl std::fmt::Display for RpcError {
 /// A daemon that relays a request reports the other node's silence as an error, so the id decides.
 impl From<ErrorReport> for RpcError {
     fn from(report: ErrorReport) -> Self {
-        match Code::from_code(&report.id) {
+        match report.id {
             // Its own advice may be that of an older version.
-            Some(Code::BadRequest) => {
+            Code::BadRequest => {
                 Self::Refused(ErrorReport::new(Code::BadRequest, report.what, report.why))
             }
-            Some(Code::NodeUnreachable | Code::DaemonUnreachable) => {
+            Code::NodeUnreachable | Code::DaemonUnreachable => {
                 Self::Unknown(Silence::Unreachable, report)
             }
-            Some(Code::DaemonGone) => Self::Unknown(Silence::Broken, report),
+            Code::DaemonGone => Self::Unknown(Silence::Broken, report),
             _ => Self::Refused(report),
         }
     }
@@ -165,7 +156,7 @@ impl From<RpcError> for ErrorReport {
     }
 }
 
-impl From<Done> for Response {
+impl From<Done> for Reply {
     fn from(Done { changed, message }: Done) -> Self {
         Self::Done { changed, message }
     }

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use twinblk_api::text::size;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::config::size_text;
 use crate::lvm::{LvmError, Volume};
@@ -60,26 +60,26 @@ pub enum Obstacle {
 impl From<SnapshotError> for ErrorReport {
     fn from(error: SnapshotError) -> Self {
         let why = error.to_string();
-        let report = |id: ErrorId, what: String| Self::new(id, what, why.clone());
-        let of_lvm = |what| report(ErrorId::VolumeManager, what);
+        let report = |id: Code, what: String| Self::new(id, what, why.clone());
+        let of_lvm = |what| report(Code::VolumeManager, what);
         match error {
             SnapshotError::Lvm(error) => error.into(),
             SnapshotError::File { path, .. } => report(
-                ErrorId::SnapshotFailed,
+                Code::SnapshotFailed,
                 format!("{path} cannot be used for a snapshot"),
             ),
             SnapshotError::Refused { disk, obstacle } => {
                 let refused = |id| report(id, format!("{disk} cannot have a snapshot"));
                 match obstacle {
                     Obstacle::PlainDevice | Obstacle::NoReflinks(_) => {
-                        refused(ErrorId::SnapshotUnsupported)
+                        refused(Code::SnapshotUnsupported)
                     }
                     Obstacle::FilesystemFull { .. } => {
-                        refused(ErrorId::NoRoom).next("free some space there")
+                        refused(Code::NoRoom).next("free some space there")
                     }
-                    Obstacle::PoolFull { .. } => refused(ErrorId::NoRoom)
+                    Obstacle::PoolFull { .. } => refused(Code::NoRoom)
                         .next("extend the pool (lvextend), or remove older snapshots"),
-                    Obstacle::Exists(_) => refused(ErrorId::SnapshotExists),
+                    Obstacle::Exists(_) => refused(Code::SnapshotExists),
                 }
             }
             SnapshotError::NotLogical(disk) => of_lvm(format!("no snapshot of {}", disk.display()))
@@ -100,7 +100,7 @@ impl From<SnapshotError> for ErrorReport {
             SnapshotError::MergeFailed(origin) => of_lvm(format!("{origin} is not restored"))
                 .next("if the disk fails, replace it: /usr/share/doc/twinblk/recovery.md"),
             SnapshotError::Lost(origin) => {
-                report(ErrorId::NoWayBack, format!("{origin} is not restored"))
+                report(Code::NoWayBack, format!("{origin} is not restored"))
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::SCALE_KEY;
 
@@ -43,7 +43,7 @@ pub enum Unknown {
 impl Unknown {
     /// The error of a command that cannot continue. `what` says what has not happened.
     pub fn report(self, what: impl Into<String>) -> ErrorReport {
-        ErrorReport::new(ErrorId::TimedOut, what, self.to_string())
+        ErrorReport::new(Code::TimedOut, what, self.to_string())
     }
 }
 

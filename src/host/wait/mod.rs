@@ -8,10 +8,8 @@
 
 mod answer;
 mod clock;
-pub mod fixed;
 #[cfg(test)]
 mod tests;
-mod timeout;
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -19,7 +17,12 @@ use std::time::Duration;
 
 pub use self::answer::{Answer, Unknown};
 pub use self::clock::{Deadline, detached, simulated, sleep, within};
-pub use self::timeout::{SCALE_KEY, Timeout, scaled, set_scale};
+pub use twinblk_api::timeout::{SCALE_KEY, Timeout, fixed, scaled, set_scale};
+
+/// The time of `class`, or less if the deadline of this thread comes first.
+pub fn time_left(class: Timeout) -> Duration {
+    class.get().min(Deadline::inherited().left())
+}
 
 /// The limit of a wait that ends only with its result, or by cancellation.
 pub const FOREVER: Duration = Duration::MAX;

@@ -109,30 +109,28 @@ pub fn of_host(
 
 fn topic_of(problem: &Problem) -> Topic {
     let is_of_replica = matches!(
-        Code::from_code(&problem.id),
-        Some(
-            Code::Resyncing
-                | Code::PeerAway
-                | Code::LocalDiskAway
-                | Code::PeerDiskAway
-                | Code::Flapping
-                | Code::LeftBehind
-                | Code::LinkStalled
-                | Code::StandsStill
-                | Code::SyncPaused
-                | Code::FileMissing
-        )
+        problem.id,
+        Code::Resyncing
+            | Code::PeerAway
+            | Code::LocalDiskAway
+            | Code::PeerDiskAway
+            | Code::Flapping
+            | Code::LeftBehind
+            | Code::LinkStalled
+            | Code::StandsStill
+            | Code::SyncPaused
+            | Code::FileMissing
     );
     match problem.resource.clone() {
         // The volume may be available again, while its clients still need a repair.
-        name if problem.is(Code::ClientErrors) => Topic::Problem(problem.id.clone(), name),
+        name if problem.is(Code::ClientErrors) => Topic::Problem(problem.id.into(), name),
         Some(name) if problem.severity == Severity::Critical => Topic::Unavailable(name),
         Some(name) if is_of_replica => Topic::Degraded(name),
         // One topic, so that only one host reports a node that cannot notify.
         _ if problem.is(Code::OtherNodeCannotNotify) => {
             Topic::Problem(Code::NotificationFailed.code().to_owned(), None)
         }
-        resource => Topic::Problem(problem.id.clone(), resource),
+        resource => Topic::Problem(problem.id.into(), resource),
     }
 }
 
@@ -140,9 +138,10 @@ fn topic_of(problem: &Problem) -> Topic {
 fn urgency_of(problem: &Problem, is_alone: bool, task: Option<&OperationKind>) -> Option<Urgency> {
     let has_task = task.is_some();
     let has_clients = !matches!(task, Some(OperationKind::Create | OperationKind::Remove));
-    let Some(code) = Code::from_code(&problem.id) else {
+    let code = problem.id;
+    if matches!(code, Code::Unknown(_)) {
         return Some(Urgency::Fault);
-    };
+    }
     Some(match code {
         // An operator has chosen these.
         Code::Standby | Code::Maintenance | Code::AutomationFrozen | Code::EqualityAssumed => {

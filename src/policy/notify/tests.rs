@@ -298,7 +298,7 @@ fn a_missing_replica_is_a_fault_unless_it_resyncs_or_its_host_is_down() {
         (Code::SyncPaused, Some("resume"), None, Urgency::Planned),
     ] {
         let mut status = samples::healthy();
-        status.resources[0].problem = Some(code.code().to_owned());
+        status.resources[0].problem = Some(code);
         status.resources[0].action = action.map(str::to_owned);
         let found = of_host(NodeId::A, silent.as_slice(), &status, &[]);
         let topic = Topic::Degraded(status.resources[0].name.clone());
@@ -322,7 +322,7 @@ fn a_task_delays_the_report_of_a_warning_but_not_of_a_critical_problem() {
         (Kind::Restore, Code::BeingReplaced, Urgency::Transient),
     ] {
         let mut status = samples::healthy();
-        status.resources[0].problem = Some(code.code().to_owned());
+        status.resources[0].problem = Some(code);
         let task = Operation::new(kind.clone(), &status.resources[0].name);
         let found = of_host(NodeId::A, &[], &status, &[task]);
         let worst = found.values().map(|finding| finding.urgency).max();

@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
 use tools::cli::{from_drbd, help};
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 use twinblk_host::config::{Checked, Diagnostic, FileKind, SourceFile, parse};
 
 /// How a command line begins. No configuration does.
@@ -70,7 +70,7 @@ fn check_printed(checked: &Checked, printed: &str) {
     again.metrics.explicit = config.metrics.explicit;
     // Nor has it the keys that have no effect, of which there are warnings.
     let mut warnings = checked.warnings.iter();
-    let is_same = match warnings.any(|it| it.id == ErrorId::NoEffectHere) {
+    let is_same = match warnings.any(|it| it.id == Code::NoEffectHere) {
         true => again.tables() == config.tables(),
         false => again == *config,
     };

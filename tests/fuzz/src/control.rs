@@ -14,7 +14,7 @@ use tools::render::quorum::quorum_text;
 use tools::render::what_if::what_if_text;
 use tools::render::why::why_text;
 use twinblk_api::text::{Detail, status_text};
-use twinblk_api::{Event, REQUEST_LEN_MAX, Request, Response, Status};
+use twinblk_api::{Event, REQUEST_LEN_MAX, Reply, Request, Status};
 
 /// Fuzzes one line, in either direction.
 pub fn line(data: &[u8]) {
@@ -24,9 +24,9 @@ pub fn line(data: &[u8]) {
         let again: Request = serde_json::from_slice(&line).expect("its own line is understood");
         assert_eq!(again, request);
     }
-    if let Ok(response) = serde_json::from_slice::<Response>(data) {
+    if let Ok(response) = serde_json::from_slice::<Reply>(data) {
         let line = serde_json::to_vec(&response).expect("a response has a line");
-        let again = serde_json::from_slice::<Response>(&line);
+        let again = serde_json::from_slice::<Reply>(&line);
         assert_eq!(
             again.map(|it| it.is_final()).ok(),
             Some(response.is_final())
@@ -36,17 +36,17 @@ pub fn line(data: &[u8]) {
 
 /// Fuzzes what `twinadm` prints of an answer. The answer may come from another node, through the daemon of this one.
 pub fn answer(data: &[u8]) {
-    let Ok(response) = serde_json::from_slice::<Response>(data) else {
+    let Ok(response) = serde_json::from_slice::<Reply>(data) else {
         return;
     };
     let text = match response {
-        Response::Status(status) => status_in_all_forms(&status),
-        Response::Event(event) => events(&[event]),
-        Response::Error(report) => error_text(&report) + &error_json(&report),
-        Response::History(report) => history_text(&report),
-        Response::Quorum(report) => quorum_text(&report),
-        Response::WhatIf(report) => what_if_text(&report),
-        Response::Why(report) => why_text(&report, false) + &why_text(&report, true),
+        Reply::Status(status) => status_in_all_forms(&status),
+        Reply::Event(event) => events(&[event]),
+        Reply::Error(report) => error_text(&report) + &error_json(&report),
+        Reply::History(report) => history_text(&report),
+        Reply::Quorum(report) => quorum_text(&report),
+        Reply::WhatIf(report) => what_if_text(&report),
+        Reply::Why(report) => why_text(&report, false) + &why_text(&report, true),
         _ => return,
     };
     assert!(!text.is_empty(), "nothing is said");

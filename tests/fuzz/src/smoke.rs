@@ -13,7 +13,7 @@ use replicator::types::{
     BlockCount, BlockIndex, BlockRange, NodeId, ReplicationProtocol, ResourceId, SessionId,
     ViewNumber,
 };
-use twinblk_api::Response;
+use twinblk_api::Reply;
 
 use twinblk_host::identity::message::{Admission, JoinRequest, encode_answer};
 use twinblk_quorum::controller::VoterRecord;
@@ -324,7 +324,7 @@ fn any_answer_of_another_node_can_be_shown() {
     let answers = inputs(kept);
     let is_status = |answer: &&[u8]| {
         let response = serde_json::from_slice(answer);
-        matches!(response, Ok(Response::Status(_)))
+        matches!(response, Ok(Reply::Status(_)))
     };
     assert!(answers.iter().any(is_status), "the most complex one");
     let mut random = Lcg(16);

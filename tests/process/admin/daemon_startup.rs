@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::json;
 use test_common::files::edit;
-use twinblk_api::{Response, Status, Verb};
+use twinblk_api::{Reply, Status, Verb};
 
 use crate::costs::idle::{assert_arbitrator_is_small, start_arbitrator_from_copy};
 use crate::support::cluster::{A, ARBITRATOR, Cluster, PATIENCE, Setup};
@@ -31,7 +31,7 @@ fn address(cluster: &Cluster, node: usize) -> SocketAddr {
 fn status(cluster: &Cluster) -> Status {
     let ask = || cluster.ask(ARBITRATOR, Verb::Status { resource: None });
     match wait_for("it answers", PATIENCE, ask) {
-        Response::Status(status) => *status,
+        Reply::Status(status) => *status,
         other => panic!("a status, not {other:?}"),
     }
 }
@@ -203,7 +203,7 @@ fn the_arbitrator_answers_sends_connections_away_and_stops_on_sigterm() {
     );
     let answer = lab.ask_json(ARBITRATOR, &json!({ "verb": "primary", "resource": "vm" }));
     match serde_json::from_value(answer.unwrap()) {
-        Ok(Response::Error(report)) => assert_eq!(report.exit, 4, "{report:?}"),
+        Ok(Reply::Error(report)) => assert_eq!(report.exit, 4, "{report:?}"),
         other => panic!("a refusal, not {other:?}"),
     }
     lab.terminate(ARBITRATOR, PATIENCE);

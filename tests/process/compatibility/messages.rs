@@ -8,7 +8,7 @@ use std::fs;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use twinblk_api::{Call, Job, Reply};
+use twinblk_api::{Job, Reply, Request};
 
 use super::kept;
 
@@ -43,7 +43,7 @@ fn assert_preserved<Message: Serialize + DeserializeOwned>(file: &str) {
 
 #[test]
 fn released_requests_keep_their_form() {
-    assert_preserved::<Call>("0.5.0/requests.jsonl");
+    assert_preserved::<Request>("0.5.0/requests.jsonl");
 }
 
 #[test]

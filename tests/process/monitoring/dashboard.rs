@@ -118,7 +118,7 @@ fn prometheus_parses_the_queries() {
 fn the_console_knows_which_problems_are_critical() {
     let source = include_str!("../../../tools/cockpit/src/model/problems.ts");
     let listed = between(source, "CRITICAL_IDS = [", ']').flat_map(words);
-    let all = Code::ALL.iter().copied();
+    let all = Code::ALL.iter();
     let critical = all.filter(|it| Severity::of(*it) == Severity::Critical);
     assert_eq!(
         BTreeSet::from_iter(listed),

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use twinblk_api::{ErrorId, ErrorReport, Event, ResourceStatus, Status};
+use twinblk_api::{Code, ErrorReport, Event, ResourceStatus, Status};
 
 /// A selector as typed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl Selector {
                 (None, volume) => format!("{name} has no volume {}", volume.unwrap_or_default()),
             };
             return Err(
-                ErrorReport::new(ErrorId::NoSuchPart, what, "it is not configured")
+                ErrorReport::new(Code::NoSuchPart, what, "it is not configured")
                     .next(format!("twinadm status {name}")),
             );
         }
@@ -131,12 +131,8 @@ impl<'a> VolumeName<'a> {
         };
         let number = number.parse().map(Some).map_err(|_| {
             let why = format!("`{number}` is not a volume number");
-            ErrorReport::new(
-                ErrorId::BadCommandLine,
-                format!("{text} names no volume"),
-                why,
-            )
-            .next("write RES or RES/VOL")
+            ErrorReport::new(Code::BadCommandLine, format!("{text} names no volume"), why)
+                .next("write RES or RES/VOL")
         })?;
         Ok(Self { resource, number })
     }
@@ -159,7 +155,7 @@ impl<'a> VolumeName<'a> {
             .position(|it| number.is_none_or(|own| own == it))
             .ok_or_else(|| {
                 let what = format!("{resource} has no volume {}", number.unwrap_or(0));
-                ErrorReport::new(ErrorId::NoSuchPart, what, "it is not configured")
+                ErrorReport::new(Code::NoSuchPart, what, "it is not configured")
                     .next(format!("twinadm status {resource}"))
             })
     }

@@ -4,7 +4,7 @@
 
 use replicator::types::{ConnectionState, DiskState, Role};
 use twinblk_api::text::size;
-use twinblk_api::{ErrorId, ErrorReport, PairWork, PeerStatus, ResourceStatus, Unmet, Verb};
+use twinblk_api::{Code, ErrorReport, PairWork, PeerStatus, ResourceStatus, Unmet, Verb};
 use twinblk_policy::preconditions;
 
 /// The refusal that `node` would give to an order about this resource, if it can be predicted.
@@ -60,14 +60,13 @@ fn estimate(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorR
         Verb::Primary { force: false, .. } if !serves => {
             let peer = primary_there(resource)?;
             let what = format!("{node} may not become Primary for {name}");
-            let report =
-                ErrorReport::new(ErrorId::PeerIsPrimary, what, format!("{peer} is Primary"));
+            let report = ErrorReport::new(Code::PeerIsPrimary, what, format!("{peer} is Primary"));
             Some(report.next(format!("twinadm move {name} {node}")))
         }
         Verb::Detach { .. } if serves && !is_away() && !is_mirrored(resource) => {
             let what = format!("{name} stays attached on {node}");
             let why = "it is Primary here, and no other disk can serve its guests";
-            let report = ErrorReport::new(ErrorId::LastGoodCopy, what, why);
+            let report = ErrorReport::new(Code::LastGoodCopy, what, why);
             Some(report.next(format!("twinadm wait-sync {name}")))
         }
         Verb::Move { to, .. } if serves && to != node && is_unconnected(resource) => {
@@ -75,18 +74,16 @@ fn estimate(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorR
                 format!("{name} stays on {node}"),
                 format!("{to} is not connected"),
             );
-            Some(
-                ErrorReport::new(ErrorId::NotUpToDate, what, why).next(format!(
-                    "for the cause and its remedy: twinadm status {name}"
-                )),
-            )
+            Some(ErrorReport::new(Code::NotUpToDate, what, why).next(format!(
+                "for the cause and its remedy: twinadm status {name}"
+            )))
         }
         Verb::Map { .. } if !serves => {
             let (what, why) = (
                 format!("{name} is not mapped on {node}"),
                 "this node is not its Primary",
             );
-            Some(ErrorReport::new(ErrorId::NotServedHere, what, why))
+            Some(ErrorReport::new(Code::NotServedHere, what, why))
         }
         Verb::Resize {
             size: Some(wanted),
@@ -106,7 +103,7 @@ fn estimate(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorR
                 "{} is smaller: guests may have data beyond that",
                 size(*wanted)
             );
-            Some(ErrorReport::new(ErrorId::WouldShrink, what, why))
+            Some(ErrorReport::new(Code::WouldShrink, what, why))
         }
         _ => None,
     }
@@ -156,7 +153,7 @@ fn unknown_name(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<Er
         } if to != node && to != known => {
             let what = format!("there is no data node {to}");
             return Some(ErrorReport::new(
-                ErrorId::NoSuchNode,
+                Code::NoSuchNode,
                 what,
                 "it is not configured",
             ));
@@ -198,7 +195,7 @@ mod tests {
     use crate::render::samples::{down, healthy};
 
     fn id(verb: &Verb, resource: &ResourceStatus) -> Option<String> {
-        refusal(verb, "kvm-a", resource).map(|report| report.id)
+        refusal(verb, "kvm-a", resource).map(|report| report.id.into())
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::identity::authority::{Authority, IssueError, NodeKey};
 use twinblk_host::identity::files::{KeysError, NodeKeys};
 
@@ -32,7 +32,7 @@ pub(crate) fn new_keys(
 }
 
 pub(crate) fn no_randomness(why: &str) -> ErrorReport {
-    ErrorReport::new(ErrorId::SystemRefused, "no key can be created", why)
+    ErrorReport::new(Code::SystemRefused, "no key can be created", why)
 }
 
 pub(crate) fn random_bytes<const N: usize>() -> Result<[u8; N], ErrorReport> {
@@ -48,20 +48,20 @@ pub(crate) fn keys_report(error: &KeysError) -> ErrorReport {
     match error {
         KeysError::Missing(_) => {
             let what = "this node has no keys";
-            ErrorReport::new(ErrorId::TlsKeysMissing, what, text)
+            ErrorReport::new(Code::TlsKeysMissing, what, text)
         }
         KeysError::Exist(_) => {
             let what = "this node has keys already, and they are never overwritten";
-            ErrorReport::new(ErrorId::KeysExist, what, text)
+            ErrorReport::new(Code::KeysExist, what, text)
         }
         KeysError::System { error, .. } => {
             let id = match error.kind() {
-                io::ErrorKind::PermissionDenied => ErrorId::Permission,
-                _ => ErrorId::DirectoryUnusable,
+                io::ErrorKind::PermissionDenied => Code::Permission,
+                _ => Code::DirectoryUnusable,
             };
             ErrorReport::new(id, "the keys cannot be read or written", text)
         }
-        _ => ErrorReport::new(ErrorId::KeysUnusable, "the keys cannot be used", text),
+        _ => ErrorReport::new(Code::KeysUnusable, "the keys cannot be used", text),
     }
 }
 

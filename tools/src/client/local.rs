@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use replicator::types::NodeId;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::{Config, ResourceConfig, VolumeConfig};
 use twinblk_host::rpc;
 
@@ -31,7 +31,7 @@ pub(crate) fn node_name(context: &Context, verb: &str) -> Result<String, ErrorRe
                 daemon.node
             );
             Err(
-                ErrorReport::new(ErrorId::NodeUnreachable, what, why).next(format!(
+                ErrorReport::new(Code::NodeUnreachable, what, why).next(format!(
                     "on {named}: twinadm {verb} RES; or here, with the --run-dir of its daemon"
                 )),
             )
@@ -55,7 +55,7 @@ fn named_here(context: &Context, verb: &str) -> Result<String, ErrorReport> {
     let what = format!("{verb} for {named} cannot be run from here");
     let why =
         format!("this host is {host}, and no daemon answers here that could forward the command");
-    Err(ErrorReport::new(ErrorId::NodeUnreachable, what, why)
+    Err(ErrorReport::new(Code::NodeUnreachable, what, why)
         .next(format!("on {named}: run the same command without --node")))
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn data_node(config: &Config, name: &str) -> Result<NodeId, ErrorRepo
     match config.node_id(name) {
         Some(node) if node.is_data() => Ok(node),
         Some(_) => Err(ErrorReport::new(
-            ErrorId::ArbitratorHoldsNoData,
+            Code::ArbitratorHoldsNoData,
             format!("{name} has no metadata"),
             "it is the arbitrator and holds no data",
         )),
@@ -81,10 +81,10 @@ pub(crate) fn no_such_node(config: &Config, name: &str) -> ErrorReport {
     let what = format!("no node is called {name}");
     let why = format!("the configuration has {}", names.join(", "));
     let Some(like) = config.node_like(name) else {
-        return ErrorReport::new(ErrorId::NoSuchNode, what, why);
+        return ErrorReport::new(Code::NoSuchNode, what, why);
     };
     let why = format!("{why}; capitals and the domain count");
-    ErrorReport::new(ErrorId::NoSuchNode, what, why)
+    ErrorReport::new(Code::NoSuchNode, what, why)
         .next(format!("run the command again with --node {like}"))
 }
 
@@ -144,7 +144,7 @@ pub(crate) fn replicas<'c>(
 
 pub(crate) fn no_such_resource(name: &str) -> ErrorReport {
     let what = format!("no resource is called {name}");
-    ErrorReport::new(ErrorId::NoSuchResource, what, "it is not configured")
+    ErrorReport::new(Code::NoSuchResource, what, "it is not configured")
         .next("twinadm dump shows what is configured")
 }
 
@@ -159,6 +159,6 @@ pub(crate) fn resource<'c>(
 fn no_such_volume(resource: &str, volume: Option<u16>) -> ErrorReport {
     let volume = volume.unwrap_or_default();
     let what = format!("{resource} has no volume {volume}");
-    ErrorReport::new(ErrorId::NoSuchPart, what, "it is not configured")
+    ErrorReport::new(Code::NoSuchPart, what, "it is not configured")
         .next("twinadm dump shows what is configured")
 }

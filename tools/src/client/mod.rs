@@ -18,7 +18,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use twinblk_api::{Call, ErrorId, ErrorReport, RESPONSE_LEN_MAX, Reply, Response};
+use twinblk_api::{Code, ErrorReport, RESPONSE_LEN_MAX, Reply, Request};
 
 pub(crate) use self::typed::{Pending, begin, hold, query, query_within, send};
 use crate::context::clock::POLL;
@@ -43,7 +43,7 @@ impl Conversation {
     fn open(
         run_dir: &Path,
         patience: Duration,
-        request: &Call,
+        request: &Request,
         wait: Option<Duration>,
     ) -> Result<Self, ErrorReport> {
         let socket = run_dir.join("control.sock");
@@ -85,25 +85,20 @@ impl Conversation {
         serde_json::from_slice(line).map_err(|error| self.nonsense(&error.to_string()))
     }
 
-    /// The next line that is no progress: what `decode` makes of its bytes, or else what `read` makes of its reply.
+    /// The next line that is no progress:  what `read` makes of its reply.
     fn next_reply<R>(
         &mut self,
         mut progress: impl FnMut(&str),
-        decode: impl Fn(&[u8]) -> Option<R>,
         read: impl FnOnce(Reply) -> Result<R, RpcError>,
     ) -> Result<R, RpcError> {
         let broken = |report| RpcError::Unknown(Silence::Broken, report);
         let mut last = None;
         loop {
             let line = self.next_line().map_err(broken)?;
-            if let Some(answer) = decode(&line) {
-                return Ok(answer);
-            }
             match self.parse(&line).map_err(broken)? {
-                Reply::Response(Response::Progress { message })
-                    if last.as_ref() == Some(&message) => {}
-                Reply::Response(Response::Progress { message }) => progress(last.insert(message)),
-                Reply::Response(Response::Error(report)) => return Err(report.into()),
+                Reply::Progress { message } if last.as_ref() == Some(&message) => {}
+                Reply::Progress { message } => progress(last.insert(message)),
+                Reply::Error(report) => return Err(report.into()),
                 reply => return read(reply),
             }
         }
@@ -123,12 +118,12 @@ impl Conversation {
     #[must_use]
     pub(crate) fn nonsense(&self, why: &str) -> ErrorReport {
         let what = format!("the answer on {} is not understood", self.socket.display());
-        ErrorReport::new(ErrorId::BadRequest, what, why)
+        ErrorReport::new(Code::BadRequest, what, why)
     }
 
     fn gone(&self, why: &str) -> ErrorReport {
         let what = format!("the daemon behind {} went away", self.socket.display());
-        ErrorReport::new(ErrorId::DaemonGone, what, why)
+        ErrorReport::new(Code::DaemonGone, what, why)
     }
 
     fn silent(&self) -> ErrorReport {
@@ -137,7 +132,7 @@ impl Conversation {
             self.socket.display()
         );
         ErrorReport::new(
-            ErrorId::DaemonUnreachable,
+            Code::DaemonUnreachable,
             what,
             "it accepted the request, but sends no answer",
         )
@@ -150,7 +145,7 @@ impl Conversation {
 pub(crate) fn read_job<T: serde::de::DeserializeOwned>(input: impl Read) -> Result<T, ErrorReport> {
     serde_json::from_reader(input.take(JOB_LEN_MAX)).map_err(|error| {
         ErrorReport::new(
-            ErrorId::BadRequest,
+            Code::BadRequest,
             "this is not a job of the daemon",
             error.to_string(),
         )
@@ -191,7 +186,7 @@ fn unreachable_daemon(socket: &Path, error: &io::Error) -> ErrorReport {
     let why = match error.kind() {
         io::ErrorKind::PermissionDenied => {
             let what = format!("you may not use {}", socket.display());
-            return ErrorReport::new(ErrorId::Permission, what, "permission denied")
+            return ErrorReport::new(Code::Permission, what, "permission denied")
                 .next("run it as the daemon's user, or as root")
                 .next("to let USER read the status: adduser USER twinblk");
         }
@@ -200,5 +195,5 @@ fn unreachable_daemon(socket: &Path, error: &io::Error) -> ErrorReport {
         _ => &error.to_string(),
     };
     let what = format!("no daemon answers on {}", socket.display());
-    ErrorReport::new(ErrorId::DaemonUnreachable, what, why)
+    ErrorReport::new(Code::DaemonUnreachable, what, why)
 }

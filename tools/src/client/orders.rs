@@ -3,16 +3,13 @@
 use std::collections::VecDeque;
 
 use serde_json::json;
-use twinblk_api::{
-    Command, ErrorId, ErrorReport, ResourceStatus, Status, StatusReport, Verb, exit,
-};
+use twinblk_api::{Code, ErrorCause, ErrorReport, ResourceStatus, Status, Verb, exit};
 
 use crate::cli;
 use crate::cli::selector::Selector;
 use crate::client::foreseen::refusal;
 use crate::client::unknown_resource::explained;
 use crate::client::{self, Pending};
-use crate::compat::NOT_CONFIGURED;
 use crate::context::{Context, Failure, Output};
 use crate::render::dry_run::plan;
 use twinblk_host::rpc::{self, Done, Rpc};
@@ -156,17 +153,14 @@ fn begin(context: &Context, verb: Verb) -> Result<Pending<Done>, ErrorReport> {
     client::begin(
         context,
         context.node.as_deref(),
-        with_user_timeout(context, Command::Verb(verb)),
+        with_user_timeout(context, verb),
     )
 }
 
 /// A command that may wait for a state as long as `--timeout` says.
-pub(crate) fn with_user_timeout(context: &Context, command: Command) -> Rpc<Done> {
-    let fills_disks = matches!(
-        command,
-        Command::Verb(Verb::Resize { .. } | Verb::VolumeAdd { .. })
-    );
-    let request = rpc::command(command);
+pub(crate) fn with_user_timeout(context: &Context, command: Verb) -> Rpc<Done> {
+    let fills_disks = matches!(command, Verb::Resize { .. } | Verb::VolumeAdd { .. });
+    let request = rpc::verb(command);
     let default = match fills_disks {
         true => request.time(),
         false => Timeout::Cluster.get(),
@@ -239,26 +233,19 @@ pub(crate) fn put_plan(context: &Context, steps: &[String]) -> Result<u8, Failur
 /// # Errors
 /// If the daemon cannot be reached or there is no such resource.
 pub(crate) fn snapshot(context: &Context, resource: Option<&str>) -> Result<Status, ErrorReport> {
-    status_report(context, resource).map(|it| it.status)
-}
-
-pub(crate) fn status_report(
-    context: &Context,
-    resource: Option<&str>,
-) -> Result<StatusReport, ErrorReport> {
-    let answer = client::query(context, rpc::status_report(resource));
+    let answer = client::query(context, rpc::status(resource));
     let Some(name) = resource else {
         return Ok(answer?);
     };
-    let mut answer = answer.map_err(|error| explained(context, name, error.into()))?;
-    let status = &mut answer.status;
+    let mut status = answer.map_err(|error| explained(context, name, error.into()))?;
     status.resources.retain(|found| found.name == name);
     if status.resources.is_empty() {
         let what = format!("no resource is called {name}");
-        let report = ErrorReport::new(ErrorId::NoSuchResource, what, NOT_CONFIGURED);
+        let report = ErrorReport::new(Code::NoSuchResource, what, "it is not configured")
+            .caused_by(ErrorCause::NotConfigured);
         return Err(explained(context, name, report));
     }
-    Ok(answer)
+    Ok(status)
 }
 
 /// The daemon's status of what is selected, or of everything.
@@ -269,18 +256,10 @@ pub(crate) fn selected(
     context: &Context,
     selector: Option<&Selector>,
 ) -> Result<Status, ErrorReport> {
-    selected_report(context, selector).map(|it| it.status)
-}
-
-/// Like [`selected`], with the operations.
-pub(crate) fn selected_report(
-    context: &Context,
-    selector: Option<&Selector>,
-) -> Result<StatusReport, ErrorReport> {
     let name = selector.and_then(|selector| selector.resource.as_deref());
-    let mut report = status_report(context, name)?;
+    let mut report = snapshot(context, name)?;
     if let Some(selector) = selector {
-        selector.narrow(&mut report.status)?;
+        selector.narrow(&mut report)?;
     }
     Ok(report)
 }
@@ -297,7 +276,7 @@ pub(crate) fn only_resource(status: &Status) -> Result<&ResourceStatus, ErrorRep
 pub(crate) fn missing(subject: &str) -> ErrorReport {
     let why = "something else may have changed it while this command ran";
     ErrorReport::new(
-        ErrorId::BadRequest,
+        Code::BadRequest,
         format!("{subject} is missing or invalid"),
         why,
     )

@@ -4,7 +4,7 @@
 //! card is killed, and its administrator wants to know that beforehand.
 
 use replicator::types::GuestPhase;
-use twinblk_api::{ResourceStatus, StatusReport};
+use twinblk_api::{ResourceStatus, Status};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outage {
@@ -30,8 +30,8 @@ pub(crate) enum Reason {
 
 impl Outage {
     /// `host` is the status of the node that serves `resource`.
-    pub(crate) fn of(host: &StatusReport, resource: &ResourceStatus) -> Self {
-        if resource.in_sync == [host.status.node.as_str()] {
+    pub(crate) fn of(host: &Status, resource: &ResourceStatus) -> Self {
+        if resource.in_sync == [host.node.as_str()] {
             return Self::Unaffected;
         }
         let guest = resource.guest.as_ref();
@@ -117,13 +117,14 @@ mod tests {
             let mut workload = WorkloadStatus::default();
             workload.freeze_limit_seconds = limit;
             workload.freeze_obstacle = obstacle.map(str::to_owned);
-            let mut host = StatusReport::from(Status {
+            let mut host = Status {
                 node: "a".to_owned(),
                 schema: String::new(),
                 generated: String::new(),
                 cluster: Default::default(),
                 resources: Vec::new(),
-            });
+                ..Status::default()
+            };
             host.workloads.push(workload);
             let resource = ResourceStatus {
                 in_sync: in_sync.split(' ').map(str::to_owned).collect(),

@@ -10,7 +10,7 @@ use replicator::types::{
     BLOCK_LEN, BlockCount, BlockIndex, BlockRange, ByteLen, DataGeneration, InSync, NodeId,
     ReplicaId, View, ViewNumber, VolumeRow,
 };
-use twinblk_api::{ErrorId, ErrorReport, ResourceStatus};
+use twinblk_api::{Code, ErrorReport, ResourceStatus};
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::disk_owner::superblock_in;
 use twinblk_host::rpc;
@@ -168,7 +168,7 @@ impl Verdict {
             return Ok(());
         }
         let what = format!("the metadata of {resource} on {node} is not given up");
-        Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+        Err(ErrorReport::new(Code::LastGoodCopy, what, why)
             .next(remedy)
             .next(format!("to give it up anyway: {again} --yes-lose={word}")))
     }

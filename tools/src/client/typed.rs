@@ -47,9 +47,8 @@ impl<R> Pending<R> {
 
     /// Like [`Self::finish`], for a request with many replies.
     pub(crate) fn next_reply(&mut self, progress: impl FnMut(&str)) -> Result<R, RpcError> {
-        let decode = |line: &[u8]| self.request.decode(line);
         let read = |reply| self.request.read(reply);
-        self.conversation.next_reply(progress, decode, read)
+        self.conversation.next_reply(progress, read)
     }
 }
 

@@ -4,12 +4,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use twinblk_api::ErrorReport;
+use twinblk_api::{ErrorCause, ErrorReport};
 use twinblk_host::config::IGNORED_BECAUSE;
 use twinblk_host::rpc;
 
 use crate::cli::guest_names::Named;
-use crate::compat;
 use crate::context::Context;
 
 /// Most names that are listed. Among more, `twinadm status` is easier to read.
@@ -32,11 +31,8 @@ pub(crate) fn resources_with_guests(
     let valid = usable.checked.config.resources.into_iter();
     all.extend(valid.map(|resource| (resource.name, resource.guest.map(|guest| guest.domain))));
     if matters(&all) || all.is_empty() && context.node.is_some() {
-        let report = super::query_within(context, Duration::ZERO, rpc::status_report(None));
-        for resource in report
-            .into_iter()
-            .flat_map(|report| report.status.resources)
-        {
+        let report = super::query_within(context, Duration::ZERO, rpc::status(None));
+        for resource in report.into_iter().flat_map(|report| report.resources) {
             all.retain(|(name, _)| *name != resource.name);
             all.push((resource.name, resource.guest.map(|guest| guest.domain)));
         }
@@ -46,7 +42,7 @@ pub(crate) fn resources_with_guests(
 
 /// Completes the daemon's report that there is no resource `name`. Other reports stay as they are.
 pub(crate) fn explained(context: &Context, name: &str, report: ErrorReport) -> ErrorReport {
-    if !compat::is_unconfigured(&report) {
+    if report.cause != Some(ErrorCause::NotConfigured) {
         return report;
     }
     let Ok(usable) = context.load_usable() else {
@@ -118,14 +114,14 @@ fn completed(name: &str, names: &[&str], node: Option<&str>, report: ErrorReport
 
 #[cfg(test)]
 mod tests {
-    use twinblk_api::ErrorId;
+    use twinblk_api::{Code, ErrorCause};
 
     use super::*;
-    use crate::compat::NOT_CONFIGURED;
 
     fn told(name: &str, names: &[&str], node: Option<&str>) -> ErrorReport {
         let what = format!("there is no resource {name}");
-        let report = ErrorReport::new(ErrorId::NoSuchResource, what, NOT_CONFIGURED);
+        let report = ErrorReport::new(Code::NoSuchResource, what, "it is not configured")
+            .caused_by(ErrorCause::NotConfigured);
         completed(name, names, node, report)
     }
 
@@ -145,7 +141,7 @@ mod tests {
         let report = told("vm-wbe", &["vm-db", "vm-web"], None);
         assert_eq!(report.why, "the configuration has vm-db, vm-web");
         let many = ["vm"; NAMES_MAX + 1];
-        assert_eq!(told("vm-wbe", &many, None).why, NOT_CONFIGURED);
-        assert_eq!(told("vm-wbe", &[], None).why, NOT_CONFIGURED);
+        assert_eq!(told("vm-wbe", &many, None).why, "it is not configured");
+        assert_eq!(told("vm-wbe", &[], None).why, "it is not configured");
     }
 }

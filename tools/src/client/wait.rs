@@ -1,7 +1,7 @@
 //! `wait-connect` and `wait-sync`: wait until a state is reached.
 
 use replicator::types::{ConnectionState, DiskState};
-use twinblk_api::{ErrorId, ErrorReport, ResourceStatus, exit};
+use twinblk_api::{Code, ErrorReport, ResourceStatus, exit};
 use twinblk_host::wait::{FOREVER, Wait};
 
 use crate::cli;
@@ -84,7 +84,7 @@ fn is_reached(resource: &ResourceStatus, goal: Goal) -> bool {
 fn not_up(resource: &ResourceStatus) -> ErrorReport {
     let name = &resource.name;
     ErrorReport::new(
-        ErrorId::NotUp,
+        Code::NotUp,
         format!("{name} is not up here"),
         "so there is nothing to wait for",
     )
@@ -97,7 +97,7 @@ fn timed_out(resource: &ResourceStatus, goal: Goal) -> ErrorReport {
         Goal::InSync => "in sync",
     };
     let what = format!("{} is not {wanted} yet", resource.name);
-    let report = ErrorReport::new(ErrorId::TimedOut, what, resource_line(resource));
+    let report = ErrorReport::new(Code::TimedOut, what, resource_line(resource));
     match missing_addition(resource, goal) {
         Some(command) => report.next(command),
         None => report,

@@ -77,7 +77,7 @@ pub(crate) fn explain_errors_of(command: &Command) {
         return;
     };
     let explainer = move |context: &Context, report: &mut ErrorReport| {
-        if SYMPTOMS.iter().any(|code| code.code() == report.id)
+        if SYMPTOMS.contains(&report.id)
             && let Ok(status) =
                 client::query_within(&context.here(), Duration::ZERO, rpc::status(None))
         {

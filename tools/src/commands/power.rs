@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use serde_json::json;
-use twinblk_api::{Command, ErrorId, ErrorReport, PowerAction, PowerRequest, exit};
+use twinblk_api::{Code, ErrorReport, PowerAction, PowerRequest, Verb, exit};
 
 use crate::cli::{ClusterSubcommand, PowerCommand};
 use crate::client;
-use crate::client::orders::{after, put_plan, snapshot, status_report};
+use crate::client::orders::{after, put_plan, snapshot};
 use crate::context::{Context, Failure};
 use twinblk_host::rpc::{self, Done};
 use twinblk_host::wait::{Timeout, Wait};
@@ -45,7 +45,7 @@ pub(crate) fn power(context: &Context, verb: &PowerCommand) -> Result<u8, Failur
         let must_repeat = |failure: &Failure| {
             action == PowerAction::Stop
                 && force
-                && matches!(failure, Failure::Report(report) if report.id == ErrorId::OrderUnderWay.code())
+                && matches!(failure, Failure::Report(report) if report.id == Code::OrderUnderWay)
         };
         let attempt = || send(context, Some(&name), request.clone());
         let result = Wait::new(context.timeout.unwrap_or(Timeout::Cluster.get()))
@@ -62,8 +62,8 @@ fn resources(
     names: &[String],
     action: PowerAction,
 ) -> Result<Vec<String>, ErrorReport> {
-    let report = status_report(context, None)?;
-    let all = &report.status.resources;
+    let report = snapshot(context, None)?;
+    let all = &report.resources;
     let stays_off = |name: &String| {
         let mut stopped = report.workloads.iter().filter(|it| it.stopped);
         action == PowerAction::Restart && stopped.any(|it| it.resource == *name)
@@ -93,7 +93,7 @@ fn resources(
 }
 
 fn send(context: &Context, resource: Option<&str>, request: PowerRequest) -> Result<u8, Failure> {
-    let request = rpc::command(Command::Power(request)).with_callee_timeout(context.timeout);
+    let request = rpc::verb(Verb::Power(request)).with_callee_timeout(context.timeout);
     let Done { changed, message } = client::query(context, request)?;
     if context.dry_run {
         return put_plan(context, changed.then_some(message).as_slice());

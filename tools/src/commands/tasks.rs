@@ -7,7 +7,7 @@ use std::process::Command;
 
 use serde_json::json;
 use twinblk_api::{
-    BackgroundRequest, Code, ErrorId, ErrorReport, Operation, OperationList, OperationRequest,
+    BackgroundRequest, Code, ErrorReport, Operation, OperationList, OperationRequest,
     OperationState, exit,
 };
 
@@ -137,7 +137,7 @@ fn cancel(context: &Context, list: OperationList, id: &str) -> Result<u8, Failur
     }
     let (node, wanted) = (&task.node, BackgroundRequest::Cancel { id: id.to_owned() });
     match (background::request(context, Some(node), wanted), task.pid) {
-        (Err(report), Some(pid)) if report.id == Code::NoSuchTask.code() => {
+        (Err(report), Some(pid)) if report.id == Code::NoSuchTask => {
             let why = format!("{node} runs a version that cancels only background tasks");
             return Err(refused(why)
                 .next(format!("if it still runs, on {node}: kill -INT {pid}"))
@@ -237,17 +237,14 @@ fn resume(context: &Context, here: &str, task: &Operation) -> Result<u8, Failure
         return Err(refused(Code::NoSuchTask, why).into());
     }
     if task.node != here && !task.kind.follows_primary() {
-        let report = refused(
-            ErrorId::NotFromElsewhere.into(),
-            format!("it ran on {}", task.node),
-        );
+        let report = refused(Code::NotFromElsewhere, format!("it ran on {}", task.node));
         return Err(report
             .next(format!("run this command on {}", task.node))
             .into());
     }
     context.tell(&task.command_line());
     let error = command_of(context, task).map_or_else(|error| error, |mut it| it.exec());
-    Err(refused(ErrorId::SystemRefused.into(), error.to_string()).into())
+    Err(refused(Code::SystemRefused, error.to_string()).into())
 }
 
 /// The task's command, with the options of this process.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::json;
-use twinblk_api::{ErrorId, ErrorReport, exit};
+use twinblk_api::{Code, ErrorReport, exit};
 use twinblk_host::config::{Checked, Diagnostic, Earlier, Usable, load_usable};
 use twinblk_host::rpc::Done;
 use twinblk_host::wait::SCALE_KEY;
@@ -62,7 +62,7 @@ impl From<io::Error> for Failure {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Self::ReaderGone,
             _ => ErrorReport::new(
-                ErrorId::SystemRefused,
+                Code::SystemRefused,
                 "cannot write the output",
                 error.to_string(),
             )
@@ -183,7 +183,7 @@ impl Context {
         }
         for file in usable.refused.iter().filter(|_| !self.quiet) {
             let message = format!("{} is left out: {}", file.path, file.reason());
-            self.tell_diagnostics(&[Diagnostic::nowhere(ErrorId::FileRefused, message)]);
+            self.tell_diagnostics(&[Diagnostic::nowhere(Code::FileRefused, message)]);
         }
         Ok(usable.checked)
     }
@@ -215,7 +215,7 @@ impl Context {
     /// Prints an error on stderr.
     pub(crate) fn tell_error(&self, report: &ErrorReport) {
         let mut report = twinblk_host::system_error::attribute(report.clone());
-        if report.id == ErrorId::TimedOut.code() && self.timeout.is_none() {
+        if report.id == Code::TimedOut && self.timeout.is_none() {
             report.next.push(slow_host_advice());
         }
         if let Some(explain) = ERROR_EXPLAINER.get() {
@@ -312,7 +312,7 @@ impl Context {
     pub(crate) fn where_nothing_is_set_up(&self, report: &ErrorReport) -> ErrorReport {
         let file = self.config_dir.join("twinblk.toml");
         let is_asked_for = self.output == Output::Json || self.run_dir != Path::new(cli::RUN_DIR);
-        let no_daemon = report.id == ErrorId::DaemonUnreachable.code();
+        let no_daemon = report.id == Code::DaemonUnreachable;
         if !no_daemon || is_asked_for || !file.try_exists().is_ok_and(|exists| !exists) {
             return report.clone();
         }

@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use replicator::types::{DiskState, VolumeId};
-use twinblk_api::{ErrorReport, Operation, ResourceStatus, Response, exit};
+use twinblk_api::{ErrorReport, Operation, Reply, ResourceStatus, exit};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::{Xml, if_defined};
 use twinblk_host::qemu_disks::smaller_nodes;
@@ -49,7 +49,7 @@ pub(super) fn check(context: &Context, task: &Operation) -> Result<u8, Failure> 
         && goal.holds(&line.command)?
     {
         let (changed, message) = (false, format!("the goal of task {} holds", task.id));
-        context.put_json(&Response::Done { changed, message }, true)?;
+        context.put_json(&Reply::Done { changed, message }, true)?;
     }
     Ok(exit::OK)
 }

@@ -3,7 +3,7 @@
 use std::io;
 
 use twinblk_api::{
-    ErrorId, ErrorReport, GuestPart, Job, Operation, OperationKind, PartReport, Response, exit,
+    Code, ErrorReport, GuestPart, Job, Operation, OperationKind, PartReport, Reply, exit,
 };
 
 use crate::cli;
@@ -20,7 +20,7 @@ pub(crate) fn worker(context: &Context, arguments: &cli::Worker) -> Result<u8, F
         None => match read_job(io::stdin().lock()) {
             Ok(job) => carry_out(context, job),
             Err(report) => context
-                .put_json(&Response::Error(report), true)
+                .put_json(&Reply::Error(report), true)
                 .map(|()| exit::OK),
         },
     }
@@ -111,5 +111,5 @@ fn recover(context: &Context, operation: &Operation) -> Result<u8, Failure> {
 
 fn unknown(work: &str) -> Failure {
     let what = format!("this version of twinadm cannot finish that {work}");
-    ErrorReport::new(ErrorId::BadRequest, what, "a later version has begun it").into()
+    ErrorReport::new(Code::BadRequest, what, "a later version has begun it").into()
 }

@@ -63,7 +63,7 @@ pub fn nagios(status: &Status) -> (String, u8) {
 
 #[cfg(test)]
 mod tests {
-    use twinblk_api::{CertificateStatus, ClusterStatus, PingStatus};
+    use twinblk_api::{CertificateStatus, ClusterStatus, Code, PingStatus};
 
     use super::super::samples::{healthy, quorum_lost, resyncing};
     use super::*;
@@ -191,9 +191,9 @@ mod tests {
     #[test]
     fn an_unknown_error_id_is_worse_than_an_unknown_warning() {
         let mut status = healthy();
-        status.resources[0].problem = Some("W9999".to_owned());
+        status.resources[0].problem = Some(Code::Unknown(*b"W9999"));
         assert_eq!(health(&status), Health::Degraded);
-        status.resources[0].problem = Some("E9999".to_owned());
+        status.resources[0].problem = Some(Code::Unknown(*b"E9999"));
         assert_eq!(health(&status), Health::Unavailable);
     }
 }

@@ -46,7 +46,7 @@ pub fn error_json(report: &ErrorReport) -> String {
         what,
         why,
         next,
-        exit: _,
+        ..
     } = report;
     let mut error = json!({ "id": id, "what": what, "why": why, "next": next });
     if report.is_undecided() {
@@ -77,7 +77,7 @@ pub fn coloured(text: &str, color: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use twinblk_api::ErrorId;
+    use twinblk_api::Code;
 
     use twinblk_host::config::SourceSpan;
 
@@ -85,7 +85,7 @@ mod tests {
 
     fn report() -> ErrorReport {
         ErrorReport::new(
-            ErrorId::PeerIsPrimary,
+            Code::PeerIsPrimary,
             "kvm-b may not become Primary for vm-web",
             "kvm-a is Primary in view 7 and is alive: last seen 0.4 s ago",
         )
@@ -119,7 +119,7 @@ mod tests {
             let text = diagnostic_text(&Diagnostic {
                 place: Some(place),
                 label: "here".to_owned(),
-                ..Diagnostic::nowhere(ErrorId::DrbdSyntax, "wrong")
+                ..Diagnostic::nowhere(Code::DrbdSyntax, "wrong")
             });
             text.split_once('\n').unwrap().1.to_owned()
         };

@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 
 use test_common::files::open_for_writing;
-use twinblk_api::{Response, Status};
+use twinblk_api::{Reply, Status};
 
 use super::support::{Ran, Scratch};
 use super::with_daemon::{answer, sample};
@@ -18,7 +18,7 @@ fn run(scratch: &Scratch, line: &str) -> Ran {
 /// A daemon like that of the sample, with this status.
 fn serve(scratch: &Scratch, status: Status) {
     scratch.daemon(move |request| match answer(request).as_slice() {
-        [Response::Status(_)] => vec![Response::Status(Box::new(status.clone()))],
+        [Reply::Status(_)] => vec![Reply::Status(Box::new(status.clone()))],
         other => other.to_vec(),
     });
 }

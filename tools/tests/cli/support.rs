@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use test_common::files::sparse_file;
-use twinblk_api::{Request, Response};
+use twinblk_api::{Reply, Request};
 
 use test_common::TestDir;
 
@@ -96,7 +96,7 @@ impl Scratch {
     /// A daemon that answers each request with what `answer` says.
     pub(crate) fn daemon(
         &self,
-        answer: impl Fn(&Request) -> Vec<Response> + Send + 'static,
+        answer: impl Fn(&Request) -> Vec<Reply> + Send + 'static,
     ) -> Arc<Mutex<Vec<Request>>> {
         let listener = UnixListener::bind(self.path("run/control.sock")).unwrap();
         let heard = Arc::new(Mutex::new(Vec::new()));

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use super::support::Scratch;
 use twinblk_api::{
-    ErrorId, ErrorReport, Event, LastVerify, Request, Response, Status, VERIFY_DONE, Verb,
-    VersionInfo,
+    Code, ErrorReport, Event, LastVerify, Reply, Request, Status, VERIFY_DONE, Verb, VersionInfo,
 };
 
 /// The documented sample, as a daemon sends it.
@@ -41,10 +40,10 @@ fn synced() -> Status {
 }
 
 /// Answers as a daemon with the sample would; orders are done, with a change.
-pub(crate) fn answer(request: &Request) -> Vec<Response> {
+pub(crate) fn answer(request: &Request) -> Vec<Reply> {
     let unknown = |name: &str| {
         ErrorReport::new(
-            ErrorId::NoSuchResource,
+            Code::NoSuchResource,
             format!("no resource is called {name}"),
             "",
         )
@@ -53,15 +52,15 @@ pub(crate) fn answer(request: &Request) -> Vec<Response> {
         Verb::Status {
             resource: Some(name),
         } if name != "vm-web" => {
-            vec![Response::Error(unknown(name))]
+            vec![Reply::Error(unknown(name))]
         }
-        Verb::Status { .. } => vec![Response::Status(Box::new(sample()))],
+        Verb::Status { .. } => vec![Reply::Status(Box::new(sample()))],
         Verb::Events2 { .. } => {
             let mut events = Event::snapshot(&sample(), 1_795_291_451_402);
             events.push(Event::end_of_snapshot(1_795_291_451_402));
-            events.into_iter().map(Response::Event).collect()
+            events.into_iter().map(Reply::Event).collect()
         }
-        Verb::Version => vec![Response::Version(VersionInfo {
+        Verb::Version => vec![Reply::Version(VersionInfo {
             program: "twinblkd".to_owned(),
             version: "9.9.9".to_owned(),
             node: "kvm-a".to_owned(),
@@ -69,10 +68,10 @@ pub(crate) fn answer(request: &Request) -> Vec<Response> {
             config: None,
         })],
         _ => vec![
-            Response::Progress {
+            Reply::Progress {
                 message: "waiting for kvm-b".to_owned(),
             },
-            Response::Done {
+            Reply::Done {
                 changed: false,
                 message: "already up".to_owned(),
             },
@@ -228,7 +227,7 @@ fn resources_come_up_together_and_are_told_of_in_order() {
         });
         let orders: Vec<_> = orders.collect();
         for (stream, request) in orders.into_iter().rev() {
-            let done = Response::Done {
+            let done = Reply::Done {
                 changed: true,
                 message: format!("{} is up", request.verb.resource().unwrap()),
             };
@@ -250,7 +249,7 @@ fn adjust_waits_for_a_daemon_that_opens_disks() {
         // Longer than a daemon may take for a question with this --timeout.
         free.recv_timeout(Duration::from_millis(400)).unwrap_err();
         let changes = Vec::new();
-        vec![Response::Adjusted {
+        vec![Reply::Adjusted {
             changes,
             dry_run: false,
         }]
@@ -276,7 +275,7 @@ fn what_a_long_verb_found_is_told_in_json_too() {
                 why: Some(VERIFY_DONE.to_owned()),
                 ranges: Vec::new(),
             });
-            vec![Response::Status(Box::new(status))]
+            vec![Reply::Status(Box::new(status))]
         }
         _ => answer(request),
     });
@@ -310,9 +309,9 @@ fn yes_is_no_answer_to_what_would_be_lost() {
 fn a_refusal_keeps_its_exit_code_and_its_words() {
     let scratch = Scratch::new();
     scratch.daemon(|request| match request.verb {
-        Verb::Primary { .. } => vec![Response::Error(
+        Verb::Primary { .. } => vec![Reply::Error(
             ErrorReport::new(
-                ErrorId::PeerIsPrimary,
+                Code::PeerIsPrimary,
                 "kvm-b may not become Primary",
                 "kvm-a is alive",
             )
@@ -375,7 +374,7 @@ fn wait_sync_waits_for_the_state_and_not_longer_than_told() {
             0..2 => sample(),
             _ => synced(),
         };
-        vec![Response::Status(Box::new(status))]
+        vec![Reply::Status(Box::new(status))]
     });
     assert_eq!(scratch.twinadm(&["wait-sync", "vm-web"]).code, 0);
     let never = Scratch::new();
@@ -396,7 +395,7 @@ fn watch_on_a_pipe_prints_one_line_a_change() {
     let looks = std::sync::atomic::AtomicUsize::new(0);
     scratch.daemon(move |_| {
         let look = looks.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        vec![Response::Status(Box::new(if look < 3 {
+        vec![Reply::Status(Box::new(if look < 3 {
             sample()
         } else {
             synced()
@@ -479,7 +478,7 @@ fn create_md_for_another_node_than_the_daemons_is_refused() {
         Verb::Status { .. } => {
             let mut status = sample();
             status.resources.clear();
-            vec![Response::Status(Box::new(status))]
+            vec![Reply::Status(Box::new(status))]
         }
         _ => answer(request),
     });

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use replicator::types::NodeId;
-use twinblk_api::{Code, ErrorId, ErrorReport, FileOffer, FileState, exit};
+use twinblk_api::{Code, ErrorReport, FileOffer, FileState, exit};
 
 use super::replica_check;
 use crate::commands::node::adjust::{config_in_force, is_away, load_usable};
@@ -165,12 +165,12 @@ pub(super) fn check(
     if new.cluster != settings.config().cluster || !places.iter().all(is_kept) {
         let why = "they give the cluster or one of its nodes another name";
         let next = "restore the name, or copy the file by hand and restart the daemons";
-        return Err(ErrorReport::new(ErrorId::ClusterShape, what, why).next(next));
+        return Err(ErrorReport::new(Code::ClusterShape, what, why).next(next));
     }
     if concerns_other_clusters(settings, &new) {
         let why = "it is the arbitrator of other clusters, too, and they change its addresses, [log] target or [metrics]";
         let next = "copy the file there by hand, and restart the arbitrator";
-        return Err(ErrorReport::new(ErrorId::ClusterShape, what, why).next(next));
+        return Err(ErrorReport::new(Code::ClusterShape, what, why).next(next));
     }
     let lost = settings.resources().all().into_iter().find(|it| {
         let is_left_out = refused.iter().any(|file| file.resources.contains(&it.name));
@@ -178,7 +178,7 @@ pub(super) fn check(
     });
     lost.map_or(Ok(()), |it| {
         let why = format!("{} is up there, but no file would define it", it.name);
-        Err(ErrorReport::new(ErrorId::StillServed, what, why)
+        Err(ErrorReport::new(Code::StillServed, what, why)
             .next("put its definition back, then run the command again")
             .next(format!("to end the resource: twinadm remove {}", it.name)))
     })?;
@@ -247,7 +247,7 @@ fn invalid(settings: &Settings, found: &[Diagnostic]) -> ErrorReport {
 
 pub(crate) fn first_mistake(what: String, found: &[Diagnostic]) -> ErrorReport {
     let error = found.iter().find(|it| !it.id.is_warning());
-    let id = error.map_or(ErrorId::ConfigSyntax, |it| it.id);
+    let id = error.map_or(Code::ConfigSyntax, |it| it.id);
     let why = error.map_or_else(String::new, |it| match &it.place {
         Some(place) => format!("{}:{}: {}", place.path, place.line, it.message),
         None => it.message.clone(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use replicator::types::{NodeId, ResourceId};
-use twinblk_api::{ConfigChange, ErrorId, ErrorReport, FileChange, FileOffer, Response};
+use twinblk_api::{Code, ConfigChange, ErrorReport, FileChange, FileOffer, Reply};
 
 use super::files::{self, CLUSTER_FILE, Texts};
 use crate::commands::node::adjust::{Adjuster, Selection, adjust_selected};
@@ -20,13 +20,13 @@ use twinblk_net::request::Asker;
 pub(crate) fn list_files(settings: &Settings, asker: Asker) -> Outcome {
     let other = asker.relayed_by.unwrap_or_else(|| settings.node());
     let files = files::states(settings, &files::read(settings)?, other);
-    Ok(Response::Files { files })
+    Ok(Reply::Files { files })
 }
 
 fn sender(asker: Asker) -> Result<NodeId, ErrorReport> {
     asker.relayed_by.filter(|it| it.is_data()).ok_or_else(|| {
         let (what, why) = ("no files are taken", "only a data node may send them");
-        ErrorReport::new(ErrorId::Permission, what, why).next("twinadm apply")
+        ErrorReport::new(Code::Permission, what, why).next("twinadm apply")
     })
 }
 
@@ -231,7 +231,7 @@ fn not_written(settings: &Settings, error: EditError) -> ErrorReport {
     let what = format!("{error} on {}", settings.name());
     match error {
         EditError::Io { source, .. } => ErrorReport::new(
-            ErrorId::DirectoryUnusable,
+            Code::DirectoryUnusable,
             what,
             source.to_string(),
         )
@@ -249,5 +249,5 @@ fn not_written(settings: &Settings, error: EditError) -> ErrorReport {
 pub(super) fn conflict(settings: &Settings, other: NodeId, names: &[String]) -> ErrorReport {
     let (own, other) = (settings.name(), settings.node_name(other));
     let why = format!("{} was edited on both {own} and {other}", names.join(", "));
-    ErrorReport::new(ErrorId::FilesConflict, "the files are not applied", why)
+    ErrorReport::new(Code::FilesConflict, "the files are not applied", why)
 }

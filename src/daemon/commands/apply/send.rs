@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use replicator::types::NodeId;
 use twinblk_api::{
-    ApplyReport, Code, Command, ConfigChange, Delivery, ErrorId, ErrorReport, FileChange,
-    FileOffer, NodeApplied, Problem, Response,
+    ApplyReport, Code, ConfigChange, Delivery, ErrorReport, FileChange, FileOffer, NodeApplied,
+    Problem, Reply, Verb,
 };
 
 use super::files::{self, Texts};
@@ -38,7 +38,7 @@ impl Apply<'_> {
         let (settings, board) = (self.adjuster.settings, self.adjuster.board);
         if !settings.node().is_data() {
             let what = format!("the files of {} are not applied", settings.name());
-            let report = ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, "it only votes");
+            let report = ErrorReport::new(Code::ArbitratorHoldsNoData, what, "it only votes");
             return Err(report.next("edit the files on a data node, and run the command there"));
         }
         let _alone = settings.ledger().lock_for_sending();
@@ -72,7 +72,7 @@ impl Apply<'_> {
             }
             nodes.push(plan.report);
         }
-        Ok(Response::Applied(ApplyReport { nodes, dry_run }))
+        Ok(Reply::Applied(ApplyReport { nodes, dry_run }))
     }
 
     /// Refuses files that the other node would refuse, before any node takes them.
@@ -85,15 +85,15 @@ impl Apply<'_> {
         if plan.report.delivery != Delivery::Reached || plan.offers.is_empty() {
             return Ok(());
         }
-        let command = Command::CheckFiles {
+        let command = Verb::CheckFiles {
             resource: resource.map(str::to_owned),
             force,
         };
         match self
             .peers
-            .ask_as(Asker::DAEMON, plan.other, rpc::command(command))
+            .ask_as(Asker::DAEMON, plan.other, rpc::verb(command))
         {
-            Err(RpcError::Refused(it)) if it.id == Code::WouldNotStart.code() => Err(it),
+            Err(RpcError::Refused(it)) if it.id == Code::WouldNotStart => Err(it),
             Err(RpcError::Refused(it)) if is_unreadable(&it) => {
                 Err(refusal_of(&plan.report.node, it))
             }
@@ -178,8 +178,8 @@ impl Apply<'_> {
             Ok(theirs) => return Ok((Delivery::Reached, theirs)),
             Err(report) => report,
         };
-        let delivery = match ErrorId::from_code(&report.id) {
-            Some(ErrorId::NodeUnreachable | ErrorId::DaemonGone) => Delivery::Away,
+        let delivery = match report.id {
+            Code::NodeUnreachable | Code::DaemonGone => Delivery::Away,
             _ => return Err(report),
         };
         Ok((delivery, FileStates::new()))
@@ -198,15 +198,15 @@ impl Apply<'_> {
         recorded.map_err(|error| {
             let directory = self.adjuster.settings.state_dir().display();
             let what = format!("the applied files cannot be recorded in {directory}");
-            ErrorReport::new(ErrorId::DirectoryUnusable, what, error.to_string())
+            ErrorReport::new(Code::DirectoryUnusable, what, error.to_string())
         })
     }
 }
 
 /// Whether a node cannot read files that this one has read.
 fn is_unreadable(report: &ErrorReport) -> bool {
-    let ids = [ErrorId::BadValue, ErrorId::UnknownKey];
-    ids.iter().any(|id| report.id == id.code())
+    let ids = [Code::BadValue, Code::UnknownKey];
+    ids.contains(&report.id)
 }
 
 /// Explains why `node` refuses files. The refusal may also be about one of its own files, so its words are kept.
@@ -218,7 +218,7 @@ fn refusal_of(node: &str, report: ErrorReport) -> ErrorReport {
         "{node} refuses them, perhaps because it runs an older version: {}: {}",
         report.what, report.why
     );
-    ErrorReport::new(ErrorId::CannotReceiveFiles, "the files are not applied", why)
+    ErrorReport::new(Code::CannotReceiveFiles, "the files are not applied", why)
         .next(format!("upgrade twinblk on {node}, run `twinadm reexec` there, and repeat the command; or leave the key out"))
         .next(format!("if it has this version, correct what {node} names"))
 }
@@ -235,12 +235,12 @@ pub(crate) fn problems(settings: &Settings) -> Vec<Problem> {
         } = settings.ledger().refusal(other)?;
         // These have problems of their own, or pass.
         let known = [
-            ErrorId::NodeUnreachable,
-            ErrorId::DaemonGone,
-            ErrorId::FilesConflict,
-            ErrorId::BadRequest,
+            Code::NodeUnreachable,
+            Code::DaemonGone,
+            Code::FilesConflict,
+            Code::BadRequest,
         ];
-        if known.iter().any(|it| it.code() == id) {
+        if known.contains(&id) {
             return None;
         }
         let (own, other) = (settings.name(), settings.node_name(other));
@@ -331,7 +331,7 @@ mod tests {
 
     #[test]
     fn a_refusal_of_a_value_keeps_its_own_cause() {
-        let refusal = ErrorReport::new(ErrorId::BadValue, "db.toml: `size`", "no unit");
+        let refusal = ErrorReport::new(Code::BadValue, "db.toml: `size`", "no unit");
         let report = refusal_of("kvm-b", refusal);
         for cause in ["db.toml: `size`: no unit", "older version"] {
             assert!(report.why.contains(cause), "{}", report.why);

@@ -6,7 +6,7 @@ use std::mem::discriminant;
 
 use serde::{Deserialize, Serialize};
 use twinblk_api::text::quoted;
-use twinblk_api::{BackupEvent, BackupPlan, ErrorId, Problem, rfc3339_seconds};
+use twinblk_api::{BackupEvent, BackupPlan, Code, Problem, rfc3339_seconds};
 
 use twinblk_host::config::{Schedule, last_due, shortest_interval};
 
@@ -236,7 +236,7 @@ impl BackupLog {
             None => "no backup has succeeded yet".to_owned(),
         };
         Some(
-            Problem::new(ErrorId::BackupStale, what)
+            Problem::new(Code::BackupStale, what)
                 .why(why)
                 .steps(steps)
                 .about(resource),
@@ -252,7 +252,7 @@ impl BackupLog {
             _ => None,
         })?;
         let problem = Problem::new(
-            ErrorId::BackupStale,
+            Code::BackupStale,
             format!("{directory} has damaged backups of {resource}"),
         );
         Some(problem.why(format!("{count} of them cannot be restored")).about(resource).steps([

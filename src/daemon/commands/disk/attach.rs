@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replicator::engine::AdminRequest;
 use replicator::types::{ConnectionState, DiskState, InSync, NodeId, Role};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::checks::{check_running, is_attached};
 use crate::commands::local::Local;
@@ -106,7 +106,7 @@ fn check_peer_is_no_help(local: Local<'_>) -> Result<(), ErrorReport> {
     let what = format!("{name} cannot be attached on {} now", local.node_name());
     if !is_peer_lost {
         let why = format!("it is Primary here, and {peer} does not serve for its failed disk yet");
-        return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+        return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
             .next(format!("once {peer} does: twinadm attach {name}"))
             .next(format!(
                 "if {peer} is lost permanently, this says what helps: twinadm status {name}"
@@ -115,7 +115,7 @@ fn check_peer_is_no_help(local: Local<'_>) -> Result<(), ErrorReport> {
     let id = local.id();
     if !local.board.read(|board| board.known(id).failed_intact) {
         let why = format!("its disk may have lost unflushed writes that {peer} still has");
-        return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+        return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
             .next(format!("bring back {peer} or the link to it; no data is lost then"))
             .next("or wait: a disk that works for 150 s is attached without them, and the guest restarts")
             .next(format!(
@@ -142,7 +142,7 @@ pub(crate) fn release_failed_disk(
     }
     let what = format!("{name} is not attached on {}", local.node_name());
     let why = "operations on the failed disk have not ended and could still change the disk";
-    Err(ErrorReport::new(ErrorId::TimedOut, what, why)
+    Err(ErrorReport::new(Code::TimedOut, what, why)
         .next("fix the disk that does not answer")
         .next(format!("then: twinadm attach {name}")))
 }
@@ -180,7 +180,7 @@ pub(crate) fn check_no_guests_live_here(
     let peer = local.peer_name();
     let what = format!("{name} stays {state} on {node}");
     let why = format!("{peer} has no up-to-date copy: its guests read and write this disk");
-    Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+    Err(ErrorReport::new(Code::LastGoodCopy, what, why)
         .next(format!(
             "on {peer}, once its disk works: twinadm attach {name}, then twinadm wait-sync {name}"
         ))
@@ -210,7 +210,7 @@ pub(crate) fn check_disk_is_here(local: Local<'_>) -> Result<(), ErrorReport> {
     let peer = local.peer_name();
     let what = format!("{name} stays connected on {node}");
     let why = format!("no disk here is up to date: its guests read and write that of {peer}");
-    Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+    Err(ErrorReport::new(Code::LastGoodCopy, what, why)
         .next(format!("twinadm move {name} {peer}"))
         .next(format!("then: twinadm disconnect {name}")))
 }
@@ -250,7 +250,7 @@ pub(crate) fn detach(
             false => "it is Primary here, and the resync to this disk is just ending",
         };
         let peer = local.peer_name();
-        return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+        return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
             .next(format!("twinadm move {name} {peer}"))
             .next(format!("then: twinadm detach {name}")));
     }
@@ -272,7 +272,7 @@ pub(crate) fn detach(
     }
     let what = format!("{name} is still attached on {}", local.node_name());
     Err(ErrorReport::new(
-        ErrorId::TimedOut,
+        Code::TimedOut,
         what,
         "the engine did not release the disk",
     ))
@@ -301,7 +301,7 @@ fn leave_guests_to_peer(
     let again = format!("twinadm detach {name}");
     if local.engine(|it| it.suspension.is_some()) {
         let why = "writes are suspended (suspend-io): snapshots of this disk may be under way";
-        let report = ErrorReport::new(ErrorId::IoSuspended, what, why);
+        let report = ErrorReport::new(Code::IoSuspended, what, why);
         return Err(report.next(format!("twinadm resume-io {name}, then: {again}")));
     }
     check_compared(local)?;
@@ -312,10 +312,10 @@ fn leave_guests_to_peer(
         if replicas::is_result_lost(board, id) {
             let why = format!("the record of verifies is lost, so the copy of {peer} may differ");
             let next = format!("twinadm verify {name} --wait, then: {again}");
-            return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why).next(next));
+            return Err(ErrorReport::new(Code::LastGoodCopy, what, why).next(next));
         }
         let why = format!("the copy of {peer} differs, and guests would continue with it");
-        return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+        return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
             .next(format!(
                 "if the copy of {node} is good: twinadm verify {name} --repair --keep {node}, then: {again}"
             ))
@@ -333,7 +333,7 @@ fn leave_guests_to_peer(
             "it is Primary here, and no other disk can serve its guests: {}",
             local.names().why(blocker)
         );
-        return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+        return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
             .next(format!("twinadm wait-sync {name}"))
             .next(format!("then: {again}")));
     }
@@ -350,7 +350,7 @@ fn leave_guests_to_peer(
     decided.ok_or_else(|| {
         let peer = local.settings.node_name(peer);
         let why = format!("its guests do not use the disk of {peer} yet");
-        ErrorReport::new(ErrorId::TimedOut, what, why)
+        ErrorReport::new(Code::TimedOut, what, why)
             .next(format!("twinadm status {name}"))
             .next(format!("then: {again}"))
     })
@@ -368,12 +368,12 @@ fn or_another_disk(mut report: ErrorReport, name: &str, serves: bool) -> ErrorRe
         }
     }
     let of_the_disk = [
-        ErrorId::DeviceUnusable,
-        ErrorId::DeviceTooSmall,
-        ErrorId::OtherDisk,
-        ErrorId::DiskOfOthers,
+        Code::DeviceUnusable,
+        Code::DeviceTooSmall,
+        Code::OtherDisk,
+        Code::DiskOfOthers,
     ];
-    if of_the_disk.iter().any(|id| id.code() == report.id) {
+    if of_the_disk.contains(&report.id) {
         report.next.push(format!(
             "if another disk is meant: write its path into the file of {name}, then: twinadm adjust {name}, and \
              twinadm attach {name}"
@@ -390,7 +390,7 @@ mod tests {
     #[test]
     fn a_primary_is_not_told_to_attach_its_disk_by_up() {
         let said = |serves| {
-            let report = ErrorReport::new(ErrorId::DeviceInUse, "", "it is mounted");
+            let report = ErrorReport::new(Code::DeviceInUse, "", "it is mounted");
             or_another_disk(report.next("then: twinadm up vm"), "vm", serves).next
         };
         assert_eq!(said(false), ["then: twinadm up vm"]);

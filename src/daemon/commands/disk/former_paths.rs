@@ -161,15 +161,14 @@ fn describe(
 /// Replaces the advice after a failed attach, which would otherwise be to create new metadata.
 pub(crate) fn with_advice(local: Local<'_>, mut report: ErrorReport) -> ErrorReport {
     let is_about = |problem: &&Problem| {
-        problem.id == Code::FormerDiskNeeded.code()
-            && problem.resource.as_deref() == Some(local.name())
+        problem.id == Code::FormerDiskNeeded && problem.resource.as_deref() == Some(local.name())
     };
     if let Some(problem) = local
         .board
         .read(|board| board.self_check.iter().find(is_about).cloned())
     {
         report.why += &format!("; {}", problem.what);
-        report.next = problem.next;
+        report.next = problem.next.into_iter().map(String::from).collect();
     }
     report
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::{GuestPhase, ResourceId};
-use twinblk_api::{ErrorId, ErrorReport, GuestStatus, ResourceStatus};
+use twinblk_api::{Code, ErrorReport, GuestStatus, ResourceStatus};
 
 use crate::commands::role::move_resource::Mover;
 use crate::report::progress::Voice;
@@ -163,7 +163,7 @@ impl Awaited<'_> {
         let guest = self.resource.guest.as_ref();
         let command = guest.map_or_else(String::new, GuestConfig::start_command);
         let start = |node| format!("fix that on {node}, then: {command}");
-        let report = |what, why: &str| ErrorReport::new(ErrorId::GuestNotStarted, what, why);
+        let report = |what, why: &str| ErrorReport::new(Code::GuestNotStarted, what, why);
         match fate {
             Fate::Back => {
                 let what = format!("{name} is back on {here}, where {domain} runs");
@@ -193,7 +193,7 @@ impl Awaited<'_> {
             Fate::Unseen(why) => {
                 let what = format!("{name} is on {there}, where {domain} does not run yet");
                 let why = why.as_deref().unwrap_or("the time for waiting is over");
-                ErrorReport::new(ErrorId::TimedOut, what, why)
+                ErrorReport::new(Code::TimedOut, what, why)
                     .next(format!("twinadm status {name} --node {there}"))
             }
         }

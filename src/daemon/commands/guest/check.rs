@@ -1,7 +1,7 @@
 //! Answers `guest protect`: could this host run a guest, and could it migrate one?
 
 use replicator::types::HostRequirement;
-use twinblk_api::{GuestCheckReport, Response, UnmetRequirement};
+use twinblk_api::{GuestCheckReport, Reply, UnmetRequirement};
 
 use crate::commands::Outcome;
 use crate::commands::checks::holds_no_data;
@@ -42,7 +42,7 @@ pub(crate) fn check_guest(settings: &Settings, requirements: Vec<HostRequirement
             })?;
             Some(UnmetRequirement { requirement, found })
         });
-    Ok(Response::GuestCheck(Box::new(GuestCheckReport {
+    Ok(Reply::GuestCheck(Box::new(GuestCheckReport {
         unmet: unmet.collect(),
         cpu_model: Some(processor().name).filter(|it| !it.is_empty()),
         migration_uris: migration_uris(settings),

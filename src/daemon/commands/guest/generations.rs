@@ -5,9 +5,7 @@
 
 use replicator::types::ViewNumber;
 use twinblk_api::text::quoted;
-use twinblk_api::{
-    Command, ErrorId, ErrorReport, GenerationStep, KeptState, Reply, Response, StatePart,
-};
+use twinblk_api::{Code, ErrorReport, GenerationStep, KeptState, Reply, StatePart, Verb};
 
 use super::state::{GuestStateSteps, Transfer};
 use crate::commands::checks::find_resource;
@@ -31,7 +29,7 @@ pub(crate) fn answer_generation(
         .ok_or_else(|| {
             let what = format!("twinblk keeps no state of the guest of {name}");
             ErrorReport::new(
-                ErrorId::GuestStateRefused,
+                Code::GuestStateRefused,
                 what,
                 "its guest table lacks `replicate-state`",
             )
@@ -44,10 +42,10 @@ pub(crate) fn answer_generation(
             });
         }
         GenerationStep::Fetch { copy } => {
-            return offer(guest, copy.as_deref()).map(Reply::Response);
+            return offer(guest, copy.as_deref());
         }
         GenerationStep::FollowReset { parts } if guest.view_as_primary().is_err() => {
-            return begin(guest, history, parts).map(Reply::Response);
+            return begin(guest, history, parts);
         }
         _ if guest.view_as_primary().is_err() => {
             let why = format!("{} is not the Primary of {name}", guest.settings.name());
@@ -63,11 +61,7 @@ pub(crate) fn answer_generation(
                 // A transfer deletes no file. A peer that misses this gets the new files after the next start.
                 let (resource, parts) = (name.to_owned(), reset.clone());
                 let step = GenerationStep::FollowReset { parts };
-                ask(
-                    guest,
-                    rpc::command(Command::GuestGeneration { resource, step }),
-                )
-                .ok();
+                ask(guest, rpc::verb(Verb::GuestGeneration { resource, step })).ok();
             }
             begun
         }
@@ -78,13 +72,13 @@ pub(crate) fn answer_generation(
         .settings
         .workloads()
         .send(resource.id(), WorkloadRequest::Recheck);
-    Ok(Reply::Response(match (changed, guest.send()) {
-        (Response::Done { changed, message }, Err(report)) => Response::Done {
+    Ok(match (changed, guest.send()) {
+        (Reply::Done { changed, message }, Err(report)) => Reply::Done {
             changed,
             message: format!("{message}\nwarning: {}: {}", report.what, report.why),
         },
         (changed, _) => changed,
-    }))
+    })
 }
 
 fn list(guest: &Transfer<'_>) -> Vec<KeptState> {
@@ -122,7 +116,7 @@ fn offer(guest: &Transfer<'_>, copy: Option<&str>) -> Outcome {
         state => state,
     };
     match state {
-        Ok(Some(state)) => Ok(Response::GuestState(Box::new(guest.report(
+        Ok(Some(state)) => Ok(Reply::GuestState(Box::new(guest.report(
             ViewNumber::NONE,
             state,
             false,
@@ -250,5 +244,5 @@ fn failed(guest: &Transfer<'_>, error: &StateError) -> ErrorReport {
 
 fn unchanged(guest: &Transfer<'_>, why: impl Into<String>) -> ErrorReport {
     let what = format!("the state of {} cannot be changed", guest.domain);
-    ErrorReport::new(ErrorId::GuestStateRefused, what, why)
+    ErrorReport::new(Code::GuestStateRefused, what, why)
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use replicator::types::ResourceId;
-use twinblk_api::Response;
+use twinblk_api::Reply;
 
 use super::stop::has_guest;
 use crate::commands::Outcome;
@@ -50,7 +50,7 @@ pub(crate) fn name_kill(
     if let Some((guest, kill)) = resource.guest.as_ref().zip(kill) {
         let killed = was_killed(&guest.domain, kill);
         match &mut outcome {
-            Ok(Response::Done { message, .. }) => *message += &format!("\nwarning: {killed}"),
+            Ok(Reply::Done { message, .. }) => *message += &format!("\nwarning: {killed}"),
             Ok(_) => {}
             Err(report) => report.why += &format!("; {killed}"),
         }

@@ -61,7 +61,7 @@ pub(crate) fn answer_hook(
                 format!("twinblk refuses to start {}", action.domain)
             })
             .map_err(|report| ErrorReport {
-                id: Code::LibvirtActionRefused.code().to_owned(),
+                id: Code::LibvirtActionRefused,
                 ..report
             })?;
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use replicator::io::clock;
 use twinblk_api::text::quoted;
-use twinblk_api::{Code, ErrorId, Problem, Severity};
+use twinblk_api::{Code, Problem, Severity};
 
 use super::libvirt_hook::{disk_sockets, has_volume, libvirt_domain, served};
 use super::renamed::Renamed;
@@ -109,11 +109,8 @@ fn mix_up(
     if let Some(renamed) = Renamed::find(settings, resource) {
         let is_primary =
             board.read(|board| served(board, resource.id(), settings.node())) == Served::Here;
-        let next = vec![renamed.remedy(node, is_primary)];
-        return Some(Problem {
-            next,
-            ..problem(settings, domain, &Loss::Renamed(&renamed.new))
-        });
+        let problem = problem(settings, domain, &Loss::Renamed(&renamed.new));
+        return Some(problem.steps([renamed.remedy(node, is_primary)]));
     }
     let state = GuestState::new(settings, &resource.name, domain);
     let nvram = state.stored_files()?.nvram?;
@@ -149,7 +146,7 @@ fn unreplicated(settings: &Settings, board: &Board) -> Vec<Problem> {
             false => (Severity::Note, "older"),
         };
         let what = format!("the UEFI variables or TPM state of {domain} are not replicated");
-        let found = Problem::new(ErrorId::GuestStateStale, what)
+        let found = Problem::new(Code::GuestStateStale, what)
             .about(name)
             .why(format!(
                 "after a failover to {node}, it would start with {age} ones"

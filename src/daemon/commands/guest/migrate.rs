@@ -17,7 +17,7 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::ViewNumber;
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport, Response};
+use twinblk_api::{Code, ErrorReport, Reply};
 
 use super::release::{Target, Unreleased};
 use super::stop::{GuestStopped, ask_guest, has_guest};
@@ -165,7 +165,7 @@ pub(crate) fn migrate(
     };
     confirmed.finish(Timeout::Brief.get());
     let mut outcome = see_successor_serve(local, &handed);
-    if let Ok(Response::Done { message, .. }) = &mut outcome {
+    if let Ok(Reply::Done { message, .. }) = &mut outcome {
         *message += &format!("; {} was migrated live, and {there}", guest.domain);
     }
     outcome
@@ -363,7 +363,7 @@ fn would_be_resumed(local: Local<'_>, guest: &GuestConfig) -> ErrorReport {
     let (here, there) = (local.node_name(), local.peer_name());
     let what = format!("{name} stays on {here}: its guest {domain} is paused");
     let why = format!("the daemon of {there} is older, and would resume it");
-    ErrorReport::new(ErrorId::GuestNotMigrated, what, why)
+    ErrorReport::new(Code::GuestNotMigrated, what, why)
         .next(format!(
             "resume it, on {here}: virsh resume {}; then run the command again",
             quoted(domain)
@@ -376,7 +376,7 @@ fn not_migrated(local: Local<'_>, guest: &GuestConfig, why: &MigrationError) -> 
     let (here, there) = (local.node_name(), local.peer_name());
     let what =
         format!("{name} stays on {here}: its guest {domain} could not be migrated to {there}");
-    ErrorReport::new(ErrorId::GuestNotMigrated, what, why.to_string())
+    ErrorReport::new(Code::GuestNotMigrated, what, why.to_string())
         .next(format!("fix that, then: twinadm move {name} {there}"))
         .next(format!(
             "or shut {domain} down, and start it there: twinadm move {name} {there} --restart"
@@ -608,7 +608,7 @@ impl Departure<'_> {
         let what = format!(
             "{name} has moved to {there}, but it is not known yet whether {domain} continues there"
         );
-        ErrorReport::new(ErrorId::TimedOut, what, why.to_string())
+        ErrorReport::new(Code::TimedOut, what, why.to_string())
             .next(format!("twinadm status {name} --node {there}"))
     }
 
@@ -625,7 +625,7 @@ impl Departure<'_> {
                 self.guest.start_command()
             ),
         };
-        ErrorReport::new(ErrorId::GuestRestarted, what, why.to_string())
+        ErrorReport::new(Code::GuestRestarted, what, why.to_string())
             .next(next)
             .next(format!("twinadm status {name}"))
     }

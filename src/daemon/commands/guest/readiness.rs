@@ -1,6 +1,6 @@
 //! The commands that ask whether a host could run a guest: the check before a `move`, and the steps of `guest protect`.
 
-use twinblk_api::{ErrorId, ErrorReport, Problem, ReadinessReport, ReadinessStep, Reply};
+use twinblk_api::{Code, ErrorReport, Problem, ReadinessReport, ReadinessStep, Reply};
 
 use super::libvirt_hook::libvirt_domain;
 use super::migrate::is_alive;
@@ -42,7 +42,7 @@ pub(crate) fn check_nothing_stays_behind(
             let what = format!("{name} stays on {here}: data of {domain} would stay behind");
             // After a move by other means, the peer would not start the guest.
             let to_allow = own.ties.iter().filter_map(|tie| tie.next.last()).take(1);
-            return Err(refusal_for(ErrorId::PeerCannotRunGuest, what, &own.ties).steps(to_allow));
+            return Err(refusal_for(Code::PeerCannotRunGuest, what, &own.ties).steps(to_allow));
         }
         // The guest has nothing to lose. libvirt answers nothing while it waits for a process to exit.
         Err(_)
@@ -53,7 +53,7 @@ pub(crate) fn check_nothing_stays_behind(
         Err(_) => {
             let what = format!("{name} stays on {here}: its guest {domain} runs there");
             let why = "its disks were not checked, because libvirt has failed or not answered";
-            ErrorReport::new(ErrorId::GuestStays, what, why).next(format!(
+            ErrorReport::new(Code::GuestStays, what, why).next(format!(
                 "on {here}, check the load and libvirt's daemon; then run the command again"
             ))
         }
@@ -69,7 +69,7 @@ pub(crate) fn step_to_move_regardless(settings: &Settings, name: &str) -> String
 }
 
 /// An error that names each of `problems`, and its first step.
-pub(crate) fn refusal_for(id: ErrorId, what: String, problems: &[Problem]) -> ErrorReport {
+pub(crate) fn refusal_for(id: Code, what: String, problems: &[Problem]) -> ErrorReport {
     let why = Vec::from_iter(problems.iter().map(|problem| problem.what.as_str()));
     let mut steps = Vec::from_iter(problems.iter().filter_map(|problem| problem.next.first()));
     steps.dedup();
@@ -128,7 +128,7 @@ pub(crate) fn answer_readiness(
             let disks = Vec::from_iter(paths.iter().map(Into::into));
             let (libvirt, what) = (settings.libvirt().patient(), "a disk may be in use");
             disk_guard::check_unused(&libvirt, &disks, own.as_deref(), what)?;
-            done(false, "nobody uses them").map(Reply::Response)
+            done(false, "nobody uses them")
         }
         ReadinessStep::Encryption { path } => Ok(Reply::PlaceEncryption {
             is_encrypted: disk_encryption::of_place(path.as_ref()),
@@ -138,7 +138,6 @@ pub(crate) fn answer_readiness(
         }
         ReadinessStep::SendFile { domain, path, len } => {
             copy::send(&prepare::describe(settings, domain)?, path, *len, answers)
-                .map(Reply::Response)
         }
         ReadinessStep::MigrationSource { domains } => {
             let mut domains: Vec<_> = domains.iter().map(String::as_str).collect();

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::{DiskState, GuestPhase, Instant, NodeId, ResourceId, Role, ViewNumber};
-use twinblk_api::{ErrorId, ErrorReport, Response};
+use twinblk_api::{Code, ErrorReport, Reply};
 
 use super::migrate::tell_of_migration;
 use super::state::GuestState;
@@ -85,21 +85,21 @@ pub(crate) fn receive_guest(
 ) -> io::Result<()> {
     let resource = match find_resource(settings, name) {
         Ok(resource) => resource,
-        Err(report) => return answers.send(&Response::Error(report)),
+        Err(report) => return answers.send(&Reply::Error(report)),
     };
     let automation = board.read(|board| board.automation);
     let _reception = match begin_reception(board, settings.workloads(), shards, &resource, ticket) {
         Ok(reception) => reception,
-        Err(why) => return answers.send(&Response::Error(not_received(settings, name, why))),
+        Err(why) => return answers.send(&Reply::Error(not_received(settings, name, why))),
     };
     // QEMU must not open a file that is about to be replaced. No further installation begins now.
     let guest = resource.guest.as_ref();
     if let Some(Err(error)) = guest.map(|it| GuestState::new(settings, name, &it.domain).settle()) {
         let report = not_received(settings, name, error);
-        return answers.send(&Response::Error(report));
+        return answers.send(&Reply::Error(report));
     }
     let message = format!("{} awaits the guest of {name}", settings.name());
-    answers.send(&Response::Progress { message })?;
+    answers.send(&Reply::Progress { message })?;
     let mut watch = Watch {
         source: settings.peer(),
         automation,
@@ -185,7 +185,7 @@ pub(crate) fn release_guest(local: Local<'_>, ticket: u64, view: ViewNumber) -> 
             local.name(),
             local.node_name()
         );
-        ErrorReport::new(ErrorId::TimedOut, what, why)
+        ErrorReport::new(Code::TimedOut, what, why)
     };
     let fate = |board: &BoardState| fate_of(&board.known(id).guest, ticket);
     let activation = |board: &BoardState| activation_for(&board.known(id).guest, ticket, view);
@@ -269,7 +269,7 @@ fn received_process(guest: &GuestBoard, ticket: u64) -> Option<i32> {
 
 fn not_received(settings: &Settings, name: &str, why: impl Display) -> ErrorReport {
     let what = format!("{} does not take the guest of {name}", settings.name());
-    ErrorReport::new(ErrorId::GuestNotMigrated, what, why.to_string())
+    ErrorReport::new(Code::GuestNotMigrated, what, why.to_string())
 }
 
 /// Why no guest can be migrated here now.

@@ -6,7 +6,7 @@
 
 use replicator::io::clock;
 use replicator::types::ViewNumber;
-use twinblk_api::{Command, ErrorId, Verb};
+use twinblk_api::{Code, Verb};
 
 use crate::commands::guest::migration_error::MigrationError;
 use crate::peer::relay::PeerClient;
@@ -58,7 +58,7 @@ impl<'a> Target<'a> {
             resource: resource.to_owned(),
             ticket,
         };
-        let awaited = peers.open(&rpc::stream(Command::Verb(verb)))?;
+        let awaited = peers.open(&rpc::stream(verb))?;
         let mut target = Self {
             settings,
             peers,
@@ -137,12 +137,12 @@ impl<'a> Target<'a> {
     }
 
     fn set_paused(&mut self, paused: bool) -> Result<(), RpcError> {
-        let command = Command::ArrivePaused {
+        let command = Verb::ArrivePaused {
             resource: self.resource.to_owned(),
             ticket: self.ticket,
             paused,
         };
-        self.peers.ask(rpc::command(command))?;
+        self.peers.ask(rpc::verb(command))?;
         self.leaves_paused = Some(paused);
         Ok(())
     }
@@ -151,11 +151,11 @@ impl<'a> Target<'a> {
 fn judge(response: Result<Done, RpcError>, is_refusal_final: bool) -> Answer {
     match response {
         Ok(_) => Answer::Continues,
-        Err(error) if error.is(ErrorId::GuestNotMigrated) => match is_refusal_final {
+        Err(error) if error.is(Code::GuestNotMigrated) => match is_refusal_final {
             true => Answer::Lost(error),
             false => Answer::Pending,
         },
-        Err(error) if error.is(ErrorId::TimedOut) => Answer::Pending,
+        Err(error) if error.is(Code::TimedOut) => Answer::Pending,
         Err(_) => Answer::Silent,
     }
 }
@@ -167,11 +167,11 @@ mod tests {
     #[test]
     fn only_a_final_refusal_says_that_the_guest_is_lost() {
         let error = |id| Err(twinblk_api::ErrorReport::new(id, "what", "why").into());
-        let refusal = || error(ErrorId::GuestNotMigrated);
+        let refusal = || error(Code::GuestNotMigrated);
         assert_eq!(judge(refusal(), true), Answer::Lost(refusal().unwrap_err()));
         assert_eq!(judge(refusal(), false), Answer::Pending);
-        assert_eq!(judge(error(ErrorId::TimedOut), true), Answer::Pending);
-        assert_eq!(judge(error(ErrorId::NodeUnreachable), true), Answer::Silent);
+        assert_eq!(judge(error(Code::TimedOut), true), Answer::Pending);
+        assert_eq!(judge(error(Code::NodeUnreachable), true), Answer::Silent);
         assert_eq!(judge(Err(RpcError::garbled("")), true), Answer::Silent);
     }
 }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use replicator::types::{GuestPhase, ViewNumber};
-use twinblk_api::{ErrorId, ErrorReport, GuestStateReport, GuestStateStep, Response, StatePart};
+use twinblk_api::{Code, ErrorReport, GuestStateReport, GuestStateStep, Reply, StatePart};
 
 use super::renamed::{Renamed, take_name};
 use super::stop::has_guest;
@@ -153,7 +153,7 @@ impl<'a> Transfer<'a> {
         self.view_as_primary()?;
         let domain = self.domain.to_owned();
         let request = rpc::guest_state_step(&self.resource.name, GuestStateStep::Pull { domain });
-        let sent = self.ask(request).map(Response::from);
+        let sent = self.ask(request).map(Reply::from);
         sent.inspect_err(|_| self.tell_of_overlay())
     }
 
@@ -255,7 +255,7 @@ impl<'a> Transfer<'a> {
             (self.own_storage().note_sent(definition)).map_err(|error| self.unrecorded(error))?;
             local_stores = self.own_storage().local_stores(definition);
         }
-        Ok(Response::GuestState(Box::new(GuestStateReport {
+        Ok(Reply::GuestState(Box::new(GuestStateReport {
             local_stores,
             received_definition: local.received_definition().filter(|_| is_for_peer),
             ..self.report(view, state, is_unused)
@@ -377,7 +377,7 @@ impl<'a> Transfer<'a> {
         history: &History,
         copies: &StateCopies,
         Installed { plan, backup }: Installed,
-    ) -> Response {
+    ) -> Reply {
         let (id, domain, node) = (self.resource.id(), self.domain, self.settings.name());
         let mut message =
             format!("{node} has the definition, UEFI variables and TPM state of {domain}");
@@ -392,7 +392,7 @@ impl<'a> Transfer<'a> {
             copies.note_replaced(id, backup);
         }
         let changed = plan != Plan::default();
-        Response::Done { changed, message }
+        Reply::Done { changed, message }
     }
 
     /// Defines the guest of a backup.
@@ -400,7 +400,7 @@ impl<'a> Transfer<'a> {
         let (domain, node) = (self.domain, self.settings.name());
         let failure = |error: StateError| {
             let what = format!("{domain} cannot be defined on {node}");
-            ErrorReport::new(ErrorId::GuestStateRefused, what, error.to_string())
+            ErrorReport::new(Code::GuestStateRefused, what, error.to_string())
         };
         let local = self.local();
         let lock = local.lock().map_err(failure)?;
@@ -435,7 +435,7 @@ impl<'a> Transfer<'a> {
         let (domain, node) = (self.domain, self.settings.name());
         let refusal = |why: String| {
             let what = format!("{domain} stays defined on {node}");
-            ErrorReport::new(ErrorId::GuestStateRefused, what, why)
+            ErrorReport::new(Code::GuestStateRefused, what, why)
         };
         let failure = |error: StateError| refusal(error.to_string());
         if self.resource.guest.iter().any(|it| it.domain == domain) {
@@ -461,7 +461,7 @@ impl<'a> Transfer<'a> {
 
     pub(super) fn ask<R>(&self, request: Rpc<R>) -> Result<R, ErrorReport> {
         self.peers.ask(request).map_err(|error| match error {
-            _ if error.is(ErrorId::GuestStateRefused) => error.into(),
+            _ if error.is(Code::GuestStateRefused) => error.into(),
             _ => self.refusal(error.to_string()),
         })
     }
@@ -516,14 +516,14 @@ impl<'a> Transfer<'a> {
             "the definition, UEFI variables and TPM state of {} are not replicated",
             self.domain
         );
-        ErrorReport::new(ErrorId::GuestStateRefused, what, why)
+        ErrorReport::new(Code::GuestStateRefused, what, why)
     }
 }
 
 /// The cause may be the peer's libvirt, and `secondary` stops the guest without asking whether the peer can start it.
 fn move_refusal(name: &str, node: &str, peer: &str, cause: ErrorReport) -> ErrorReport {
     let what = format!("{name} stays on {node}: {}", cause.what);
-    ErrorReport::new(ErrorId::GuestStateRefused, what, cause.why)
+    ErrorReport::new(Code::GuestStateRefused, what, cause.why)
         .next("fix that, then run the command again")
         .next(format!(
             "or, only if libvirt on {peer} answers and has the guest, reboot it with the state that {peer} has: \
@@ -564,7 +564,7 @@ mod tests {
 
     #[test]
     fn the_way_past_a_refused_move_names_its_condition_and_its_cost() {
-        let cause = ErrorReport::new(ErrorId::GuestStateRefused, "", "libvirt does not answer");
+        let cause = ErrorReport::new(Code::GuestStateRefused, "", "libvirt does not answer");
         let step = &move_refusal("web", "kvm-a", "kvm-b", cause).next[1];
         assert!(step.contains("only if libvirt on kvm-b answers") && step.contains("reboot"));
     }

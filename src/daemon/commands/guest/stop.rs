@@ -6,11 +6,12 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::ResourceId;
 use twinblk_api::text::{duration, quoted};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::halted::check_not_halted;
 use super::kills::{KillWatch, was_killed};
 use crate::commands::local::Local;
+use crate::report::errors::guest_fault;
 use crate::report::progress::{Voice, WORTH_TELLING};
 use crate::state::board::{Board, BoardState, GuestBoard};
 use crate::state::workload_handle::{WorkloadHandle, WorkloadRequest};
@@ -188,17 +189,19 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
     if service_of(resource).is_some() {
         let what = format!("{name} stays on {node}: its service has not stopped");
         let why = "a unit does not end, or a filesystem cannot be unmounted";
-        return ErrorReport::new(ErrorId::GuestStays, what, why)
+        return ErrorReport::new(Code::GuestStays, what, why)
             .next(format!(
                 "on {node}: systemctl list-jobs; journalctl -u twinblkd"
             ))
             .next("or kill it: the same command with --force");
     }
     let what = format!("{name} stays on {node}: its guest {domain} runs there");
-    let astray = local.guest_shown().and_then(|shown| shown.astray);
+    let astray = local
+        .guest_shown()
+        .and_then(|shown| shown.astray.as_ref().map(guest_fault));
     if let (StopEnd::Stays, Some(why)) = (end, astray) {
         let domain = quoted(domain);
-        return ErrorReport::new(ErrorId::GuestStays, what, why)
+        return ErrorReport::new(Code::GuestStays, what, why)
             .next(format!(
                 "bring its data back into the volume: virsh blockcommit {domain} DISK --active --pivot"
             ))
@@ -222,7 +225,7 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
         }
         _ => &too_slow,
     };
-    let report = ErrorReport::new(ErrorId::GuestStays, what, why);
+    let report = ErrorReport::new(Code::GuestStays, what, why);
     if (end, stop) == (StopEnd::TimedOut, Stop::Forced) {
         // The kernel ends the process as soon as the disk that it waits for answers.
         return report.next(format!(
@@ -247,7 +250,7 @@ pub(crate) fn not_asked_report(local: Local<'_>, domain: &str, what: &str) -> Op
         .then(|| {
             let why = "it was not asked to shut down, because libvirt has failed or not answered";
             let (node, domain) = (local.node_name(), quoted(domain));
-            ErrorReport::new(ErrorId::GuestStays, what, why)
+            ErrorReport::new(Code::GuestStays, what, why)
                 .next(format!(
                     "on {node}, check the load and libvirt's daemon; run the command again when \
                  `virsh dumpxml {domain}` answers promptly"

@@ -13,7 +13,7 @@ use std::time::Duration;
 use replicator::engine::{AdminRequest, ResyncOrder, ResyncPolicy};
 use replicator::io::DiskNumber;
 use replicator::types::{DiskState, NodeId, ReplicationProtocol};
-use twinblk_api::{ChangeEffect, ConfigChange, ErrorId, ErrorReport};
+use twinblk_api::{ChangeEffect, Code, ConfigChange, ErrorReport};
 
 use crate::commands::apply::files::{first_mistake, note_versions};
 use crate::commands::checks::no_such_resource;
@@ -120,7 +120,7 @@ impl Plan<'_> {
         let what = format!("{} would be used twice", twice.path.display());
         let why = format!("{} uses it, and {} would get it", twice.first, twice.second);
         let next = format!("once {} is down: twinadm adjust", twice.first);
-        Err(ErrorReport::new(ErrorId::DeviceTwice, what, why).next(next))
+        Err(ErrorReport::new(Code::DeviceTwice, what, why).next(next))
     }
 }
 
@@ -418,12 +418,12 @@ fn read_usable(settings: &Settings) -> Result<Usable, ErrorReport> {
                 settings.node(),
                 new.node_name(place.peer()),
             );
-            let report = ErrorReport::new(ErrorId::ClusterShape, what, harm.why);
+            let report = ErrorReport::new(Code::ClusterShape, what, harm.why);
             return Err(report.next(harm.next));
         }
         let why = "the nodes of a cluster cannot change while the daemon runs";
         let next = "restart the daemons, one after the other";
-        return Err(ErrorReport::new(ErrorId::ClusterShape, what, why).next(next));
+        return Err(ErrorReport::new(Code::ClusterShape, what, why).next(next));
     }
     Ok(files)
 }
@@ -512,7 +512,12 @@ fn log_adjusted(
         tracing::info!("adjust: {change}");
     }
     for (_, report) in &refused {
-        tracing::warn!(id = report.id, "adjust: {} ({})", report.what, report.why);
+        tracing::warn!(
+            id = report.id.code(),
+            "adjust: {} ({})",
+            report.what,
+            report.why
+        );
     }
     let all: Vec<_> = refused.iter().map(|(_, it)| it.what.as_str()).collect();
     let what = all.join("; ");

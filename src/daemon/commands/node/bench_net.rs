@@ -16,7 +16,7 @@ use std::{io, thread};
 use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use replicator::io::clock;
 use replicator::types::{Histogram, NodeId};
-use twinblk_api::{ErrorId, ErrorReport, NetCase, NetEnd, NetReport, Request, Response, Verb};
+use twinblk_api::{Code, ErrorReport, NetCase, NetEnd, NetReport, Reply, Request, Verb};
 use twinblk_host::rpc::RpcError;
 use twinblk_host::wait::{FOREVER, Timeout, Unknown, Wait};
 
@@ -101,7 +101,7 @@ pub(crate) fn bench_net(
         path: None,
         queue_max: None,
     };
-    measure_way(way, time_ms, answers).map(|report| Response::Net(Box::new(report)))
+    measure_way(way, time_ms, answers).map(|report| Reply::Net(Box::new(report)))
 }
 
 /// Measures one path to the other host. Beacons share its queues, so these are kept far below the suspicion time.
@@ -129,14 +129,14 @@ fn other_node(settings: &Settings, name: &str) -> Result<NodeId, ErrorReport> {
         Some(node) if node == settings.node() => {
             let what = format!("{name} is the node that measures");
             let why = "it can only measure the connection to another node";
-            Err(ErrorReport::new(ErrorId::NoSuchNode, what, why)
+            Err(ErrorReport::new(Code::NoSuchNode, what, why)
                 .next("name another node: twinadm bench net PEER"))
         }
         Some(node) => Ok(node),
         None => {
             let what = format!("there is no node {name}");
             Err(
-                ErrorReport::new(ErrorId::NoSuchNode, what, "it is not configured")
+                ErrorReport::new(Code::NoSuchNode, what, "it is not configured")
                     .next("twinadm quorum show lists the nodes"),
             )
         }
@@ -204,9 +204,9 @@ fn open_way(way: Way<'_>, load: Load) -> Result<Wire, ErrorReport> {
             Ok(greeting)
         });
     match greeted {
-        Ok(Response::Progress { .. }) if clear => Ok(Wire::Clear(wire.into_parts().1)),
-        Ok(Response::Progress { .. }) => Ok(wire),
-        Ok(Response::Error(report)) => Err(report),
+        Ok(Reply::Progress { .. }) if clear => Ok(Wire::Clear(wire.into_parts().1)),
+        Ok(Reply::Progress { .. }) => Ok(wire),
+        Ok(Reply::Error(report)) => Err(report),
         Ok(_) => Err(RpcError::garbled("it has not confirmed the measurement").into()),
         Err(error) => Err(cut(way, &error)),
     }
@@ -215,7 +215,7 @@ fn open_way(way: Way<'_>, load: Load) -> Result<Wire, ErrorReport> {
 fn cut(way: Way<'_>, error: &io::Error) -> ErrorReport {
     let name = way.settings.node_name(way.target);
     let what = format!("{name} disconnected during the measurement");
-    ErrorReport::new(ErrorId::DaemonGone, what, words(error))
+    ErrorReport::new(Code::DaemonGone, what, words(error))
         .next(format!(
             "check whether its daemon runs, and the link to {name}"
         ))
@@ -284,8 +284,8 @@ pub(crate) fn answer_net(
         let why = format!(
             "the request is for {message_bytes} bytes, and comes from another program or version"
         );
-        let report = ErrorReport::new(ErrorId::BadRequest, what, why);
-        return answers.send(&Response::Error(report.next("twinadm bench net PEER")));
+        let report = ErrorReport::new(Code::BadRequest, what, why);
+        return answers.send(&Reply::Error(report.next("twinadm bench net PEER")));
     }
     let Some(_permit) = ConnectionPermit::take(peers.measured(), ANSWERED_MAX) else {
         let what = format!(
@@ -293,11 +293,11 @@ pub(crate) fn answer_net(
             settings.name()
         );
         let why = format!("{ANSWERED_MAX} connections are open for them");
-        let report = ErrorReport::new(ErrorId::Busy, what, why);
-        return answers.send(&Response::Error(report));
+        let report = ErrorReport::new(Code::Busy, what, why);
+        return answers.send(&Reply::Error(report));
     };
     let message = "messages are answered from now on".to_owned();
-    answers.send(&Response::Progress { message })?;
+    answers.send(&Reply::Progress { message })?;
     let Some(wire) = answers.wire() else {
         return Ok(());
     };

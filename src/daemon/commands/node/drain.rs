@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::types::Role;
-use twinblk_api::{ErrorId, ErrorReport, Status};
+use twinblk_api::{Code, ErrorReport, Status};
 
 use crate::commands::guest::arrival::{await_guest, see_guests_start};
 use crate::commands::guest::kills::{KillWatch, name_kills};
@@ -99,7 +99,7 @@ impl Drain<'_> {
     fn keep_all(&self, silence: &RpcError) -> Drained {
         let peer = self.settings.peer_name();
         let why = format!("{peer} does not answer, and may be in standby, too ({silence})");
-        let report = ErrorReport::new(ErrorId::NotDrained, "", why).next(format!(
+        let report = ErrorReport::new(Code::NotDrained, "", why).next(format!(
             "check whether the daemon of {peer} runs, and the link to it"
         ));
         let served = serving(self.settings, self.board).into_iter();
@@ -266,7 +266,7 @@ impl Drain<'_> {
 }
 
 fn is_not_migrated(report: &ErrorReport) -> bool {
-    report.id == ErrorId::GuestNotMigrated.code()
+    report.id == Code::GuestNotMigrated
 }
 
 /// Adds the way that is left if standby cannot be recorded: a `move` does not need that.
@@ -290,7 +290,7 @@ fn check_drains(settings: &Settings, automation_file: &AutomationFile) -> Result
     let node = settings.name();
     let what = format!("{node} is not drained");
     let why = "`node resume` has ended its standby meanwhile";
-    Err(ErrorReport::new(ErrorId::NotDrained, what, why)
+    Err(ErrorReport::new(Code::NotDrained, what, why)
         .next("to see where each resource is now: twinadm status")
         .next(format!("to move one back: twinadm move RESOURCE {node}")))
 }
@@ -314,7 +314,7 @@ fn nobody_left(settings: &Settings) -> ErrorReport {
     let why = format!(
         "{peer} is in standby, too: if resources moved there, no node could take them over"
     );
-    ErrorReport::new(ErrorId::NotDrained, what, why)
+    ErrorReport::new(Code::NotDrained, what, why)
         .next(format!("twinadm node resume {peer}"))
         .next(format!("then: twinadm node drain {node}"))
 }
@@ -326,10 +326,10 @@ fn do_not_run(settings: &Settings, off: &[Failure]) -> ErrorReport {
         names(off)
     );
     // The same id as for a single `move` that only gave up waiting.
-    let is_slow = |(_, it): &Failure| it.id == ErrorId::TimedOut.code();
+    let is_slow = |(_, it): &Failure| it.id == Code::TimedOut;
     let id = match off.iter().all(is_slow) {
-        true => ErrorId::TimedOut,
-        false => ErrorId::GuestNotStarted,
+        true => Code::TimedOut,
+        false => Code::GuestNotStarted,
     };
     ErrorReport::new(id, what, reasons(off)).steps(first_steps(off))
 }
@@ -342,7 +342,7 @@ fn still_serves(settings: &Settings, stay: &[Failure], off: &[Failure]) -> Error
         what += &format!("; {peer} does not run the guests of {}", names(off));
     }
     let why = reasons(&[stay, off].concat());
-    let mut report = ErrorReport::new(ErrorId::NotDrained, what, why)
+    let mut report = ErrorReport::new(Code::NotDrained, what, why)
         .steps(first_steps(stay))
         .next(format!("then: twinadm node drain {node}"));
     let mut unmigrated = stay.to_vec();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::NodeId;
 use twinblk_api::{
-    DRILL_DELAY, ErrorId, ErrorReport, QUALIFY_RESOURCE, Verb, WhatIfReport, drill_time_is_sane,
+    Code, DRILL_DELAY, ErrorReport, QUALIFY_RESOURCE, Verb, WhatIfReport, drill_time_is_sane,
 };
 
 use crate::commands::checks::asker_words;
@@ -26,7 +26,7 @@ pub(crate) fn drill_isolate(
 ) -> Outcome {
     let seconds = time.as_secs_f64();
     let what = || format!("{name} is not cut off");
-    let refused = |why: String| ErrorReport::new(ErrorId::DrillRefused, what(), why);
+    let refused = |why: String| ErrorReport::new(Code::DrillRefused, what(), why);
     if name != settings.name() {
         // Only the node itself can announce that it will be cut off.
         if asker
@@ -94,7 +94,7 @@ pub(crate) fn drill_scratch(
     let (node, seconds) = (settings.name(), time.as_secs_f64());
     let refused = |why: String| {
         let what = format!("{QUALIFY_RESOURCE} is not cut off on {node}");
-        Err(ErrorReport::new(ErrorId::DrillRefused, what, why))
+        Err(ErrorReport::new(Code::DrillRefused, what, why))
     };
     if !drill_time_is_sane(time) {
         return refused(format!("a drill cannot last {seconds} s"));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use replicator::io::clock;
 use replicator::types::Instant;
-use twinblk_api::{ErrorId, ErrorReport, Problem};
+use twinblk_api::{Code, ErrorReport, Problem};
 
 use super::await_resyncs::{await_resync, is_peer_behind};
 use super::drain::Drain;
@@ -55,7 +55,7 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     // The standby of `node drain` outlasts the reboot, and keeps its advice.
     if !node.switches.file.now().standby {
         let problem = Problem::new(
-            ErrorId::Standby,
+            Code::Standby,
             format!("{name} is in standby while it shuts down"),
         )
         .why("it takes nothing over automatically")
@@ -105,11 +105,9 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
             true,
             format!("{name} is in standby until its daemon restarts: {count}"),
         ),
-        false => Err(
-            ErrorReport::new(ErrorId::NotDrained, count, stay.join("; "))
-                .next("the others are shut down with the host")
-                .next(format!("if the host stays up: twinadm node resume {name}")),
-        ),
+        false => Err(ErrorReport::new(Code::NotDrained, count, stay.join("; "))
+            .next("the others are shut down with the host")
+            .next(format!("if the host stays up: twinadm node resume {name}"))),
     };
     name_kills(outcome, &kills)
 }
@@ -272,10 +270,6 @@ fn check_in_standby(node: &Drain<'_>) -> Result<(), ErrorReport> {
     let why = "`node resume` has ended the standby";
     match node.switches.file.now().standby {
         true => Ok(()),
-        false => Err(ErrorReport::new(
-            ErrorId::NotDrained,
-            "the guest stays",
-            why,
-        )),
+        false => Err(ErrorReport::new(Code::NotDrained, "the guest stays", why)),
     }
 }

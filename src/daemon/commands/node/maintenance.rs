@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use replicator::io::clock;
 use replicator::types::{ConnectionState, NodeId};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::checks::{find_node, order_result};
 use crate::commands::local::Local;
@@ -32,7 +32,7 @@ impl Switches<'_> {
         if !self.settings.node().is_data() {
             let what = format!("{} has nothing to hand over", self.settings.name());
             let why = "it is the arbitrator: it serves nothing and takes nothing over";
-            return Err(ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why));
+            return Err(ErrorReport::new(Code::ArbitratorHoldsNoData, what, why));
         }
         let told = |automation| self.quorum.set_automation(automation);
         let mut is_drained = false;
@@ -106,14 +106,14 @@ pub(crate) fn confirm_fenced(
     match find_node(settings, dead)? {
         NodeId::ARBITRATOR => {
             let why = "it is the arbitrator: it serves nothing, so no node waits for its end";
-            return Err(ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why));
+            return Err(ErrorReport::new(Code::ArbitratorHoldsNoData, what, why));
         }
         node if node == settings.node() => {
             let why = format!("this command went to {dead} itself, which is alive");
             let peer = settings.peer_name();
             let next =
                 format!("run it on the other node: twinadm confirm-fenced {dead} --node {peer}");
-            return Err(ErrorReport::new(ErrorId::StillAlive, what, why).next(next));
+            return Err(ErrorReport::new(Code::StillAlive, what, why).next(next));
         }
         _ => {}
     }
@@ -122,14 +122,14 @@ pub(crate) fn confirm_fenced(
             "{} gave it no lease: run this on the other data node",
             settings.name()
         );
-        return Err(ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why));
+        return Err(ErrorReport::new(Code::ArbitratorHoldsNoData, what, why));
     }
     // The connection of a single resource shows that the node is alive.
     let resources = settings.resources().all();
     for resource in &resources {
         if board.engine(resource, |it| it.connection == ConnectionState::Connected) {
             let why = format!("it is connected for {}", resource.name);
-            return Err(ErrorReport::new(ErrorId::StillAlive, what, why));
+            return Err(ErrorReport::new(Code::StillAlive, what, why));
         }
     }
     let mut shortened = 0_usize;
@@ -184,7 +184,7 @@ fn check_none_waits(
                 let Some(blocker) = lacks_votes_to_take_over(local) else {
                     continue;
                 };
-                ErrorReport::new(ErrorId::NoQuorum, what, names.why(blocker))
+                ErrorReport::new(Code::NoQuorum, what, names.why(blocker))
             }
         };
         let back = format!("bring back {}", names.other_voters());

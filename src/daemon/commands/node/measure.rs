@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::NodeId;
-use twinblk_api::{ErrorId, ErrorReport, Measurement, PathProbe, Reply, Response, VoteTimes};
+use twinblk_api::{Code, ErrorReport, Measurement, PathProbe, Reply, VoteTimes};
 use twinblk_host::config::TimingProfile;
 use twinblk_host::wait::{Answer, Timeout, Unknown, Wait};
 
@@ -42,7 +42,7 @@ pub(crate) fn measure(
         Measurement::Link { .. } if !settings.node().is_data() => Err(holds_no_data(settings)),
         Measurement::Link { path, time_ms } => {
             let report = bench_path(settings, peers, path, time_ms, asker, answers)?;
-            Ok(Reply::Response(Response::Net(Box::new(report))))
+            Ok(Reply::Net(Box::new(report)))
         }
         Measurement::Votes => time_votes(settings, quorum).map(Reply::Votes),
     }
@@ -77,7 +77,7 @@ fn probe_paths(settings: &Settings) -> Vec<PathProbe> {
 fn time_votes(settings: &Settings, quorum: &QuorumHandle) -> Result<VoteTimes, ErrorReport> {
     let failed = |why: String| {
         let what = format!("{} cannot record a vote", settings.name());
-        ErrorReport::new(ErrorId::VoterAiling, what, why)
+        ErrorReport::new(Code::VoterAiling, what, why)
     };
     let (mut seconds, end) = (Vec::new(), clock::now().plus(VOTES_TIME));
     while seconds.len() < VOTES && clock::now() < end {

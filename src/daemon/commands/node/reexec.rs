@@ -16,7 +16,7 @@ use std::time::Duration;
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 use replicator::types::{Role, VoterSet};
-use twinblk_api::{ErrorId, ErrorReport, Response, exit};
+use twinblk_api::{Code, ErrorReport, Reply, exit};
 
 use super::adjust::{self, config_in_force, is_away, load_usable};
 use super::hung_disk::hanging_disk;
@@ -124,12 +124,12 @@ pub(crate) fn reexec(
     });
     let (passings, forwarded, _paused) = match prepared {
         Ok(prepared) => prepared,
-        Err(report) => return answers.send(&Response::Error(report)),
+        Err(report) => return answers.send(&Reply::Error(report)),
     };
     if !shutdown.request_restart() {
         let why = "the daemon is already about to stop";
-        let report = ErrorReport::new(ErrorId::OrderUnderWay, not_again(settings), why);
-        return answers.send(&Response::Error(report));
+        let report = ErrorReport::new(Code::OrderUnderWay, not_again(settings), why);
+        return answers.send(&Reply::Error(report));
     }
     // Kept until this process ends.
     let _held = ManuallyDrop::new((passings, forwarded));
@@ -139,13 +139,13 @@ pub(crate) fn reexec(
     );
     let message = format!("{} is restarting its program", settings.name());
     let changed = true;
-    let told = answers.send(&Response::Done { changed, message });
+    let told = answers.send(&Reply::Done { changed, message });
     shutdown.wakeups().wake();
     told
 }
 
 fn refusal(settings: &Settings, why: String) -> ErrorReport {
-    ErrorReport::new(ErrorId::RestartRefused, not_again(settings), why)
+    ErrorReport::new(Code::RestartRefused, not_again(settings), why)
 }
 
 fn not_again(settings: &Settings) -> String {
@@ -207,7 +207,7 @@ fn check_no_stop(settings: &Settings, board: &Board) -> Result<(), ErrorReport> 
     }
     let why = "a command is starting or stopping a guest or service";
     Err(ErrorReport::new(
-        ErrorId::OrderUnderWay,
+        Code::OrderUnderWay,
         not_again(settings),
         why,
     ))
@@ -334,7 +334,7 @@ fn check_served_again(settings: &Settings, board: &Board) -> Result<(), ErrorRep
                  what they know about the data could then be outdated ({passed_on})",
                 resource.name
             );
-            let report = ErrorReport::new(ErrorId::ClientsAttached, not_again(settings), why);
+            let report = ErrorReport::new(Code::ClientsAttached, not_again(settings), why);
             let report = report.next(format!(
                 "move {} to {}, or move its guest away, or stop these clients; then: twinadm reexec",
                 resource.name,
@@ -355,12 +355,10 @@ fn check_served_again(settings: &Settings, board: &Board) -> Result<(), ErrorRep
                 "it serves {}, and has no quorum to serve it again after the restart",
                 resource.name
             );
-            return Err(
-                ErrorReport::new(ErrorId::NoQuorum, not_again(settings), why)
-                    .next("to see which voters answer: twinadm quorum show")
-                    .next("bring back those that do not answer, or the link to them")
-                    .next("for one whose store is new: twinadm voter readmit NODE"),
-            );
+            return Err(ErrorReport::new(Code::NoQuorum, not_again(settings), why)
+                .next("to see which voters answer: twinadm quorum show")
+                .next("bring back those that do not answer, or the link to them")
+                .next("for one whose store is new: twinadm voter readmit NODE"));
         }
     }
     Ok(())
@@ -385,7 +383,7 @@ fn check_own_disk_serves(local: Local<'_>) -> Result<(), ErrorReport> {
          after the restart, and they would lose their disk ({})",
         client_names(&clients)
     );
-    let report = ErrorReport::new(ErrorId::ClientsAttached, not_again(local.settings), why);
+    let report = ErrorReport::new(Code::ClientsAttached, not_again(local.settings), why);
     let report = report
         .next(format!(
             "on {}, once a disk works: twinadm attach {name}, then twinadm wait-sync {name}",

@@ -3,7 +3,7 @@
 //! Invariant: no request yields a token or key, or disturbs a rotation, which may be locking the asker out.
 
 use replicator::types::NodeId;
-use twinblk_api::{ErrorId, ErrorReport, Job, ReplaceStep};
+use twinblk_api::{Code, ErrorReport, Job, ReplaceStep};
 
 use crate::commands::checks::{asker_words, holds_no_data};
 use crate::commands::{Outcome, done};
@@ -47,20 +47,20 @@ pub(crate) fn answer_replace(
         ReplaceStep::FindAuthority => match has_newest_authority(settings) {
             true => done(false, format!("{node} has the CA key")),
             false => Err(refusal(
-                ErrorId::NotTheAuthority,
+                Code::NotTheAuthority,
                 "it lacks the CA key".to_owned(),
             )),
         },
         ReplaceStep::CheckGone { lost } => {
             match check_gone(settings, board, settings.config().node_id(&lost)) {
                 Ok(()) => done(false, format!("{node} does not hear {lost}")),
-                Err(error) => Err(refusal(ErrorId::JoinRefused, error.to_string())),
+                Err(error) => Err(refusal(Code::JoinRefused, error.to_string())),
             }
         }
         ReplaceStep::RenewKeys { token } => {
             match renew_keys(settings, board, &token, asker.relayed_by) {
                 Ok(changed) => done(changed, format!("{node} has the new keys")),
-                Err(error) => Err(refusal(ErrorId::JoinRefused, error.to_string())),
+                Err(error) => Err(refusal(Code::JoinRefused, error.to_string())),
             }
         }
         ReplaceStep::CheckFree { .. } | ReplaceStep::Replica(_) if !settings.node().is_data() => {
@@ -69,7 +69,7 @@ pub(crate) fn answer_replace(
         ReplaceStep::CheckFree { paths } => {
             match paths.iter().find(|it| it.symlink_metadata().is_ok()) {
                 Some(path) => Err(refusal(
-                    ErrorId::DiskExists,
+                    Code::DiskExists,
                     format!("{} exists", path.display()),
                 )),
                 None => done(false, format!("the paths are free on {node}")),
@@ -85,7 +85,7 @@ pub(crate) fn answer_replace(
             }
             worker::start(settings, &Job::Replica(order))
                 .and_then(worker::answer_of)
-                .map_err(|error| refusal(ErrorId::PartFailed, format!("twinadm: {error}")))
+                .map_err(|error| refusal(Code::PartFailed, format!("twinadm: {error}")))
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::NodeId;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::checks::{find_node, order_result};
 use crate::commands::local::Local;
@@ -50,7 +50,7 @@ pub(crate) fn restore_vote(
     if !settings.node().is_data() {
         let what = format!("{} cannot change votes", settings.name());
         let why = "it is the arbitrator, and only the Primary of a resource proposes who votes";
-        return Err(ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why));
+        return Err(ErrorReport::new(Code::ArbitratorHoldsNoData, what, why));
     }
     let mut command = VoteOrder {
         name,
@@ -105,7 +105,7 @@ pub(crate) fn restore_vote(
         let why = format!(
             "{name} is their Primary in the newest view, and only a Primary can revoke a vote"
         );
-        let mut report = ErrorReport::new(ErrorId::NobodyServes, what, why)
+        let mut report = ErrorReport::new(Code::NobodyServes, what, why)
             .next(format!(
                 "twinadm primary {first} --node {}",
                 settings.name()

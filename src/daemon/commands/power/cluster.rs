@@ -6,7 +6,7 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::{GuestPhase, InSync};
 use twinblk_api::text::duration;
-use twinblk_api::{Code, ErrorId, ErrorReport, StopLeftovers, StopPhase};
+use twinblk_api::{Code, ErrorReport, StopLeftovers, StopPhase};
 
 use super::Power;
 use super::exchange::{exchange, pull};
@@ -164,13 +164,11 @@ fn summary<'a>(
         if !killed.is_empty() {
             why += &format!("; killed: {}", killed.join(", "));
         }
-        return Err(ErrorReport::new(
-            ErrorId::TimedOut,
-            "the cluster has not stopped in time",
-            why,
-        )
-        .next("power the hosts off all the same; both may be needed for the next start")
-        .next("or: twinadm cluster start"));
+        return Err(
+            ErrorReport::new(Code::TimedOut, "the cluster has not stopped in time", why)
+                .next("power the hosts off all the same; both may be needed for the next start")
+                .next("or: twinadm cluster start"),
+        );
     }
     let is_degraded = |resource: &&ResourceConfig| {
         let view = board.controller_state(resource.id()).and_then(|it| it.view);

@@ -2,7 +2,7 @@
 
 use replicator::io::clock;
 use replicator::types::ResourceId;
-use twinblk_api::{ErrorId, ErrorReport, PowerReport, PowerRequest, Reply, WorkloadStatus};
+use twinblk_api::{Code, ErrorReport, PowerReport, PowerRequest, Reply, WorkloadStatus};
 
 use super::Power;
 use crate::commands::guest::stop::has_guest;
@@ -66,7 +66,7 @@ pub(super) fn refresh(power: Power<'_>) -> Result<Reply, ErrorReport> {
     };
     let node = power.settings.name();
     let what = format!("{node} has not stored the report of its peer: {error}");
-    Err(ErrorReport::new(ErrorId::NodeUnreachable, what, ""))
+    Err(ErrorReport::new(Code::NodeUnreachable, what, ""))
 }
 
 /// Merges the peer's report.

@@ -10,7 +10,7 @@ mod workload;
 
 use std::time::Duration;
 
-use twinblk_api::{Call, Command, ErrorReport, PowerRequest, Reply};
+use twinblk_api::{ErrorReport, PowerRequest, Reply, Request, Verb};
 
 use self::workload::Workload;
 use super::checks::{find_resource, holds_no_data};
@@ -40,11 +40,11 @@ pub(crate) struct Power<'a> {
 pub(crate) fn route(
     settings: &Settings,
     board: &Board,
-    call: &mut Call,
+    call: &mut Request,
     asker: Asker,
     voice: &mut Voice<'_>,
 ) {
-    if let Command::Power(PowerRequest::Workload { resource, .. }) = &call.command
+    if let Verb::Power(PowerRequest::Workload { resource, .. }) = &call.verb
         && let Some(resource) = settings
             .resources()
             .named(resource)
@@ -137,5 +137,5 @@ pub(crate) fn answer(
         }
         PowerRequest::ClusterStart { dry_run } => cluster::start(it, dry_run, record_all),
     };
-    outcome.map(Reply::Response)
+    outcome
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::{GuestPhase, ResourceId};
 use twinblk_api::text::{duration, quoted};
-use twinblk_api::{Code, ErrorId, ErrorReport, GuestObstacle, PowerAction};
+use twinblk_api::{Code, ErrorReport, GuestObstacle, PowerAction};
 
 use super::backup::{end_reserving_backup, reserving_backup};
 use super::cluster::check_not_stopped;
@@ -30,7 +30,7 @@ use crate::commands::{Outcome, done};
 use crate::operations::reconcile::is_peer_seen;
 use crate::operations::undo::wait_until_thawed;
 use crate::operations::{check_unpinned, incomplete};
-use crate::report::errors::directory_refusal;
+use crate::report::errors::{directory_refusal, guest_fault};
 use crate::report::progress::{SPEAKS_EVERY, Voice};
 use crate::state::board::{BoardState, GuestShown};
 use crate::state::power::{set_intent, store_stop};
@@ -78,7 +78,7 @@ impl<'a> Workload<'a> {
         let guest = resource.guest.as_ref().ok_or_else(|| {
             let what = format!("{} has no managed guest or service", resource.name);
             ErrorReport::new(
-                ErrorId::NoSuchGuest,
+                Code::NoSuchGuest,
                 what,
                 "it has no [guest] or [service] table",
             )
@@ -193,7 +193,9 @@ impl<'a> Workload<'a> {
         }
         if let Some(why) = shown
             .astray
-            .filter(|_| shown.past_mirror && self.action == PowerAction::Stop)
+            .as_ref()
+            .map(guest_fault)
+            .filter(|_| shown.is_past_mirror() && self.action == PowerAction::Stop)
         {
             message += &format!("\nwarning: only `virsh start` on {node} starts it again: {why}");
         }
@@ -231,7 +233,7 @@ impl<'a> Workload<'a> {
         let has_turn = settings.workloads().begin_turn(id, SPEAKS_EVERY);
         let busy = || {
             self.refusal(
-                ErrorId::OrderUnderWay,
+                Code::OrderUnderWay,
                 "another command is starting or stopping it",
             )
             .steps([
@@ -250,7 +252,7 @@ impl<'a> Workload<'a> {
         let (settings, board) = (self.local.settings, self.local.board);
         let (name, peer) = (self.local.name(), settings.peer_name());
         if board.read(|board| is_on_peer(settings, board, self.local.resource)) {
-            let report = self.refusal(ErrorId::OrderUnderWay, format!("{peer} has {name} now"));
+            let report = self.refusal(Code::OrderUnderWay, format!("{peer} has {name} now"));
             return Err(report.next("run the command again"));
         }
         Ok(())
@@ -265,7 +267,7 @@ impl<'a> Workload<'a> {
             guest.map_or((Stop::No, false), |it| (it.stop, it.incoming.is_some()))
         });
         if stop == Stop::Migrates && !self.is_forced_stop() || is_incoming {
-            return Err(self.refusal(ErrorId::OrderUnderWay, "it is being migrated"));
+            return Err(self.refusal(Code::OrderUnderWay, "it is being migrated"));
         }
         let is_stop = self.action == PowerAction::Stop;
         let is_harmless = is_stop && (self.force || !self.shown().here);
@@ -275,7 +277,7 @@ impl<'a> Workload<'a> {
         pull(self.power).ok();
         if self.local.resource.forward && board.read(|board| self.runs_on_peer(board)) {
             let report = self.refusal(
-                ErrorId::GuestStays,
+                Code::GuestStays,
                 format!("it runs on {peer}, apart from its volume"),
             );
             return Err(report.next(format!("first: twinadm move {name} {peer}")));
@@ -306,7 +308,7 @@ impl<'a> Workload<'a> {
             })
             .is_none()
         {
-            let report = self.refusal(ErrorId::NobodyServes, format!("no host serves {name}"));
+            let report = self.refusal(Code::NobodyServes, format!("no host serves {name}"));
             return Err(report
                 .next(format!("twinadm why {name}"))
                 .next(format!("twinadm primary {name}")));
@@ -323,7 +325,7 @@ impl<'a> Workload<'a> {
         }
         if stop != Stop::No {
             return Err(self.refusal(
-                ErrorId::OrderUnderWay,
+                Code::OrderUnderWay,
                 "a move or another command keeps it off",
             ));
         }
@@ -332,10 +334,12 @@ impl<'a> Workload<'a> {
         }
         if let Some(why) = shown
             .astray
+            .as_ref()
+            .map(guest_fault)
             .filter(|_| shown.here && self.action == PowerAction::Restart)
         {
             let report = self.refusal(
-                ErrorId::GuestStays,
+                Code::GuestStays,
                 format!("it could not be started again: {why}"),
             );
             return Err(report.next(format!("twinadm status {name} --node {}", settings.name())));
@@ -347,7 +351,7 @@ impl<'a> Workload<'a> {
         clients_leave(self.local, Order::Secondary, false, Timeout::Commit.get()).map_err(
             |report| {
                 self.refusal(
-                    ErrorId::ClientsAttached,
+                    Code::ClientsAttached,
                     format!("{name} is in use: {}", report.why),
                 )
                 .next(format!(
@@ -367,7 +371,7 @@ impl<'a> Workload<'a> {
             let why = format!(
                 "its saved memory may be older than {name}, and would then corrupt its filesystems"
             );
-            return Err(self.refusal(ErrorId::GuestNotStarted, why).next(format!(
+            return Err(self.refusal(Code::GuestNotStarted, why).next(format!(
                 "to discard that memory and boot it, on {node}: virsh managedsave-remove {domain} && twinadm start {name}"
             )));
         }
@@ -378,7 +382,7 @@ impl<'a> Workload<'a> {
         if is_saved_on_peer {
             let why = format!("its memory is saved on {peer}, and a boot on {node} would lose it");
             return Err(self
-                .refusal(ErrorId::GuestNotStarted, why)
+                .refusal(Code::GuestNotStarted, why)
                 .next(format!(
                     "to continue from that memory: twinadm move {name} {peer} && twinadm start {name}"
                 ))
@@ -466,7 +470,7 @@ impl<'a> Workload<'a> {
             }
             let (node, time) = (settings.name(), duration(timeout.as_secs()));
             let report = self.refusal(
-                ErrorId::GuestStays,
+                Code::GuestStays,
                 format!("it still runs on {node} after {time}"),
             );
             return Err(match self.force {
@@ -521,15 +525,15 @@ impl<'a> Workload<'a> {
             match settled {
                 _ if board.read(is_overruled) => {
                     let report = self.refusal(
-                        ErrorId::GuestNotStarted,
+                        Code::GuestNotStarted,
                         "another command has stopped it by force",
                     );
                     return Err(report.next(format!("twinadm start {}", self.local.name())));
                 }
                 Some(shown) if shown.runs => return Ok(()),
-                Some(shown) => return Err(self.not_running(ErrorId::GuestNotStarted, &shown)),
+                Some(shown) => return Err(self.not_running(Code::GuestNotStarted, &shown)),
                 None if left.is_zero() || voice.is_unheard() => {
-                    return Err(self.not_running(ErrorId::TimedOut, &self.shown()));
+                    return Err(self.not_running(Code::TimedOut, &self.shown()));
                 }
                 None => voice.tell(format!(
                     "waiting for {domain}, which is {}",
@@ -539,7 +543,7 @@ impl<'a> Workload<'a> {
         }
     }
 
-    fn not_running(&self, id: ErrorId, shown: &GuestShown) -> ErrorReport {
+    fn not_running(&self, id: Code, shown: &GuestShown) -> ErrorReport {
         let (name, domain, node) = (
             self.local.name(),
             &self.guest.domain,
@@ -549,7 +553,8 @@ impl<'a> Workload<'a> {
             .why
             .clone()
             .unwrap_or_else(|| format!("it is {}", shown.word));
-        let is_fault = shown.why.is_some() && GuestObstacle::named_by(&why).is_none();
+        let is_fault = shown.why.is_some()
+            && matches!(shown.obstacle, None | Some(GuestObstacle::SwitchedOff));
         let report = ErrorReport::new(id, format!("{domain} does not run on {node}"), why);
         match shown.phase() {
             GuestPhase::Paused => report
@@ -589,7 +594,7 @@ impl<'a> Workload<'a> {
         ErrorReport { what, ..report }
     }
 
-    fn refusal(&self, id: impl Into<Code>, why: impl Into<String>) -> ErrorReport {
+    fn refusal(&self, id: Code, why: impl Into<String>) -> ErrorReport {
         ErrorReport::new(id, self.not_done(), why)
     }
 }

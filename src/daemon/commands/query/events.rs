@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use twinblk_api::{Event, Response};
+use twinblk_api::{Event, Reply};
 
 use super::status::Reporter;
 use crate::commands::checks::check_known;
@@ -25,7 +25,7 @@ pub(crate) fn stream_events(
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
     if let Err(report) = check_known(settings, resource) {
-        return answers.send(&Response::Error(report));
+        return answers.send(&Reply::Error(report));
     }
     // The generation is read before the status: a change in between is only seen twice.
     let mut seen = board.read(|board| board.generation);
@@ -34,9 +34,9 @@ pub(crate) fn stream_events(
     let millis = moment().unix_millis;
     let operations = report::existing(&old_records, millis);
     for event in Event::snapshot(&old, millis).into_iter().chain(operations) {
-        answers.send(&Response::Event(event))?;
+        answers.send(&Reply::Event(event))?;
     }
-    answers.send(&Response::Event(Event::end_of_snapshot(millis)))?;
+    answers.send(&Reply::Event(Event::end_of_snapshot(millis)))?;
     while !now_only && !answers.is_gone() {
         let changed = board.wait(EVENTS_LOOK, |board| {
             (board.generation != seen).then_some(board.generation)
@@ -50,7 +50,7 @@ pub(crate) fn stream_events(
             .into_iter()
             .chain(operations)
         {
-            answers.send(&Response::Event(event))?;
+            answers.send(&Reply::Event(event))?;
         }
         (old, old_records) = (new, records);
     }

@@ -1,6 +1,6 @@
 //! `history`: the newest decisions about a resource.
 
-use twinblk_api::{HISTORY_SCHEMA, HistoryReport, Response};
+use twinblk_api::{HISTORY_SCHEMA, HistoryReport, Reply};
 
 use crate::commands::Outcome;
 use crate::state::history::History;
@@ -15,7 +15,7 @@ pub(crate) fn show_history(
 ) -> Outcome {
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let (entries, more) = history.newest(resource.id(), count);
-    Ok(Response::History(HistoryReport {
+    Ok(Reply::History(HistoryReport {
         schema: HISTORY_SCHEMA.to_owned(),
         node: settings.name().to_owned(),
         resource: resource.name.clone(),

@@ -2,7 +2,7 @@
 
 use replicator::types::{Ballot, NodeId, ResourceId, ViewNumber, VoterSet};
 use twinblk_api::{
-    BallotReport, QUORUM_SCHEMA, QuorumReport, Response, TimingReport, VoterReport, rfc3339_seconds,
+    BallotReport, QUORUM_SCHEMA, QuorumReport, Reply, TimingReport, VoterReport, rfc3339_seconds,
 };
 
 use super::why::{controller_silent, view_report, votes_needed};
@@ -25,7 +25,7 @@ pub(crate) fn show_quorum(settings: &Settings, board: &Board, quorum: &QuorumHan
         .map(|(id, record)| ballot_report(settings, *id, record))
         .collect();
     resources.sort_by(|one, other| one.resource.cmp(&other.resource));
-    Ok(Response::Quorum(Box::new(QuorumReport {
+    Ok(Reply::Quorum(Box::new(QuorumReport {
         schema: QUORUM_SCHEMA.to_owned(),
         generated: rfc3339_seconds(moment().unix_millis),
         node: settings.name().to_owned(),

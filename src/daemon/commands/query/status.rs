@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use twinblk_api::{Status, StatusReport, WatchdogStatus};
+use twinblk_api::{Status, WatchdogStatus};
 
 use crate::commands::backup::last_backup;
 use crate::commands::local::Local;
@@ -69,7 +69,7 @@ impl Source for Reporter {
         self.status(None)
     }
 
-    fn report(&self) -> StatusReport {
+    fn report(&self) -> Status {
         with_operations(&self.settings, &self.board, self.status(None), None)
     }
 

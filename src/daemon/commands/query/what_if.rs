@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replicator::types::NodeId;
 use twinblk_api::{
-    Code, FateKind, FateReport, Response, WHAT_IF_SCHEMA, WhatIfReport, rfc3339_seconds,
+    Code, FateKind, FateReport, Reply, WHAT_IF_SCHEMA, WhatIfReport, rfc3339_seconds,
 };
 
 use super::quorum::outlook_now;
@@ -58,7 +58,7 @@ pub(crate) fn what_if(
         })
         .collect();
     told.sort_by(|one, other| one.resource.cmp(&other.resource));
-    Ok(Response::WhatIf(Box::new(WhatIfReport {
+    Ok(Reply::WhatIf(Box::new(WhatIfReport {
         schema: WHAT_IF_SCHEMA.to_owned(),
         generated: rfc3339_seconds(moment().unix_millis),
         node: settings.name().to_owned(),
@@ -88,7 +88,7 @@ fn fate_report(local: Local<'_>, reporter: &Reporter, dead: &str, fate: &Fate) -
             let all = all.filter(|it| !unrelated.iter().any(|code| it.is(*code)));
             for problem in all.filter(|it| it.resource.as_deref() == Some(local.name())) {
                 told.why.push(problem.what.clone());
-                told.help.extend(problem.next.first().cloned());
+                told.help.extend(problem.next.first().map(String::from));
             }
         });
     }

@@ -9,8 +9,8 @@ use replicator::types::{
 };
 use twinblk_api::text::size;
 use twinblk_api::{
-    ErrorId, ErrorReport, GrantReport, LeaseReport, PeerReport, PreconditionReport, Response,
-    Verdict, ViewReport, WHY_SCHEMA, WhyReport, rfc3339_seconds,
+    Code, ErrorReport, GrantReport, LeaseReport, PeerReport, PreconditionReport, Reply, Verdict,
+    ViewReport, WHY_SCHEMA, WhyReport, rfc3339_seconds,
 };
 
 use super::quorum::voter_reports;
@@ -56,7 +56,7 @@ pub(crate) fn explain(
     let Some(why) = why else {
         let what = format!("{} knows nothing about {name}", local.node_name());
         return Err(ErrorReport::new(
-            ErrorId::NoSuchResource,
+            Code::NoSuchResource,
             what,
             "it is not configured",
         ));
@@ -77,7 +77,7 @@ pub(crate) fn explain(
     for row in &mut preconditions {
         row.text = quote_hook(local, &row.text);
     }
-    Ok(Response::Why(Box::new(WhyReport {
+    Ok(Reply::Why(Box::new(WhyReport {
         schema: WHY_SCHEMA.to_owned(),
         generated: rfc3339_seconds(moment().unix_millis),
         node: local.node_name().to_owned(),
@@ -136,7 +136,7 @@ pub(crate) fn told<'a>(local: Local<'a>, why: &'a Why, engine: Option<&'a Snapsh
 pub(crate) fn controller_silent(settings: &Settings) -> ErrorReport {
     let what = format!("the controller of {} does not answer", settings.name());
     ErrorReport::new(
-        ErrorId::TimedOut,
+        Code::TimedOut,
         what,
         "its thread is busy, or the daemon is stopping",
     )

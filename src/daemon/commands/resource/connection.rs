@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replicator::engine::AdminRequest;
 use replicator::types::ConnectionState;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::checks::check_running;
 use crate::commands::disk::attach::{check_disk_is_here, check_no_guests_live_here};
@@ -45,5 +45,5 @@ pub(crate) fn set_connected(
         || "the engine did not answer".to_owned(),
         status::refusal_words,
     );
-    Err(ErrorReport::new(ErrorId::Unrelated, what, why))
+    Err(ErrorReport::new(Code::Unrelated, what, why))
 }

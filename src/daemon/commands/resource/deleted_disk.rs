@@ -1,7 +1,7 @@
 //! Keeps commands from closing the only up-to-date copy after its file was deleted: it exists only while it is open.
 
 use replicator::types::DiskState;
-use twinblk_api::{Code, ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::local::Local;
 
@@ -25,7 +25,7 @@ pub(crate) fn check_copy_outlasts_close(
     };
     let why = format!("{}, and it is the only up-to-date copy", problem.what);
     let (name, peer) = (local.name(), local.peer_name());
-    Err(ErrorReport::new(ErrorId::LastGoodCopy, refused, why)
+    Err(ErrorReport::new(Code::LastGoodCopy, refused, why)
         .next(format!(
             "bring {peer} in sync first: twinadm wait-sync {name}"
         ))

@@ -7,7 +7,7 @@
 //! Invariant: none of this is called while the board is locked.
 
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::local::Local;
 use crate::commands::role::change_role::client_names;
@@ -66,7 +66,7 @@ pub(crate) fn check_none_idle(local: Local<'_>, what: String) -> Result<(), Erro
     }
     let (names, node) = (client_names(&idle), local.node_name());
     let why = format!("{names} has it on {node}, and will connect again");
-    Err(ErrorReport::new(ErrorId::ClientsAttached, what, why)
+    Err(ErrorReport::new(Code::ClientsAttached, what, why)
         .next("stop that process, then run the command again")
         .next(forget_idle_clients(local)))
 }

@@ -8,8 +8,8 @@ use std::io;
 
 use replicator::types::ResourceId;
 use twinblk_api::{
-    DiskOrder, DiskOrigin, ErrorId, ErrorReport, Job, NodePath, PartOrder, PartStep,
-    RememberedView, Response,
+    Code, DiskOrder, DiskOrigin, ErrorReport, Job, NodePath, PartOrder, PartStep, RememberedView,
+    Reply,
 };
 
 use crate::commands::checks::asker_words;
@@ -41,8 +41,8 @@ pub(crate) fn make_node_part(
     let Some(own) = own.filter(|_| settings.node().is_data()) else {
         let what = format!("{} has no part in {}", settings.name(), order.resource);
         let why = "the command names the disks of other nodes";
-        let report = ErrorReport::new(ErrorId::UnknownNode, what, why);
-        return answers.send(&Response::Error(report));
+        let report = ErrorReport::new(Code::UnknownNode, what, why);
+        return answers.send(&Reply::Error(report));
     };
     // Nodes on one machine have the same user, and nothing to protect from each other.
     if asker.relayed_by.is_some()
@@ -56,8 +56,8 @@ pub(crate) fn make_node_part(
                 "name a path like /dev/vg0/vm-web or /srv/images/vm-web.img".to_owned()
             }
         };
-        let report = ErrorReport::new(ErrorId::NotFromElsewhere, what, why).next(next);
-        return answers.send(&Response::Error(report));
+        let report = ErrorReport::new(Code::NotFromElsewhere, what, why).next(next);
+        return answers.send(&Reply::Error(report));
     }
     let step = match order.step {
         PartStep::Look => "checking whether the resource can be created",
@@ -72,7 +72,7 @@ pub(crate) fn make_node_part(
     );
     let Some(Answer::Why(why)) = quorum.ask(Question::Why(ResourceId::of_name(&order.resource)))
     else {
-        return answers.send(&Response::Error(controller_silent(settings)));
+        return answers.send(&Reply::Error(controller_silent(settings)));
     };
     let view = why.and_then(|why| why.view);
     let order = PartOrder {
@@ -96,7 +96,7 @@ pub(crate) fn provide_disks(
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
     if let Err(report) = check_disk_order(settings, order, asker) {
-        return answers.send(&Response::Error(report));
+        return answers.send(&Reply::Error(report));
     }
     if order.step == PartStep::Make {
         tracing::info!(
@@ -116,14 +116,14 @@ fn check_disk_order(
     if !settings.node().is_data() {
         let what = format!("{} has no part in {}", settings.name(), order.resource);
         let why = "it is the arbitrator: it votes and holds no data";
-        return Err(ErrorReport::new(ErrorId::UnknownNode, what, why));
+        return Err(ErrorReport::new(Code::UnknownNode, what, why));
     }
     if asker.relayed_by.is_none() || settings.config().is_loopback() {
         return Ok(());
     }
     let refused = |path: &str, why| {
         let what = format!("a command from another node may not use {path}");
-        ErrorReport::new(ErrorId::NotFromElsewhere, what, why)
+        ErrorReport::new(Code::NotFromElsewhere, what, why)
     };
     let mut paths = order.create.iter().map(|it| it.path.as_str());
     paths.try_for_each(|path| {

@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use replicator::types::{NodeId, ResourceId};
-use twinblk_api::{ErrorId, ErrorReport, GuestPart, Job, RemoveStep, Response};
+use twinblk_api::{Code, ErrorReport, GuestPart, Job, RemoveStep, Reply};
 
 use super::up_down::Claim;
 use crate::commands::checks::{asker_words, find_resource};
@@ -56,7 +56,7 @@ impl RemovePart<'_> {
         answers: &mut dyn Answers,
     ) -> io::Result<()> {
         if let Err(report) = check_ended(self.settings, self.quorum, name) {
-            return answers.send(&Response::Error(report));
+            return answers.send(&Reply::Error(report));
         }
         let by = asker_words(self.settings, asker);
         let word = match step {
@@ -114,7 +114,7 @@ pub(crate) fn guest_part(
         worker::start(settings, &Job::Guest { resource, part }).and_then(worker::answer_of);
     answer.map_err(|error| {
         let what = format!("twinadm could not do the part of {}", settings.name());
-        ErrorReport::new(ErrorId::PartFailed, what, error.to_string())
+        ErrorReport::new(Code::PartFailed, what, error.to_string())
     })
 }
 
@@ -183,7 +183,7 @@ fn check_unused(local: Local<'_>) -> Result<(), ErrorReport> {
         "{clients} NBD clients are attached on {}",
         local.node_name()
     );
-    Err(ErrorReport::new(ErrorId::ClientsAttached, what, why)
+    Err(ErrorReport::new(Code::ClientsAttached, what, why)
         .next("shut them down, then run the command again"))
 }
 
@@ -205,5 +205,5 @@ fn check_ended(settings: &Settings, quorum: &QuorumHandle, name: &str) -> Result
         NodeId::ARBITRATOR => "it is the arbitrator, and has no part of it",
         _ => "as far as this node knows, the resource has not ended",
     };
-    Err(ErrorReport::new(ErrorId::StillServed, what, why).next(format!("twinadm remove {name}")))
+    Err(ErrorReport::new(Code::StillServed, what, why).next(format!("twinadm remove {name}")))
 }

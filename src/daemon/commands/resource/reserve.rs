@@ -7,7 +7,7 @@
 use std::io;
 use std::sync::mpsc::sync_channel;
 
-use twinblk_api::{ErrorId, ErrorReport, Response};
+use twinblk_api::{Code, ErrorReport, Reply};
 
 use super::connection::set_connected;
 use crate::commands::checks::{check_running, find_resource};
@@ -62,15 +62,15 @@ pub(crate) fn reserve(
 ) -> io::Result<()> {
     let resource = match find_resource(settings, name) {
         Ok(resource) => resource,
-        Err(report) => return answers.send(&Response::Error(report)),
+        Err(report) => return answers.send(&Reply::Error(report)),
     };
     let local = Local::new(settings, board, &resource);
     let reserved = match begin_reservation(local, shards, alone, asker) {
         Ok(reserved) => reserved,
-        Err(report) => return answers.send(&Response::Error(report)),
+        Err(report) => return answers.send(&Reply::Error(report)),
     };
     let message = format!("{name} is reserved for process {}", reserved.pid);
-    answers.send(&Response::Progress { message })?;
+    answers.send(&Reply::Progress { message })?;
     Wait::new(FOREVER).until(|| answers.is_gone());
     Ok(())
 }
@@ -92,7 +92,7 @@ fn begin_reservation<'a>(
             "that process must be on the machine of {}",
             local.node_name()
         );
-        return Err(refused(ErrorId::BadRequest, why)
+        return Err(refused(Code::BadRequest, why)
             .next(format!("run the command on {}", local.node_name())));
     };
     if !local.is_primary() {
@@ -100,7 +100,7 @@ fn begin_reservation<'a>(
             "{} is not Primary, so no process can write here",
             local.node_name()
         );
-        return Err(refused(ErrorId::NoPrimary, why).next(format!(
+        return Err(refused(Code::NoPrimary, why).next(format!(
             "run the command on the node that is Primary: twinadm status {name}"
         )));
     }
@@ -109,8 +109,9 @@ fn begin_reservation<'a>(
             "the guest {} is bound to it, and may start at any time",
             guest.domain
         );
-        return Err(refused(ErrorId::ClientsAttached, why)
-            .next("measure a volume that no guest is bound to"));
+        return Err(
+            refused(Code::ClientsAttached, why).next("measure a volume that no guest is bound to")
+        );
     }
     let (answer, answered) = sync_channel(1);
     // From here on the reservation is undone on drop, even if no answer comes in time.
@@ -128,7 +129,7 @@ fn begin_reservation<'a>(
     let answer = Wait::new(Timeout::Thread).recv(&answered).result();
     if !answer.map_err(|cause| cause.report(format!("{name} is not reserved")))? {
         let why = "NBD clients are attached, or another process has reserved it".to_owned();
-        return Err(refused(ErrorId::ClientsAttached, why)
+        return Err(refused(Code::ClientsAttached, why)
             .next(format!("stop them: twinadm status {name} counts them")));
     }
     if alone {

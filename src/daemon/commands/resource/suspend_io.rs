@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replicator::engine::{AdminRequest, Snapshot, Suspension};
 use replicator::types::{DiskState, ResourceId, Role};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::checks::{asker_words, check_running};
 use crate::commands::local::Local;
@@ -47,7 +47,7 @@ pub(crate) fn suspend_io(
     let mut passing = pass(claims, local.resource, Way::Suspending, false).ok_or_else(|| {
         let what = format!("writes to {name} are not suspended");
         let why = "a command is running that ends an earlier suspension or the role as Primary";
-        ErrorReport::new(ErrorId::OrderUnderWay, what, why)
+        ErrorReport::new(Code::OrderUnderWay, what, why)
     })?;
     let is_settled = |it: &Snapshot| it.suspension == Some(Suspension::Settled);
     if local.engine(is_settled) {
@@ -81,7 +81,7 @@ pub(crate) fn suspend_io(
     };
     let what = format!("writes to {name} are not suspended: {then}");
     let why = "earlier writes are still not durable on every replica in sync";
-    Err(ErrorReport::new(ErrorId::TimedOut, what, why).next(format!("twinadm status {name}")))
+    Err(ErrorReport::new(Code::TimedOut, what, why).next(format!("twinadm status {name}")))
 }
 
 /// Lets writes go on, and waits for that: until then the engine may still report that they are suspended.
@@ -144,14 +144,14 @@ pub(crate) fn resume_io(
         let (node, peer) = (local.node_name(), local.peer_name());
         let what = format!("writes to {name} may have continued before this command");
         let why = format!("{node} has lost its lease, and {peer} may have taken over");
-        let report = ErrorReport::new(ErrorId::NoQuorum, what, why);
+        let report = ErrorReport::new(Code::NoQuorum, what, why);
         return Err(report
             .next("discard the snapshots taken since suspend-io")
             .next(format!("twinadm status {name}")));
     }
     let what = format!("no answer about the writes to {name}");
     let why = "the engine did not accept the command in time";
-    Err(ErrorReport::new(ErrorId::TimedOut, what, why))
+    Err(ErrorReport::new(Code::TimedOut, what, why))
 }
 
 /// Refuses unless this node is Primary: guests write only there, so only there can writes be held.
@@ -201,7 +201,7 @@ pub(crate) fn check_not_suspended<'a>(
     let what = format!("{} stays Primary on {}", local.name(), local.node_name());
     let why = "writes are suspended (suspend-io), but the next Primary would let them continue";
     let next = format!("twinadm resume-io {}, then try again", local.name());
-    Err(ErrorReport::new(ErrorId::IoSuspended, what, why).next(next))
+    Err(ErrorReport::new(Code::IoSuspended, what, why).next(next))
 }
 
 /// Like [`check_not_suspended`] without force, but waits for a snapshot, which suspends writes only for a moment.
@@ -235,7 +235,7 @@ fn not_suspended(resource: &ResourceConfig, resumed_by: Option<String>) -> Error
         None => "they were not suspended, or a new role or a restart ended that".to_owned(),
     };
     let why = format!("{ended}, and guests have written since");
-    ErrorReport::new(ErrorId::NotSuspended, what, why)
+    ErrorReport::new(Code::NotSuspended, what, why)
 }
 
 #[cfg(test)]

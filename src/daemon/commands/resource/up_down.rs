@@ -8,7 +8,7 @@ use replicator::io::clock;
 use replicator::types::{
     AheadTerms, DiskState, Instant, NodeId, QuiesceId, ReplicationProtocol, ResourceId, Role,
 };
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::final_flush::await_flushes;
 use super::idle_clients::idle_clients;
@@ -80,7 +80,7 @@ impl<'a> Claim<'a> {
             Some(_) => {
                 let what = format!("the configuration of {} has just changed", resource.name);
                 let why = "`adjust` applied its files in the meantime";
-                Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why))
+                Err(ErrorReport::new(Code::OrderUnderWay, what, why))
             }
             None => Err(no_such_resource(&resource.name)),
         }
@@ -97,7 +97,7 @@ impl<'a> Claim<'a> {
         }
         let what = format!("another command is changing {}", resource.name);
         let why = "only one command at a time can bring a resource up or down";
-        Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why))
+        Err(ErrorReport::new(Code::OrderUnderWay, what, why))
     }
 
     /// Takes over a claim that is already set, as by [`claim_what_was_up`].
@@ -290,7 +290,7 @@ pub(crate) fn up_again(
         return tracing::info!(resource = resource.name, "is up");
     };
     let (name, what, why) = (&resource.name, &failure.what, &failure.why);
-    tracing::error!(id = failure.id, resource = name, "{what} ({why})");
+    tracing::error!(id = failure.id.code(), resource = name, "{what} ({why})");
     if may_be_there_later(local) {
         shards.attachments.begin_retries(resource.id());
     }
@@ -416,9 +416,9 @@ fn add_refusal(local: Local<'_>, error: Option<String>) -> ErrorReport {
     );
     let Some(error) = error else {
         let why = "the event loop does not answer";
-        return ErrorReport::new(ErrorId::TimedOut, what, why);
+        return ErrorReport::new(Code::TimedOut, what, why);
     };
-    let report = ErrorReport::new(ErrorId::DirectoryUnusable, what, error);
+    let report = ErrorReport::new(Code::DirectoryUnusable, what, error);
     let socket = local.nbd_socket();
     match socket.as_os_str().len() > SOCKET_PATH_MAX {
         true => report
@@ -495,7 +495,7 @@ fn attach_once(
     ended.ok_or_else(|| {
         let what = format!("{} is not attached on {}", local.name(), local.node_name());
         let why = "opening the disk and reading its metadata takes too long";
-        ErrorReport::new(ErrorId::TimedOut, what, why)
+        ErrorReport::new(Code::TimedOut, what, why)
     })
 }
 
@@ -520,7 +520,7 @@ fn wait_left(local: Local<'_>, timeout: Duration) -> Result<(), ErrorReport> {
 fn still_leaving(local: Local<'_>) -> ErrorReport {
     let name = local.name();
     let what = format!("{name} is not down on {} yet", local.node_name());
-    ErrorReport::new(ErrorId::TimedOut, what, errors::STILL_LEAVING)
+    ErrorReport::new(Code::TimedOut, what, errors::STILL_LEAVING)
         .next("fix the disk that does not answer; the rest is then done automatically")
         .next(format!("then: twinadm up {name}"))
 }

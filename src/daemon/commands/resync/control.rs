@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use replicator::engine::{AdminRequest, ResyncOrder};
 use replicator::types::{DiskState, ReplicationState, ResourceId, ResyncRate, Role};
-use twinblk_api::{ErrorId, ErrorReport, MaxRate};
+use twinblk_api::{Code, ErrorReport, MaxRate};
 
 use crate::commands::checks::check_running;
 use crate::commands::local::Local;
@@ -60,7 +60,7 @@ pub(crate) fn set_resync_rate(
     let rate = rate.ok_or_else(|| {
         let what = format!("the speed of resyncs of {name} is not changed");
         let why = "with a rate of 0, a resync would never end; to pause it, use pause-sync";
-        ErrorReport::new(ErrorId::BadRequest, what, why).next(format!("twinadm pause-sync {name}"))
+        ErrorReport::new(Code::BadRequest, what, why).next(format!("twinadm pause-sync {name}"))
     })?;
     let speed = match rate {
         ResyncRate::Unlimited => "as fast as disks and link allow".to_owned(),
@@ -111,7 +111,7 @@ fn order_resync(
     }
     let what = format!("no answer about the resyncs of {}", local.name());
     let why = "the engine did not accept the command in time";
-    Err(ErrorReport::new(ErrorId::TimedOut, what, why))
+    Err(ErrorReport::new(Code::TimedOut, what, why))
 }
 
 /// Whether a resync into this node may have to wait for others. Then each one asks for its turn before it begins,

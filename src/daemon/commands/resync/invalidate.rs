@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use replicator::engine::{AdminRequest, Snapshot};
 use replicator::types::{BLOCK_LEN, ConnectionState, DiskState, InSync, ResourceId, Role, View};
-use twinblk_api::{ErrorId, ErrorReport, Verb};
+use twinblk_api::{Code, ErrorCause, ErrorReport, Verb};
 
 use crate::commands::checks::{check_peer, check_running, find_resource, is_attached, require};
 use crate::commands::local::Local;
@@ -78,7 +78,7 @@ pub(crate) fn invalidate(
     let Some(_sole) = Sole::of(&local.settings.resources().invalidating, local.id()) else {
         let why = "another client is waiting for the same command".to_owned();
         let what = refusing(local.settings, local.name(), from);
-        return Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why));
+        return Err(ErrorReport::new(Code::OrderUnderWay, what, why));
     };
     let before = known.engine.invalidations;
     let given_up = |it: &Snapshot| it.invalidations > before;
@@ -120,7 +120,7 @@ fn check_kept(
         )
     };
     let next = format!("twinadm status {name}");
-    Err(ErrorReport::new(ErrorId::TimedOut, what, why).next(next))
+    Err(ErrorReport::new(Code::TimedOut, what, why).next(next))
 }
 
 /// Collects what decides about the order. A peer that has just started gets time for its first word about the
@@ -155,34 +155,32 @@ fn check_may_invalidate(
     require(settings, name, preconditions::invalidate(engine.role))?;
     if !is_attached(engine) {
         let why = format!("no disk is attached on {node}");
-        return Err(refuse(ErrorId::NotAttached, why));
+        return Err(refuse(Code::NotAttached, why));
     }
     let Some(view) = known.view else {
         let why = format!("no node was ever Primary for {name}: there is nothing to copy");
-        return Err(refuse(ErrorId::NoPrimary, why).next(format!("twinadm primary {name}")));
+        return Err(refuse(Code::NoPrimary, why).next(format!("twinadm primary {name}")));
     };
     if view.in_sync == InSync::only(settings.node()) {
         let why = format!(
             "{node} has the only up-to-date copy (view {})",
             view.number.0
         );
-        return Err(refuse(ErrorId::LastGoodCopy, why));
+        return Err(refuse(Code::LastGoodCopy, why));
     }
     check_not_new(engine, refusing(settings, name, from), name, [node, from])?;
     let connected = engine.connection == ConnectionState::Connected;
     let named = view.in_sync.contains(settings.node());
     if !connected && (named || !known.peer_seen) {
         let why = format!("{from} is not connected, but its copy should replace this one");
-        return Err(
-            refuse(ErrorId::NodeUnreachable, why).next(format!("twinadm wait-connect {name}"))
-        );
+        return Err(refuse(Code::NodeUnreachable, why).next(format!("twinadm wait-connect {name}")));
     }
     if named && engine.peer_role != Role::Primary {
         let why = format!(
             "this copy is in sync (view {}), and only a Primary can mark it outdated",
             view.number.0
         );
-        return Err(refuse(ErrorId::NoPrimary, why)
+        return Err(refuse(Code::NoPrimary, why)
             .next(format!("on {from}: twinadm primary {name}"))
             .next(format!("then: twinadm invalidate {name} --from {from}")));
     }
@@ -190,14 +188,14 @@ fn check_may_invalidate(
         let why = format!(
             "{from} does not report anything about {name}, so it is not known whether its disk works"
         );
-        let report = refuse(ErrorId::NodeUnreachable, why);
+        let report = refuse(Code::NodeUnreachable, why);
         return Err(report.next(format!("on {from}: twinadm status {name}")));
     };
     // If its record lets the peer serve, its disk works and holds everything.
     if !(peer.attached && peer.eligible) {
         // The view is not enough: it may still name a Primary whose disk has failed.
         let why = format!("{from} has no working disk, so there may be no other copy");
-        let report = refuse(ErrorId::LastGoodCopy, why);
+        let report = refuse(Code::LastGoodCopy, why);
         return Err(report.next(format!("on {from}: twinadm status {name}")));
     }
     Ok(())
@@ -226,7 +224,8 @@ fn check_discard(
     );
     let discard = format!("twinadm invalidate {name} --from {from} --yes-discard={size}");
     Err(
-        ErrorReport::new(ErrorId::WouldDiscard, refusing(settings, name, from), why)
+        ErrorReport::new(Code::WouldDiscard, refusing(settings, name, from), why)
+            .caused_by(ErrorCause::WouldDiscard { bytes })
             .next(format!("look first: twinadm split-brain show {name}"))
             .next(format!("to discard this data: {discard}")),
     )
@@ -257,7 +256,7 @@ pub(crate) fn invalidate_remote(
             resource.name,
             settings.name()
         );
-        return Err(ErrorReport::new(ErrorId::BadRequest, what, why).next(next));
+        return Err(ErrorReport::new(Code::BadRequest, what, why).next(next));
     }
     Ok(Verb::Invalidate {
         resource: resource.name.clone(),
@@ -281,7 +280,7 @@ fn check_not_new(
     let why = format!(
         "the replica on {node} is new: nothing of {name} was copied to it yet, so there is nothing to discard"
     );
-    Err(ErrorReport::new(ErrorId::NoDataHere, what, why)
+    Err(ErrorReport::new(Code::NoDataHere, what, why)
         .next(format!(
             "it gets the data without this command; to see what it waits for: twinadm status {name} --node {node}"
         ))
@@ -325,7 +324,7 @@ mod tests {
         assert_eq!(check(&engine), Ok(()));
         engine.blank = true;
         let report = check(&engine).unwrap_err();
-        assert_eq!((report.id.as_str(), report.exit), ("E0425", 4));
+        assert_eq!((report.id.code(), report.exit), ("E0425", 4));
         assert!(report.why.contains("kvm-b is new"), "{report:?}");
         let steps = ["twinadm status vm-web", "create-md vm-web --force"];
         for (step, wanted) in report.next.iter().zip(steps) {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replicator::engine::{AdminRequest, Snapshot, VerifyOrder};
 use replicator::types::ReplicationState;
-use twinblk_api::{ErrorId, ErrorReport, LastVerify, PairWork, Unmet};
+use twinblk_api::{Code, ErrorReport, LastVerify, PairWork, Unmet};
 
 use crate::commands::checks::{check_mirrored, check_running, find_node, require};
 use crate::commands::local::Local;
@@ -57,7 +57,7 @@ fn check_good_copy(
     let peer = local.peer_name();
     let refuse = |why: String| {
         let what = format!("{name} is not repaired");
-        ErrorReport::new(ErrorId::WouldDiscard, what, why)
+        ErrorReport::new(Code::WouldDiscard, what, why)
     };
     let other_way = format!(
         "if {peer}'s copy is the good one: twinadm move {name} {peer}, then run this command there"
@@ -128,7 +128,7 @@ fn start_verify(
             true => format!("a repair that keeps the copy of {own} is running"),
             false => "a verify with another purpose is running".to_owned(),
         };
-        let report = ErrorReport::new(ErrorId::OrderUnderWay, refusing(name), why);
+        let report = ErrorReport::new(Code::OrderUnderWay, refusing(name), why);
         return Err(report
             .next(format!("twinadm verify {name} --stop"))
             .next("then run the command again"));
@@ -188,7 +188,7 @@ fn refusing(name: &str) -> String {
 fn no_answer(resource: &ResourceConfig) -> ErrorReport {
     let what = format!("no answer about a verify of {}", resource.name);
     let why = "the engine did not accept the command in time";
-    ErrorReport::new(ErrorId::TimedOut, what, why)
+    ErrorReport::new(Code::TimedOut, what, why)
 }
 
 #[cfg(test)]

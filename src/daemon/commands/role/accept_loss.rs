@@ -4,7 +4,7 @@
 //! Primary ends the activation, and a Secondary asks the Primary.
 
 use replicator::types::{ResourceId, Role, ViewNumber};
-use twinblk_api::{Command, ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport, Verb};
 
 use crate::commands::checks::{find_resource, note_command};
 use crate::commands::{Outcome, done};
@@ -35,7 +35,7 @@ pub(crate) fn accept_loss(
     });
     let not_served = || {
         ErrorReport::new(
-            ErrorId::NobodyServes,
+            Code::NobodyServes,
             format!("{name} stays marked lossy"),
             "no node serves it",
         )
@@ -52,14 +52,14 @@ pub(crate) fn accept_loss(
         }
         Some((view, false)) if view.primary == settings.peer() && asker.relayed_by.is_none() => {
             let resource = name.to_owned();
-            let reply = peers.ask(rpc::command(Command::AcceptLoss { resource }))?;
+            let reply = peers.ask(rpc::verb(Verb::AcceptLoss { resource }))?;
             follow_accepted_losses(settings, board, losses, peers);
             Ok(reply.into())
         }
         Some((view, false)) if view.primary == settings.peer() => {
             let what = format!("{name} stays marked lossy");
             Err(
-                ErrorReport::new(ErrorId::NobodyServes, what, "that node is not its Primary").next(
+                ErrorReport::new(Code::NobodyServes, what, "that node is not its Primary").next(
                     format!(
                         "twinadm primary {name} --accept-loss --node {}",
                         settings.peer_name()

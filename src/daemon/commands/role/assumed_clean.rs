@@ -4,7 +4,7 @@
 
 use replicator::engine::Equality;
 use replicator::types::ConnectionState;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::local::Local;
 use crate::state::board::BoardState;
@@ -70,7 +70,7 @@ pub(crate) fn check_said_equal(local: Local<'_>) -> Result<(), ErrorReport> {
          node: twinadm primary {name} --force"
     );
     let what = format!("{node} may not become Primary for {name}");
-    let report = ErrorReport::new(ErrorId::EqualityDoubtful, what, why);
+    let report = ErrorReport::new(Code::EqualityDoubtful, what, why);
     let next = next.into_iter().chain([overwrites]);
     Err(report.steps(next))
 }
@@ -87,7 +87,7 @@ pub(crate) fn check_compared(local: Local<'_>) -> Result<(), ErrorReport> {
     let why = format!(
         "{peer}'s copy was only declared equal (create-md --assume-clean), and was not compared yet"
     );
-    Err(ErrorReport::new(ErrorId::NotCompared, what, why)
+    Err(ErrorReport::new(Code::NotCompared, what, why)
         .next(format!("twinadm verify {name} --wait"))
         .next("then run this command again"))
 }

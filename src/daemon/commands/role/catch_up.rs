@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use replicator::engine::{AdminRequest, Snapshot};
 use replicator::io::clock;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::local::Local;
 use crate::state::shards::Shards;
@@ -71,7 +71,7 @@ pub(crate) fn let_peer_catch_up<'a>(
         LAG_MAX.as_secs(),
         patience.as_secs()
     );
-    Err(ErrorReport::new(ErrorId::TimedOut, what, why)
+    Err(ErrorReport::new(Code::TimedOut, what, why)
         .next(format!("give it more time: {command} --timeout 5m"))
         .next(format!(
             "to see how far behind it is: lag_seconds in twinadm status {name} --json"

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replicator::engine::HeldReason;
 use replicator::types::Role;
-use twinblk_api::{Code, ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::assumed_clean::check_said_equal;
 use super::majority::check_majority;
@@ -120,7 +120,7 @@ pub(crate) fn without_lease(settings: &Settings, what: String) -> ErrorReport {
         "{} has no lease, because it cannot reach a majority of the voters",
         settings.name()
     );
-    ErrorReport::new(ErrorId::NoQuorum, what, why)
+    ErrorReport::new(Code::NoQuorum, what, why)
 }
 
 /// What stands in the way of `primary`, for the progress line; empty if nothing is known.
@@ -244,12 +244,12 @@ pub(crate) fn clients_leave(
     let what = format!("{} {stays} on {}", local.name(), local.node_name());
     if !idle.is_empty() {
         let why = format!("{} has it, and will connect again", client_names(&idle));
-        return Err(ErrorReport::new(ErrorId::ClientsAttached, what, why)
+        return Err(ErrorReport::new(Code::ClientsAttached, what, why)
             .next("stop that process, or use --force")
             .next(forget_idle_clients(local)));
     }
     let why = format!("NBD clients are attached: {}", client_names(&clients));
-    Err(ErrorReport::new(ErrorId::ClientsAttached, what, why))
+    Err(ErrorReport::new(Code::ClientsAttached, what, why))
 }
 
 pub(crate) fn client_names(clients: &[NbdClient]) -> String {

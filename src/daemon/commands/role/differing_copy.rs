@@ -1,6 +1,6 @@
 //! Keeps a planned move from putting a guest on a copy that is known to differ from the one that it uses.
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::local::Local;
 use crate::state::replicas;
@@ -23,13 +23,11 @@ pub(crate) fn check_copies_agree(local: Local<'_>) -> Result<(), ErrorReport> {
             ),
         ),
     };
-    Err(ErrorReport::new(
-        ErrorId::LastGoodCopy,
-        format!("{name} stays on {here}"),
-        why,
+    Err(
+        ErrorReport::new(Code::LastGoodCopy, format!("{name} stays on {here}"), why)
+            .next(mend)
+            .next(format!(
+                "or, to choose the copy of {peer}: twinadm move {name} {peer} --restart"
+            )),
     )
-    .next(mend)
-    .next(format!(
-        "or, to choose the copy of {peer}: twinadm move {name} {peer} --restart"
-    )))
 }

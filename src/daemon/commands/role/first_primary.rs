@@ -7,7 +7,7 @@ use replicator::engine::AdminRequest;
 use replicator::meta::{ReplicaState, Superblock};
 use replicator::types::{ByteLen, DiskIndex};
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport, NewDisk, RoomReport};
+use twinblk_api::{Code, ErrorReport, NewDisk, RoomReport};
 
 use crate::commands::checks::check_running;
 use crate::commands::local::Local;
@@ -32,7 +32,7 @@ fn peer_disks(answer: Result<RoomReport, RpcError>, is_alive: impl Fn() -> bool)
     match answer {
         Ok(room) if room.disks_silent => PeerDisks::TimedOut,
         Ok(room) => PeerDisks::Listed(room.new_disks),
-        Err(error) if error.is(ErrorId::NoSuchResource) => PeerDisks::Absent,
+        Err(error) if error.is(Code::NoSuchResource) => PeerDisks::Absent,
         Err(RpcError::Unknown(..)) if !is_alive() => PeerDisks::Absent,
         Err(RpcError::Refused(report) | RpcError::Unknown(_, report)) => {
             PeerDisks::Unknown(format!("{} ({})", report.what, report.why))
@@ -127,7 +127,7 @@ fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> Error
         format!("{content} is on {} of {on}", it.disk)
     };
     let primary = format!("twinadm primary {name}");
-    let not_yet = |id: ErrorId, why: String| {
+    let not_yet = |id: Code, why: String| {
         ErrorReport::new(id, format!("{what} yet"), why).next(format!("try again: {primary}")).next(format!(
 "if the data of {node} is good, and that of the other node may be lost: {primary} --force"))
     };
@@ -137,13 +137,13 @@ fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> Error
             let why = format!(
                 "a disk of {on} does not answer in time, so it is not known whether it holds data"
             );
-            not_yet(ErrorId::TimedOut, why)
+            not_yet(Code::TimedOut, why)
         }
         Refusal::PeerUnknown(reason) => {
             let why = format!(
                 "{peer} is alive, but does not say whether its disk holds data, which could be overwritten: {reason}"
             );
-            not_yet(ErrorId::DataElsewhere, why)
+            not_yet(Code::DataElsewhere, why)
         }
         Refusal::Written { here, disk } => {
             let on = if here { node } else { peer };
@@ -151,7 +151,7 @@ fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> Error
                 "{disk} of {on} was all zeroes when it was attached, but was written to since: this data would \
                  not be copied"
             );
-            ErrorReport::new(ErrorId::DataElsewhere, what, why)
+            ErrorReport::new(Code::DataElsewhere, what, why)
                 .next(format!(
                     "on {on}, so that the disk is checked again: twinadm down {name}; twinadm up {name}"
                 ))
@@ -162,7 +162,7 @@ fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> Error
                 "{}, but no data is recognised on the disk here, which would be copied over it",
                 said(there, peer)
             );
-            ErrorReport::new(ErrorId::DataElsewhere, what, why)
+            ErrorReport::new(Code::DataElsewhere, what, why)
                 .next(format!("on {peer}: twinadm up {name}"))
                 .next(format!("then, on {peer}: {primary}"))
                 .next(format!(
@@ -176,7 +176,7 @@ fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> Error
                 said(here, node),
                 said(there, peer)
             );
-            ErrorReport::new(ErrorId::DataElsewhere, what, why)
+            ErrorReport::new(Code::DataElsewhere, what, why)
                 .next(format!(
                     "if the data of {node} is good, and that of {peer} may be lost: {primary} --force"
                 ))
@@ -193,7 +193,7 @@ fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> Error
                 size_text(there.volume_bytes)
             );
             let (bytes, disk) = (here.volume_bytes, quoted(&there.disk));
-            ErrorReport::new(ErrorId::DataElsewhere, what, why)
+            ErrorReport::new(Code::DataElsewhere, what, why)
                 .next(format!(
                     "on {peer}: lvextend -L {bytes}b {disk} (a file: truncate -s {bytes} {disk})"
                 ))
@@ -276,7 +276,7 @@ mod tests {
         }]
     }
 
-    fn error(id: ErrorId) -> Result<RoomReport, RpcError> {
+    fn error(id: Code) -> Result<RoomReport, RpcError> {
         let report = ErrorReport::new(id, "vm-web is not up on kvm-b", "its disk hangs");
         Err(report.into())
     }
@@ -304,31 +304,31 @@ mod tests {
             other => panic!("its disk may hold data: {other:?}"),
         };
         for id in [
-            ErrorId::Busy,
-            ErrorId::NotUp,
-            ErrorId::NotAttached,
-            ErrorId::Permission,
-            ErrorId::NodeUnreachable,
-            ErrorId::DaemonGone,
+            Code::Busy,
+            Code::NotUp,
+            Code::NotAttached,
+            Code::Permission,
+            Code::NodeUnreachable,
+            Code::DaemonGone,
         ] {
             assert!(unclear(error(id)).contains("its disk hangs"), "{id:?}");
         }
-        assert!(unclear(error(ErrorId::BadRequest)).contains("another version"));
+        assert!(unclear(error(Code::BadRequest)).contains("another version"));
         assert!(unclear(Err(RpcError::garbled("half a line"))).contains("half a line"));
 
         // Its disk is not used for the resource yet, and `create-md` will find what is on it.
-        let unknown = error(ErrorId::NoSuchResource);
+        let unknown = error(Code::NoSuchResource);
         assert_eq!(peer_disks(unknown, || true), PeerDisks::Absent);
         // It has died since it was last heard.
         for answer in [
             Err(RpcError::garbled("")),
-            error(ErrorId::NodeUnreachable),
-            error(ErrorId::DaemonGone),
+            error(Code::NodeUnreachable),
+            error(Code::DaemonGone),
         ] {
             assert_eq!(peer_disks(answer, || false), PeerDisks::Absent);
         }
         // It was alive when it refused.
-        let refused = peer_disks(error(ErrorId::NotUp), || false);
+        let refused = peer_disks(error(Code::NotUp), || false);
         assert!(matches!(refused, PeerDisks::Unknown(_)));
     }
 

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use replicator::types::{NodeId, ViewNumber};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::Outcome;
 use crate::commands::checks::{check_running, steps_without_vote};
@@ -119,11 +119,9 @@ pub(crate) fn forced_order(
         let (name, node) = (local.name(), local.node_name());
         let what = format!("{name} cannot be served from {node}, not even by force");
         let why = format!("{node} only has data of a removed resource that had the same name");
-        return Err(
-            ErrorReport::new(ErrorId::Unrelated, what, why).next(format!(
-                "to see what to do with it: twinadm status {name} --node {node}"
-            )),
-        );
+        return Err(ErrorReport::new(Code::Unrelated, what, why).next(format!(
+            "to see what to do with it: twinadm status {name} --node {node}"
+        )));
     }
     let Some(Answer::Why(Some(why))) = quorum.ask(Question::Why(local.id())) else {
         return Err(controller_silent(local.settings));
@@ -177,7 +175,7 @@ fn would_lose(local: Local<'_>, history: &History, why: &Why) -> ErrorReport {
         reasons.push("its guests lose their disk for a moment, and must be restarted".to_owned());
     }
     let what = format!("refusing `primary {name} --force` on {node}");
-    let mut report = ErrorReport::new(ErrorId::WouldLose, what, reasons.join("; "));
+    let mut report = ErrorReport::new(Code::WouldLose, what, reasons.join("; "));
     let see_peer =
         format!("to lose nothing, see what {peer} has: twinadm status {name} --node {peer}");
     let peer_answers = local.board.read(|board| is_heard(board, settings.peer()));
@@ -271,7 +269,7 @@ mod tests {
     #[test]
     fn a_refused_force_keeps_the_advice_to_force_another_verb() {
         let create = "then: twinadm create-md web --force";
-        let refusal = ErrorReport::new(ErrorId::Unrelated, "what", "why")
+        let refusal = ErrorReport::new(Code::Unrelated, "what", "why")
             .next("to keep this data: twinadm primary web --force")
             .next(create);
         assert_eq!(without_own_command(refusal, "web").next, [create]);

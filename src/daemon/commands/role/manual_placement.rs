@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::{Failback, Failover};
-use twinblk_api::{PlacementStatus, Response, Verb};
+use twinblk_api::{PlacementStatus, Reply, Verb};
 
 use crate::commands::Outcome;
 use crate::commands::checks::asker_words;
@@ -92,7 +92,7 @@ pub(crate) fn end_choice(
     };
     let wish = wish_of(settings, &resource);
     let goes_back = wish.failback != Failback::Never && !wish.manual;
-    if let Ok(Response::Done { message, changed }) = outcome
+    if let Ok(Reply::Done { message, changed }) = outcome
         && (*changed || choice.is_new)
         && goes_back
     {
@@ -124,7 +124,7 @@ pub(crate) fn end_choice_by_up(
     name: &str,
     outcome: &mut Outcome,
 ) {
-    let Ok(Response::Done { changed, message }) = outcome else {
+    let Ok(Reply::Done { changed, message }) = outcome else {
         return;
     };
     let trial = placement_file.trial(name);

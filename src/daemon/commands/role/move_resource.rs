@@ -13,7 +13,7 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::{NodeId, ResourceId, Role};
 use twinblk_api::text::quoted;
-use twinblk_api::{Code, ErrorId, ErrorReport, Request, Response, Verb};
+use twinblk_api::{Code, ErrorReport, Reply, Request, Verb};
 
 use super::assumed_clean::check_compared;
 use super::catch_up::{Hurried, let_peer_catch_up};
@@ -44,6 +44,7 @@ use crate::operations::undo::wait_until_thawed;
 use crate::peer::relay::PeerClient;
 use crate::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::report::errors;
+use crate::report::errors::guest_fault;
 use crate::report::progress::Voice;
 use crate::state::board::{Board, BoardState};
 use crate::state::guest_moves::GuestMoves;
@@ -136,15 +137,14 @@ impl Mover {
         let watch = KillWatch::begin(&self.board, resource);
         let mut outcome = self.move_volume(Reason::Move, stop, resource, timeout, voice, || Ok(()));
         let kill = watch.kill();
-        if let (Ok(Response::Done { changed: true, .. }), Some(guest)) = (&outcome, &resource.guest)
-        {
+        if let (Ok(Reply::Done { changed: true, .. }), Some(guest)) = (&outcome, &resource.guest) {
             let all = self.settings.resources().all();
             let partners = Workloads::of(all.iter().map(|it| &**it)).partners(&guest.domain);
             let departure = (!partners.is_empty()).then_some(Departure::ByHand);
             self.moves
                 .set_departure(&self.settings, resource, departure);
         }
-        if let (Ok(Response::Done { changed, message }), Some(awaited)) = (&mut outcome, awaited)
+        if let (Ok(Reply::Done { changed, message }), Some(awaited)) = (&mut outcome, awaited)
             && *changed
         {
             let domain = awaited.domain().to_owned();
@@ -176,7 +176,7 @@ impl Mover {
         let guest = guest_left_off(local, stop);
         let to = self.settings.peer_name();
         let mut outcome = self.move_stopping(reason, stop, resource, timeout, voice, still);
-        if let Ok(Response::Done { changed, message }) = &mut outcome
+        if let Ok(Reply::Done { changed, message }) = &mut outcome
             && *changed
         {
             if let Some(clients) = clients {
@@ -409,7 +409,7 @@ fn successor(settings: &Settings, to: &str) -> Result<NodeId, ErrorReport> {
         _ => {
             let what = format!("{to} cannot be Primary");
             let why = "it is the arbitrator: it votes and holds no data";
-            let report = ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why);
+            let report = ErrorReport::new(Code::ArbitratorHoldsNoData, what, why);
             Err(report.next("name a data node"))
         }
     }
@@ -430,7 +430,7 @@ fn nobody_serves(settings: &Settings, resource: &ResourceConfig, to: &str) -> Er
         settings.node_name(other),
         settings.name()
     );
-    let report = ErrorReport::new(ErrorId::NobodyServes, what, why);
+    let report = ErrorReport::new(Code::NobodyServes, what, why);
     report
         .next(format!("twinadm why {name} {to}"))
         .next(format!(
@@ -479,7 +479,7 @@ fn check_all_mirrored(local: Local<'_>) -> Result<(), ErrorReport> {
     let (runs, left_out) = local.board.read(|board| {
         let known = board.resources.get(&local.id());
         let left_out = known.and_then(|it| it.guest.left_out());
-        (had_guest(board, local.id()), left_out.map(str::to_owned))
+        (had_guest(board, local.id()), left_out.map(guest_fault))
     });
     let Some(guest) = local.guest() else {
         return Ok(());
@@ -496,7 +496,7 @@ fn check_all_mirrored(local: Local<'_>) -> Result<(), ErrorReport> {
                 "start {domain} by `virsh start`, then: virsh blockcommit {domain} DISK --active --pivot"
             ),
         };
-        return Err(ErrorReport::new(ErrorId::GuestStays, what, why)
+        return Err(ErrorReport::new(Code::GuestStays, what, why)
             .next(format!("bring its data back into the volume: {merge}"))
             .next(format!(
                 "or give that data up: twinadm stop {name}, then: twinadm guest bind {domain} DISK --into {name}; \

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use replicator::types::ResourceId;
-use twinblk_api::{ErrorId, ErrorReport, Status, Verb};
+use twinblk_api::{Code, ErrorReport, Status, Verb};
 
 use crate::commands::local::Local;
 use crate::commands::query::status::Reporter;
@@ -152,7 +152,7 @@ impl PrePromoteRunner {
             "or go on without asking it: twinadm secondary {name} --node {peer} && twinadm primary {name} --force \
              --node {node}"
         );
-        Err(ErrorReport::new(ErrorId::HookRefused, what, why).steps([fix, bypass]))
+        Err(ErrorReport::new(Code::HookRefused, what, why).steps([fix, bypass]))
     }
 
     /// Runs the hook. Returns its words if it refuses.
@@ -216,7 +216,7 @@ pub(super) fn ask_peer_hook(
     };
     let (result, answer) = match peers.ask(rpc::verb(verb)) {
         Ok(_) => ("does not refuse", Ok(())),
-        Err(error) if error.is(ErrorId::HookRefused) => return Err(error),
+        Err(error) if error.is(Code::HookRefused) => return Err(error),
         Err(error) => ("has not said whether its hook agrees", Err(error)),
     };
     // The client counts the time for the next step from the newest line.

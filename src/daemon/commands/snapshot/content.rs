@@ -7,7 +7,7 @@ use std::{fs, io};
 use replicator::io::{DiskNumber, clock};
 use replicator::types::{DiskState, VolumeId};
 use twinblk_api::{
-    ContentCheck, ContentQuery, ContentReport, ErrorId, ErrorReport, GrowthRequest, Job, PoolSpace,
+    Code, ContentCheck, ContentQuery, ContentReport, ErrorReport, GrowthRequest, Job, PoolSpace,
     ResourceIdentity, ServedVolume, SnapshotInfo,
 };
 
@@ -82,7 +82,7 @@ fn served_digests(
     let Some(&(_, size_bytes)) = size.filter(|_| subject.local().is_primary()) else {
         let what = format!("{} cannot read {name}", subject.settings.name());
         let why = "it does not serve that volume";
-        return Err(ErrorReport::new(ErrorId::NoPrimary, what, why));
+        return Err(ErrorReport::new(Code::NoPrimary, what, why));
     };
     let device = subject.board.read(|board| {
         let mapped = board.known(resource.id()).mapped.get(&VolumeId(volume))?;
@@ -146,7 +146,7 @@ fn recorded(
     let info = info.filter(|info| info.state.is_usable() && is_meant(info));
     info.ok_or_else(|| {
         let what = format!("{} has no such snapshot {name}", subject.settings.name());
-        ErrorReport::new(ErrorId::NoSuchSnapshot, what, "it was removed meanwhile")
+        ErrorReport::new(Code::NoSuchSnapshot, what, "it was removed meanwhile")
     })
 }
 
@@ -177,11 +177,7 @@ fn open(it: Subject<'_>, snapshot: Option<String>, volume: u16) -> Result<RawIma
             it.settings.name(),
             it.resource.name
         );
-        ErrorReport::new(
-            ErrorId::NotUpToDate,
-            what,
-            "its copy is missing or incomplete",
-        )
+        ErrorReport::new(Code::NotUpToDate, what, "its copy is missing or incomplete")
     })?;
     RawImage::open(&path, size).map_err(unreadable(&path))
 }
@@ -194,7 +190,7 @@ pub(super) fn attached_disk(it: Subject<'_>, volume: u16) -> Result<(PathBuf, u6
     else {
         let what = format!("{name} has no volume {volume} on {node}");
         return Err(ErrorReport::new(
-            ErrorId::NoSuchPart,
+            Code::NoSuchPart,
             what,
             "the files of the nodes differ",
         ));
@@ -218,7 +214,7 @@ pub(super) fn attached_disk(it: Subject<'_>, volume: u16) -> Result<(PathBuf, u6
         Ok(_) => return Ok((path.clone(), size)),
     };
     let what = format!("{} on {node} does not hold {name}/{volume}", path.display());
-    Err(ErrorReport::new(ErrorId::SnapshotFailed, what, why)
+    Err(ErrorReport::new(Code::SnapshotFailed, what, why)
         .next(format!("on {node}: twinadm status {name}")))
 }
 
@@ -249,6 +245,6 @@ fn space(disk: &Path, size: u64) -> Result<Option<PoolSpace>, ErrorReport> {
 fn unreadable(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
     move |error| {
         let what = format!("{} cannot be read", path.display());
-        ErrorReport::new(ErrorId::SnapshotFailed, what, error.to_string())
+        ErrorReport::new(Code::SnapshotFailed, what, error.to_string())
     }
 }

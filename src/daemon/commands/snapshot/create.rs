@@ -13,9 +13,8 @@ use replicator::engine::Snapshot;
 use replicator::io::clock;
 use replicator::types::{NodeId, Role};
 use twinblk_api::{
-    Consistency, ContentCheck, ContentQuery, ErrorId, ErrorReport, GuestStateReport, NewSnapshot,
-    Response, SnapshotHosts, SnapshotInfo, SnapshotState, SnapshotStep, SnapshotVolume,
-    snapshot_id,
+    Code, Consistency, ContentCheck, ContentQuery, ErrorReport, GuestStateReport, NewSnapshot,
+    Reply, SnapshotHosts, SnapshotInfo, SnapshotState, SnapshotStep, SnapshotVolume, snapshot_id,
 };
 
 use super::{Subject, freeze, generations, up_to_date};
@@ -46,7 +45,7 @@ pub(super) fn create(
     settle(it.local(), Action::Snapshot, voice)?;
     if !it.snapshots.begin_taking(it.resource.id()) {
         let why = "another one is being taken";
-        return Err(refusal(it, ErrorId::OrderUnderWay, why));
+        return Err(refusal(it, Code::OrderUnderWay, why));
     }
     let mut creation = Creation {
         it,
@@ -72,7 +71,7 @@ fn next_id(it: Subject<'_>) -> Result<String, ErrorReport> {
         .last_number()?
         .max(theirs.map_or(0, |it| it.snapshot_number));
     let random = clock::random_id().map_err(|error| {
-        ErrorReport::new(ErrorId::SystemRefused, "no random id", error.to_string())
+        ErrorReport::new(Code::SystemRefused, "no random id", error.to_string())
     })?;
     Ok(snapshot_id(last.saturating_add(1), random))
 }
@@ -112,7 +111,7 @@ impl Creation<'_> {
 
         // A guest must not be migrated while it is frozen.
         let passing = pass(it.claims, it.resource, Way::Suspending, false)
-            .ok_or_else(|| refusal(it, ErrorId::OrderUnderWay, "it is changing hosts"))?;
+            .ok_or_else(|| refusal(it, Code::OrderUnderWay, "it is changing hosts"))?;
         let began = clock::now();
         info.unix_millis = clock::unix_millis().max(last_removal);
         let take = || self.take(&info, &before);
@@ -137,13 +136,13 @@ impl Creation<'_> {
         let Some(engine) = engine else {
             let why = format!("{} is not Primary", it.settings.name());
             let next = format!("if no node is: twinadm primary {name}");
-            return Err(refusal(it, ErrorId::NoPrimary, why).next(next));
+            return Err(refusal(it, Code::NoPrimary, why).next(next));
         };
         it.check_no_overlay(format!("no snapshot of {name} is taken"))?;
         if operations::incomplete(it.board, name).is_some() {
             let why = "its content is being replaced";
             return Err(
-                refusal(it, ErrorId::SnapshotFailed, why).next(format!("twinadm status {name}"))
+                refusal(it, Code::SnapshotFailed, why).next(format!("twinadm status {name}"))
             );
         }
         match engine.suspension {
@@ -173,7 +172,7 @@ impl Creation<'_> {
                 false => {
                     let why = format!("{name} is away, or its replica is not in sync");
                     let next = format!("twinadm wait-sync {}", it.resource.name);
-                    Err(refusal(it, ErrorId::SnapshotFailed, why).next(next))
+                    Err(refusal(it, Code::SnapshotFailed, why).next(next))
                 }
             };
             match prepared {
@@ -186,7 +185,7 @@ impl Creation<'_> {
         }
         match self.prepared.is_empty() {
             true => Err(left_out
-                .unwrap_or_else(|| refusal(it, ErrorId::NoSuchNode, "that node holds no data"))),
+                .unwrap_or_else(|| refusal(it, Code::NoSuchNode, "that node holds no data"))),
             false => Ok(()),
         }
     }
@@ -242,7 +241,7 @@ impl Creation<'_> {
                 let what = format!("no snapshot of {} is taken", it.resource.name);
                 ErrorReport { what, ..report }
             })?;
-        if matches!(suspended, Response::Done { changed: false, .. }) {
+        if matches!(suspended, Reply::Done { changed: false, .. }) {
             return Err(suspended_by_other(it));
         }
         let settled = it.local().snapshot();
@@ -260,7 +259,7 @@ impl Creation<'_> {
             threads.into_iter().try_for_each(|thread| {
                 match thread.ok().and_then(|it| it.join().ok()) {
                     Some(outcome) => outcome.map(drop),
-                    None => Err(refusal(it, ErrorId::SystemRefused, "a thread has failed")),
+                    None => Err(refusal(it, Code::SystemRefused, "a thread has failed")),
                 }
             })
         });
@@ -275,7 +274,7 @@ impl Creation<'_> {
         if resumed.is_err() || !is_proven {
             let why =
                 "writes may have continued while it was taken, or a replica has changed its state";
-            return Err(refusal(it, ErrorId::SnapshotFailed, why).next("run the command again"));
+            return Err(refusal(it, Code::SnapshotFailed, why).next("run the command again"));
         }
         Ok(())
     }
@@ -295,13 +294,13 @@ fn replicas_differ(it: Subject<'_>) -> ErrorReport {
     if is_result_lost(it.board, it.resource.id()) {
         let why = "the record of verifies is lost, so the replicas may differ".to_owned();
         let next = format!("twinadm verify {name} --wait");
-        return refusal(it, ErrorId::ReplicasDiffer, why).next(next);
+        return refusal(it, Code::ReplicasDiffer, why).next(next);
     }
     let why = format!(
         "a verify has found that the replica of {} is not what the guest reads",
         it.settings.peer_name()
     );
-    refusal(it, ErrorId::ReplicasDiffer, why)
+    refusal(it, Code::ReplicasDiffer, why)
         .next(format!("if the copy of {node} is the good one: twinadm verify {name} --repair --keep {node} --wait"))
         .next(format!("a backup can be taken on {node} meanwhile"))
 }
@@ -310,13 +309,13 @@ fn suspended_by_other(it: Subject<'_>) -> ErrorReport {
     let next = format!("twinadm resume-io {}, then try again", it.resource.name);
     refusal(
         it,
-        ErrorId::IoSuspended,
+        Code::IoSuspended,
         "its writes are suspended (suspend-io)",
     )
     .next(next)
 }
 
-fn refusal(it: Subject<'_>, id: ErrorId, why: impl Into<String>) -> ErrorReport {
+fn refusal(it: Subject<'_>, id: Code, why: impl Into<String>) -> ErrorReport {
     let what = format!("no snapshot of {} is taken", it.resource.name);
     ErrorReport::new(id, what, why)
 }

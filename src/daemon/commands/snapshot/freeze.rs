@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use twinblk_api::{Consistency, ErrorId, ErrorReport, NOT_FROZEN, Undo, UndoAction};
+use twinblk_api::{Code, Consistency, ErrorCause, ErrorReport, Undo, UndoAction};
 
 use super::Subject;
 use crate::commands::guest::stop::has_guest;
@@ -26,10 +26,12 @@ pub(super) fn while_frozen(
         return take().map(|()| Consistency::Crash);
     };
     let refusal = |why: String| {
-        let what = format!("the filesystems of {domain} {NOT_FROZEN}");
+        let what = format!("the filesystems of {domain} cannot be frozen");
         let next =
             "check the agent in the guest, or take a crash-consistent snapshot with --no-freeze";
-        ErrorReport::new(ErrorId::SnapshotFailed, what, why).next(next)
+        ErrorReport::new(Code::SnapshotFailed, what, why)
+            .caused_by(ErrorCause::NotFrozen)
+            .next(next)
     };
     let guest = it.settings.libvirt().domain(domain);
     let has_agent = guest.can_ask_agent(Action::Snapshot);

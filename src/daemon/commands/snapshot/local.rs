@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use twinblk_api::text::quoted;
 use twinblk_api::{
-    Code, ContentOrigin, ContentReport, ErrorId, ErrorReport, Job, Operation, OperationKind, Reply,
-    Response, SnapshotInfo, SnapshotKind, SnapshotState, StorageOrder, StorageStep,
+    Code, ContentOrigin, ContentReport, ErrorReport, Job, Operation, OperationKind, Reply,
+    SnapshotInfo, SnapshotKind, SnapshotState, StorageOrder, StorageStep,
 };
 
 use super::content::attached_disk;
@@ -58,7 +58,7 @@ pub(super) fn prepare(
         Some(_) => {
             let what = format!("{resource} has a snapshot {name} already");
             Err(
-                ErrorReport::new(ErrorId::SnapshotExists, what, format!("it is on {node}")).next(
+                ErrorReport::new(Code::SnapshotExists, what, format!("it is on {node}")).next(
                     format!("choose another name, or: twinadm snapshot remove {resource} {name}"),
                 ),
             )
@@ -114,7 +114,7 @@ pub(super) fn commit(it: Subject<'_>, info: SnapshotInfo) -> Outcome {
     if info.has_guest_state {
         let request = rpc::snapshot_guest_state(&it.resource.name, &info.name);
         state = match it.read(|known| known.is_taking) {
-            true => request.read(Reply::Response(guest_state(it, &info.name, Asker::DAEMON)?))?,
+            true => request.read(guest_state(it, &info.name, Asker::DAEMON)?)?,
             false => it.ask_peer(request)?,
         };
     }
@@ -138,7 +138,7 @@ fn prepared(it: Subject<'_>, info: &SnapshotInfo) -> Result<SnapshotInfo, ErrorR
     own.ok_or_else(|| {
         let what = format!("the snapshot {} is not taken", info.name);
         let why = format!("it was removed on {} meanwhile", it.settings.name());
-        ErrorReport::new(ErrorId::SnapshotFailed, what, why)
+        ErrorReport::new(Code::SnapshotFailed, what, why)
     })
 }
 
@@ -166,7 +166,7 @@ pub(super) fn remove(it: Subject<'_>, name: &str, id: Option<&str>, timeout: Dur
         let what = format!("the snapshot {name} is not removed");
         let why = format!("{resource} is being rolled back to it");
         let next = format!("wait until that has ended: twinadm status {resource}");
-        return Err(ErrorReport::new(ErrorId::NotReplaced, what, why).next(next));
+        return Err(ErrorReport::new(Code::NotReplaced, what, why).next(next));
     }
     let lock = records::lock();
     let own = records.snapshot(name)?;
@@ -197,7 +197,7 @@ fn remove_unrecorded(it: Subject<'_>, name: &str) -> Result<(), ErrorReport> {
     let (node, suffix) = (it.settings.name(), format!(".snap.{name}"));
     let refusal = |why: String| {
         ErrorReport::new(
-            ErrorId::SnapshotFailed,
+            Code::SnapshotFailed,
             format!("the snapshot {name} is not removed on {node}"),
             why,
         )
@@ -226,7 +226,7 @@ pub(super) fn guest_state(it: Subject<'_>, name: &str, asker: Asker) -> Outcome 
     };
     let is_private = asker.relayed_by.is_none() || !it.settings.config().is_insecure();
     match state.filter(|_| is_private) {
-        Some(state) => Ok(Response::GuestState(state)),
+        Some(state) => Ok(Reply::GuestState(state)),
         None => done(false, "it has no state of a guest"),
     }
 }
@@ -237,15 +237,15 @@ pub(crate) fn ask_worker(
     job: &Job,
     timeout: Duration,
 ) -> Result<ContentReport, ErrorReport> {
-    let failed = |id: ErrorId, why: String| {
+    let failed = |id: Code, why: String| {
         let what = format!("{}: twinadm could not work on a snapshot", settings.name());
         ErrorReport::new(id, what, why)
     };
-    let broken = |why: String| failed(ErrorId::SnapshotFailed, why);
+    let broken = |why: String| failed(Code::SnapshotFailed, why);
     let mut running = worker::start(settings, job).map_err(|error| broken(error.to_string()))?;
     if !running.ends_within(timeout) {
         let why = format!("it has taken longer than {}", duration_text(timeout));
-        return Err(failed(ErrorId::TimedOut, why));
+        return Err(failed(Code::TimedOut, why));
     }
     let output = running.finish(NO_TIMEOUT);
     let output = output.map_err(|error| broken(error.to_string()))?;
@@ -266,7 +266,7 @@ fn run(
     let node = settings.name();
     let failed = |why: String| {
         let what = format!("{node}: twinadm could not work on the snapshots of {resource}");
-        ErrorReport::new(ErrorId::SnapshotFailed, what, why)
+        ErrorReport::new(Code::SnapshotFailed, what, why)
     };
     let order = StorageOrder {
         step,
@@ -282,13 +282,13 @@ fn run(
         .ok_or_else(|| {
             let what = format!("{node}: the storage of {resource} does not answer");
             let why = format!("it has taken longer than {}", duration_text(timeout));
-            ErrorReport::new(ErrorId::TimedOut, what, why).next(format!(
+            ErrorReport::new(Code::TimedOut, what, why).next(format!(
                 "check LVM and the disks on {node}, or give a longer --timeout"
             ))
         })?;
     match worker::answer_of(ended) {
-        Ok(Response::Snapshots(report)) => Ok(report.snapshots),
-        Ok(Response::Error(report)) => Err(report),
+        Ok(Reply::Snapshots(report)) => Ok(report.snapshots),
+        Ok(Reply::Error(report)) => Err(report),
         Ok(_) => Err(failed("its answer is not understood".to_owned())),
         Err(error) => Err(failed(error.to_string())),
     }

@@ -29,7 +29,7 @@ use std::time::Duration;
 use replicator::engine::Snapshot;
 use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationState, Role};
 use twinblk_api::{
-    ContentQuery, ContentReport, ErrorId, ErrorReport, Response, SnapshotReport, SnapshotStep,
+    Code, ContentQuery, ContentReport, ErrorReport, Reply, SnapshotReport, SnapshotStep,
     is_snapshot_name,
 };
 
@@ -39,6 +39,7 @@ use crate::commands::local::Local;
 use crate::operations::claims::Claims;
 use crate::peer::relay::PeerClient;
 use crate::report::current::board_status;
+use crate::report::errors::guest_fault;
 use crate::report::progress::Nobody;
 use crate::state::board::Board;
 use crate::state::settings::Settings;
@@ -73,8 +74,8 @@ pub(crate) fn snapshot(
     check(it, &step, asker)?;
     let patience = timeout.unwrap_or(Timeout::Change.get());
     match step {
-        SnapshotStep::Show => Ok(Response::Snapshots(Box::new(it.report()))),
-        SnapshotStep::List => Ok(Response::Snapshots(Box::new(SnapshotReport {
+        SnapshotStep::Show => Ok(Reply::Snapshots(Box::new(it.report()))),
+        SnapshotStep::List => Ok(Reply::Snapshots(Box::new(SnapshotReport {
             snapshots: local::list(it, patience)?,
             ..it.report()
         }))),
@@ -113,7 +114,7 @@ fn check(it: Subject<'_>, step: &SnapshotStep, asker: Asker) -> Result<(), Error
         Step::Begin { .. } | Step::Sync | Step::RestoreGuest { .. } | Step::End if !is_writer => {
             refuse(
                 it,
-                ErrorId::NotReplaced,
+                Code::NotReplaced,
                 "the resource is not reserved for this process any more",
             )
         }
@@ -124,11 +125,11 @@ fn check(it: Subject<'_>, step: &SnapshotStep, asker: Asker) -> Result<(), Error
 fn check_name(it: Subject<'_>, name: &str) -> Result<(), ErrorReport> {
     match is_snapshot_name(name) {
         true => Ok(()),
-        false => refuse(it, ErrorId::BadValue, "that is not the name of a snapshot"),
+        false => refuse(it, Code::BadValue, "that is not the name of a snapshot"),
     }
 }
 
-fn refuse(it: Subject<'_>, id: ErrorId, why: &str) -> Result<(), ErrorReport> {
+fn refuse(it: Subject<'_>, id: Code, why: &str) -> Result<(), ErrorReport> {
     let what = format!("{} refuses a step of a snapshot", it.settings.name());
     Err(ErrorReport::new(id, what, why))
 }
@@ -163,10 +164,13 @@ impl<'a> Subject<'a> {
     /// Refuses if an external snapshot of libvirt lies on top of the volume. The volume then lacks the newest data, and
     /// other content would not fit that file.
     fn check_no_overlay(self, what: String) -> Result<(), ErrorReport> {
-        let shown = self.local().guest_shown().filter(|shown| shown.past_mirror);
-        let overlay = shown.and_then(|shown| shown.astray);
+        let shown = self
+            .local()
+            .guest_shown()
+            .filter(|shown| shown.is_past_mirror());
+        let overlay = shown.and_then(|shown| shown.astray.as_ref().map(guest_fault));
         overlay.map_or(Ok(()), |why| {
-            Err(ErrorReport::new(ErrorId::GuestStays, what, why)
+            Err(ErrorReport::new(Code::GuestStays, what, why)
                 .next("merge that file first: /usr/share/doc/twinblk/troubleshooting.md"))
         })
     }
@@ -216,16 +220,14 @@ impl<'a> Subject<'a> {
             return snapshot(self, step, Some(time), Asker::DAEMON, &mut Nobody);
         }
         // Writes may be suspended meanwhile, so the way to the peer gets no time of its own.
-        wait::within(time, || self.ask_peer(request)).map(Response::from)
+        wait::within(time, || self.ask_peer(request)).map(Reply::from)
     }
 
     fn ask_peer<R>(self, request: Rpc<R>) -> Result<R, ErrorReport> {
         self.peers.ask(request).map_err(|error| match error {
-            RpcError::Unknown(Silence::TimedOut, report) => ErrorReport::new(
-                ErrorId::TimedOut,
-                report.what,
-                "its daemon or its LVM hangs",
-            ),
+            RpcError::Unknown(Silence::TimedOut, report) => {
+                ErrorReport::new(Code::TimedOut, report.what, "its daemon or its LVM hangs")
+            }
             error => error.into(),
         })
     }

@@ -14,7 +14,7 @@ use std::{fs, io};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use twinblk_api::{
-    Consistency, ErrorId, ErrorReport, Generations, GuestStateReport, Replacement, SnapshotInfo,
+    Code, Consistency, ErrorReport, Generations, GuestStateReport, Replacement, SnapshotInfo,
     SnapshotState, snapshot_order,
 };
 
@@ -172,6 +172,6 @@ impl Records {
 fn failed(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
     move |error| {
         let what = format!("{} cannot be read or written", path.display());
-        ErrorReport::new(ErrorId::SnapshotFailed, what, error.to_string())
+        ErrorReport::new(Code::SnapshotFailed, what, error.to_string())
     }
 }

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use twinblk_api::{ContentQuery, ErrorId, ErrorReport, GuestStateReport, SnapshotStep};
+use twinblk_api::{Code, ContentQuery, ErrorReport, GuestStateReport, SnapshotStep};
 use twinblk_host::wait::Timeout;
 
 use super::reserve::{is_replacing, refusal};
@@ -27,7 +27,7 @@ pub(super) fn check_guest(it: Subject<'_>, has_guest_files: bool) -> Result<(), 
             "the UEFI variables and TPM state of {} cannot be restored: {error}",
             guest.domain
         );
-        refusal(it, ErrorId::GuestStateRefused, why)
+        refusal(it, Code::GuestStateRefused, why)
     })
 }
 
@@ -36,7 +36,7 @@ pub(super) fn begin(it: Subject<'_>, resumes: bool, asker: Asker) -> Outcome {
     if !is_replacing(it, asker) {
         return Err(refusal(
             it,
-            ErrorId::NotReplaced,
+            Code::NotReplaced,
             "the process has no task that replaces its content",
         ));
     }
@@ -72,7 +72,7 @@ pub(super) fn restore_guest(it: Subject<'_>, file: Option<&str>) -> Outcome {
             "the UEFI variables and TPM state of {} are not restored",
             guest.domain
         );
-        ErrorReport::new(ErrorId::GuestStateRefused, what, why)
+        ErrorReport::new(Code::GuestStateRefused, what, why)
     };
     let read = |file| Ok(serde_json::from_str(&state_file::read(Path::new(file))?)?);
     let state: std::io::Result<Option<GuestStateReport>> = file.map(read).transpose();

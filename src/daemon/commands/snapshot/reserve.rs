@@ -3,7 +3,7 @@
 use std::sync::mpsc::sync_channel;
 
 use replicator::types::Role;
-use twinblk_api::{ErrorId, ErrorReport, Response};
+use twinblk_api::{Code, ErrorReport, Reply};
 
 use super::{Subject, step_done};
 use crate::commands::Outcome;
@@ -26,7 +26,7 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
     if is_primary && asker.relayed_by.is_some() {
         let why = "the command runs on another host than its Primary";
         let next = format!("run the command on {}", it.settings.name());
-        return Err(refusal(it, ErrorId::NoPrimary, why).next(next));
+        return Err(refusal(it, Code::NoPrimary, why).next(next));
     }
     let Some(pid) = asker.pid.filter(|_| is_primary) else {
         let next = match board.engine(it.resource, |it| it.peer_role == Role::Primary) {
@@ -39,16 +39,14 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
             }
         };
         let why = "this host is not its Primary";
-        return Err(refusal(it, ErrorId::NoPrimary, why).next(next));
+        return Err(refusal(it, Code::NoPrimary, why).next(next));
     };
     // A snapshot goes on when its command is killed.
     if it.read(|known| known.is_taking) {
-        return Err(refusal(
-            it,
-            ErrorId::OrderUnderWay,
-            "a snapshot of it is being taken",
-        )
-        .next("run the command again"));
+        return Err(
+            refusal(it, Code::OrderUnderWay, "a snapshot of it is being taken")
+                .next("run the command again"),
+        );
     }
     // Unlike a guest, a service cannot be left off by its operator.
     let service = (service_of(it.resource).is_some() && is_replacing(it, asker))
@@ -57,7 +55,7 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
         .map_err(|report| {
             refusal(
                 it,
-                ErrorId::NotReplaced,
+                Code::NotReplaced,
                 format!("its service has not stopped: {}", report.why),
             )
             .next("systemctl list-jobs; journalctl -u twinblkd")
@@ -66,21 +64,22 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
     // A backup must not keep a guest from starting after a failover.
     let is_starting = board.read(|board| board.known(id).guest.is_wanted());
     if is_starting && !is_replacing(it, asker) && incomplete(board, name).is_none() {
-        return Err(refusal(it, ErrorId::NotReplaced, "its guest is starting")
-            .next("run the command again"));
+        return Err(
+            refusal(it, Code::NotReplaced, "its guest is starting").next("run the command again")
+        );
     }
     let guest = ask_guest(it.local(), Stop::KeptOff);
     if !guest.is_off_within(Timeout::Commit.get()) {
         let why = "its guest is starting, or the hypervisor does not answer";
-        return Err(refusal(it, ErrorId::NotReplaced, why));
+        return Err(refusal(it, Code::NotReplaced, why));
     }
     if !it.snapshots.reserve(id, pid, Timeout::Peer.get()) {
         let why = "another process has reserved it, for a rollback, a restore or a backup";
-        return Err(refusal(it, ErrorId::NotReplaced, why).next(format!("twinadm status {name}")));
+        return Err(refusal(it, Code::NotReplaced, why).next(format!("twinadm status {name}")));
     }
     let is_reserved = reserve_shard(it, pid);
     let message = format!("{name} is reserved for process {pid}");
-    if is_reserved && answers.send(&Response::Progress { message }).is_ok() {
+    if is_reserved && answers.send(&Reply::Progress { message }).is_ok() {
         // A killed process keeps its connections for as long as it waits for a hung file server.
         let is_killed = || MainThread::of(pid).is_some_and(|it| it.is_dying());
         Wait::new(FOREVER).until(|| answers.is_gone() || is_killed());
@@ -95,7 +94,7 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
         true => step_done(),
         false => Err(refusal(
             it,
-            ErrorId::ClientsAttached,
+            Code::ClientsAttached,
             "clients are attached to it, or it is mapped",
         )
         .next(format!("stop them: twinadm status {name} counts them"))),
@@ -144,7 +143,7 @@ pub(super) fn check_unused(it: Subject<'_>) -> Result<(), ErrorReport> {
             "twinadm stop {}, then run the command again",
             it.resource.name
         );
-        return Err(refusal(it, ErrorId::NotReplaced, why).next(next));
+        return Err(refusal(it, Code::NotReplaced, why).next(next));
     }
     it.check_no_overlay(format!("{} is not available on {node}", it.resource.name))?;
     let what = format!("{} is not available for this command", it.resource.name);
@@ -162,7 +161,7 @@ pub(super) fn is_replacing(it: Subject<'_>, asker: Asker) -> bool {
     })
 }
 
-pub(super) fn refusal(it: Subject<'_>, id: ErrorId, why: impl Into<String>) -> ErrorReport {
+pub(super) fn refusal(it: Subject<'_>, id: Code, why: impl Into<String>) -> ErrorReport {
     let what = format!("{} is not available for this command", it.resource.name);
     ErrorReport::new(id, what, why)
 }

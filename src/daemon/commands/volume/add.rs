@@ -14,7 +14,7 @@ use replicator::engine::AdminRequest;
 use replicator::io::{Disk, OpenError};
 use replicator::types::{BlockCount, ByteLen, NodeId, Segment, VolumeId};
 use twinblk_api::text::quoted;
-use twinblk_api::{ChangeEffect, ErrorId, ErrorReport, RoomReport};
+use twinblk_api::{ChangeEffect, Code, ErrorReport, RoomReport};
 use twinblk_policy::evidence::Fact;
 
 use super::resize::{
@@ -76,7 +76,7 @@ pub(crate) fn add_volume(
     let is_change = |it: Segment| !row.starts().contains(&(it.volume, it.start));
     if row.tombstone(place).is_some() || row.waiting(total).any(is_change) {
         let why = "a volume is being enlarged or removed, and that command has not finished";
-        let report = ErrorReport::new(ErrorId::OrderUnderWay, what, why);
+        let report = ErrorReport::new(Code::OrderUnderWay, what, why);
         return Err(report.next("run that command again"));
     }
     // If the daemon was started since, its volumes are those of the files, and were never compared with the
@@ -205,7 +205,7 @@ pub(super) fn check_ends(
         let why = "its files contradict the volumes that it has";
         let next =
             "restore its `layout` and volumes: twinadm adjust --dry-run shows what they were";
-        return Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why).next(next));
+        return Err(ErrorReport::new(Code::VolumesDiffer, what, why).next(next));
     }
     let place = row.up_to(total).growing().unwrap_or(0);
     let (name, size) = (&old.name, size_text(row.size_of(place, total).bytes().0));
@@ -214,7 +214,7 @@ pub(super) fn check_ends(
     let than = if is_less { "less" } else { "more" };
     let why = format!("volume {last} is {size}, but its file says {than}");
     let next = format!("twinadm set {name}.volume.{last}.size {size}");
-    Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why).next(next))
+    Err(ErrorReport::new(Code::VolumesDiffer, what, why).next(next))
 }
 
 fn open_volume(
@@ -270,7 +270,7 @@ pub(crate) fn take_volumes(
     }
     let what = format!("the volumes of {} cannot be changed now", new.name);
     let why = "its disks are being attached or detached, or a volume is being enlarged";
-    Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why))
+    Err(ErrorReport::new(Code::OrderUnderWay, what, why))
 }
 
 fn not_known(settings: &Settings, resource: &ResourceConfig, volume: u16) -> ErrorReport {
@@ -281,7 +281,7 @@ fn not_known(settings: &Settings, resource: &ResourceConfig, volume: u16) -> Err
         "the files of {} define no volume after volume {last}",
         settings.name()
     );
-    ErrorReport::new(ErrorId::NoSuchPart, what, why)
+    ErrorReport::new(Code::NoSuchPart, what, why)
         .next(format!(
             "write [[resource.{name}.volume]] with id = {volume}, size and disk, on both nodes"
         ))
@@ -329,13 +329,13 @@ pub(super) fn check_same_volumes(
     let what = format!("{} cannot be added or enlarged", growing.name);
     if there.volumes == 0 {
         let why = format!("the daemon of {peer} does not support this");
-        return Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why)
+        return Err(ErrorReport::new(Code::VolumesDiffer, what, why)
             .next(format!("install this version of twinblk on {peer}, too")));
     }
     if here.volumes != there.volumes {
         let why = format!("{peer} does not have the same volumes in its files");
         return Err(
-            ErrorReport::new(ErrorId::VolumesDiffer, what, why).next(format!(
+            ErrorReport::new(Code::VolumesDiffer, what, why).next(format!(
                 "compare the files of {}: twinadm dump on both nodes",
                 growing.resource.name
             )),
@@ -363,7 +363,7 @@ fn not_empty(
         "these disks are not empty, but would be zeroed: {}",
         named.join(", ")
     );
-    let mut report = ErrorReport::new(ErrorId::DiskNotEmpty, what, why);
+    let mut report = ErrorReport::new(Code::DiskNotEmpty, what, why);
     for (node, disks) in occupied {
         let disks: Vec<_> = disks.iter().map(|disk| quoted(disk)).collect();
         let (node, disks) = (node_name(node), disks.join(" "));
@@ -435,7 +435,7 @@ fn needs_force(
     match guest() {
         Ok(None) => Ok(true),
         Ok(Some(guest)) => Err(ErrorReport::new(
-            ErrorId::DiskOfOthers,
+            Code::DiskOfOthers,
             what,
             format!("the guest {guest} is defined with it"),
         )
@@ -445,7 +445,7 @@ fn needs_force(
             quoted(&guest)
         ))),
         Err(error) => Err(ErrorReport::new(
-            ErrorId::LibvirtFailed,
+            Code::LibvirtFailed,
             what,
             format!("libvirt does not say whether a guest needs it: {error}"),
         )
@@ -479,7 +479,7 @@ fn check_nobodys(
         settings.name()
     );
     Err(
-        ErrorReport::new(ErrorId::DiskOfOthers, what, owner.to_string()).next(format!(
+        ErrorReport::new(Code::DiskOfOthers, what, owner.to_string()).next(format!(
             "write the right disk into the file of {name}, on both nodes"
         )),
     )

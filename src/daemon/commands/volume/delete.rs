@@ -15,7 +15,7 @@ use replicator::types::{
     BlockCount, BlockIndex, ConnectionState, DiskIndex, DiskState, NodeId, Role, View, VolumeId,
     VolumeRow,
 };
-use twinblk_api::{Code, ErrorId, ErrorReport, VolumeUse};
+use twinblk_api::{Code, ErrorReport, VolumeUse};
 
 use super::resize::{Replicas, check_may_resize, snapshot_of};
 use crate::commands::checks::{check_running, find_resource, is_attached};
@@ -150,11 +150,7 @@ fn tombstone_request(
     check_may_resize(replicas.local, &engine, &leaving.stays())?;
     if engine.size_blocks != Some(block.0) || row.last_start() != block {
         let why = "its files have other changes of its volumes that are not finished";
-        return Err(ErrorReport::new(
-            ErrorId::VolumesDiffer,
-            leaving.stays(),
-            why,
-        ));
+        return Err(ErrorReport::new(Code::VolumesDiffer, leaving.stays(), why));
     }
     let size = Some(VolumeRow::TOMBSTONE.bytes().0);
     replicas.rooms(size)?;
@@ -190,11 +186,9 @@ fn leaving<'a>(
         let what = format!("{name} has no volume {volume}");
         let why = format!("it is not configured on {}", settings.name());
         let peer = settings.peer_name();
-        return Err(
-            ErrorReport::new(ErrorId::NoSuchPart, what, why).next(format!(
-                "if {peer} still has it: twinadm adjust {name} --node {peer}"
-            )),
-        );
+        return Err(ErrorReport::new(Code::NoSuchPart, what, why).next(format!(
+            "if {peer} still has it: twinadm adjust {name} --node {peer}"
+        )));
     };
     let leaving = Leaving {
         resource,
@@ -204,7 +198,7 @@ fn leaving<'a>(
             .map_or(Way::Shorter(BlockCount(row.start(place).0)), Way::Tombstone),
     };
     let refused = |why: String, next: String| {
-        Err(ErrorReport::new(ErrorId::NotTheLast, leaving.stays(), why).next(next))
+        Err(ErrorReport::new(Code::NotTheLast, leaving.stays(), why).next(next))
     };
     let last = volumes.last().map_or(volume, |it| it.id.0);
     if place == 0 {
@@ -237,7 +231,7 @@ fn check_attached(local: Local<'_>) -> Result<Snapshot, ErrorReport> {
     let (name, node) = (local.name(), local.node_name());
     let what = format!("no volume of {name} can be removed now");
     let why = format!("no disk is attached on {node}");
-    let report = ErrorReport::new(ErrorId::NotAttached, what, why);
+    let report = ErrorReport::new(Code::NotAttached, what, why);
     Err(report
         .next(format!("twinadm attach {name} --node {node}"))
         .next(format!(
@@ -250,7 +244,7 @@ fn check_attached(local: Local<'_>) -> Result<Snapshot, ErrorReport> {
 fn view_known(local: Local<'_>) -> Result<View, ErrorReport> {
     local.view().ok_or_else(|| {
         let what = format!("no volume of {} can be removed", local.name());
-        ErrorReport::new(ErrorId::NoPrimary, what, "it has never had a Primary")
+        ErrorReport::new(Code::NoPrimary, what, "it has never had a Primary")
     })
 }
 
@@ -268,7 +262,7 @@ fn check_may_leave(
     let peer = local.peer_name();
     if !view.held && snapshot_of(local)?.role != Role::Primary {
         let why = format!("{node} may serve {name}, and does not answer for it now");
-        let report = ErrorReport::new(ErrorId::StillServed, leaving.stays(), why);
+        let report = ErrorReport::new(Code::StillServed, leaving.stays(), why);
         return Err(report
             .next(format!("twinadm status {name}"))
             .next(leaving.again()));
@@ -278,7 +272,7 @@ fn check_may_leave(
     };
     if !local.wait_engine(Timeout::Thread, is_connected) {
         let why = format!("{peer} is not connected, and both nodes must agree");
-        let report = ErrorReport::new(ErrorId::NodeUnreachable, leaving.stays(), why);
+        let report = ErrorReport::new(Code::NodeUnreachable, leaving.stays(), why);
         return Err(report
             .next(format!("twinadm wait-connect {name}"))
             .next(leaving.again()));
@@ -289,7 +283,7 @@ fn check_may_leave(
             "both replicas must be up to date: here {}, on {peer} {}",
             engine.disk, engine.peer_disk
         );
-        let report = ErrorReport::new(ErrorId::NotUpToDate, leaving.stays(), why);
+        let report = ErrorReport::new(Code::NotUpToDate, leaving.stays(), why);
         if !view.held {
             return Err(until_in_sync(local.settings, report, resource, &engine));
         }
@@ -303,7 +297,7 @@ fn check_may_leave(
     let [here, there] = uses(replicas, leaving, true)?;
     if here.volumes != there.volumes {
         let why = format!("{peer} does not have the same volumes in its files");
-        let report = ErrorReport::new(ErrorId::VolumesDiffer, leaving.stays(), why);
+        let report = ErrorReport::new(Code::VolumesDiffer, leaving.stays(), why);
         return Err(report.next(format!(
             "compare the files of {name}: twinadm dump on both nodes"
         )));
@@ -315,7 +309,7 @@ fn check_may_leave(
     if users.is_empty() {
         return Ok(());
     }
-    let report = ErrorReport::new(ErrorId::StillServed, leaving.stays(), users.join("; "));
+    let report = ErrorReport::new(Code::StillServed, leaving.stays(), users.join("; "));
     Err(report
         .next("if a guest runs with it: virsh detach-disk GUEST TARGET --persistent, or shut it down")
         .next(format!(
@@ -385,7 +379,7 @@ fn check_in_files(settings: &Settings, name: &str, volume: u16) -> Result<(), Er
     let what = format!("{label} is not removed");
     let why =
         format!("it is still part of {name}, but the files of {node} do not define it any more");
-    Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why)
+    Err(ErrorReport::new(Code::VolumesDiffer, what, why)
         .next("write it back into the files of both nodes")
         .next(format!(
             "then: twinadm volume del {label}, which says when to delete it from the files"
@@ -496,7 +490,7 @@ fn change_served(
         true => {
             let why =
                 "meanwhile a client has opened it, the view has changed, or the peer was lost";
-            ErrorReport::new(ErrorId::NotUpToDate, leaving.stays(), why)
+            ErrorReport::new(Code::NotUpToDate, leaving.stays(), why)
         }
         false => {
             let what = format!("{} may still be removed", leaving.label);
@@ -530,7 +524,7 @@ fn await_records<'a>(
                 "{} was removed, but its disks are not free yet",
                 leaving.label
             );
-            return Err(ErrorReport::new(ErrorId::TimedOut, what, why)
+            return Err(ErrorReport::new(Code::TimedOut, what, why)
                 .next("do not change the files until both nodes are up and connected")
                 .next(leaving.again()));
         }

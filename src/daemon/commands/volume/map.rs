@@ -1,7 +1,7 @@
 //! `map` and `unmap`: volumes as block devices of this host.
 
 use replicator::types::VolumeId;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::guest::stop::has_guest;
 use crate::commands::local::Local;
@@ -108,7 +108,7 @@ pub(crate) fn check_not_mapped(local: Local<'_>) -> Result<(), ErrorReport> {
         "it is mapped there as {}",
         stable_path(name, volume).display()
     );
-    Err(ErrorReport::new(ErrorId::ClientsAttached, what, why)
+    Err(ErrorReport::new(Code::ClientsAttached, what, why)
         .next(format!("on {node}, unmount it; then: twinadm unmap {name}")))
 }
 
@@ -127,7 +127,7 @@ fn check_none_forwarded(
         let why =
             format!("{peer} does not answer, and with forward = true a guest there may have it");
         let next = format!("bring {peer} back, or set forward = false once nothing there uses it");
-        return Err(ErrorReport::new(ErrorId::VolumeTaken, what, why).next(next));
+        return Err(ErrorReport::new(Code::VolumeTaken, what, why).next(next));
     };
     match status
         .resources
@@ -136,7 +136,7 @@ fn check_none_forwarded(
     {
         Some(client) => {
             let why = format!("{client} on {peer} has it, and will connect again");
-            Err(ErrorReport::new(ErrorId::VolumeTaken, what, why))
+            Err(ErrorReport::new(Code::VolumeTaken, what, why))
         }
         None => Ok(()),
     }
@@ -150,29 +150,29 @@ fn selected(resource: &ResourceConfig, volume: Option<u16>) -> impl Iterator<Ite
 fn report(settings: &Settings, selector: &str, what: String, error: &MapError) -> ErrorReport {
     let report = |id| ErrorReport::new(id, what, error.to_string());
     match error {
-        MapError::NoDriver | MapError::OldDriver => report(ErrorId::NoNbdDriver),
-        MapError::NotPermitted => report(ErrorId::NoNbdDriver).next("run twinblkd as root"),
-        MapError::Refused(DeviceRefusal::Taken(_)) => report(ErrorId::VolumeTaken),
-        MapError::Service => report(ErrorId::VolumeTaken).next(format!(
+        MapError::NoDriver | MapError::OldDriver => report(Code::NoNbdDriver),
+        MapError::NotPermitted => report(Code::NoNbdDriver).next("run twinblkd as root"),
+        MapError::Refused(DeviceRefusal::Taken(_)) => report(Code::VolumeTaken),
+        MapError::Service => report(Code::VolumeTaken).next(format!(
             "the service maps and unmaps it itself; to stop that: twinadm stop {}",
             selector.split('/').next().unwrap_or(selector)
         )),
-        MapError::Refused(DeviceRefusal::NoSuchVolume) => report(ErrorId::NoSuchPart),
+        MapError::Refused(DeviceRefusal::NoSuchVolume) => report(Code::NoSuchPart),
         MapError::Refused(DeviceRefusal::NotServed | DeviceRefusal::NotClaimed) => {
-            report(ErrorId::NotServedHere)
+            report(Code::NotServedHere)
                 .next(format!("map it on the Primary: twinadm status {selector}"))
                 .next(format!(
                     "or first: twinadm move {selector} {}",
                     settings.name()
                 ))
         }
-        MapError::InUse(_) => report(ErrorId::MappedInUse)
+        MapError::InUse(_) => report(Code::MappedInUse)
             .next(format!(
                 "unmount it, or stop what uses it; then: twinadm unmap {selector}"
             ))
             .next(format!(
                 "or lose what is not written yet: twinadm unmap {selector} --force"
             )),
-        MapError::Io(_) => report(ErrorId::MappingFailed),
+        MapError::Io(_) => report(Code::MappingFailed),
     }
 }

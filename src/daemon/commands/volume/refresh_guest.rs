@@ -4,7 +4,7 @@
 //! guest is paused meanwhile. The pause is recorded first, so a daemon that dies in it resumes the guest when it starts.
 
 use replicator::types::{BlockCount, VolumeId};
-use twinblk_api::{ErrorId, ErrorReport, Undo, UndoAction};
+use twinblk_api::{Code, ErrorReport, Undo, UndoAction};
 
 use super::resize::snapshot_of;
 use crate::commands::guest::probe::probe;
@@ -55,7 +55,7 @@ pub(crate) fn refresh_guest(
     let domain = &guest.domain;
     let failed = |fault: Fault| {
         let what = format!("{name}/{volume} has its new size, but {domain} does not see that yet");
-        ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&fault)).next(format!(
+        ErrorReport::new(Code::LibvirtFailed, what, guest_fault(&fault)).next(format!(
             "run the command again, or: twinadm restart {}",
             local.name()
         ))
@@ -103,7 +103,7 @@ pub(crate) fn refresh_guest(
     }) {
         retry(has_ended, || monitor.command("cont").map(drop)).map_err(|fault| {
             let what = format!("{domain} was paused to see its larger disk, and is not resumed");
-            ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&fault))
+            ErrorReport::new(Code::LibvirtFailed, what, guest_fault(&fault))
                 .next(format!("the daemon keeps trying: twinadm status {name}"))
         })?;
         debt.settle();

@@ -10,7 +10,7 @@ use replicator::io::clock;
 use replicator::meta::Layout;
 use replicator::types::{BLOCK_LEN, BlockCount, ByteLen, DiskState};
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport, PairWork, Response, RoomReport, text};
+use twinblk_api::{Code, ErrorReport, PairWork, Reply, RoomReport, text};
 
 use super::add;
 use crate::commands::checks::{check_mirrored, check_running};
@@ -64,7 +64,7 @@ pub(crate) fn growing(
         let why =
             "any but the volume that lies last needs a change of the files, which --extend makes";
         let next = format!("twinadm resize {name}/{volume} --size SIZE --extend");
-        ErrorReport::new(ErrorId::NotTheLast, what, why).next(next)
+        ErrorReport::new(Code::NotTheLast, what, why).next(next)
     };
     let wanted = match volume {
         None if resource.volumes.len() > 1 => {
@@ -76,7 +76,7 @@ pub(crate) fn growing(
     let Some(last) = resource.volumes.iter().find(|it| it.id.0 == wanted) else {
         let what = format!("{name} has no volume {wanted}");
         return Err(ErrorReport::new(
-            ErrorId::NoSuchPart,
+            Code::NoSuchPart,
             what,
             "it is not configured",
         ));
@@ -90,7 +90,7 @@ pub(crate) fn growing(
         let why = "its metadata is internal, and lies behind it";
         let next = "make it external first, one node after the other: /usr/share/doc/twinblk/metadata.md, \"Internal \
          metadata\"";
-        return Err(ErrorReport::new(ErrorId::NotTheLast, what, why).next(next));
+        return Err(ErrorReport::new(Code::NotTheLast, what, why).next(next));
     }
     Ok(Growing {
         resource,
@@ -135,7 +135,7 @@ impl Replicas<'_> {
         if now == 0 {
             let what = format!("{name} cannot be resized yet");
             let why = format!("it does not belong to {} yet", resource.name);
-            let report = ErrorReport::new(ErrorId::VolumeWaits, what, why);
+            let report = ErrorReport::new(Code::VolumeWaits, what, why);
             return Err(report.next(format!("twinadm volume add {name}")));
         }
         let joins = self.joining(&growing, total)?;
@@ -150,7 +150,7 @@ impl Replicas<'_> {
         };
         if running.is_some() && size.is_some_and(|size| size != wanted) {
             let why = format!("it is being enlarged to {}", size_text(wanted));
-            let report = ErrorReport::new(ErrorId::OrderUnderWay, stays(name, now), why);
+            let report = ErrorReport::new(Code::OrderUnderWay, stays(name, now), why);
             return Err(report.next("wait until that has ended, then run the command again"));
         }
         let since = if running.is_some() {
@@ -170,7 +170,7 @@ impl Replicas<'_> {
                 "the command to enlarge it to {} was not carried out",
                 size_text(wanted)
             );
-            let report = ErrorReport::new(ErrorId::OrderUnderWay, what, why);
+            let report = ErrorReport::new(Code::OrderUnderWay, what, why);
             return Err(report.next("run the command again if it should be larger still"));
         }
         grown_outcome(self.local.settings, &growing, &report, now)
@@ -199,7 +199,7 @@ impl Replicas<'_> {
             _ => {
                 let what = format!("{} stays as large as it is", growing.name);
                 let why = "its files have other changes of its volumes that are not finished";
-                return Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why));
+                return Err(ErrorReport::new(Code::VolumesDiffer, what, why));
             }
         }
         let [here, there] = self.rooms(None)?;
@@ -225,7 +225,7 @@ impl Replicas<'_> {
             let (listed, both) = (size_text(listed.0), size_text(both - both % BLOCK_LEN));
             let why =
                 format!("size = \"{listed}\" in its file is less than the space on both disks");
-            let report = ErrorReport::new(ErrorId::BadRequest, stays(name, now), why);
+            let report = ErrorReport::new(Code::BadRequest, stays(name, now), why);
             let next =
                 format!("to use all space on both disks: twinadm resize {name} --size {both}");
             return Err(report.next(next));
@@ -233,7 +233,7 @@ impl Replicas<'_> {
         let wanted = size.unwrap_or(both - both % BLOCK_LEN);
         if !wanted.is_multiple_of(BLOCK_LEN) {
             let why = format!("a size must be a multiple of {BLOCK_LEN} bytes");
-            let report = ErrorReport::new(ErrorId::BadRequest, stays(name, now), why);
+            let report = ErrorReport::new(Code::BadRequest, stays(name, now), why);
             return Err(report.next("round it up"));
         }
         if wanted == now {
@@ -251,11 +251,7 @@ impl Replicas<'_> {
                 ),
                 None => "a disk is shorter than the volume".to_owned(),
             };
-            return Err(ErrorReport::new(
-                ErrorId::WouldShrink,
-                stays(name, now),
-                why,
-            ));
+            return Err(ErrorReport::new(Code::WouldShrink, stays(name, now), why));
         }
         for (node, room) in [(self.local.node_name(), &here), (peer, &there)] {
             if room.disk_bytes < wanted {
@@ -295,7 +291,7 @@ pub(crate) fn snapshot_of(local: Local<'_>) -> Result<Snapshot, ErrorReport> {
 pub(crate) fn engine_silent(resource: &ResourceConfig) -> ErrorReport {
     let what = format!("no answer about {}", resource.name);
     let why = "its engine has not reported anything yet";
-    ErrorReport::new(ErrorId::TimedOut, what, why)
+    ErrorReport::new(Code::TimedOut, what, why)
 }
 
 // --- Room --------------------------------------------------------------------------------
@@ -312,9 +308,9 @@ pub(crate) fn report_room(
         return give_way(local, shards);
     }
     if size.is_none() && local.presence() == Presence::Away {
-        return Ok(Response::Room(room_away(local)?));
+        return Ok(Reply::Room(room_away(local)?));
     }
-    room_here(local, shards, size).map(Response::Room)
+    room_here(local, shards, size).map(Reply::Room)
 }
 
 /// The report for a resource that is not up: it has no room. The other node asks for it before it becomes the
@@ -407,7 +403,7 @@ fn measure(local: Local<'_>, shards: &Shards) -> Result<Room, ErrorReport> {
     measured.flatten().ok_or_else(|| {
         let what = format!("the devices of {} could not be measured", local.name());
         let why = format!("no backing device is attached on {}", local.node_name());
-        ErrorReport::new(ErrorId::NotAttached, what, why)
+        ErrorReport::new(Code::NotAttached, what, why)
     })
 }
 
@@ -449,14 +445,14 @@ pub(crate) fn await_growth(
             );
             let message =
                 format!("{name}: {percent} % of the new space is zeroed on the Primary{pace}");
-            answers.send(&Response::Progress { message }).ok();
+            answers.send(&Reply::Progress { message }).ok();
         }
         // If the client has left, only its connection slot is freed: the engines go on.
         if left.is_zero() || answers.is_gone() {
             let what = format!("{name} is still being enlarged");
             let why =
                 "this continues automatically; NBD clients see the new size when it has finished";
-            let report = ErrorReport::new(ErrorId::TimedOut, what, why);
+            let report = ErrorReport::new(Code::TimedOut, what, why);
             return Err(report.next("to wait for it, run the command again with --timeout"));
         }
     }
@@ -487,7 +483,7 @@ pub(crate) fn grown_outcome(
         Some(GrowEnd::Undecided) => {
             let what = format!("it is not known yet whether {name} is {size}");
             let why = "its new size was being decided when this node lost its role or its disk";
-            let report = ErrorReport::new(ErrorId::NotResized, what, why);
+            let report = ErrorReport::new(Code::NotResized, what, why);
             return Err(report.next(format!("twinadm status {}", growing.resource.name)));
         }
         Some(GrowEnd::Done) | None => {
@@ -512,7 +508,7 @@ pub(crate) fn grown_outcome(
         Some(GrowEnd::ViewChanged) => "something else was decided in the meantime".to_owned(),
         Some(GrowEnd::RoleChanged) => format!("{} is no longer Primary", settings.name()),
     };
-    Err(ErrorReport::new(ErrorId::NotResized, stays(name, now), why))
+    Err(ErrorReport::new(Code::NotResized, stays(name, now), why))
 }
 
 fn stays(name: &str, now: u64) -> String {
@@ -552,7 +548,7 @@ fn no_room(
     if is_meta && !is_device {
         let needed = size_text(needed);
         let why = format!("{path} on {node} cannot grow to {needed}: its filesystem is too full");
-        let report = ErrorReport::new(ErrorId::NoRoom, what, why);
+        let report = ErrorReport::new(Code::NoRoom, what, why);
         return report
             .next(format!("free space on the filesystem of {path} on {node}"))
             .next("then run the command again");
@@ -562,7 +558,7 @@ fn no_room(
         true => format!("on {node}: lvextend -L {needed}b {path}"),
         false => format!("on {node}: truncate -s {needed} {path}"),
     };
-    ErrorReport::new(ErrorId::NoRoom, what, why)
+    ErrorReport::new(Code::NoRoom, what, why)
         .next(extend)
         .next("then run the command again")
 }

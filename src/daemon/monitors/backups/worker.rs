@@ -8,7 +8,7 @@ use std::{io, thread};
 use replicator::io::clock;
 use replicator::types::Instant;
 use rustix::process::setpriority_process;
-use twinblk_api::{ErrorId, ErrorReport, Job, Operation, Response};
+use twinblk_api::{Code, ErrorReport, Job, Operation, Reply};
 
 use crate::operations::{store, worker};
 use crate::state::board::Board;
@@ -99,14 +99,12 @@ impl BackupWorker {
             }
         };
         match answer {
-            Ok(Response::Done { .. }) => Ok(()),
-            _ if is_cancelled => {
-                Err(
-                    ErrorReport::new(ErrorId::BackupRefused, "it was cancelled", "")
-                        .next("it is repeated after an hour"),
-                )
-            }
-            Ok(Response::Error(report)) => Err(report),
+            Ok(Reply::Done { .. }) => Ok(()),
+            _ if is_cancelled => Err(
+                ErrorReport::new(Code::BackupRefused, "it was cancelled", "")
+                    .next("it is repeated after an hour"),
+            ),
+            Ok(Reply::Error(report)) => Err(report),
             Ok(_) => Err(unfinished("its answer is not understood")),
             Err(error) => Err(unfinished(&error.to_string())),
         }
@@ -125,5 +123,5 @@ impl BackupWorker {
 }
 
 fn unfinished(why: &str) -> ErrorReport {
-    ErrorReport::new(ErrorId::PartFailed, "twinadm did not finish", why)
+    ErrorReport::new(Code::PartFailed, "twinadm did not finish", why)
 }

@@ -211,7 +211,7 @@ fn attached(node: &Node) -> Vec<(Part, PathBuf, DiskProbe)> {
 fn speeds_of_peer(node: &Node) -> Option<Vec<DiskSpeed>> {
     let peer = node.settings.node().is_data().then(|| node.settings.peer());
     let peer = peer.filter(|peer| node.board.read(|board| is_heard(board, *peer)))?;
-    Some(node.peers.query(peer, rpc::status_report(None)).ok()?.disks)
+    Some(node.peers.query(peer, rpc::status(None)).ok()?.disks)
 }
 
 /// Publishes the health of a data node's disks.

@@ -5,7 +5,7 @@
 //! It also has the peer asked where the newest data of its guests are. That decides whether they are started here.
 
 pub(crate) mod probe;
-mod shared_findings;
+mod shared_problems;
 
 use std::time::Duration;
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId, Role};
-use twinblk_api::{ErrorId, Problem, Status};
+use twinblk_api::{Code, Problem, Status};
 
-use super::shared_findings;
+use super::shared_problems;
 use crate::commands::role::accept_loss::{AcceptedLosses, follow_accepted_losses};
 use crate::monitors::scheduler::{Monitor, Node};
 use crate::state::board::{Probed, Publisher, subject};
@@ -154,9 +154,7 @@ fn probe(node: &Node, other: NodeId) -> Probed {
             let is_mismatched = node.board.read(|board| board.mismatched.contains(&other));
             compare(&node.reporter.status(None), &theirs, seen, is_mismatched)
         }
-        Err(RpcError::Unknown(Silence::Unreachable, report))
-            if seen && report.id != ErrorId::Busy.code() =>
-        {
+        Err(RpcError::Unknown(Silence::Unreachable, report)) if seen && report.id != Code::Busy => {
             Probed {
                 tcp_error: Some(report.why),
                 ..Probed::default()
@@ -189,7 +187,7 @@ fn compare(own: &Status, theirs: &Status, seen: bool, is_mismatched: bool) -> Pr
         serves: (served.map(|it| it.name.clone()))
             .filter(|name| own.cluster.without_file.contains(name))
             .collect(),
-        ..shared_findings::of(own, theirs)
+        ..shared_problems::of(own, theirs)
     }
 }
 
@@ -230,7 +228,7 @@ mod tests {
         let results = [1, 0, 1, 1].map(|count| {
             let is_published = series.confirms(Probed {
                 udp_blocked: true,
-                alarms: vec![Problem::new(ErrorId::Held, ""); count],
+                alarms: vec![Problem::new(Code::Held, ""); count],
                 ..Probed::default()
             });
             (is_published, series.newest.alarms.len())

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use serde::Serialize;
-use twinblk_api::{ResourceStatus, Status};
+use twinblk_api::{Code, ResourceStatus, Status};
 use twinblk_host::wait::{Wait, fixed};
 
 use self::fence::Fencer;
@@ -311,7 +311,10 @@ impl Runner {
                     ("TWINBLK_HOOK", hook.name()),
                     ("TWINBLK_NODE", status.node.as_str()),
                     ("TWINBLK_RESOURCE", call.resource.as_deref().unwrap_or("")),
-                    ("TWINBLK_PROBLEM", call.problem.as_deref().unwrap_or("")),
+                    (
+                        "TWINBLK_PROBLEM",
+                        call.problem.as_ref().map(Code::code).unwrap_or(""),
+                    ),
                 ];
                 run::run(
                     subprocess::command(&path),
@@ -346,7 +349,7 @@ fn told(errand: &Errand) -> Vec<u8> {
             cluster: &status.cluster.name,
             node: &status.node,
             resource: name,
-            problem: call.problem.as_deref(),
+            problem: call.problem.as_ref().map(Code::code),
             status: resource,
         };
         let mut line = serde_json::to_vec(&told).unwrap_or_default();

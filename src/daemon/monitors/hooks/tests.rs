@@ -3,6 +3,7 @@ use std::thread;
 use std::time::Duration;
 
 use replicator::types::{Instant, ReplicationState, Role};
+use twinblk_api::Code;
 
 use super::triggers::{Call, Observer};
 use super::*;
@@ -20,8 +21,13 @@ fn hooks(calls: &[Call]) -> Vec<Hook> {
 
 fn problems(calls: &[Call]) -> Vec<(Option<&str>, Option<&str>)> {
     let told = calls.iter().filter(|call| call.hook == Hook::Problem);
-    told.map(|call| (call.resource.as_deref(), call.problem.as_deref()))
-        .collect()
+    told.map(|call| {
+        (
+            call.resource.as_deref(),
+            call.problem.as_ref().map(Code::code),
+        )
+    })
+    .collect()
 }
 
 fn quiet() -> Status {
@@ -119,7 +125,7 @@ fn a_problem_is_told_when_it_lasts_and_when_it_is_over() {
     let well = quiet();
     let name = well.resources[0].name.clone();
     let mut ill = well.clone();
-    ill.resources[0].problem = Some("W0108".to_owned());
+    ill.resources[0].problem = Some(Code::PeerAway);
     observer.look(at(0), &well);
     assert_eq!(observer.next_deadline(), None, "its role was told");
     assert_eq!(observer.look(at(1), &ill), []);
@@ -166,7 +172,7 @@ fn a_warning_of_a_resource_hides_no_critical_problem() {
     use twinblk_api::{Code, Problem};
     let (mut observer, mut status) = (Observer::default(), quiet());
     let name = status.resources[0].name.clone();
-    status.resources[0].problem = Some("W0108".to_owned());
+    status.resources[0].problem = Some(Code::PeerAway);
     for (second, id, expected) in [
         (0, Code::BackupStale, "W0108"),
         (10, Code::Diverged, "E0301"),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use replicator::types::{Instant, ReplicationState, Role};
-use twinblk_api::{ResourceStatus, Status};
+use twinblk_api::{Code, ResourceStatus, Status};
 
 use crate::hooks::Hook;
 use crate::monitors::problems::{Problems, Settling};
@@ -30,7 +30,7 @@ pub(super) struct Call {
     /// `None`: about the node or the cluster.
     pub(super) resource: Option<String>,
     /// For [`Hook::Problem`]: the problem's id; `None` when it is over.
-    pub(super) problem: Option<String>,
+    pub(super) problem: Option<Code>,
 }
 
 /// What hooks were called for so far.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::time::earliest;
 use replicator::types::{Instant, ResourceId};
-use twinblk_api::Response;
+use twinblk_api::Reply;
 
 use super::{CHANGED, Placer, facts};
 use crate::commands::role::manual_placement::wish_of;
@@ -101,7 +101,7 @@ impl Placer<'_> {
             |placement| (!self.may_still_go(resource, placement)).then(|| CHANGED.to_owned()),
         );
         let text = match &outcome {
-            Ok(Response::Done { message, .. }) => {
+            Ok(Reply::Done { message, .. }) => {
                 format!("{message}, since {domain} did not start on {here}: {why}")
             }
             Ok(_) => return,
@@ -120,7 +120,7 @@ impl Placer<'_> {
             let shown = board.known(id).guest.shown.as_ref();
             (
                 attempt(board, resource, seen, now),
-                shown.is_some_and(|it| it.past_mirror),
+                shown.is_some_and(|it| it.is_past_mirror()),
                 is_used(board, resource),
             )
         });
@@ -237,7 +237,7 @@ fn attempt(
     let shown = shown.filter(|it| it.activation == activation.number);
     let look = Look {
         runs: shown.is_some_and(|it| it.runs),
-        past_mirror: shown.is_some_and(|it| it.past_mirror),
+        past_mirror: shown.is_some_and(|it| it.is_past_mirror()),
         off_by_hand: shown.is_some_and(|it| it.off_by_hand),
         given_up: shown.and_then(|it| it.given_up.clone()),
     };

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use replicator::engine::{Equality, Snapshot};
 use replicator::io::clock;
-use twinblk_api::{ErrorId, ErrorReport, Response};
+use twinblk_api::{Code, ErrorReport, Reply};
 
 use super::scheduler::{Monitor, Node};
 use crate::commands::Outcome;
@@ -166,7 +166,7 @@ impl Placer<'_> {
             self.obstacle_to_failback(name, placement)
         });
         let text = match &outcome {
-            Ok(Response::Done { message, .. }) => {
+            Ok(Reply::Done { message, .. }) => {
                 format!("went back to its preferred node: {message}")
             }
             Ok(_) => return,
@@ -203,7 +203,7 @@ impl Placer<'_> {
                 let stopping = is_stopping.then(|| "the daemon is stopping".to_owned());
                 if let Some(why) = stopping.or(obstacle(placement)) {
                     let what = format!("{name} stays on {}", self.settings.name());
-                    return Err(ErrorReport::new(ErrorId::Busy, what, why));
+                    return Err(ErrorReport::new(Code::Busy, what, why));
                 }
                 let clocks = clocks();
                 counted = placement.begin(id, clocks);
@@ -214,9 +214,9 @@ impl Placer<'_> {
             });
         self.publisher.publish(|step| *step.moves() = None);
         let ended = match &outcome {
-            Ok(Response::Done { changed: true, .. }) => Ended::Home,
+            Ok(Reply::Done { changed: true, .. }) => Ended::Home,
             Ok(_) => Ended::Idle,
-            Err(report) if stop != Stop::KeptOff && report.id == ErrorId::GuestStays.code() => {
+            Err(report) if stop != Stop::KeptOff && report.id == Code::GuestStays => {
                 // After some attempts a guest that runs well is left alone, but not one that nobody reaches here.
                 let counts = stop == Stop::Wished;
                 Ended::Asked { counts }

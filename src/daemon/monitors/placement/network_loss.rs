@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
-use twinblk_api::{ErrorReport, Response};
+use twinblk_api::{Code, ErrorReport, Reply};
 
 use super::{CHANGED, Placer, clocks};
 use crate::commands::guest::stop::{GuestStopped, ask_guest, time_to_stop};
@@ -49,7 +49,7 @@ pub(super) struct Loss {
     /// Resources that leave as soon as their guests are off.
     going: BTreeMap<ResourceId, Going>,
     /// Resources whose move was refused before their guests were asked, and the id of that error.
-    refused: BTreeMap<ResourceId, String>,
+    refused: BTreeMap<ResourceId, Code>,
 }
 
 impl Loss {
@@ -157,7 +157,7 @@ impl Placer<'_> {
             .mover
             .prepare(loss.reason(id), Stop::Asked, resource, None, voice)
         {
-            if loss.refused.insert(id, report.id.clone()).as_ref() != Some(&report.id) {
+            if loss.refused.insert(id, report.id) != Some(report.id) {
                 self.record(resource, &addresses, Err(&report));
             }
             return;
@@ -192,7 +192,7 @@ impl Placer<'_> {
             (!may_leave).then(|| CHANGED.to_owned())
         });
         match &outcome {
-            Ok(Response::Done { message, .. }) => self.record(resource, &addresses, Ok(message)),
+            Ok(Reply::Done { message, .. }) => self.record(resource, &addresses, Ok(message)),
             Ok(_) => return false,
             Err(report) => self.record(resource, &addresses, Err(report)),
         }

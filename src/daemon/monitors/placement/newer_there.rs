@@ -2,10 +2,11 @@
 //! [`NewerThere`](crate::state::newer_there::NewerThere).
 
 use replicator::types::Role;
-use twinblk_api::{GuestObstacle, NEWEST_ELSEWHERE, Status};
+use twinblk_api::{GuestObstacle, Status};
 
 use crate::commands::role::move_resource::peer_claim;
 use crate::monitors::scheduler::Node;
+use crate::report::errors::NEWEST_ELSEWHERE;
 use crate::state::newer_there::Tellings;
 use crate::state::placement::PlacementFile;
 use twinblk_host::config::ResourceConfig;
@@ -21,8 +22,8 @@ fn is_quiet(status: &Status) -> bool {
 
 /// Whether the guest was not started here because of newer data on the other host.
 fn is_blamed(trial: &Trial) -> bool {
-    let failed = trial.failed.as_deref();
-    failed.and_then(GuestObstacle::named_by) == Some(GuestObstacle::NewerDataElsewhere)
+    // The stored record has only the words.
+    (trial.failed.iter()).any(|why| why.contains(NEWEST_ELSEWHERE))
 }
 
 /// Asks the peer, for the guests that it runs, where their newest data are.
@@ -54,7 +55,11 @@ pub(crate) fn look_for_newer_data(node: &Node) {
         let (phase, can_start) = (guest.phase(), guest.can_start);
         match newer_data::locate(GuestReport { phase, can_start }) {
             Some(NewestData::OnPeer) => {
-                let place = format!("{peer}, where {}", guest.unmirrored_disk());
+                let disk = guest
+                    .unmirrored_disk
+                    .as_deref()
+                    .unwrap_or("its disk is not the volume");
+                let place = format!("{peer}, where {}", disk.replace('\n', " "));
                 let text = format!("its guest is not started here: {NEWEST_ELSEWHERE}{place}");
                 if node.placement_file.newer_there().note(name, Some(place)) {
                     tracing::warn!(resource = name, "{text}");

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::{Failback, Instant, ResourceId, Role};
-use twinblk_api::Response;
+use twinblk_api::Reply;
 
 use super::{CHANGED, Placer, clocks, facts};
 use crate::commands::guest::migrate::migrate_or;
@@ -211,7 +211,7 @@ impl Placer<'_> {
             _ => "`apart-from` separates it from a guest here",
         };
         let text = match outcome {
-            Ok(Response::Done { message, .. }) => format!("{message}, since {reason}"),
+            Ok(Reply::Done { message, .. }) => format!("{message}, since {reason}"),
             Ok(_) => return,
             Err(report) => format!(
                 "did not go to {peer} although {reason}, {}: {}",

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::Instant;
-use twinblk_api::{Code, ErrorId, Problem, Status};
+use twinblk_api::{Code, Problem, Status};
 
 use super::scheduler::{Monitor, Node};
 use twinblk_os::log::message_ids;
@@ -49,13 +49,13 @@ impl Monitor for ProblemMonitor {
 
 /// Whether each problem was logged, by resource and id.
 #[derive(Debug, Default)]
-struct ProblemLog(BTreeMap<(Option<String>, String), Settling<bool>>);
+struct ProblemLog(BTreeMap<(Option<String>, Code), Settling<bool>>);
 
 impl ProblemLog {
     fn log(&mut self, now: Instant, status: &Status) {
         let mut present = BTreeMap::<_, Vec<Problem>>::new();
         for problem in status.problems().into_iter().filter(is_unexpected) {
-            let key = (problem.resource.clone(), problem.id.clone());
+            let key = (problem.resource.clone(), problem.id);
             self.0.entry(key.clone()).or_default();
             present.entry(key).or_default().push(problem);
         }
@@ -67,7 +67,7 @@ impl ProblemLog {
             }
             match problems {
                 Some(problems) => problems.iter().for_each(log_problem),
-                None => log_end(key.0.as_deref(), &key.1),
+                None => log_end(key.0.as_deref(), key.1),
             }
         }
         self.0.retain(|_, state| state.seen || state.told);
@@ -79,9 +79,11 @@ impl ProblemLog {
 }
 
 fn log_problem(problem: &Problem) {
-    let Problem { resource, id, .. } = problem;
+    let (resource, id) = (&problem.resource, problem.id.code());
     let parts = [&problem.what].into_iter().chain(&problem.why);
-    let parts: Vec<_> = parts.chain(&problem.next).map(String::as_str).collect();
+    let parts: Vec<_> = (parts.map(String::as_str))
+        .chain(problem.next.iter().map(|step| &**step))
+        .collect();
     let mut text = parts.join("; ");
     // The log names the resource itself.
     if let Some(rest) = resource
@@ -91,14 +93,14 @@ fn log_problem(problem: &Problem) {
         text = rest.to_owned();
     }
     let message_id = message_ids::PROBLEM;
-    match id.starts_with('W') {
+    match problem.id.is_warning() {
         true => tracing::warn!(message_id, resource, id, "[{id}] {text}"),
         false => tracing::error!(message_id, resource, id, "[{id}] {text}"),
     }
 }
 
-fn log_end(resource: Option<&str>, id: &str) {
-    let meaning = Code::from_code(id).map_or("", Code::meaning);
+fn log_end(resource: Option<&str>, id: Code) {
+    let meaning = id.meaning();
     let meaning = meaning.strip_prefix("Degraded: ").unwrap_or(meaning);
     let message_id = message_ids::PROBLEM;
     tracing::info!(message_id, resource, "{id} no longer applies: {meaning}");
@@ -106,11 +108,7 @@ fn log_end(resource: Option<&str>, id: &str) {
 
 /// Whether a problem is an alarm that no operator has caused on purpose.
 fn is_unexpected(problem: &Problem) -> bool {
-    let ordered = [
-        ErrorId::Standby,
-        ErrorId::Maintenance,
-        ErrorId::AutomationFrozen,
-    ];
+    let ordered = [Code::Standby, Code::Maintenance, Code::AutomationFrozen];
     // The peer logs its own problems, and calls its hooks for them.
     problem.is_alarm()
         && !problem.is(Code::PeerProblem)
@@ -121,9 +119,9 @@ fn is_unexpected(problem: &Problem) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct Problems {
     /// By resource; `None`: about the node or the cluster.
-    reported: BTreeMap<Option<String>, Settling<Option<String>>>,
+    reported: BTreeMap<Option<String>, Settling<Option<Code>>>,
     /// When each of the node's problems appeared, by resource and id.
-    appeared: BTreeMap<(Option<String>, String), Instant>,
+    appeared: BTreeMap<(Option<String>, Code), Instant>,
 }
 
 impl Problems {
@@ -133,7 +131,7 @@ impl Problems {
         &mut self,
         now: Instant,
         status: &Status,
-    ) -> Vec<(Option<String>, Option<String>)> {
+    ) -> Vec<(Option<String>, Option<Code>)> {
         for (name, trouble) in &mut self.reported {
             let is_configured = |name: &String| status.resources.iter().any(|it| it.name == *name);
             if !name.as_ref().is_none_or(is_configured) {
@@ -142,7 +140,7 @@ impl Problems {
         }
         let mut worst = self.worst_node_problems(now, status);
         let problems = status.problems();
-        let severity = |name: &Option<String>, id: &str| {
+        let severity = |name: &Option<String>, id: Code| {
             let mut all = problems.iter();
             all.find(|it| it.resource == *name && it.id == id)
                 .map(|it| it.severity)
@@ -150,11 +148,11 @@ impl Problems {
         let of_resources = status
             .resources
             .iter()
-            .map(|it| (Some(it.name.clone()), it.problem.clone()));
+            .map(|it| (Some(it.name.clone()), it.problem));
         for (name, own) in of_resources.chain([(None, None)]) {
             // Of equally bad ones the last counts, which is the resource's own.
             let candidates = worst.remove(&name).into_iter().chain(own);
-            let problem = candidates.max_by_key(|id| severity(&name, id));
+            let problem = candidates.max_by_key(|id| severity(&name, *id));
             self.reported.entry(name).or_default().see(now, problem);
         }
         let due = self.reported.iter_mut().filter_map(|(name, trouble)| {
@@ -173,7 +171,7 @@ impl Problems {
         &mut self,
         now: Instant,
         status: &Status,
-    ) -> BTreeMap<Option<String>, String> {
+    ) -> BTreeMap<Option<String>, Code> {
         let before = std::mem::take(&mut self.appeared);
         let is_listed = |name: &String| status.resources.iter().any(|it| it.name == *name);
         let mut ranked = Vec::new();

@@ -17,7 +17,7 @@ use std::time::Duration;
 use replicator::engine::{AdminRequest, Equality, ResyncOrder, Snapshot, VerifyEnd, VerifyOrder};
 use replicator::io::clock;
 use replicator::types::{ConnectionState, DiskState, Instant, ReplicationState, ResourceId, Role};
-use twinblk_api::{LastVerify, Response, Status};
+use twinblk_api::{LastVerify, Reply, Status};
 
 use self::differences::{Found, found_there, is_settled};
 use self::first_verify::Proofs;
@@ -340,7 +340,7 @@ fn look_at_rounds(node: &Node, rounds: &mut Rounds, proofs: &mut Proofs) {
         work,
         None,
     ) {
-        Ok(Response::Done { message, .. }) => tracing::info!("{why}: {message}"),
+        Ok(Reply::Done { message, .. }) => tracing::info!("{why}: {message}"),
         Ok(_) => {}
         Err(report) => {
             tracing::warn!(resource = name, "not compared {why}: {}", report.why);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::Instant;
-use twinblk_api::{ErrorId, Problem, SnapshotInfo, SnapshotKind, SnapshotState};
+use twinblk_api::{Code, Problem, SnapshotInfo, SnapshotKind, SnapshotState};
 
 use crate::commands::snapshot::local::inspect;
 use crate::commands::snapshot::records::Records;
@@ -86,7 +86,7 @@ impl Monitor for SnapshotHealth {
                 Err(report) => {
                     let what =
                         format!("the snapshots of {name} cannot be checked: {}", report.what);
-                    let problem = Problem::new(ErrorId::SnapshotAtRisk, what);
+                    let problem = Problem::new(Code::SnapshotAtRisk, what);
                     vec![problem.why(report.why).about(name)]
                 }
             };
@@ -101,7 +101,7 @@ impl Monitor for SnapshotHealth {
 fn problem(node: &str, resource: &str, info: &SnapshotInfo) -> Option<Problem> {
     let subject = format!("the snapshot {} of {resource} on {node}", info.name);
     let remove = format!("twinadm snapshot remove {resource} {}", info.name);
-    let problem = |what| Problem::new(ErrorId::SnapshotAtRisk, format!("{subject} {what}"));
+    let problem = |what| Problem::new(Code::SnapshotAtRisk, format!("{subject} {what}"));
     let problem = match info.state {
         SnapshotState::Ready => return None,
         SnapshotState::Filling => {

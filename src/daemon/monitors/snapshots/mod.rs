@@ -21,7 +21,7 @@ use std::time::Duration;
 use replicator::engine::AdminRequest;
 use replicator::io::clock;
 use replicator::types::{BlockCount, NodeId, ResourceId, Role, View};
-use twinblk_api::{ErrorReport, Job, Response, ResyncSnapshotStep as Step};
+use twinblk_api::{ErrorReport, Job, Reply, ResyncSnapshotStep as Step};
 
 use super::scheduler::{Monitor, Node};
 use crate::operations::worker;
@@ -280,8 +280,8 @@ impl SnapshotMonitor {
             return Err(StepError::TimedOut(Timeout::Cluster.get()));
         }
         match worker::answer_of(child)? {
-            Response::Done { message, .. } => Ok(message),
-            Response::Error(report) => Err(StepError::Refused(report)),
+            Reply::Done { message, .. } => Ok(message),
+            Reply::Error(report) => Err(StepError::Refused(report)),
             _ => Err(StepError::BadReply),
         }
     }

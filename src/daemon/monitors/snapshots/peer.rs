@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::types::{ConnectionState, ResourceId};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::snapshot::{Subject, generations};
 use crate::monitors::scheduler::{IDLE, Monitor, Node};
@@ -82,7 +82,7 @@ impl Monitor for SnapshotPeer {
                 self.watched.insert(resource.id(), is_connected);
             }
             if has_removals && is_connected {
-                let may_pass = |it: ErrorReport| it.id == ErrorId::NodeUnreachable.code();
+                let may_pass = |it: ErrorReport| it.id == Code::NodeUnreachable;
                 self.has_work |= generations::exchange(it).is_err_and(may_pass);
             }
         }

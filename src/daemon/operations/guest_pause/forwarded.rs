@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io;
 
 use replicator::types::{ConnectionState, ResourceId, Role};
-use twinblk_api::{Code, Command, ErrorReport, Response};
+use twinblk_api::{Code, ErrorReport, Reply, Verb};
 
 use super::{Cause, NotPaused, Scope, VolumeUse, pause_all};
 use crate::peer::relay::PeerClient;
@@ -53,7 +53,7 @@ impl<'a> ForwardedPause<'a> {
         }
         let peer = self.settings.peer_name();
         let refused = |why| ErrorReport::new(Code::GuestNotPaused, what, why);
-        let request = rpc::command(Command::PauseForwarded {
+        let request = rpc::verb(Verb::PauseForwarded {
             resources: resources.clone(),
         });
         let why = match peers.hold(&request, &mut self.request, |line| voice.tell(line)) {
@@ -130,7 +130,7 @@ impl<'a> ForwardedPause<'a> {
     }
 }
 
-/// Answers [`Command::CheckForwarded`]. Local clients, such as a backup, do not count.
+/// Answers [`Verb::CheckForwarded`]. Local clients, such as a backup, do not count.
 pub(crate) fn confirm_forwarded(board: &Board, resource: &str, count: usize) -> Outcome {
     let attached = board.read(|board| {
         let shard = board.shard_state(ResourceId::of_name(resource));
@@ -150,7 +150,7 @@ pub(crate) fn confirm_forwarded(board: &Board, resource: &str, count: usize) -> 
     }
 }
 
-/// Answers [`Command::PauseForwarded`]. TCP keepalive ends the connection of a dead host.
+/// Answers [`Verb::PauseForwarded`]. TCP keepalive ends the connection of a dead host.
 pub(crate) fn pause_for_peer(
     settings: &Settings,
     board: &Board,
@@ -159,7 +159,7 @@ pub(crate) fn pause_for_peer(
 ) -> io::Result<()> {
     let mut pause = ForwardedPause::new(settings, board);
     let paused = pause.here(resources, "a guest is not paused", &mut Voice::new(answers));
-    answers.send(&paused.map_or_else(Response::Error, |()| Response::Done {
+    answers.send(&paused.map_or_else(Reply::Error, |()| Reply::Done {
         changed: !pause.holds.is_empty(),
         message: "the guests that need it are paused".to_owned(),
     }))?;

@@ -1,7 +1,7 @@
 //! Which tasks may begin while others run, on either host.
 
 use twinblk_api::OperationKind::{Apply, Backup, Resize, Restore, Snapshot, VolumeAdd};
-use twinblk_api::{Code, Command, OperationRequest};
+use twinblk_api::{Code, OperationRequest, Verb};
 
 use super::{NOTHING, step};
 use crate::tests::{Guest, Peer, pair};
@@ -165,7 +165,7 @@ fn a_task_is_recorded_only_on_the_host_of_its_process() {
         operation: Box::new(a.task(Resize, "data").record),
         dry_run: false,
     };
-    a.call(Command::Operation { request }, Some("kvm-b"))
+    a.call(Verb::Operation { request }, Some("kvm-b"))
         .assert_refused(Code::NotFromElsewhere);
     assert_eq!(b.tasks(), NOTHING);
 }

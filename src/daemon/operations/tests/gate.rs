@@ -1,14 +1,14 @@
 //! Single requests as tasks. Volume 7 does not exist, so `resize data/7` fails just behind the gate.
 
 use twinblk_api::OperationKind::{Backup, Resize};
-use twinblk_api::{Code, Command, Response, Verb};
+use twinblk_api::{Code, Reply, Verb};
 
 use super::{NOTHING, step};
 use crate::tests::{Peer, pair};
 
 /// A Primary that carries out every resize.
 const RESIZES: Peer = Peer::Scripted(|command| {
-    matches!(command, Command::Verb(Verb::Resize { .. })).then(|| Response::Done {
+    matches!(command, Verb::Resize { .. }).then(|| Reply::Done {
         changed: true,
         message: "grown".to_owned(),
     })

@@ -17,7 +17,7 @@ use replicator::io::clock;
 use replicator::protocol::{PreambleStatus, RelayPreamble, VersionRange};
 use replicator::types::NodeId;
 use serde::{Deserialize, Serialize};
-use twinblk_api::{Call, Command, ErrorId, ErrorReport, Reply, Response, Status, Verb};
+use twinblk_api::{Code, ErrorReport, Reply, Request, Status, Verb};
 
 use crate::peer::deadline::with_deadline;
 use crate::peer::view::PeerView;
@@ -25,7 +25,7 @@ use crate::state::board::{Board, BoardState, Publisher, subject};
 use crate::state::hook_state::PRE_PROMOTE;
 use crate::state::settings::Settings;
 use twinblk_host::rpc::{self, Rpc, RpcError, Silence};
-use twinblk_host::wait::{Deadline, Timeout, Unknown};
+use twinblk_host::wait::{Deadline, Timeout, Unknown, time_left};
 use twinblk_net::accept::ConnectionPermit;
 use twinblk_net::dial::{ATTEMPT_TIMEOUT, OTHER_TLS, OutgoingCall, open_call, words};
 use twinblk_net::isolation::Isolation;
@@ -213,12 +213,9 @@ impl PeerClient {
         self.pass_within(REQUESTS_MAX, other, &call, asker, &mut asked)
             .unwrap_or_else(|_| Err(timed_out(name, limit)))?;
         let line = asked.last.unwrap_or_default();
-        if let Some(reply) = request.decode(&line) {
-            return Ok(reply);
-        }
         let reply =
             serde_json::from_slice(&line).map_err(|error| RpcError::garbled(error.to_string()))?;
-        if let Reply::Response(Response::Status(status)) = &reply {
+        if let Reply::Status(status) = &reply {
             self.note_hooks_of(other, status);
         }
         request.read(reply)
@@ -230,7 +227,7 @@ impl PeerClient {
         let answer = wire
             .first_answer(request.time() + Timeout::Peer)
             .map_err(|error| cut(self.settings.peer_name(), words(&error)))?;
-        request.read(Reply::Response(answer)).map(|()| wire)
+        request.read(answer).map(|()| wire)
     }
 
     /// Sends the peer a command that holds until `connection` is dropped, whatever the result. The peer must report
@@ -249,9 +246,9 @@ impl PeerClient {
         )?);
         let deadline = Deadline::after(limit);
         while !deadline.is_over() {
-            match wire.first_answer(Timeout::Peer.left()) {
-                Ok(Response::Progress { message }) => on_progress(message),
-                Ok(answer) => return request.read(Reply::Response(answer)),
+            match wire.first_answer(time_left(Timeout::Peer)) {
+                Ok(Reply::Progress { message }) => on_progress(message),
+                Ok(answer) => return request.read(answer),
                 Err(error) => return Err(cut(name, words(&error))),
             }
         }
@@ -273,7 +270,7 @@ impl PeerClient {
     pub(crate) fn pass_on(
         &self,
         target: NodeId,
-        request: &Call,
+        request: &Request,
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> io::Result<()> {
@@ -282,7 +279,7 @@ impl PeerClient {
             false => READER_RELAYS_MAX,
         };
         self.pass_within(limit, target, request, asker, answers)?
-            .or_else(|error| answers.send(&Response::Error(error.into())))
+            .or_else(|error| answers.send(&Reply::Error(error.into())))
     }
 
     /// Refuses the request if `limit` others are under way. The outer error is that of `answers`.
@@ -290,7 +287,7 @@ impl PeerClient {
         &self,
         limit: usize,
         target: NodeId,
-        request: &Call,
+        request: &Request,
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> io::Result<Result<(), RpcError>> {
@@ -298,26 +295,26 @@ impl PeerClient {
         let Some(_permit) = ConnectionPermit::take(&self.relays, limit) else {
             let what = format!("{} is forwarding too many requests", self.settings.name());
             let why = format!("{limit} are still waiting for their answers");
-            let report = ErrorReport::new(ErrorId::Busy, what, why);
+            let report = ErrorReport::new(Code::Busy, what, why);
             return Ok(Err(RpcError::Unknown(Silence::Unreachable, report)));
         };
         let stream = match self.call(target, request, asker) {
             Ok(stream) => stream,
             Err(mut report) => {
-                if let Command::Verb(Verb::Move { resource, to, .. }) = &request.command {
+                if let Verb::Move { resource, to, .. } = &request.verb {
                     let order = format!("twinadm primary {resource} --node {to}");
                     report = report.next(format!("if {name} is dead: {order}"));
                 }
                 return Ok(Err(RpcError::Unknown(Silence::Unreachable, report)));
             }
         };
-        match hand_lines_on(stream, name, &request.command, answers) {
+        match hand_lines_on(stream, name, &request.verb, answers) {
             End::Final => Ok(Ok(())),
             End::ClientGone(error) => Err(error),
             End::Cut(why) => Ok(Err(cut(name, why))),
             End::Nonsense(why) => {
                 let what = format!("the answer of {name} is not understood");
-                let report = ErrorReport::new(ErrorId::BadRequest, what, why);
+                let report = ErrorReport::new(Code::BadRequest, what, why);
                 Ok(Err(RpcError::Unknown(Silence::Broken, report)))
             }
         }
@@ -372,7 +369,7 @@ impl PeerClient {
             let what = format!("a drill cuts {} off on purpose", self.settings.name());
             let left = until.since(clock::now()).as_secs_f64();
             let why = format!("the drill ends automatically in {left:.1} s");
-            return Err(ErrorReport::new(ErrorId::NodeUnreachable, what, why));
+            return Err(ErrorReport::new(Code::NodeUnreachable, what, why));
         }
         // For all addresses together. The rest of the round trip is for the answer.
         let deadline = clock::now().plus(Deadline::after(Timeout::Peer.get() * 3 / 4).left());
@@ -415,7 +412,7 @@ impl PeerClient {
         }
         let name = self.settings.node_name(target);
         let what = format!("{name} cannot be reached from {}", self.settings.name());
-        let report = ErrorReport::new(ErrorId::NodeUnreachable, what, reasons.join("; ")).next(
+        let report = ErrorReport::new(Code::NodeUnreachable, what, reasons.join("; ")).next(
             format!("check whether its daemon runs, and the link to {name}"),
         );
         // Any other request may be a step of a command that was typed on `target`.
@@ -439,13 +436,13 @@ impl PeerClient {
 
 fn timed_out(node: &str, limit: Duration) -> RpcError {
     let (what, why) = (format!("{node} does not answer"), Unknown::TimedOut(limit));
-    let report = ErrorReport::new(ErrorId::NodeUnreachable, what, why.to_string());
+    let report = ErrorReport::new(Code::NodeUnreachable, what, why.to_string());
     RpcError::Unknown(Silence::TimedOut, report)
 }
 
 fn cut(node: &str, why: String) -> RpcError {
     let what = format!("{node} disconnected during its answer");
-    ErrorReport::new(ErrorId::DaemonGone, what, why).into()
+    ErrorReport::new(Code::DaemonGone, what, why).into()
 }
 
 fn refusal(status: PreambleStatus) -> &'static str {
@@ -472,10 +469,10 @@ fn ask(mut wire: Wire, request: &impl Serialize) -> io::Result<Wire> {
 }
 
 /// `speaker` is the node at the other end.
-fn hand_lines_on(wire: Wire, speaker: &str, command: &Command, answers: &mut dyn Answers) -> End {
+fn hand_lines_on(wire: Wire, speaker: &str, command: &Verb, answers: &mut dyn Answers) -> End {
     let mut reader = BufReader::new(wire);
     // `events2` with `now` has no final line: its client recognises the last event.
-    let ends_by_itself = matches!(command, Command::Verb(Verb::Events2 { now: true, .. }));
+    let ends_by_itself = matches!(command, Verb::Events2 { now: true, .. });
     let mut line = Vec::new();
     loop {
         line.clear();

@@ -54,12 +54,7 @@ fn answered(bytes: Vec<u8>, open: bool) -> (TcpStream, Option<TcpStream>) {
 fn handed_on(bytes: &str, open: bool, verb: &Verb) -> (End, Vec<String>) {
     let (stream, _kept) = answered(bytes.as_bytes().to_vec(), open);
     let mut client = Client::default();
-    let end = hand_lines_on(
-        Wire::Clear(stream),
-        "kvm-b",
-        &Command::Verb(verb.clone()),
-        &mut client,
-    );
+    let end = hand_lines_on(Wire::Clear(stream), "kvm-b", &verb.clone(), &mut client);
     (end, client.lines)
 }
 
@@ -99,9 +94,9 @@ fn an_error_names_the_node_whose_words_it_has() {
 
 #[test]
 fn the_general_steps_of_a_relayed_error_give_way_to_a_particular_one() {
-    let sent = Response::Error(ErrorReport::new(ErrorId::OrderUnderWay, "web stays", ""));
+    let sent = Reply::Error(ErrorReport::new(Code::OrderUnderWay, "web stays", ""));
     let line = quote(&serde_json::to_vec(&sent).unwrap(), "kvm-b").unwrap();
-    let Ok(Response::Error(report)) = serde_json::from_slice(&line) else {
+    let Ok(Reply::Error(report)) = serde_json::from_slice(&line) else {
         panic!("it is no error any more");
     };
     assert_eq!(report.next("wait").next, ["wait"]);
@@ -138,12 +133,7 @@ fn what_is_no_answer_is_not_handed_on() {
 fn a_line_without_an_end_is_collected_only_up_to_its_limit() {
     let (stream, _kept) = answered(vec![b'x'; LINE_LEN_MAX + 1], true);
     let mut client = Client::default();
-    let end = hand_lines_on(
-        Wire::Clear(stream),
-        "kvm-b",
-        &Command::Verb(Verb::Version),
-        &mut client,
-    );
+    let end = hand_lines_on(Wire::Clear(stream), "kvm-b", &Verb::Version, &mut client);
     assert!(
         matches!(&end, End::Nonsense(why) if why.contains("longer")),
         "{end:?}"
@@ -169,7 +159,7 @@ fn a_line_that_trickles_in_ends_its_relay() {
     let end = hand_lines_on(
         Wire::Clear(stream),
         "kvm-b",
-        &Command::Verb(Verb::Version),
+        &Verb::Version,
         &mut Client::default(),
     );
     assert!(
@@ -188,12 +178,7 @@ fn a_client_that_left_ends_a_silent_relay() {
         gone: AtomicBool::new(true),
         ..Client::default()
     };
-    let end = hand_lines_on(
-        Wire::Clear(stream),
-        "kvm-b",
-        &Command::Verb(Verb::Version),
-        &mut client,
-    );
+    let end = hand_lines_on(Wire::Clear(stream), "kvm-b", &Verb::Version, &mut client);
     assert!(matches!(end, End::ClientGone(_)), "{end:?}");
 }
 

@@ -9,7 +9,7 @@ use std::{fs, io};
 
 use replicator::types::NodeId;
 use serde::{Deserialize, Serialize};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::listener::Shortfall;
 use super::prepare::{self, bind_refusal};
@@ -174,7 +174,7 @@ fn libvirt_shortfall(
     let timeout = fixed::REHEARSAL_STEP * 9 / 10;
     let error = Libvirt::new(uri).with_timeout(timeout).ping().err()?;
     let cause = ErrorReport::new(
-        ErrorId::LibvirtFailed,
+        Code::LibvirtFailed,
         format!("cannot connect to {uri}"),
         error.to_string(),
     );

@@ -180,7 +180,7 @@ fn the_directories_of_the_running_daemon_stay_locked_and_usable() {
         [""; 0]
     );
     let second = node.start(node.config("")).err().unwrap();
-    assert_eq!(second.id, ErrorId::AlreadyRunning.code());
+    assert_eq!(second.id, Code::AlreadyRunning);
     fs::write(node.state_dir.join("voter-store"), [0xa5; 4096]).unwrap();
     assert_eq!(
         node.consequences(node.config(""), &holding(&[], &[])),

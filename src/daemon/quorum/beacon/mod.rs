@@ -17,7 +17,7 @@ use replicator::io::clock::{self, SuspendWatch};
 use replicator::io::realtime;
 use replicator::types::time::earliest;
 use replicator::types::{Instant, NodeId, ResourceId, View};
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 
 use self::omission::omit;
 use super::handle::{Answer, ControllerRequest, Question, QuorumHandle};
@@ -484,7 +484,7 @@ impl Beacon {
             let words = what.words(self.handles.settings.node_name(from));
             match what {
                 Mismatch::Version(_) => {
-                    tracing::warn!("{words}: {}", ErrorId::VersionsDiffer.next().join("; "));
+                    tracing::warn!("{words}: {}", Code::VersionsDiffer.next().join("; "));
                 }
                 Mismatch::Sealed | Mismatch::Bare | Mismatch::Foreign => {
                     tracing::warn!("{words}");

@@ -337,7 +337,11 @@ fn the_other_nodes_hear_of_a_voter_store_that_is_full() {
         let heard = |board: &BoardState| board.node.as_ref()?.voters[2].store;
         assert!(node.board.wait(PATIENCE, heard).is_some());
         let status = node.reporter.status(None);
-        let said = &status.cluster.described_troubles(&status.node)[0].what;
+        let mut problems = status.cluster.node_problems.iter();
+        let said = &problems
+            .find(|problem| problem.is(Code::VoterAiling))
+            .unwrap()
+            .what;
         assert_eq!(said, "the disk on which arb records its votes is full");
     }
 }

@@ -28,7 +28,7 @@ use std::thread::JoinHandle;
 
 use nix::poll::{PollFd, PollFlags};
 use replicator::io::clock;
-use twinblk_api::{Status, StatusReport};
+use twinblk_api::Status;
 use twinblk_host::wait::Timeout;
 
 pub(crate) use self::audience::Audience;
@@ -47,7 +47,7 @@ pub(crate) trait Source: Send + Sync + 'static {
     /// The current status.
     fn status(&self) -> Status;
     /// The same with the operations.
-    fn report(&self) -> StatusReport {
+    fn report(&self) -> Status {
         self.status().into()
     }
     /// The program's name and when it started.

@@ -8,7 +8,7 @@ use replicator::protocol::frame::PROTOCOL_VERSION;
 use replicator::types::{CompressionState, ConnectionState, DiskState, ReplicationState, Role};
 use twinblk_api::{
     CompressionStatus, PathQuality, PeerStatus, PeerVolumeStatus, ResourceStatus, Status,
-    StatusReport, VERIFY_DONE, VolumeStatus, unix_seconds, version,
+    VERIFY_DONE, VolumeStatus, unix_seconds, version,
 };
 
 use super::About;
@@ -17,11 +17,11 @@ use crate::state::replicas::is_lost;
 
 /// Encodes all numbers of `report`.
 pub(super) fn encode(
-    report: &StatusReport,
+    report: &Status,
     about: About,
     last_backup: impl Fn(&str) -> Option<u64>,
 ) -> String {
-    let status = &report.status;
+    let status = &report;
     collect(|out| {
         of_process(out, about);
         of_cluster(out, status);
@@ -294,8 +294,8 @@ mod tests {
     use super::super::exposition::escaped;
     use super::*;
     use twinblk_api::{
-        CertificateStatus, FailoverStatus, GuestStatus, LastVerify, LatencyStatus, LeasesStatus,
-        METRICS, Metric, MetricKind, PingStatus, ResyncStatus, VerifyStatus,
+        CertificateStatus, Code, FailoverStatus, GuestStatus, LastVerify, LatencyStatus,
+        LeasesStatus, METRICS, Metric, MetricKind, PingStatus, ResyncStatus, VerifyStatus,
     };
 
     const ABOUT: About = About {
@@ -387,7 +387,7 @@ mod tests {
         });
         let resource = &mut status.resources[0];
         resource.prefer = Some("kvm-a".to_owned());
-        resource.problem = Some("W0107".to_owned());
+        resource.problem = Some(Code::Resyncing);
         resource.lease_remaining_seconds = Some(0.4);
         resource.guest = Some(GuestStatus {
             can_start: None,
@@ -426,7 +426,7 @@ mod tests {
 
     #[test]
     fn what_is_promised_is_told_with_the_labels_that_are_promised() {
-        let mut report = StatusReport::from(of_everything());
+        let mut report = of_everything();
         report.disks.push(Default::default());
         let mut path = PathQuality::default();
         (path.loss_ratio, path.round_trip_seconds) = (Some(0.1), Some(0.001));

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use replicator::types::{Ailment, Instant, NodeId, ResourceId};
 use twinblk_api::{
-    AilingStore, ArbitratorStatus, CertificateStatus, ClusterStatus, ErrorId, NodeStatus,
-    PingStatus, Problem,
+    AilingStore, ArbitratorStatus, CertificateStatus, ClusterStatus, Code, NodeStatus, PingStatus,
+    Problem,
 };
 
 use super::{Moment, StatusContext};
@@ -124,7 +124,7 @@ fn alarms_of_peer(board: &BoardState) -> impl Iterator<Item = &Problem> {
 fn locks_left_over(board: &BoardState, problem: &Problem) -> bool {
     let id = problem.resource.as_deref().map(ResourceId::of_name);
     let known = id.and_then(|it| board.resources.get(&it));
-    problem.id == ErrorId::BeingReplaced.code()
+    problem.id == Code::BeingReplaced
         && known.is_some_and(|it| it.had_ended_replica || it.has_ended && it.is_left_over())
 }
 

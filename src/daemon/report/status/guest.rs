@@ -1,7 +1,7 @@
 //! The status of a guest as one node sees it.
 
 use replicator::types::{GuestPhase, View};
-use twinblk_api::{Code, GuestStateStatus, GuestStatus, Problem};
+use twinblk_api::{Code, GuestObstacle, GuestStateStatus, GuestStatus, Problem};
 
 use super::StatusContext;
 use crate::report::{errors, freezes};
@@ -26,6 +26,7 @@ pub(super) fn guest_status(
     let shortage = shown.and_then(|it| it.shortage);
     let way_back = known.guest.way_back.as_ref();
     let elsewhere = view.filter(|view| view.primary != context.node && !view.held);
+    let mut obstacle = shown.and_then(|shown| shown.obstacle);
     let (node, state, why) = match (shown, elsewhere) {
         // A guest that has migrated is off here, while its old process frees its memory.
         (Some(shown), Some(_)) if shown.here && shown.phase() != GuestPhase::Off => {
@@ -33,11 +34,21 @@ pub(super) fn guest_status(
         }
         (shown, Some(view)) => {
             // This reason concerns this side alone: why the guest could not be started here.
-            let astray = shown.and_then(|it| it.astray.clone());
-            let no_room = shortage.map(|it| errors::guest_fault(&Fault::NoRoom(it)));
+            let astray = shown.and_then(|shown| shown.astray.clone());
             let is_silent = known.guest.is_libvirt_silent && known.guest.incoming.is_none();
-            let silent = is_silent.then(|| GuestStatus::LIBVIRT_SILENT.to_owned());
-            (view.primary, "unknown", no_room.or(astray).or(silent))
+            let fault = shortage
+                .map(Fault::NoRoom)
+                .or(astray)
+                .or(is_silent.then_some(Fault::TimedOut));
+            obstacle = fault.as_ref().and_then(|fault| match fault {
+                Fault::TimedOut => Some(GuestObstacle::LibvirtSilent),
+                fault => errors::newer_data_obstacle(fault),
+            });
+            (
+                view.primary,
+                "unknown",
+                fault.as_ref().map(errors::guest_fault),
+            )
         }
         (Some(shown), None)
             if known.guest.is_paused_for_io
@@ -70,6 +81,11 @@ pub(super) fn guest_status(
         node: Some(context.config.node_name(node).to_owned()),
         state: state.to_owned(),
         why,
+        obstacle,
+        unmirrored_disk: match shown.and_then(|shown| shown.astray.as_ref()) {
+            Some(Fault::PastMirror { target, file }) => Some(format!("{target} is {file}")),
+            _ => None,
+        },
         freezer: shown.and_then(|it| it.freezer).map(str::to_owned),
         pid: shown.and_then(|it| it.pid),
         can_start: shown

@@ -19,12 +19,12 @@ use std::time::Duration;
 use replicator::engine::{Counters, HeldReason, Snapshot, VerifyReport, Waits};
 use replicator::protocol::Refusal;
 use replicator::types::{
-    BLOCK_LEN, BlockCount, ConnectionState, DiskState, Instant, NodeId, ReplicationProtocol,
-    ReplicationState, ResyncRate, Role, View, VolumeRow,
+    BLOCK_LEN, BlockCount, ConnectionState, DiskError, DiskState, Instant, NodeId,
+    ReplicationProtocol, ReplicationState, ResyncRate, Role, View, VolumeRow,
 };
 use twinblk_api::text::quoted;
 use twinblk_api::{
-    FailoverStatus, LatencyStatus, OUTSIDE_WRITES, PAUSED_BY_USER, PathStatus, PeerStatus,
+    DiskFault, FailoverStatus, LatencyStatus, PAUSED_BY_USER, PathStatus, PeerStatus,
     PeerVolumeStatus, Problem, ResourceStatus, ResyncSnapshotStatus, ResyncStatus, SCHEMA, Status,
     UNREADABLE_BYTE, VERIFY_DONE, VolumeStatistics, VolumeStatus, WaitsStatus, rfc3339_seconds,
 };
@@ -106,6 +106,7 @@ pub(crate) fn assemble(
         node: context.config.node_name(context.node).to_owned(),
         cluster: cluster_status(context, board, moment),
         resources: all,
+        ..Status::default()
     }
     .concluded();
     // Only now, since the problems of all resources had to be counted.
@@ -371,6 +372,10 @@ fn volume_status(
                 let failure = it.disk_failure.filter(|_| failed);
                 disk_words(it).or_else(|| failure.map(errors::disk_failure_words))
             }),
+        },
+        disk_fault: match known.presence {
+            Presence::Leaving => Some(DiskFault::StillLeaving),
+            _ => shard.and_then(|shard| disk_fault(shard, disk)),
         },
         statistics: shard
             .filter(|it| it.engine.disk != DiskState::Diskless)
@@ -808,13 +813,25 @@ pub(crate) fn refusal_words(refusal: Refusal) -> String {
     .to_owned()
 }
 
+fn disk_fault(shard: &ShardSnapshot, disk: Option<DiskState>) -> Option<DiskFault> {
+    let is_full = disk == Some(DiskState::Failed) && shard.disk_failure == Some(DiskError::NoSpace);
+    match shard.engine.held {
+        Some(HeldReason::Disk) => None,
+        _ if shard.engine.outside_writes => Some(DiskFault::OutsideWrites),
+        _ => (is_full && shard.attach_error.is_none()).then_some(DiskFault::NoSpace),
+    }
+}
+
 /// Why the disk could not be attached, or cannot be used, in words.
 pub(crate) fn disk_words(shard: &ShardSnapshot) -> Option<String> {
     if shard.engine.held == Some(HeldReason::Disk) {
         return Some("the disk does not answer".to_owned());
     }
     if shard.engine.outside_writes {
-        return Some(OUTSIDE_WRITES.to_owned());
+        return Some(
+            "somebody wrote directly to it while twinblk did not use it, so the two copies differ"
+                .to_owned(),
+        );
     }
     shard
         .attach_error

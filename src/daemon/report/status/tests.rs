@@ -11,7 +11,7 @@ use replicator::types::{
     BlockCount, BlockIndex, BlockRange, DataGeneration, DiskError, InSync, ResourceId, ResyncRate,
     ViewCause, ViewNumber, VoterSet,
 };
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::*;
 use twinblk_datapath::snapshot::{AttachFailure, NbdClient};
@@ -267,7 +267,7 @@ fn a_serving_primary_tells_its_export_its_clients_and_the_resync() {
     );
     assert_eq!(peer.last_resync.copied_bytes, 3 * BLOCK_LEN);
     assert_eq!(peer.last_resync.ended, None);
-    assert_eq!(vm.problem.as_deref(), Some("W0107"));
+    assert_eq!(vm.problem.as_ref().map(Code::code), Some("W0107"));
 }
 
 /// Story: the disk of a Primary failed, and everything is copied to a new one. The peer lacks nothing, so no alert may
@@ -447,7 +447,7 @@ fn a_session_that_just_ended_is_no_problem_until_a_second_is_over() {
         status_of(NodeId::A, &board).resources[0].problem.clone()
     };
     assert_eq!(after(500), None);
-    assert_eq!(after(1_500).as_deref(), Some("W0108"));
+    assert_eq!(after(1_500), Some(Code::PeerAway));
 }
 
 /// What `status` says that guests wait for while the engine holds them for `held`, and this number of three voters is
@@ -580,10 +580,13 @@ fn what_the_board_knows_of_arbitrator_and_certificate_becomes_a_problem() {
         voters_total: 3,
         quorum: true,
     });
-    let troubles = |board: &BoardState| status_of(NodeId::A, board).cluster.troubles();
-    assert_eq!(troubles(&board), [ErrorId::ArbitratorCopied]);
+    let troubles = |board: &BoardState| {
+        let problems = status_of(NodeId::A, board).cluster.node_problems;
+        Vec::from_iter(problems.iter().map(|problem| problem.id))
+    };
+    assert_eq!(troubles(&board), [Code::ArbitratorCopied]);
     board.certificate_valid = Some(0..NOW.unix_millis / 1000 + 60);
-    let both = [ErrorId::ArbitratorCopied, ErrorId::CertificateExpires];
+    let both = [Code::ArbitratorCopied, Code::CertificateExpires];
     assert_eq!(troubles(&board), both);
 }
 
@@ -684,7 +687,7 @@ fn a_held_and_limited_resync_says_both() {
     assert_eq!(resync.eta_seconds, None);
     assert_eq!(vm.resync_limit_bytes_per_second, Some(rate.get()));
     assert!(vm.sync_paused && !vm.peers[0].sync_paused);
-    assert_eq!(vm.problem.as_deref(), Some("W0139"));
+    assert_eq!(vm.problem.as_ref().map(Code::code), Some("W0139"));
 }
 
 #[test]
@@ -702,7 +705,11 @@ fn a_resync_that_makes_room_for_guests_says_what_they_feel_and_when_it_ends() {
         let vm = &status_of(NodeId::A, &board).resources[0];
         let resync = vm.peers[0].volumes[0].resync.as_ref().expect("it runs");
         assert_eq!(resync.held.as_deref(), Some(words));
-        assert_eq!(vm.problem.as_deref(), Some("W0107"), "not held");
+        assert_eq!(
+            vm.problem.as_ref().map(Code::code),
+            Some("W0107"),
+            "not held"
+        );
     }
 }
 
@@ -793,7 +800,7 @@ fn an_error_of_a_client_is_an_alarm_and_then_a_note() {
         let error = replicator::engine::GuestError::NoQuorum;
         board.resources.entry(vm()).or_default().tally.client_error = Some((at, error));
         let found = status_of(NodeId::A, &board).cluster.self_check.remove(0);
-        assert_eq!((found.id.as_str(), found.severity), ("W0421", severity));
+        assert_eq!((found.id.code(), found.severity), ("W0421", severity));
     }
 }
 

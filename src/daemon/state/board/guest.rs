@@ -1,6 +1,7 @@
 //! What the board knows about the guest or service of a resource.
 
 use replicator::types::{GuestPhase, ViewNumber};
+use twinblk_api::GuestObstacle;
 
 use crate::state::exits::ExitBoard;
 use crate::state::guest_disks::Unconnected;
@@ -8,7 +9,7 @@ use crate::state::guest_rules::RulesBoard;
 use crate::state::guest_state::StateCopy;
 use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::guests::definition::Build;
-use twinblk_policy::guests::{Arrival, Fence, PrimaryChange, Shortage, Stop, Trial};
+use twinblk_policy::guests::{Arrival, Fault, Fence, PrimaryChange, Shortage, Stop, Trial};
 
 /// What is known and wanted of a resource's guest.
 #[derive(Debug, Default)]
@@ -105,6 +106,11 @@ pub(crate) struct ActivationBoard {
 }
 
 impl GuestShown {
+    /// Whether a file of this host is in front of the volume, as after an external snapshot.
+    pub(crate) fn is_past_mirror(&self) -> bool {
+        matches!(self.astray, Some(Fault::PastMirror { .. }))
+    }
+
     pub(crate) fn phase(&self) -> GuestPhase {
         GuestPhase::of_word(self.word)
     }
@@ -117,6 +123,7 @@ pub(crate) struct GuestShown {
     pub(crate) word: &'static str,
     /// Why it is in this state, if that needs an explanation.
     pub(crate) why: Option<String>,
+    pub(crate) obstacle: Option<GuestObstacle>,
     /// A process of the guest is on this node.
     pub(crate) here: bool,
     /// Process id of the guest.
@@ -155,9 +162,7 @@ pub(crate) struct GuestShown {
     /// It could not, only because this host has no memory left for it.
     pub(crate) shortage: Option<Shortage>,
     /// Why the guest's disk is not this resource, or would not be if it were started.
-    pub(crate) astray: Option<String>,
-    /// That is because a file of this host is in front of the volume, as after an external snapshot.
-    pub(crate) past_mirror: bool,
+    pub(crate) astray: Option<Fault>,
     /// The guest was checked since the daemon started.
     pub(crate) looked: bool,
     /// Number of the activation that this state belongs to.
@@ -168,12 +173,12 @@ pub(crate) struct GuestShown {
 
 impl GuestBoard {
     /// Why the volume lacks what the guest wrote last on this node; `None`: it has everything.
-    pub(crate) fn left_out(&self) -> Option<&str> {
+    pub(crate) fn left_out(&self) -> Option<&Fault> {
         let shown = self.shown.as_ref()?;
         // The file of a guest that is off may be older than the volume, unless the guest ran here since that came.
         let ran = self.trial.as_ref().is_some_and(|it| it.ran);
-        let wrote = shown.here || shown.went_late || shown.past_mirror && ran;
-        shown.astray.as_deref().filter(|_| wrote)
+        let wrote = shown.here || shown.went_late || shown.is_past_mirror() && ran;
+        shown.astray.as_ref().filter(|_| wrote)
     }
 
     /// Whether the guest is on this node or about to start here, as after an order that stopped it and was refused.
@@ -238,7 +243,7 @@ impl GuestBoard {
 mod tests {
     use super::*;
     use crate::state::workload_handle::Stops;
-    use twinblk_policy::guests::State;
+    use twinblk_policy::guests::{Fault, State};
 
     /// Story: a guest has a snapshot's file for its disk, and is off. If the other host has run it since, that file is
     /// old, and the guest may go there. Otherwise it would boot there without what is in the file.
@@ -253,8 +258,13 @@ mod tests {
         ] {
             let shown = GuestShown {
                 here,
-                past_mirror,
-                astray: Some("vda is /images/web.b".to_owned()),
+                astray: Some(match past_mirror {
+                    true => Fault::PastMirror {
+                        target: "vda".to_owned(),
+                        file: "/images/web.b".to_owned(),
+                    },
+                    false => Fault::OtherDisk,
+                }),
                 ..GuestShown::default()
             };
             let trial = Trial {

@@ -13,7 +13,7 @@ use twinblk_host::disk_error_policy;
 use twinblk_host::libvirt::{Libvirt, Xml, await_overtaken};
 use twinblk_host::qemu_disks::QemuMonitor;
 use twinblk_host::qemu_disks::delay::{self, DelayError};
-use twinblk_host::wait::Timeout;
+use twinblk_host::wait::{Timeout, time_left};
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::guests::risk::{Management, OnDisconnect};
@@ -210,7 +210,7 @@ impl QemuMonitor for Control {
             Self::Libvirt { uri, uuid } => {
                 Libvirt::new(uri).domain(uuid).execute(command, arguments)
             }
-            Self::Qmp(socket) => Monitor::open(socket, Timeout::Query.left())
+            Self::Qmp(socket) => Monitor::open(socket, time_left(Timeout::Query))
                 .and_then(|mut monitor| monitor.ask(command, arguments))
                 .map_err(|error| Fault::Said(error.to_string())),
         }

@@ -612,6 +612,7 @@ impl Guests {
             why: why
                 .map(|why| why + &cause + &again)
                 .or_else(|| overdue().filter(|_| one.guest.is_overdue())),
+            obstacle: errors::guest_obstacle(&state),
             here: one.guest.process().is_some() || remains,
             pid: one.guest.process().map(|it| it.pid),
             freezer: one.freezer.as_ref().and_then(Freezer::way),
@@ -632,8 +633,7 @@ impl Guests {
             build: one.build.clone(),
             can_start: one.guest.can_start() && shortage.is_none(),
             shortage,
-            astray: one.guest.astray().map(errors::guest_fault),
-            past_mirror: matches!(one.guest.astray(), Some(Fault::PastMirror { .. })),
+            astray: one.guest.astray().cloned(),
             looked: state != State::Unknown,
             activation: one.guest.activation(),
             given_up: one.guest.given_up().map(|it| errors::given_up(it) + &cause),

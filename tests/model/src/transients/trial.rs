@@ -203,7 +203,7 @@ impl Trial<'_> {
             };
             for problem in status.problems() {
                 cluster.note(format!("{}: {} {}", NAMES[host], problem.id, problem.what));
-                self.outcome.warnings.insert(problem.id);
+                self.outcome.warnings.insert(problem.id.into());
             }
         }
     }

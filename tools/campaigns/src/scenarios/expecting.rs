@@ -7,7 +7,7 @@ use replicator::types::{DiskState, Role, ViewCause};
 use testkit::clock::now;
 use testkit::cluster::{A, B, Cluster, NAMES, RESOURCE};
 use testkit::error::{Result, ensure};
-use twinblk_api::{ResourceStatus, Response, Verb, WhyReport};
+use twinblk_api::{Reply, ResourceStatus, Verb, WhyReport};
 use twinblk_quorum::controller::Timing;
 
 use super::steps::Story;
@@ -91,7 +91,7 @@ impl Story<'_> {
         let cause = format!("{cause:?}");
         let what = format!("{} has an undecided view ({cause})", NAMES[node]);
         self.cluster.wait_writing(&self.writer, &what, |cluster| {
-            let Response::Quorum(report) = cluster.ask(node, Verb::Quorum)? else {
+            let Reply::Quorum(report) = cluster.ask(node, Verb::Quorum)? else {
                 return None;
             };
             let ballots = report.resources.iter();
@@ -163,7 +163,7 @@ fn resource(cluster: &Cluster, node: usize) -> Option<ResourceStatus> {
 pub(super) fn why(cluster: &Cluster, node: usize) -> Option<WhyReport> {
     let resource = RESOURCE.to_owned();
     match cluster.ask(node, Verb::Why { resource })? {
-        Response::Why(report) => Some(*report),
+        Reply::Why(report) => Some(*report),
         _ => None,
     }
 }

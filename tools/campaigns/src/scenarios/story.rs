@@ -6,7 +6,7 @@ use replicator::types::{DiskState, ViewCause};
 use testkit::fault_disk::Fault;
 use testkit::network::Net;
 use testkit::writer::SILENCE_MAX;
-use twinblk_api::Status;
+use twinblk_api::{Code, Status};
 
 use crate::scenarios::packets::Packets;
 
@@ -189,7 +189,7 @@ impl Fact {
                 cluster.arbitrator.as_ref().is_some_and(|it| !it.seen) && cluster.problems > 0
             }
             Self::Ping => status.cluster.ping.iter().any(|it| it.reached),
-            Self::Problem(id) => resource.problem.as_deref() == Some(id),
+            Self::Problem(id) => resource.problem.as_ref().map(Code::code) == Some(id),
             Self::OwnDisk(state) => resource.disk(0) == Some(state),
             Self::BothInSync => resource.in_sync.len() == 2,
             Self::Detour => peer.is_some_and(|it| it.detour().is_some()),

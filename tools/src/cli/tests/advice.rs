@@ -39,27 +39,21 @@ fn every_step_of_a_finding_is_accepted_and_the_gravest_finding_comes_first() {
     let mut commands = BTreeSet::new();
     statuses::for_each(2, &mut |status, faults| {
         let status = status.clone().concluded();
-        let findings = status.findings();
-        for advice in findings.iter().flat_map(|finding| &finding.advice) {
+        let findings = status.problems();
+        for advice in findings.iter().flat_map(|finding| &finding.next) {
             let text = advice.to_string();
             let read = command_spans(&text, &[])
                 .into_iter()
                 .map(|span| &text[span]);
             assert!(
-                read.eq(advice.steps().map(|step| &step.command)),
+                read.eq(advice.commands().map(|(_, command)| command)),
                 "{advice:?}"
             );
-            commands.extend(advice.steps().map(|step| step.command.clone()));
+            commands.extend(advice.commands().map(|(_, command)| command.to_owned()));
         }
         let own = (findings.iter()).filter(|finding| finding.resource.as_deref() == Some("vm-web"));
         let severities: Vec<Severity> = own.map(|finding| finding.severity).rev().collect();
         assert!(severities.is_sorted(), "{faults:?}");
-        assert!(
-            findings
-                .into_iter()
-                .map(Problem::from)
-                .eq(status.problems())
-        );
     });
     assert!(commands.len() > 40, "{commands:#?}");
     let mut parser = CommandLine::command();

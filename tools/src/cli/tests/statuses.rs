@@ -64,9 +64,9 @@ const FAULTS: &[Fault] = faults! { |cluster, resource|
     resource.volumes[0].disk = Some(Failed);
     resource.volumes[0].disk = Some(Attaching);
     resource.volumes[0].disk = Some(Outdated);
-    resource.volumes[0].disk_error = some(NO_SPACE);
-    resource.volumes[0].disk_error = some(OUTSIDE_WRITES);
-    resource.volumes[0].disk_error = some(STILL_LEAVING);
+    set_fault(resource, DiskFault::NoSpace);
+    set_fault(resource, DiskFault::OutsideWrites);
+    set_fault(resource, DiskFault::StillLeaving);
     resource.peers[0].disk_ailment = Some(Ailment::Full);
     resource.peers[0].hold_off_seconds = Some(9.0);
     resource.peers[0].link_stalled = true;
@@ -83,14 +83,14 @@ const FAULTS: &[Fault] = faults! { |cluster, resource|
     (resource.sync_paused, replica(resource).resync) = (true, resync(some(PAUSED_BY_USER)));
     (resource.peers[0].sync_paused, replica(resource).resync) = (true, resync(some(PAUSED_BY_USER)));
     set_phase(resource, "blocked", "no bridge");
-    set_phase(resource, "blocked", NOT_FENCED);
-    set_phase(resource, "blocked", NEWEST_ELSEWHERE);
+    set_obstacle(resource, "blocked", GuestObstacle::NotFenced);
+    set_obstacle(resource, "blocked", GuestObstacle::NewerDataElsewhere);
     set_phase(resource, "paused-io", "vda: error");
     set_phase(resource, "paused", "by hand");
     set_phase(resource, "starting", "for minutes");
     set_phase(resource, "running-unmirrored", "an overlay");
     set_phase(resource, "unknown", "no bridge");
-    set_phase(resource, "unknown", GuestStatus::LIBVIRT_SILENT);
+    set_obstacle(resource, "unknown", GuestObstacle::LibvirtSilent);
     guest(resource).can_start = Some(false);
     guest(resource).failed = some("no bridge");
     guest(resource).lacks_memory_bytes = Some(1 << 30);
@@ -197,4 +197,16 @@ fn guest(resource: &mut ResourceStatus) -> &mut GuestStatus {
 
 fn set_phase(resource: &mut ResourceStatus, state: &str, why: &str) {
     (guest(resource).state, guest(resource).why) = (state.to_owned(), some(why));
+}
+
+fn set_fault(resource: &mut ResourceStatus, fault: DiskFault) {
+    resource.volumes[0].disk_error = some("it cannot be used");
+    resource.volumes[0].disk_fault = Some(fault);
+}
+
+fn set_obstacle(resource: &mut ResourceStatus, phase: &str, obstacle: GuestObstacle) {
+    set_phase(resource, phase, "it cannot run");
+    if let Some(guest) = &mut resource.guest {
+        guest.obstacle = Some(obstacle);
+    }
 }

@@ -4,7 +4,7 @@ pub(crate) mod export;
 pub(crate) mod load;
 
 use replicator::types::Compression;
-use twinblk_api::{Command, ErrorReport, Verb, VolumeStatus};
+use twinblk_api::{ErrorReport, Verb, VolumeStatus};
 use twinblk_host::config::{Extensions, read_sources};
 use twinblk_host::rpc;
 
@@ -27,7 +27,7 @@ pub(crate) fn reserve(
     alone: bool,
 ) -> Result<Conversation, ErrorReport> {
     let resource = name.to_owned();
-    let request = rpc::stream(Command::Verb(Verb::Reserve { resource, alone }));
+    let request = rpc::stream(Verb::Reserve { resource, alone });
     client::hold(context, context.node.as_deref(), request)
 }
 

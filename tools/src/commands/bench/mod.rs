@@ -17,7 +17,7 @@ mod volume;
 use std::fs;
 use std::path::Path;
 
-use twinblk_api::{ErrorId, ErrorReport, exit};
+use twinblk_api::{Code, ErrorReport, exit};
 
 use crate::client::bench::is_compression_on;
 use crate::client::bench::load::{Job, Kind, Target};
@@ -106,7 +106,7 @@ pub(crate) fn compare(context: &Context, arguments: &cli::BenchCompare) -> Resul
             "one is of `bench {}`, the other of `bench {}`",
             a.kind, b.kind
         );
-        return Err(ErrorReport::new(ErrorId::BadRequest, what, why)
+        return Err(ErrorReport::new(Code::BadRequest, what, why)
             .next("compare two results of the same verb")
             .into());
     }
@@ -118,7 +118,7 @@ fn read(path: &Path) -> Result<Report, Failure> {
     const LEN_MAX: u64 = 1 << 20;
     let text = twinblk_host::input_file::read_argument(path, LEN_MAX).map_err(|error| {
         let what = format!("{} cannot be used", path.display());
-        ErrorReport::new(ErrorId::DeviceUnusable, what, error.cause.to_string())
+        ErrorReport::new(Code::DeviceUnusable, what, error.cause.to_string())
             .next("name a file that `twinadm bench --export-json FILE` has written")
     })?;
     serde_json::from_str(&text.text)
@@ -129,7 +129,7 @@ fn read(path: &Path) -> Result<Report, Failure> {
         })
         .map_err(|why| {
             let what = format!("{} is not a result of `twinadm bench`", path.display());
-            ErrorReport::new(ErrorId::BadRequest, what, why)
+            ErrorReport::new(Code::BadRequest, what, why)
                 .next("to create one: twinadm bench disk PATH --export-json FILE")
                 .into()
         })
@@ -142,6 +142,6 @@ fn export(path: Option<&Path>, text: &str) -> Result<(), Failure> {
 
 fn unusable(path: &Path, error: &std::io::Error) -> ErrorReport {
     let what = format!("{} cannot be used", path.display());
-    ErrorReport::new(ErrorId::DeviceUnusable, what, error.to_string())
+    ErrorReport::new(Code::DeviceUnusable, what, error.to_string())
         .next("name a file or device that can be opened with direct I/O, or a new file beside it")
 }

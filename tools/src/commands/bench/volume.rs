@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use replicator::types::{ConnectionState, Role};
-use twinblk_api::{ErrorId, ErrorReport, ResourceStatus, VolumeStatus, exit};
+use twinblk_api::{Code, ErrorReport, ResourceStatus, VolumeStatus, exit};
 
 use super::report::{Case, Machine, Report};
 use super::{put, unusable};
@@ -19,7 +19,7 @@ use crate::cli::selector::VolumeName;
 use crate::client::bench::export::{Export, REGION_LEN};
 use crate::client::bench::load::{Job, Kind, Measured, Target};
 use crate::client::bench::{bottleneck, export_of, reserve};
-use crate::client::orders::{missing, only_resource, put_plan, snapshot, status_report};
+use crate::client::orders::{missing, only_resource, put_plan, snapshot};
 use crate::context::{Context, Failure};
 use crate::{cli, client};
 use twinblk_api::text::size;
@@ -87,7 +87,7 @@ pub(crate) fn volume(context: &Context, arguments: &cli::BenchVolume) -> Result<
     if !context.yes {
         let what = format!("{name} is not measured until you confirm it");
         return Err(
-            ErrorReport::new(ErrorId::NeedsYes, what, plan(&label, &peer).join("; "))
+            ErrorReport::new(Code::NeedsYes, what, plan(&label, &peer).join("; "))
                 .next(format!("twinadm bench volume {label} --yes"))
                 .into(),
         );
@@ -146,16 +146,16 @@ fn check(resource: &ResourceStatus, node: &str) -> Result<String, ErrorReport> {
         ErrorReport::new(id, format!("{name} cannot be measured from {node}"), why)
     };
     if !resource.up {
-        let report = refusing(ErrorId::NotUp, "it is not up here".to_owned());
+        let report = refusing(Code::NotUp, "it is not up here".to_owned());
         return Err(report.next(format!("twinadm up {name}")));
     }
     if resource.role != Some(Role::Primary) {
-        let report = refusing(ErrorId::NoPrimary, format!("{node} is not Primary"));
+        let report = refusing(Code::NoPrimary, format!("{node} is not Primary"));
         return Err(report.next("run the command on the node that is Primary"));
     }
     if let Some(guest) = &resource.guest {
         let why = format!("the guest {} is bound to it", guest.domain);
-        let report = refusing(ErrorId::ClientsAttached, why);
+        let report = refusing(Code::ClientsAttached, why);
         return Err(report.next("measure a volume that no guest is bound to"));
     }
     let clients: u32 = resource
@@ -165,10 +165,10 @@ fn check(resource: &ResourceStatus, node: &str) -> Result<String, ErrorReport> {
         .sum();
     if clients > 0 {
         let why = format!("{clients} NBD clients are attached");
-        return Err(refusing(ErrorId::ClientsAttached, why).next("stop them first"));
+        return Err(refusing(Code::ClientsAttached, why).next("stop them first"));
     }
     if resource.suspended.as_deref() == Some("user") {
-        let report = refusing(ErrorId::IoSuspended, "its writes are suspended".to_owned());
+        let report = refusing(Code::IoSuspended, "its writes are suspended".to_owned());
         return Err(report.next(format!("twinadm resume-io {name}")));
     }
     let in_sync = |peer: &&twinblk_api::PeerStatus| {
@@ -177,7 +177,7 @@ fn check(resource: &ResourceStatus, node: &str) -> Result<String, ErrorReport> {
     let peer = resource.peers.iter().find(in_sync);
     peer.map(|peer| peer.node.clone()).ok_or_else(|| {
         let why = "its peer is not connected and in sync".to_owned();
-        refusing(ErrorId::PeerCannotFollow, why).next(format!("twinadm wait-sync {name}"))
+        refusing(Code::PeerCannotFollow, why).next(format!("twinadm wait-sync {name}"))
     })
 }
 
@@ -236,7 +236,7 @@ fn link_of(context: &Context, peer: &str) -> Option<f64> {
 
 /// Bytes of the resource that have not crossed the link, since they were zeroes or were compressed.
 fn saved_bytes(context: &Context, name: &str) -> u64 {
-    let all = status_report(context, Some(name)).map_or_else(|_| Vec::new(), |it| it.compression);
+    let all = snapshot(context, Some(name)).map_or_else(|_| Vec::new(), |it| it.compression);
     let own = all.iter().find(|it| it.resource == name);
     let saved = own.map(|it| it.saved).unwrap_or_default();
     saved.zero_bytes + saved.input_bytes.saturating_sub(saved.output_bytes)
@@ -360,7 +360,7 @@ mod tests {
         assert_eq!(check(&resource, "kvm-a"), Ok("kvm-b".to_owned()));
         resource.suspended = Some("user".to_owned());
         let refused = check(&resource, "kvm-a").unwrap_err();
-        assert_eq!(refused.id, ErrorId::IoSuspended.code());
+        assert_eq!(refused.id, Code::IoSuspended);
     }
 
     fn cases(alone: f64, replicated: f64) -> Vec<Case> {

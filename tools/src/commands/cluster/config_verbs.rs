@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value as Json;
 use toml_edit::DocumentMut;
-use twinblk_api::{ErrorId, exit};
+use twinblk_api::{Code, exit};
 use twinblk_host::config::{
     Config, Configuration, Diagnostic, Scope, load, load_file, read_sources, size_text,
 };
@@ -64,7 +64,7 @@ fn sizes_that_differ(context: &Context, config: &Config) -> Vec<Diagnostic> {
                 }
                 found.push(Diagnostic {
                     next: Some(next),
-                    ..Diagnostic::nowhere(ErrorId::SizeDiffers, message)
+                    ..Diagnostic::nowhere(Code::SizeDiffers, message)
                 });
             }
         }

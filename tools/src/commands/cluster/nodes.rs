@@ -1,7 +1,7 @@
 //! Verbs about a node: drain, resume, maintenance, confirm-fenced.
 
 use replicator::types::Role;
-use twinblk_api::{Code, Command, ErrorId, ErrorReport, Problem, Status, Verb, VoterReport, exit};
+use twinblk_api::{Code, ErrorReport, Problem, Status, Verb, VoterReport, exit};
 
 use crate::cli::{self, Switch};
 use crate::client;
@@ -23,7 +23,7 @@ pub(crate) fn drain(context: &Context, arguments: &cli::NodeDrain) -> Result<u8,
     if !arguments.restart {
         return order(&there, &arguments.which, Verb::NodeDrain);
     }
-    let done = client::query(&there, with_user_timeout(context, Command::DrainRestarting));
+    let done = client::query(&there, with_user_timeout(context, Verb::DrainRestarting));
     let done = done?;
     context.tell_done("node", &arguments.which, &done)
 }
@@ -164,7 +164,7 @@ pub(crate) fn check_name(context: &Context, name: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let why = format!("the nodes are {}", names.join(", "));
-    let report = ErrorReport::new(ErrorId::NoSuchNode, format!("there is no node {name}"), why);
+    let report = ErrorReport::new(Code::NoSuchNode, format!("there is no node {name}"), why);
     Err(report.next("name one of them").into())
 }
 
@@ -190,7 +190,7 @@ pub(crate) fn at(context: &Context, node: &str) -> Result<Context, Failure> {
     match &context.node {
         Some(other) if other != node => {
             let what = format!("two nodes are named: {node} and, by --node, {other}");
-            let report = ErrorReport::new(ErrorId::NoSuchNode, what, "the command is for one node");
+            let report = ErrorReport::new(Code::NoSuchNode, what, "the command is for one node");
             Err(report.next("leave --node out").into())
         }
         _ => Ok(context.at(node)),
@@ -198,7 +198,7 @@ pub(crate) fn at(context: &Context, node: &str) -> Result<Context, Failure> {
 }
 
 pub(crate) fn order(context: &Context, node: &str, verb: Verb) -> Result<u8, Failure> {
-    let request = with_user_timeout(context, Command::Verb(verb));
+    let request = with_user_timeout(context, verb);
     context.tell_done("node", node, &client::query(context, request)?)
 }
 

@@ -1,7 +1,7 @@
 //! The verbs that scripts written for `drbdadm` call: `sh-*`, `dump RES`, the states, and `status --statistics`.
 
 use replicator::types::NodeId;
-use twinblk_api::{ErrorId, ErrorReport, ResourceStatus, Status, exit};
+use twinblk_api::{Code, ErrorReport, ResourceStatus, Status, exit};
 use twinblk_host::config::{Config, ResourceConfig, VolumeConfig};
 
 use crate::cli;
@@ -147,7 +147,7 @@ pub(crate) fn cstate(context: &Context, arguments: &cli::Selected) -> Result<u8,
     match &arguments.selector.resource {
         Some(name) if status.resources.iter().any(|it| !it.up) => {
             let what = format!("{name} is not up on {}", status.node);
-            let report = ErrorReport::new(ErrorId::NotUp, what, "it has no connection here");
+            let report = ErrorReport::new(Code::NotUp, what, "it has no connection here");
             Err(report.next(format!("twinadm up {name}")).into())
         }
         _ => Ok(exit::OK),

@@ -73,7 +73,7 @@ pub(crate) fn list(context: &Context) -> Result<u8, Failure> {
         }
     }
     if guests.iter().any(may_be_elsewhere) {
-        let report = client::query_within(context, Duration::ZERO, rpc::status_report(None));
+        let report = client::query_within(context, Duration::ZERO, rpc::status(None));
         let workloads = report.map_or_else(|_| Vec::new(), |report| report.workloads);
         for guest in guests.iter_mut().filter(|guest| may_be_elsewhere(guest)) {
             guest.elsewhere = elsewhere(guest, &node, &workloads);

@@ -2,7 +2,7 @@
 
 use replicator::types::NodeId;
 use serde_json::json;
-use twinblk_api::{Command, ErrorId, ErrorReport, GenerationStep, KeptState, StatePart, exit};
+use twinblk_api::{Code, ErrorReport, GenerationStep, KeptState, StatePart, Verb, exit};
 
 use crate::cli::GuestState;
 use crate::client;
@@ -17,7 +17,7 @@ pub(super) fn state(context: &Context, arguments: &GuestState) -> Result<u8, Fai
         resources.find(|resource| resource.guest.iter().any(|guest| guest.domain == *domain));
     let resource = resource.ok_or_else(|| {
         let what = format!("{domain} is not a protected guest");
-        ErrorReport::new(ErrorId::NoSuchResource, what, "no guest table names it")
+        ErrorReport::new(Code::NoSuchResource, what, "no guest table names it")
             .next("twinadm guest list")
     })?;
 
@@ -35,7 +35,7 @@ pub(super) fn state(context: &Context, arguments: &GuestState) -> Result<u8, Fai
             &[format!("{domain}: {plan}, and keep the replaced state")],
         );
     }
-    let request = rpc::command(Command::GuestGeneration {
+    let request = rpc::verb(Verb::GuestGeneration {
         resource: resource.name.clone(),
         step,
     });

@@ -101,7 +101,7 @@ pub(super) fn errors() -> String {
          [commands](commands.md#options-of-every-verb) lists the exit codes.\n"
     );
     let mut ids = Code::ALL.to_vec();
-    ids.sort_by_key(|id| id.code());
+    ids.sort_by_key(ToString::to_string);
     for (title, is_warning) in [("Errors", false), ("Warnings", true)] {
         _ = writeln!(
             page,

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use clap::CommandFactory;
 use serde_json::json;
-use twinblk_api::{ErrorId, ErrorReport, exit};
+use twinblk_api::{Code, ErrorReport, exit};
 
 pub(crate) use self::complete::{completions, names};
 use crate::cli::{self, CommandLine};
@@ -33,7 +33,7 @@ pub(crate) fn version(context: &Context) -> Result<u8, Failure> {
         Ok(version) => Some(version),
         // Without a daemon here, only this program's version is printed. But a node that was asked for by
         // name must answer.
-        Err(error) if context.node.is_some() && !error.is(ErrorId::DaemonUnreachable) => {
+        Err(error) if context.node.is_some() && !error.is(Code::DaemonUnreachable) => {
             return Err(error.into());
         }
         _ => None,
@@ -105,7 +105,7 @@ pub(crate) fn help(context: &Context, arguments: &cli::Help) -> Result<u8, Failu
     };
     let Some(text) = text else {
         let what = format!("there is no verb and no error `{}`", topic.join(" "));
-        let report = ErrorReport::new(ErrorId::BadCommandLine, what, "");
+        let report = ErrorReport::new(Code::BadCommandLine, what, "");
         return Err(report.next("twinadm help all").into());
     };
     context.put(&text)?;

@@ -271,7 +271,7 @@ fn every_error_id_on_a_page_exists() {
             .split(|it: char| !it.is_ascii_alphanumeric())
             .filter(is_id)
         {
-            assert!(Code::ALL.iter().any(|it| it.code() == id), "{name}: {id}");
+            assert!(Code::from_code(id).is_some(), "{name}: {id}");
         }
     }
 }

@@ -10,7 +10,7 @@ mod text;
 use std::io;
 
 use serde_json::json;
-use twinblk_api::{ErrorId, ErrorReport, exit};
+use twinblk_api::{Code, ErrorReport, exit};
 use twinblk_host::config::Config;
 use twinblk_host::wait::{Timeout, Wait};
 
@@ -123,7 +123,7 @@ pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, 
         if !context.yes {
             let what = format!("the metadata of {label} in {shown} is not erased without --yes");
             let why = format!("this would be lost: {}", plan.lost);
-            return Err(ErrorReport::new(ErrorId::NeedsYes, what, why).into());
+            return Err(ErrorReport::new(Code::NeedsYes, what, why).into());
         }
         let erased = wipe::erase(&lock, seen.area.0, &plan).map_err(failed)?;
         context.tell(&format!(
@@ -143,7 +143,7 @@ pub(crate) fn repair_md(context: &Context, arguments: &cli::RepairMd) -> Result<
     for_each(context, "repair-md", volumes, |config, wanted| {
         let path = &wanted.place.path;
         // The daemon keeps trying a disk that it has refused, and holds the lock during each attempt.
-        let is_busy = |report: &ErrorReport| report.id == ErrorId::DeviceInUse.code();
+        let is_busy = |report: &ErrorReport| report.id == Code::DeviceInUse;
         let lock = Wait::new(Timeout::Thread)
             .retry(is_busy, || lock_area(&wanted.place, !context.dry_run))?
             .ok_or_else(|| area::missing(path))?;

@@ -4,13 +4,12 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use twinblk_api::{
-    CompressionStatus, DurabilityStatus, ErrorReport, Operation, StatusReport, exit,
-    rfc3339_seconds,
+    CompressionStatus, DurabilityStatus, ErrorReport, Operation, Status, exit, rfc3339_seconds,
 };
 use twinblk_host::wait::sleep;
 
 use crate::cli::{self, StatusSchema};
-use crate::client::orders::{selected, selected_report};
+use crate::client::orders::selected;
 use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
 use crate::render::drbd9::drbd9;
@@ -39,13 +38,13 @@ pub(crate) fn status(context: &Context, arguments: &cli::Status) -> Result<u8, F
     if let Some(interval) = arguments.watch {
         return watch(context, arguments, interval.max(WATCH_MIN));
     }
-    let status = selected_report(context, arguments.selector.as_ref())?;
+    let status = selected(context, arguments.selector.as_ref())?;
     match schema(context, arguments) {
         None => context.put(&text(&status, detail(context, arguments)))?,
         Some(schema) => put_status(context, &status, schema, arguments.problems, false)?,
     }
     Ok(if arguments.check {
-        health(&status.status).exit()
+        health(&status).exit()
     } else {
         exit::OK
     })
@@ -63,7 +62,7 @@ fn detail(context: &Context, arguments: &cli::Status) -> Detail {
     }
 }
 
-fn text(report: &StatusReport, detail: Detail) -> String {
+fn text(report: &Status, detail: Detail) -> String {
     let mut text = status_text(&report.for_display(), detail);
     if !detail.problems_only {
         if detail.verbose {
@@ -75,7 +74,7 @@ fn text(report: &StatusReport, detail: Detail) -> String {
     text
 }
 
-fn shown_tasks(report: &StatusReport, problems_only: bool) -> impl Iterator<Item = &Operation> {
+fn shown_tasks(report: &Status, problems_only: bool) -> impl Iterator<Item = &Operation> {
     report
         .operations
         .iter()
@@ -84,19 +83,18 @@ fn shown_tasks(report: &StatusReport, problems_only: bool) -> impl Iterator<Item
 
 fn put_status(
     context: &Context,
-    status: &StatusReport,
+    status: &Status,
     schema: StatusSchema,
     problems_only: bool,
     one_line: bool,
 ) -> Result<(), Failure> {
     let mut status = status.clone();
     status
-        .status
         .resources
         .retain(|resource| !problems_only || resource.problem.is_some());
     match schema {
         StatusSchema::Twinblk => context.put_json(&status, one_line),
-        StatusSchema::Drbd9 => context.put_json(&drbd9(&status.status), one_line),
+        StatusSchema::Drbd9 => context.put_json(&drbd9(&status), one_line),
     }
 }
 
@@ -120,7 +118,7 @@ fn watch(context: &Context, arguments: &cli::Status, interval: Duration) -> Resu
     let on_terminal = std::io::stdout().is_terminal();
     let selector = arguments.selector.as_ref();
     let mut last = Shown::default();
-    let mut answer: Result<StatusReport, ErrorReport> = Ok(selected_report(context, selector)?);
+    let mut answer: Result<Status, ErrorReport> = Ok(selected(context, selector)?);
     loop {
         match (schema(context, arguments), on_terminal) {
             (None, true) => {
@@ -132,7 +130,7 @@ fn watch(context: &Context, arguments: &cli::Status, interval: Duration) -> Resu
             (schema, _) => last.put_changes(context, &answer, schema, arguments.problems)?,
         }
         sleep(interval);
-        answer = selected_report(context, selector);
+        answer = selected(context, selector);
     }
 }
 
@@ -140,7 +138,7 @@ fn watch(context: &Context, arguments: &cli::Status, interval: Duration) -> Resu
 #[derive(Default)]
 struct Shown {
     lines: Vec<(String, String)>,
-    document: Option<StatusReport>,
+    document: Option<Status>,
     error: Option<String>,
 }
 
@@ -148,7 +146,7 @@ impl Shown {
     fn put_changes(
         &mut self,
         context: &Context,
-        answer: &Result<StatusReport, ErrorReport>,
+        answer: &Result<Status, ErrorReport>,
         schema: Option<StatusSchema>,
         problems_only: bool,
     ) -> Result<(), Failure> {
@@ -159,7 +157,7 @@ impl Shown {
             (Ok(status), Some(schema)) => {
                 // The time stamp alone is no change.
                 let mut compared = status.clone();
-                compared.status.generated.clear();
+                compared.generated.clear();
                 if self.document.replace(compared) != self.document {
                     put_status(context, status, schema, problems_only, true)?;
                 }
@@ -173,7 +171,7 @@ impl Shown {
     fn put_lines(
         &mut self,
         context: &Context,
-        status: &StatusReport,
+        status: &Status,
         problems_only: bool,
     ) -> Result<(), Failure> {
         let displayed = status.for_display();

@@ -2,14 +2,12 @@
 
 use replicator::types::Role;
 use twinblk_api::text::duration;
-use twinblk_api::{
-    FateKind, FateReport, ResourceStatus, StatusReport, WHAT_IF_SCHEMA, WhatIfReport,
-};
+use twinblk_api::{FateKind, FateReport, ResourceStatus, Status, WHAT_IF_SCHEMA, WhatIfReport};
 use twinblk_host::config::OnNoQuorum;
 use twinblk_host::rpc;
 
 use crate::client;
-use crate::client::orders::status_report;
+use crate::client::orders::snapshot;
 use crate::client::outage::Outage;
 use crate::context::{Context, Failure};
 use crate::render::what_if::fates_text;
@@ -21,14 +19,14 @@ pub(crate) fn run(context: &Context) -> Result<u8, Failure> {
     let (mut resources, mut outlook, mut has_second_path) = (Vec::new(), Vec::new(), false);
     for voter in quorum.voters.iter().filter(|voter| voter.role == "data") {
         has_second_path |= voter.node != quorum.node && voter.paths_up > 1;
-        let Ok(host) = status_report(&context.at(&voter.node), None) else {
+        let Ok(host) = snapshot(&context.at(&voter.node), None) else {
             outlook.push(format!(
                 "{} does not answer, so whatever it serves is left out",
                 voter.node
             ));
             continue;
         };
-        let all = host.status.resources.iter();
+        let all = host.resources.iter();
         let served = all.filter(|resource| resource.role == Some(Role::Primary));
         resources.extend(served.map(|resource| fate(&host, resource, policy)));
     }
@@ -62,8 +60,8 @@ fn requests(policy: Option<OnNoQuorum>) -> &'static str {
     }
 }
 
-fn fate(host: &StatusReport, resource: &ResourceStatus, policy: Option<OnNoQuorum>) -> FateReport {
-    let (node, outage) = (&host.status.node, Outage::of(host, resource));
+fn fate(host: &Status, resource: &ResourceStatus, policy: Option<OnNoQuorum>) -> FateReport {
+    let (node, outage) = (&host.node, Outage::of(host, resource));
     let guest = resource.guest.as_ref().map_or("", |guest| &guest.domain);
     let (effect, why) = match &outage {
         Outage::Unaffected => ("it has one copy in sync, so nothing waits".to_owned(), None),

@@ -1,6 +1,6 @@
 //! `primary --accept-loss`: ends the mark `lossy`.
 
-use twinblk_api::{Command, exit};
+use twinblk_api::{Verb, exit};
 
 use crate::client::orders::{after, put_plan, selected};
 use crate::context::{Context, Failure};
@@ -20,7 +20,7 @@ pub(crate) fn accept_loss(context: &Context, arguments: &cli::PrimaryArgs) -> Re
     let mut code = exit::OK;
     for shown in resources {
         let resource = shown.name.clone();
-        let told = client::query(context, rpc::command(Command::AcceptLoss { resource }))
+        let told = client::query(context, rpc::verb(Verb::AcceptLoss { resource }))
             .map_err(Failure::from)
             .and_then(|done| context.tell_done("resource", &shown.name, &done));
         code = after(context, code, told)?;

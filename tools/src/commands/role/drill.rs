@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use serde::Serialize;
 use twinblk_api::{
-    DRILL_DELAY, ErrorId, ErrorReport, FateKind, GuestStatus, HistoryEntry, HistoryReport, Verb,
+    Code, DRILL_DELAY, ErrorReport, FateKind, GuestStatus, HistoryEntry, HistoryReport, Verb,
     WhatIfReport, exit,
 };
 
 use crate::client::drill::shortest_drill;
 use crate::client::orders::put_plan;
-use crate::compat;
 use crate::context::clock::now;
 use crate::context::{Context, Failure};
 use crate::render::what_if::what_if_text;
@@ -50,7 +49,7 @@ pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Resul
             "twinadm drill isolate {node} --for {}ms --yes",
             time.as_millis()
         );
-        return Err(ErrorReport::new(ErrorId::NeedsYes, what, why)
+        return Err(ErrorReport::new(Code::NeedsYes, what, why)
             .next(next)
             .into());
     }
@@ -103,7 +102,7 @@ pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Resul
     let name = &late.resource;
     let what = format!("the drill is over, but {name} is not in sync yet");
     let why = "its replicas were not equal in time: see what its resync waits for";
-    let report = ErrorReport::new(ErrorId::TimedOut, what, why);
+    let report = ErrorReport::new(Code::TimedOut, what, why);
     Err(report.next(format!("twinadm status {name}")).into())
 }
 
@@ -124,7 +123,7 @@ fn check_duration(report: &WhatIfReport, time: Duration) -> Result<(), ErrorRepo
         report.node,
         takeover.as_secs_f64()
     );
-    let report = ErrorReport::new(ErrorId::DrillRefused, format!("{name} is not cut off"), why);
+    let report = ErrorReport::new(Code::DrillRefused, format!("{name} is not cut off"), why);
     Err(report.next(format!("twinadm drill isolate {name} --for {needed}s")))
 }
 
@@ -134,12 +133,12 @@ fn failure(told: &Told, left: &str) -> Option<ErrorReport> {
     if told.outcome == Outcome::NotTakenOver {
         let what = format!("the drill is over, but {left} has not taken {name} over");
         let why = "the takeover was refused, or took longer than the drill";
-        let report = ErrorReport::new(ErrorId::TimedOut, what, why);
+        let report = ErrorReport::new(Code::TimedOut, what, why);
         return Some(report.next(format!("twinadm history {name} --node {left}")));
     }
     told.guest_is_down.then(|| {
         let what = format!("the drill is over, but the guest of {name} does not run");
-        let report = ErrorReport::new(ErrorId::GuestNotStarted, what, "it ran before the drill");
+        let report = ErrorReport::new(Code::GuestNotStarted, what, "it ran before the drill");
         report.next(format!("twinadm status {name} --node {left}"))
     })
 }
@@ -204,7 +203,7 @@ enum Outcome {
 
 /// What the history says since the newest order of this drill.
 fn outcome(history: &HistoryReport, isolated: &str) -> Outcome {
-    let is_order = |entry| compat::isolates(entry, isolated);
+    let is_order = |entry| isolates(entry, isolated);
     let Some(begun) = history.entries.iter().rposition(is_order) else {
         return Outcome::Unaffected;
     };
@@ -256,6 +255,10 @@ fn line(told: &Told, left: &str) -> String {
         told.resource,
         guest.unwrap_or_default()
     )
+}
+
+fn isolates(entry: &HistoryEntry, node: &str) -> bool {
+    entry.kind == "order" && entry.text.starts_with(&format!("drill isolate {node}"))
 }
 
 #[cfg(test)]

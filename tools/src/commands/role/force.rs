@@ -1,7 +1,7 @@
 //! `primary --force`: prints what would be given up, and on a terminal asks for the resource's name and the
 //! number of the view that is given up.
 
-use twinblk_api::{ErrorId, Verb, exit};
+use twinblk_api::{Code, Verb, exit};
 
 use crate::cli;
 use crate::client::orders::{self, give_one};
@@ -18,7 +18,7 @@ pub(crate) fn primary(context: &Context, arguments: &cli::PrimaryArgs) -> Result
         let this = match give_one(context, &name, force(&name, arguments.yes_lose.clone())) {
             Err(Failure::Report(report)) => {
                 context.tell_error(&report);
-                let would_lose = report.id == ErrorId::WouldLose.code();
+                let would_lose = report.id == Code::WouldLose;
                 match would_lose.then(|| ask(context, &name)).flatten() {
                     Some(typed) => give_one(context, &name, force(&name, Some(typed))),
                     None => Ok(report.exit),

@@ -7,11 +7,10 @@ use std::fmt::Write;
 
 use replicator::types::Role;
 use serde_json::{Value, json};
-use twinblk_api::{ErrorId, ErrorReport, ResourceStatus, Verb, exit};
+use twinblk_api::{Code, DiskFault, ErrorCause, ErrorReport, ResourceStatus, Verb, exit};
 
 use crate::cli;
 use crate::client::orders::{give_one, only_resource, snapshot};
-use crate::compat;
 use crate::context::{Context, Failure};
 use twinblk_api::text::size;
 
@@ -40,8 +39,7 @@ impl Side {
 
     fn is_diverged(&self) -> bool {
         let has_outside_writes = |said: &ResourceStatus| {
-            let mut errors = said.volumes.iter().filter_map(|it| it.disk_error.as_ref());
-            errors.any(|error| compat::is_outside_write(error))
+            (said.volumes.iter()).any(|volume| volume.disk_fault == Some(DiskFault::OutsideWrites))
         };
         self.said.as_ref().is_ok_and(|said| {
             has_outside_writes(said) || said.peers.iter().any(|peer| peer.diverged)
@@ -186,25 +184,21 @@ pub(crate) fn resolve(context: &Context, arguments: &cli::Resolve) -> Result<u8,
     let sides = sides(context, name)?;
     let what = format!("refusing `split-brain resolve {name} --keep {keep}`");
     let Some(kept) = sides.iter().find(|side| side.node == *keep) else {
-        let report = ErrorReport::new(
-            ErrorId::NoSuchPart,
-            what,
-            format!("{keep} holds no replica"),
-        );
+        let report = ErrorReport::new(Code::NoSuchPart, what, format!("{keep} holds no replica"));
         return Err(report.into());
     };
     let Some(other) = sides.iter().find(|side| side.node != *keep) else {
-        let report = ErrorReport::new(ErrorId::NoSuchPart, what, "there is no other replica");
+        let report = ErrorReport::new(Code::NoSuchPart, what, "there is no other replica");
         return Err(report.into());
     };
     if !diverged(&sides) {
         let why = "the two replicas are not known to have different histories";
-        let report = ErrorReport::new(ErrorId::Unrelated, what, why);
+        let report = ErrorReport::new(Code::Unrelated, what, why);
         return Err(report.next(format!("twinadm status {name}")).into());
     }
     if !kept.is_primary() {
         let why = format!("{keep} is not Primary, so nothing can be copied from it");
-        let mut report = ErrorReport::new(ErrorId::NoPrimary, what, why);
+        let mut report = ErrorReport::new(Code::NoPrimary, what, why);
         if other.is_primary() {
             report = report.next(format!("twinadm secondary {name} --node {}", other.node));
         }
@@ -244,7 +238,8 @@ fn in_own_words(failure: Failure, name: &str, keep: &str) -> Failure {
     let Failure::Report(mut report) = failure else {
         return failure;
     };
-    if let Some(size) = compat::size_to_discard(&report) {
+    if let Some(ErrorCause::WouldDiscard { bytes }) = report.cause {
+        let size = twinblk_host::config::size_text(bytes);
         let resolve = format!("twinadm split-brain resolve {name} --keep {keep}");
         report.next = vec![
             format!("look first: twinadm split-brain show {name}"),
@@ -297,7 +292,7 @@ mod tests {
     fn a_side_that_does_not_answer_is_named() {
         let gone = Side {
             node: "kvm-a".to_owned(),
-            said: Err(ErrorReport::new(ErrorId::NodeUnreachable, "no route", "")),
+            said: Err(ErrorReport::new(Code::NodeUnreachable, "no route", "")),
         };
         let text = text("vm-web", &[side("kvm-b", Role::Primary, true, 0), gone]);
         assert!(text.contains("kvm-a does not answer: no route"), "{text}");

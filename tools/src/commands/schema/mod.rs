@@ -4,7 +4,7 @@
 //! the table of keys.
 
 use schemars::schema_for;
-use twinblk_api::{StatusReport, exit};
+use twinblk_api::{Status, exit};
 use twinblk_host::config::keys;
 
 use crate::cli::{SchemaArgs, SchemaSubject};
@@ -18,7 +18,7 @@ use crate::operations::qualify::outcome::Qualification;
 pub(crate) fn schema(context: &Context, arguments: &SchemaArgs) -> Result<u8, Failure> {
     match arguments.of {
         SchemaSubject::Config => context.put_json(&keys::schema(), false)?,
-        SchemaSubject::Status => context.put_json(schema_for!(StatusReport).as_value(), false)?,
+        SchemaSubject::Status => context.put_json(schema_for!(Status).as_value(), false)?,
         SchemaSubject::Qualify => context.put_json(schema_for!(Qualification).as_value(), false)?,
     }
     Ok(exit::OK)
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn the_status_has_a_schema_with_all_its_words() {
-        let schema = serde_json::to_value(schema_for!(StatusReport)).unwrap();
+        let schema = serde_json::to_value(schema_for!(Status)).unwrap();
         let text = schema.to_string();
         for word in [
             "config_drift",

@@ -14,7 +14,7 @@ use std::process::Command;
 
 use nix::sys::signal::SigSet;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::program::is_installed;
 
 use super::directory::{Directory, Manifest, Part};
@@ -94,7 +94,7 @@ fn verify(context: &Context, dir: &Directory, manifest: &Manifest) -> Result<()>
     let number = manifest.number;
     let title = format!("verifying backup {number}; --no-verify skips that");
     let verified = point::verify(context, &title, dir, manifest);
-    verified.map_err(|report| match report.id == ErrorId::BackupDamaged.code() {
+    verified.map_err(|report| match report.id == Code::BackupDamaged {
         true => report.next("choose another backup with --at").next(
             "or add --no-verify, and check the files that you copy: some may have wrong content",
         ),
@@ -117,5 +117,5 @@ fn guestfish(dir: &Directory, manifest: &Manifest, words: &[OsString]) -> Comman
 
 fn not_started(error: &io::Error) -> ErrorReport {
     let what = format!("{GUESTFISH} cannot be started");
-    ErrorReport::new(ErrorId::SystemRefused, what, error.to_string())
+    ErrorReport::new(Code::SystemRefused, what, error.to_string())
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nix::fcntl::OFlag;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::image;
 use twinblk_host::system_error;
 
@@ -93,7 +93,7 @@ impl Export {
 
     fn unreadable(&self, error: &io::Error) -> ErrorReport {
         ErrorReport::new(
-            ErrorId::BackupRefused,
+            Code::BackupRefused,
             format!("cannot read volume {}", self.volume),
             error.to_string(),
         )

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use replicator::types::Role;
 use serde_json::json;
 use twinblk_api::text::size_word;
-use twinblk_api::{BackupEvent, BackupPlan, ErrorId, ErrorReport, OperationKind, Status, exit};
+use twinblk_api::{BackupEvent, BackupPlan, Code, ErrorReport, OperationKind, Status, exit};
 
 use super::directory::{Directory, Manifest, Part};
 use super::error::{Result, damage_of, refused};
@@ -45,10 +45,7 @@ pub(crate) fn create(context: &Context, arguments: &cli::BackupCreateArgs) -> Ou
     };
     let event = schedule::scheduled(&arguments.words(), age);
     schedule::note(context, status, &event);
-    let is_alarmed = status
-        .problems()
-        .iter()
-        .any(|it| it.is(ErrorId::BackupStale));
+    let is_alarmed = status.problems().iter().any(|it| it.is(Code::BackupStale));
     let outcome = run(Trigger::Timer {
         age_seconds: age.as_secs(),
         is_alarmed,
@@ -151,7 +148,7 @@ impl Backup<'_> {
             return self.run(unlocked.as_ref()).map(Some);
         }
         let dir = match Directory::open_exclusive(&arguments.to) {
-            Err(busy) if is_scheduled && busy.id == ErrorId::BackupBusy.code() => {
+            Err(busy) if is_scheduled && busy.id == Code::BackupBusy => {
                 return skip(&busy.why);
             }
             dir => dir?,
@@ -191,7 +188,7 @@ impl Backup<'_> {
             format!("{path} is not for {name}"),
             format!("it has backups of {owner}"),
         );
-        let report = ErrorReport::new(ErrorId::BackupForeign, what, why)
+        let report = ErrorReport::new(Code::BackupForeign, what, why)
             .next("choose another directory, with --to or in the [backup] table");
         Err(match owner.is_adoptable() {
             true => report.next(how_to_adopt(name, &path)),
@@ -282,9 +279,7 @@ impl Backup<'_> {
     fn verify(self, dir: &Directory, verifier: &mut Verifier<'_>) -> Result<()> {
         let faults = inspect::verify_all(self.context, dir, verifier, self.rate_max())?;
         // Damage is recorded, and reported when the chain is continued. Other failures leave no trace.
-        let unread = faults
-            .iter()
-            .find(|it| it.1.id != ErrorId::BackupDamaged.code());
+        let unread = faults.iter().find(|it| it.1.id != Code::BackupDamaged);
         if let Some((number, error)) = unread {
             let what = format!("backup {number} could not be verified");
             inspect::warn_of_damage(self.context, dir, what, error);

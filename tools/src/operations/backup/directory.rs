@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::error::{Result, damage_of, damaged, reading, writing};
 pub(super) use super::manifest::{GuestRecord, Manifest, SCHEMA, VolumeRecord};
@@ -96,7 +96,7 @@ impl Directory {
         let found = fs::read_dir(path).and_then(|_| fs::canonicalize(path));
         let path = found.map_err(|error| {
             let what = format!("cannot read the directory {}", path.display());
-            ErrorReport::new(ErrorId::NoSuchBackup, what, error.to_string())
+            ErrorReport::new(Code::NoSuchBackup, what, error.to_string())
         })?;
         Ok(Self { path, lock: None })
     }
@@ -106,7 +106,7 @@ impl Directory {
         let mut dir = Self::open(path)?;
         if let Ok(file) = files::options().open(dir.path.join(LOCK)) {
             match dir.lock(file, FlockArg::LockSharedNonblock) {
-                Err(busy) if busy.id == ErrorId::BackupBusy.code() => return Err(busy),
+                Err(busy) if busy.id == Code::BackupBusy => return Err(busy),
                 // A mount without locks must not prevent a restore. The digests still show any change.
                 Ok(()) | Err(_) => {}
             }
@@ -359,7 +359,7 @@ fn not_locked(dir: &Path, errno: Errno) -> ErrorReport {
         Errno::EWOULDBLOCK | Errno::EACCES => {
             let what = format!("{} is in use", dir.display());
             let why = "a backup, verify or restore runs there, on this host or another";
-            ErrorReport::new(ErrorId::BackupBusy, what, why).steps([
+            ErrorReport::new(Code::BackupBusy, what, why).steps([
                 "wait for it to end, then run the command again",
                 "or end that twinadm; a scheduled backup is repeated later",
             ])
@@ -374,7 +374,7 @@ mod tests {
 
     #[test]
     fn a_lock_that_is_held_means_busy_on_every_filesystem() {
-        let is_busy = |errno| not_locked(Path::new("/b"), errno).id == ErrorId::BackupBusy.code();
+        let is_busy = |errno| not_locked(Path::new("/b"), errno).id == Code::BackupBusy;
         assert!(is_busy(Errno::EWOULDBLOCK) && is_busy(Errno::EACCES));
         assert!(!is_busy(Errno::ENOLCK));
     }

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::system_error;
 
 pub(super) type Result<T, E = ErrorReport> = std::result::Result<T, E>;
@@ -28,13 +28,13 @@ pub(super) fn printable(text: &str) -> String {
 /// A file of a backup is not what was written.
 pub(super) fn damaged(path: &Path, why: impl Display) -> ErrorReport {
     let what = format!("{} is damaged", path.display());
-    ErrorReport::new(ErrorId::BackupDamaged, what, printable(&why.to_string()))
+    ErrorReport::new(Code::BackupDamaged, what, printable(&why.to_string()))
 }
 
 /// Tells damage, the inner error, from a failure that says nothing about the backup.
 pub(super) fn damage_of<T>(result: Result<T>) -> Result<Result<T>> {
     match result {
-        Err(report) if report.id != ErrorId::BackupDamaged.code() => Err(report),
+        Err(report) if report.id != Code::BackupDamaged => Err(report),
         verdict => Ok(verdict),
     }
 }
@@ -63,7 +63,7 @@ pub(crate) enum WriteError {
 impl WriteError {
     pub(super) fn new(path: &Path, error: &io::Error) -> Self {
         let what = format!("cannot write {}", path.display());
-        let report = ErrorReport::new(ErrorId::BackupUnwritable, what, error.to_string());
+        let report = ErrorReport::new(Code::BackupUnwritable, what, error.to_string());
         let prune = "free some space there; to drop old backups: twinadm backup prune DIR --keep N";
         match error.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Self::Full(report.next(prune)),
@@ -87,5 +87,5 @@ impl From<WriteError> for ErrorReport {
 /// There is no consistent image of the resource to back up.
 pub(super) fn refused(resource: &str, why: impl Into<String>) -> ErrorReport {
     let what = format!("{resource} is not backed up");
-    ErrorReport::new(ErrorId::BackupRefused, what, why)
+    ErrorReport::new(Code::BackupRefused, what, why)
 }

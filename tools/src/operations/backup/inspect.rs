@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::json;
 use twinblk_api::text::{quoted, size};
-use twinblk_api::{Code, ErrorId, ErrorReport, exit};
+use twinblk_api::{Code, ErrorReport, exit};
 
 use super::directory::{Directory, Part};
 use super::error::Result;
@@ -18,7 +18,7 @@ pub(super) fn numbers(dir: &Directory) -> Result<Vec<u32>> {
     if numbers.is_empty() {
         let what = format!("{} has no backups", dir.path.display());
         let why = "no file there has a name such as backup-000001.json";
-        return Err(ErrorReport::new(ErrorId::NoSuchBackup, what, why));
+        return Err(ErrorReport::new(Code::NoSuchBackup, what, why));
     }
     Ok(numbers)
 }

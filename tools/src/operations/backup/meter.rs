@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use twinblk_api::{ErrorId, ErrorReport, exit};
+use twinblk_api::{Code, ErrorReport, exit};
 use twinblk_host::wait::Wait;
 
 use super::error::Result;
@@ -53,7 +53,7 @@ impl<'a> Meter<'a> {
             let why = "the earlier backups are unchanged";
             return Err(ErrorReport {
                 exit: exit::INTERRUPTED,
-                ..ErrorReport::new(ErrorId::BackupRefused, "the backup was interrupted", why)
+                ..ErrorReport::new(Code::BackupRefused, "the backup was interrupted", why)
             });
         }
         if self.done < self.total && now() >= self.shown + POLL {

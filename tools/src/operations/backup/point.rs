@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use twinblk_api::text::quoted;
-use twinblk_api::{Code, ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::chain::Chain;
 use super::directory::{Directory, Manifest};
@@ -78,7 +78,7 @@ pub(super) fn choose(dir: &Directory, at: Option<&str>) -> Result<Manifest> {
         None => format!("all are newer than {at}"),
     };
     let what = format!("{path} has no such backup");
-    Err(ErrorReport::new(ErrorId::NoSuchBackup, what, why)
+    Err(ErrorReport::new(Code::NoSuchBackup, what, why)
         .next(format!("twinadm backup list {}", quoted(&path))))
 }
 

@@ -147,7 +147,7 @@ mod tests {
         file.set_permissions(fs::Permissions::from_mode(0o755))
             .unwrap();
         let refusal = check(root, &file).unwrap_err();
-        assert!(refusal.id == Code::BackupExposed.code() && refusal.why.contains("0755"));
+        assert!(refusal.id == Code::BackupExposed && refusal.why.contains("0755"));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use twinblk_api::text::quoted;
-use twinblk_api::{Code, ContentOrigin, ErrorId, ErrorReport, Generations, OperationKind, exit};
+use twinblk_api::{Code, ContentOrigin, ErrorReport, Generations, OperationKind, exit};
 use twinblk_host::image::coalesce;
 
 use super::chain::{Chain, Stored};
@@ -48,7 +48,7 @@ pub(crate) fn restore(context: &Context, arguments: &RestoreArgs) -> Result<u8, 
         .command(words);
     task::run(context, intent, |task| {
         let target = match Target::survey(context, task, name) {
-            Err(report) if report.id == ErrorId::NoSuchResource.code() => {
+            Err(report) if report.id == Code::NoSuchResource => {
                 return Err(backup
                     .plan(name, None, arguments)
                     .err()
@@ -127,7 +127,7 @@ impl Backup {
         facts.chosen.clone_from(&arguments.volumes);
         plan(&facts).map_err(|refusal| {
             let report = refusal.report(
-                ErrorId::BackupDoesNotFit,
+                Code::BackupDoesNotFit,
                 &format!("backup {}", self.manifest.number),
                 name,
                 target,

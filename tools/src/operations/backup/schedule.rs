@@ -7,7 +7,7 @@ use std::{fs, io};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use twinblk_api::text::quoted;
 use twinblk_api::{
-    BackupEvent, BackupPlan, Command, ErrorId, ErrorReport, OperationKind, Response, Status, exit,
+    BackupEvent, BackupPlan, Code, ErrorReport, OperationKind, Reply, Status, Verb, exit,
 };
 use twinblk_host::config::{Configuration, parse_zone};
 use twinblk_host::rpc::{self};
@@ -54,11 +54,11 @@ pub(crate) fn run_due(
     };
     let intent = super::intent(OperationKind::Backup, &plan.resource, &plan.to);
     let answer = match with_preamble(context, intent.command(arguments.words()), run) {
-        Ok(changed) => Response::Done {
+        Ok(changed) => Reply::Done {
             changed,
             message: String::new(),
         },
-        Err(Failure::Report(report)) => Response::Error(system_error::attribute(*report)),
+        Err(Failure::Report(report)) => Reply::Error(system_error::attribute(*report)),
         Err(failure) => return Err(failure),
     };
     context.put_json(&answer, true).map(|()| exit::OK)
@@ -106,7 +106,7 @@ pub(super) fn hold_configured_mounts(
         let why = format!(
             "the configuration of {name} cannot be read, so it is not known what must be mounted there"
         );
-        return Err(ErrorReport::new(ErrorId::DirectoryUnusable, what, why)
+        return Err(ErrorReport::new(Code::DirectoryUnusable, what, why)
             .next("correct the errors that this shows: twinadm check")
             .next("or, if its storage is mounted, add --yes"));
     }
@@ -137,7 +137,7 @@ fn hold_mount(point: &Path) -> Result<fs::ReadDir> {
     };
     open(point).map_err(|error| {
         let point = point.to_string_lossy();
-        ErrorReport::new(ErrorId::DirectoryUnusable, format!("cannot use {point}"), error.to_string()).next(format!(
+        ErrorReport::new(Code::DirectoryUnusable, format!("cannot use {point}"), error.to_string()).next(format!(
             "mount {}; if the directory belongs on another filesystem, name that as `mount-point` in [backup], such as \"/\"",
             quoted(&point)
         ))
@@ -191,11 +191,11 @@ fn record(context: &Context, status: &Status, event: &BackupEvent) -> Result<()>
 }
 
 fn send(context: &Context, node: &str, resource: &str, event: &BackupEvent) -> Result<()> {
-    let command = Command::BackupEvent {
+    let command = Verb::BackupEvent {
         resource: resource.to_owned(),
         event: event.clone(),
         stamp: None,
     };
-    client::send(context, Some(node), rpc::command(command))?;
+    client::send(context, Some(node), rpc::verb(command))?;
     Ok(())
 }

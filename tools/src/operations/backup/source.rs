@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use replicator::types::{DiskState, Role};
 use twinblk_api::{
-    Code, Consistency, ErrorId, ErrorReport, GuestStateReport, NewSnapshot, ResourceStatus,
+    Code, Consistency, ErrorCause, ErrorReport, GuestStateReport, NewSnapshot, ResourceStatus,
     SnapshotHosts, SnapshotInfo, SnapshotKind, Status,
 };
 use twinblk_host::files::try_reflink;
@@ -20,7 +20,6 @@ use super::pull::{self, Pull};
 use crate::cli::BackupCreateArgs;
 use crate::client::nbd::Nbd;
 use crate::client::{self, orders};
-use crate::compat;
 use crate::context::Context;
 use crate::context::clock::unix_millis;
 use crate::operations::guest::settle;
@@ -168,7 +167,7 @@ impl<'a> Snapshots<'a> {
         let base = self.prune(base)?;
         let snapshot = |freeze| self.snapshot(base.as_ref(), status, freeze);
         let report = match snapshot(freeze != Freeze::Never) {
-            Err(report) if compat::is_freeze_failure(&report) => {
+            Err(report) if report.cause == Some(ErrorCause::NotFrozen) => {
                 return self
                     .without_freeze(report, freeze)
                     .and_then(|_| snapshot(false));
@@ -176,8 +175,8 @@ impl<'a> Snapshots<'a> {
             Err(report) => report,
             taken => return taken,
         };
-        let is_unsupported = report.id == ErrorId::SnapshotUnsupported.code();
-        if !is_unsupported && report.id != ErrorId::NoRoom.code() {
+        let is_unsupported = report.id == Code::SnapshotUnsupported;
+        if !is_unsupported && report.id != Code::NoRoom {
             return Err(report);
         }
         let resource = &status.resources[0];

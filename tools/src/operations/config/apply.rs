@@ -4,8 +4,8 @@ use std::iter::zip;
 
 use serde::Serialize;
 use twinblk_api::{
-    ApplyReport, ChangeEffect, ConfigChange, Delivery, ErrorId, ErrorReport, FileChange,
-    NodeApplied, exit,
+    ApplyReport, ChangeEffect, Code, ConfigChange, Delivery, ErrorReport, FileChange, NodeApplied,
+    exit,
 };
 use twinblk_host::config::{Scope, load};
 use twinblk_host::rpc;
@@ -140,14 +140,12 @@ fn send_file(context: &Context, resource: &str, dry_run: bool) -> Result<(), Err
         let node = &peer.node;
         let what = format!("the file of {resource} cannot be sent to {node}");
         if peer.delivery != Delivery::Reached {
-            return Err(
-                ErrorReport::new(ErrorId::NodeUnreachable, what, "it is away")
-                    .next(format!("when {node} is back, run the command again")),
-            );
+            return Err(ErrorReport::new(Code::NodeUnreachable, what, "it is away")
+                .next(format!("when {node} is back, run the command again")));
         }
         if let Some(file) = peer.kept.first() {
             let why = format!("{file} was edited there, and not applied");
-            return Err(ErrorReport::new(ErrorId::FilesConflict, what, why)
+            return Err(ErrorReport::new(Code::FilesConflict, what, why)
                 .next(format!(
                     "to keep that edit: twinadm apply {resource} --node {node}"
                 ))

@@ -4,7 +4,7 @@
 //! wait, or if the old daemon is of a version that does not announce it.
 
 use replicator::types::GuestPhase;
-use twinblk_api::{Code, ErrorReport, GuestStatus, Problem, ResourceStatus, Status};
+use twinblk_api::{Code, ErrorReport, GuestObstacle, GuestStatus, Problem, ResourceStatus, Status};
 
 use crate::operations::resource::{find, is_primary, served_on};
 
@@ -39,7 +39,9 @@ impl Disruption {
         let is_lost = |(was, is): &(&ResourceStatus, &ResourceStatus)| {
             is.guest.as_ref().is_some_and(|guest| {
                 let has_ended = guest.pid != process(was) || guest.phase() == GuestPhase::Killing;
-                has_ended && !guest.is_unknown() && !guest.is_switched_off()
+                has_ended
+                    && !guest.is_unknown()
+                    && guest.obstacle != Some(GuestObstacle::SwitchedOff)
             })
         };
         let lost = kept_guests(before, after).filter(is_lost);
@@ -129,7 +131,7 @@ fn list(names: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use twinblk_api::exit;
+    use twinblk_api::{GuestObstacle, exit};
 
     use super::*;
     use crate::render::samples::healthy;
@@ -198,7 +200,7 @@ mod tests {
         let after = with_web(|web| {
             let guest = web.guest.as_mut().unwrap();
             (guest.state, guest.pid) = ("off".to_owned(), None);
-            guest.why = Some(GuestStatus::SWITCHED_OFF.to_owned());
+            guest.obstacle = Some(GuestObstacle::SwitchedOff);
         });
         let before = with_web(|_| ());
         assert!(are_guests_known(&before, &after));

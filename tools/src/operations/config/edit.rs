@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use toml_edit::{DocumentMut, InlineTable, Item, Value};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::{
     Config, Diagnostic, Difference, Earlier, ResourceConfig, SourceFile, load_usable, parse,
 };
@@ -170,7 +170,7 @@ impl ConfigFile {
         if now.original != self.original {
             let what = format!("{} cannot be written", now.path.display());
             let why = format!("somebody else has changed {name} meanwhile");
-            return Err(ErrorReport::new(ErrorId::Busy, what, why).next("run the command again"));
+            return Err(ErrorReport::new(Code::Busy, what, why).next("run the command again"));
         }
         now.check()?;
         editor.write(&now.path, &text)?;
@@ -228,7 +228,7 @@ pub(crate) fn take_out(config_dir: &Path, name: &str) -> Result<Vec<String>, Err
 
 fn by_hand(name: &str, why: &str) -> ErrorReport {
     let what = format!("{name} is not taken out of the files");
-    ErrorReport::new(ErrorId::PartFailed, what, why).next(format!(
+    ErrorReport::new(Code::PartFailed, what, why).next(format!(
         "delete everything with resource.{name} yourself, then: twinadm adjust {name}"
     ))
 }
@@ -295,7 +295,7 @@ pub(crate) fn first_error(found: &[Diagnostic]) -> ErrorReport {
     let error = found.iter().find(|it| !it.id.is_warning());
     let unnamed = || {
         let what = "the configuration is not valid";
-        ErrorReport::new(ErrorId::ConfigSyntax, what, "twinadm check says why")
+        ErrorReport::new(Code::ConfigSyntax, what, "twinadm check says why")
     };
     error.map_or_else(unnamed, ErrorReport::from)
 }
@@ -378,9 +378,9 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), WEB);
         let (first, second) = (edited("8MiB"), edited("12MiB"));
         assert!(first.save().unwrap());
-        assert_eq!(second.save().unwrap_err().id, ErrorId::Busy.code());
+        assert_eq!(second.save().unwrap_err().id, Code::Busy);
         let unknown = ConfigFile::of_resource(&dir, "mail").unwrap_err();
-        assert_eq!(unknown.id, ErrorId::NoSuchResource.code());
+        assert_eq!(unknown.id, Code::NoSuchResource);
     }
 
     #[test]

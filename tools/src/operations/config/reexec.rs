@@ -3,7 +3,7 @@
 
 use replicator::types::Role;
 use serde::Serialize;
-use twinblk_api::{Code, ErrorId, ErrorReport, ResourceStatus, Status, Verb, VersionInfo, exit};
+use twinblk_api::{Code, ErrorReport, ResourceStatus, Status, Verb, VersionInfo, exit};
 
 use super::disruption::{Disruption, are_guests_known, still_paused};
 use crate::client;
@@ -179,7 +179,7 @@ fn wait_for_the_next(
     Wait::new(deadline).retry(|_| true, ask).map_err(|error| {
         let what = format!("{} is not back on {}", before.program, before.node);
         let why = error.map_or("it has not ended yet".to_owned(), |error| error.why);
-        let report = ErrorReport::new(ErrorId::DaemonGone, what, why);
+        let report = ErrorReport::new(Code::DaemonGone, what, why);
         report.next("read its log, and start it if it is not running")
     })
 }
@@ -213,11 +213,11 @@ fn not_served(missing: &[String]) -> ErrorReport {
     let Some(first) = missing.first() else {
         let why =
             "it does not answer a request for its status, or has not found or thawed its guests";
-        return ErrorReport::new(ErrorId::TimedOut, "the daemon is not ready yet", why);
+        return ErrorReport::new(Code::TimedOut, "the daemon is not ready yet", why);
     };
     let what = format!("{} is not served again yet", missing.join(", "));
     let why = "the daemon is back, but no node is Primary";
-    ErrorReport::new(ErrorId::TimedOut, what, why).next(format!("twinadm why {first}"))
+    ErrorReport::new(Code::TimedOut, what, why).next(format!("twinadm why {first}"))
 }
 
 /// The resources that have no Primary. One that does not exist any more is among them.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use replicator::types::Role;
 use serde_json::json;
-use twinblk_api::{Code, ConfigChange, ErrorId, ErrorReport, OperationKind, Problem, Status, exit};
+use twinblk_api::{Code, ConfigChange, ErrorReport, OperationKind, Problem, Status, exit};
 use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
 
 use super::adjust::apply_files;
@@ -90,13 +90,13 @@ impl Trouble {
             ),
             Self::NewProblem { node, problem } => {
                 let what = format!("{node} reports a new problem, {}", problem.id);
-                let report = ErrorReport::new(ErrorId::RestartRefused, what, &problem.what);
+                let report = ErrorReport::new(Code::RestartRefused, what, &problem.what);
                 return report
                     .steps(&problem.next)
                     .next("if the next node may get this problem, too, run the command again");
             }
         };
-        ErrorReport::new(ErrorId::RestartRefused, what, why).next(next)
+        ErrorReport::new(Code::RestartRefused, what, why).next(next)
     }
 }
 
@@ -214,7 +214,7 @@ fn survey(context: &Context) -> Result<Vec<Status>, ErrorReport> {
     if nodes.iter().any(Status::is_cluster_stopped) {
         let why = "the cluster is stopped, and a restart would start its guests";
         return Err(
-            ErrorReport::new(ErrorId::RestartRefused, "no daemon is restarted", why)
+            ErrorReport::new(Code::RestartRefused, "no daemon is restarted", why)
                 .next("if they may run: twinadm cluster start"),
         );
     }
@@ -250,7 +250,7 @@ pub(super) fn check_rollable(changes: &[ConfigChange]) -> Result<(), ErrorReport
     let while_running = key
         .ends_with(".address")
         .then(|| format!("with the old value in the files, and no other keys: twinadm set {key} ADDRESS --restart"));
-    Err(ErrorReport::new(ErrorId::RestartRefused, what, why)
+    Err(ErrorReport::new(Code::RestartRefused, what, why)
         .steps(while_running)
         .next("apply it without --restart, stop the guests and the daemons of all nodes, and then start them"))
 }
@@ -356,7 +356,7 @@ fn new_problem(before: &[Status], now: &[Status], excused: &[Code]) -> Option<Tr
         // Timing profiles differ until the last restart.
         let counts = |it: &Problem| {
             it.is_alarm()
-                && !it.is(ErrorId::OtherTiming)
+                && !it.is(Code::OtherTiming)
                 // The original counts on its own node.
                 && !it.is(Code::PeerProblem)
                 && !excused.iter().chain(&OF_GUESTS).any(|id| it.is(*id))

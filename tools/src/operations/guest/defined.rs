@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::NodeConfig;
 use twinblk_host::libvirt::defined::{Defined, definitions, uses};
 use twinblk_host::libvirt::{Libvirt, Xml};
@@ -63,7 +63,7 @@ pub(crate) fn check_no_snapshot(libvirt: &Libvirt, disk: &Path) -> Result<(), Er
         let why = format!(
             "since a snapshot {domain} writes to {file}, and {disk} has the data from before it"
         );
-        return Err(ErrorReport::new(ErrorId::GuestDiskUnfit, what, why)
+        return Err(ErrorReport::new(Code::GuestDiskUnfit, what, why)
             .next(format!(
                 "to merge both, with {domain} shut off: qemu-img commit {}",
                 quoted(&file)
@@ -85,7 +85,7 @@ pub(crate) fn check_not_saved(libvirt: &Libvirt, disk: &Path) -> Result<(), Erro
                 "{domain} was saved while it used this disk, and will use it again when it is started"
             );
             let domain = quoted(&domain);
-            return Err(ErrorReport::new(ErrorId::DeviceInUse, what, why)
+            return Err(ErrorReport::new(Code::DeviceInUse, what, why)
                 .next(format!("virsh start {domain}, then shut it down"))
                 .next(format!(
                     "or, to discard its memory: virsh managedsave-remove {domain}"
@@ -103,7 +103,7 @@ mod tests {
 
     use replicator::types::NodeId;
     use test_common::{TestDir, require, skip};
-    use twinblk_api::ErrorId;
+    use twinblk_api::Code;
     use twinblk_host::config::{FileKind, SourceFile, parse};
     use twinblk_host::libvirt::Libvirt;
     use twinblk_host::program::is_installed;
@@ -151,7 +151,7 @@ mod tests {
             ]
         });
         for refusal in results.map(Result::unwrap_err) {
-            assert_eq!(refusal.id, ErrorId::LibvirtFailed.code());
+            assert_eq!(refusal.id, Code::LibvirtFailed);
             assert!(refusal.why.contains("did not answer"), "{refusal:?}");
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use replicator::types::{GuestPhase, Role};
 use twinblk_api::text::quoted;
-use twinblk_api::{Code, ErrorId, ErrorReport, GuestStatus, ResourceStatus};
+use twinblk_api::{Code, ErrorReport, GuestStatus, ResourceStatus};
 use twinblk_host::libvirt::{Libvirt, Xml};
 use twinblk_host::qemu_disks::{
     Export, READS_TO_CONNECT, RECONNECT_TIMEOUT, exports_without_delay, nbd_nodes, read_node,
@@ -64,7 +64,7 @@ pub(crate) fn settle(
         }
         if wait.pause().is_err() {
             let what = format!("{domain} is left as it is");
-            let report = ErrorReport::new(ErrorId::TimedOut, what, "it is still shutting down");
+            let report = ErrorReport::new(Code::TimedOut, what, "it is still shutting down");
             return Err(report.next("run the command again, or give it a longer --timeout"));
         }
     }
@@ -129,7 +129,7 @@ fn is_unconnected(export: &Export, resources: &[ResourceStatus]) -> bool {
 fn reconnect(context: &Context, libvirt: &Libvirt, domain: &str) -> Result<(), ErrorReport> {
     let refusal = |why: String| {
         let what = format!("{domain} has lost the connection to a disk");
-        ErrorReport::new(ErrorId::LibvirtFailed, what, why)
+        ErrorReport::new(Code::LibvirtFailed, what, why)
             .next("the daemon's log says why it refuses a client: journalctl -u twinblkd")
             .next(format!(
                 "a new start connects it again: virsh shutdown {0}; then: virsh start {0}",

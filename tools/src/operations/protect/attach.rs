@@ -7,7 +7,7 @@
 
 use replicator::types::VolumeId;
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport, OperationKind};
+use twinblk_api::{Code, ErrorReport, OperationKind};
 use twinblk_host::config::GuestConfig;
 use twinblk_host::libvirt::Scope;
 use twinblk_policy::guests::condition::Action;
@@ -171,7 +171,7 @@ fn libvirt_guest<'a>(hosts: &'a Hosts<'_>, name: &str) -> Result<&'a GuestConfig
     libvirt_table(resource).ok_or_else(|| {
         let what = format!("{name} gets no further volume");
         ErrorReport::new(
-            ErrorId::NoSuchGuest,
+            Code::NoSuchGuest,
             what,
             "it manages no libvirt guest to attach it to",
         )
@@ -207,7 +207,7 @@ fn target_for(domain: &Domain, resource: &str, number: u16) -> Result<String, Er
 
 fn no_further_disk(domain: &str, why: String) -> ErrorReport {
     let what = format!("{domain} gets no further disk");
-    ErrorReport::new(ErrorId::GuestUnfit, what, why)
+    ErrorReport::new(Code::GuestUnfit, what, why)
 }
 
 fn plug(

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::libvirt::Libvirt;
 use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::guests::definition::{Inventory, Source, WritableDisk};
@@ -130,7 +130,7 @@ impl Domain {
 fn inventory(libvirt: &Libvirt, xml: &str) -> Result<Inventory, ErrorReport> {
     let unreadable = |why: &str| {
         let what = "the guest's definition cannot be read";
-        ErrorReport::new(ErrorId::LibvirtFailed, what, why)
+        ErrorReport::new(Code::LibvirtFailed, what, why)
     };
     let mut inventory = Inventory::of(xml).map_err(|error| unreadable(&error.to_string()))?;
     if inventory.uuid.is_empty() {

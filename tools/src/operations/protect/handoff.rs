@@ -6,7 +6,7 @@
 use std::ffi::OsString;
 
 use twinblk_api::text::quoted;
-use twinblk_api::{Command, ErrorReport, Job, PowerRequest, exit};
+use twinblk_api::{ErrorReport, Job, PowerRequest, Verb, exit};
 use twinblk_host::rpc;
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_policy::guests::condition::Condition;
@@ -86,10 +86,10 @@ pub(super) fn keep_off_if_off(
 ) -> Result<(), ErrorReport> {
     let condition = hosts.libvirt.domain(domain).condition()?;
     if matches!(condition, Condition::Off | Condition::Exiting) {
-        let request = Command::Power(PowerRequest::KeepOff {
+        let request = Verb::Power(PowerRequest::KeepOff {
             resource: resource.to_owned(),
         });
-        client::send(hosts.context, Some(&hosts.here), rpc::command(request))?;
+        client::send(hosts.context, Some(&hosts.here), rpc::verb(request))?;
         (hosts.context).tell_result(&format!(
             "the guest stays off until: twinadm start {resource}"
         ));

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use serde_json::{Value, json};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::program::{NO_TIMEOUT, Program, ProgramError};
 use twinblk_host::wait::Timeout;
 use twinblk_policy::guests::definition::{Source, disk_of};
@@ -109,7 +109,7 @@ impl Image {
     fn failed(&self, why: &str) -> ErrorReport {
         let what = format!("qemu-img failed on {}", self.path);
         ErrorReport::new(
-            ErrorId::LibvirtFailed,
+            Code::LibvirtFailed,
             what,
             why.lines().next().unwrap_or("it printed no reason"),
         )

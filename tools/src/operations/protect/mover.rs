@@ -6,7 +6,7 @@ use std::path::Path;
 
 use replicator::types::BLOCK_LEN;
 use serde_json::json;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::sparse_marker;
 use twinblk_host::files::{create_dir_all, make_private, sync_parent};
 use twinblk_host::libvirt::{self, Libvirt, Scope, Start};
@@ -384,10 +384,10 @@ fn no_socket() -> ErrorReport {
 fn pivot_pending(domain: &Domain) -> ErrorReport {
     let what = format!("{} stays paused", domain.name());
     let why = "QEMU has not finished the switch to its new disks";
-    ErrorReport::new(ErrorId::TimedOut, what, why).next("check the old and the new disks")
+    ErrorReport::new(Code::TimedOut, what, why).next("check the old and the new disks")
 }
 
 fn copy_ended(domain: &Domain, why: &str) -> ErrorReport {
     let what = format!("the copy of the disks of {} has ended early", domain.name());
-    ErrorReport::new(ErrorId::LibvirtFailed, what, why)
+    ErrorReport::new(Code::LibvirtFailed, what, why)
 }

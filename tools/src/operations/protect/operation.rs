@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use twinblk_api::{ErrorId, ErrorReport, Operation, OperationKind, exit};
+use twinblk_api::{Code, ErrorReport, Operation, OperationKind, exit};
 use twinblk_host::rpc;
 use twinblk_policy::guests::condition::Action;
 
@@ -74,7 +74,7 @@ pub(super) fn run(
         if has_rival || resource_of(&facts)? != resource {
             let what = format!("{domain} is left to another command");
             let report = ErrorReport::new(
-                ErrorId::Busy,
+                Code::Busy,
                 what,
                 "that one has chosen another resource for it",
             );
@@ -118,7 +118,7 @@ pub(crate) fn recover(context: &Context, operation: &Operation) -> Result<u8, Fa
                 // The guest runs again, and the command that resumes this one reports a failure.
                 retire_old_disks(&hosts, task, uuid, &checkpoint.resource).ok();
             }
-            Err(report) if report.id == ErrorId::NoSuchGuest.code() => checkpoint.hold = None,
+            Err(report) if report.id == Code::NoSuchGuest => checkpoint.hold = None,
             Err(report) => return Err(report.into()),
         }
         checkpoint.save(task)?;

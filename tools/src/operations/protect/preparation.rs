@@ -1,6 +1,6 @@
 //! Has both daemons assess their hosts for the guest, and provide what it lacks there if the operator agrees.
 
-use twinblk_api::{ErrorId, ErrorReport, Problem, ReadinessReport};
+use twinblk_api::{Code, ErrorReport, Problem, ReadinessReport};
 
 use crate::client;
 use crate::operations::hosts::Hosts;
@@ -111,12 +111,18 @@ impl<'a> Preparation<'a> {
         let what = format!("{} could not run {}", self.hosts.peer, self.domain);
         let why: Vec<_> = there.obstacles.iter().map(|it| it.what.as_str()).collect();
         let mut advice = there.obstacles.iter().map(|obstacle| &obstacle.next);
-        let by_hand = advice.clone().filter_map(|steps| steps.first().cloned());
+        let by_hand = advice
+            .clone()
+            .filter_map(|steps| steps.first().map(String::from));
         let mut steps = offer.map_or_else(|| by_hand.collect(), |offer| vec![offer]);
-        steps.extend(advice.next().and_then(|steps| steps.last().cloned()));
+        steps.extend(
+            advice
+                .next()
+                .and_then(|steps| steps.last().map(String::from)),
+        );
         let mut seen = std::collections::BTreeSet::new();
         steps.retain(|step| seen.insert(step.clone()));
-        ErrorReport::new(ErrorId::PeerCannotRunGuest, what, why.join("; ")).steps(steps)
+        ErrorReport::new(Code::PeerCannotRunGuest, what, why.join("; ")).steps(steps)
     }
 }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use replicator::types::HostRequirement;
 use twinblk_api::text::{quoted, size};
-use twinblk_api::{ErrorId, ErrorReport, UnmetRequirement};
+use twinblk_api::{Code, ErrorReport, UnmetRequirement};
 use twinblk_policy::guests::definition::{LocalDevice, UnsupportedState};
 
 /// A `String` alone is the name of a disk in the guest, unless the variant says otherwise.
@@ -95,10 +95,10 @@ impl Refusal {
     pub(super) fn report(&self, domain: &str) -> ErrorReport {
         let (id, what) = match self {
             Self::PeerLacks { peer, .. } => (
-                ErrorId::PeerCannotRunGuest,
+                Code::PeerCannotRunGuest,
                 format!("{peer} could not run {domain}"),
             ),
-            _ => (ErrorId::GuestUnfit, format!("{domain} stays as it is")),
+            _ => (Code::GuestUnfit, format!("{domain} stays as it is")),
         };
         let domain = quoted(domain);
         let report = ErrorReport::new(id, what, self.to_string()).next(self.remedy(&domain));

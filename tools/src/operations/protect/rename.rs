@@ -4,7 +4,7 @@
 //! reports the old name, so an interrupted command needs no record.
 
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport, GuestPart, PartReport};
+use twinblk_api::{Code, ErrorReport, GuestPart, PartReport};
 use twinblk_host::libvirt::defined::reported;
 use twinblk_host::libvirt::{Libvirt, Xml};
 use twinblk_policy::guests::condition::{Action, Condition};
@@ -160,7 +160,7 @@ pub(crate) fn check_new_name(
             _ => continue,
         };
         let what = format!("the guest of {resource} cannot be renamed to {name}");
-        return Err(ErrorReport::new(ErrorId::GuestUnfit, what, why).next(next));
+        return Err(ErrorReport::new(Code::GuestUnfit, what, why).next(next));
     }
     Ok(part_report(0, Vec::new()))
 }

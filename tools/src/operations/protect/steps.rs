@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use replicator::types::GuestPhase;
-use twinblk_api::{ErrorId, ErrorReport, GuestStateStep, GuestStatus, PIVOTED_EXTENSION};
+use twinblk_api::{Code, ErrorReport, GuestStateStep, GuestStatus, PIVOTED_EXTENSION};
 use twinblk_host::config::MigrationConfig;
 use twinblk_host::rpc;
 use twinblk_host::wait::{Timeout, Wait};
@@ -37,23 +37,23 @@ use crate::operations::resource::{await_goal, status_of};
 use crate::operations::task::{Task, described};
 
 /// A flag, and the refusals that it can avoid.
-type Advice = (&'static str, &'static [ErrorId]);
+type Advice = (&'static str, &'static [Code]);
 
 const OTHER_PLACE: Advice = (
     "for another place, add: --pool [NODE:]VG[/THINPOOL], or --pool [NODE:]/DIR",
     &[
-        ErrorId::NoRoom,
-        ErrorId::VolumeManager,
-        ErrorId::DiskExists,
-        ErrorId::DeviceUnusable,
-        ErrorId::DeviceTooSmall,
-        ErrorId::DeviceTwice,
-        ErrorId::SystemRefused,
+        Code::NoRoom,
+        Code::VolumeManager,
+        Code::DiskExists,
+        Code::DeviceUnusable,
+        Code::DeviceTooSmall,
+        Code::DeviceTwice,
+        Code::SystemRefused,
     ],
 );
 const OTHER_NAME: Advice = (
     "for another name, add: --resource NAME",
-    &[ErrorId::ResourceExists, ErrorId::DiskExists],
+    &[Code::ResourceExists, Code::DiskExists],
 );
 
 pub(super) struct Executor<'a> {
@@ -392,7 +392,7 @@ impl<'a> Executor<'a> {
                     it.why
                         .unwrap_or(format!("it reports the guest as {}", it.state))
                 });
-                return Err(ErrorReport::new(ErrorId::TimedOut, what, why));
+                return Err(ErrorReport::new(Code::TimedOut, what, why));
             }
         }
     }
@@ -426,7 +426,7 @@ pub(super) fn place(source: &Source) -> &str {
 fn with_advice(failure: Failure, advice: &[Advice]) -> Failure {
     amend(failure, |mut report| {
         for (text, ids) in advice {
-            if ids.iter().any(|it| report.id == it.code()) {
+            if ids.contains(&report.id) {
                 report.next.push((*text).to_owned());
             }
         }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use replicator::types::{NodeId, VolumeId};
-use twinblk_api::{DiskOrder, ErrorId, ErrorReport, NodePath, OperationKind, PartStep, Verb, exit};
+use twinblk_api::{Code, DiskOrder, ErrorReport, NodePath, OperationKind, PartStep, Verb, exit};
 use twinblk_host::config::size_text;
 
 use super::mirrored::{Mirrored, VOLUME_KEY, put_done};
@@ -28,7 +28,7 @@ pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAddArgs) -> R
     let Some(size) = arguments.size else {
         let volume = selector.volume.ok_or_else(|| {
             let why = "it names neither a volume of the files nor a size";
-            ErrorReport::new(ErrorId::BadCommandLine, "the command is incomplete", why)
+            ErrorReport::new(Code::BadCommandLine, "the command is incomplete", why)
                 .next(format!("twinadm volume add {name} --size SIZE"))
                 .next(format!("twinadm volume add {name}/VOL"))
         })?;
@@ -102,7 +102,7 @@ impl Addition {
         let has_joined = mirrored.size_of(volume) > 0;
         if !has_joined && volume.0 < next {
             let why = format!("its next volume needs a number from {next} on");
-            let report = mirrored.refuse(ErrorId::BadValue, why);
+            let report = mirrored.refuse(Code::BadValue, why);
             return Err(report.next("leave the number out"));
         }
         let disks = pool::disks(&mirrored.config, places, name, volume.0)?;
@@ -140,7 +140,7 @@ impl Addition {
             "it has a volume {} with other disks or another size",
             self.volume.0
         );
-        let report = self.mirrored.refuse(ErrorId::ResourceExists, why);
+        let report = self.mirrored.refuse(Code::ResourceExists, why);
         Err(report.next(match self.has_joined {
             true => format!("to see its volumes: twinadm status {name}"),
             false => format!(

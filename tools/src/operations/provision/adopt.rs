@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use twinblk_api::{
-    DiskOrigin, ErrorId, ErrorReport, NodePath, OperationKind, PartOrder, PartStep, ResourceStatus,
+    Code, DiskOrigin, ErrorReport, NodePath, OperationKind, PartOrder, PartStep, ResourceStatus,
     Verb, exit,
 };
 use twinblk_host::config::Config;
@@ -124,7 +124,7 @@ fn check_peer_is_not_up(context: &Context, name: &str, peer: &str) -> Result<(),
     let what = format!("{name} is not served");
     let why = format!("it came up on {peer} meanwhile, and its disk there would be overwritten");
     Err(
-        ErrorReport::new(ErrorId::ResourceExists, what, why).next(format!(
+        ErrorReport::new(Code::ResourceExists, what, why).next(format!(
             "on the node whose disk you do not want to serve: twinadm down {name}"
         )),
     )
@@ -144,7 +144,7 @@ fn progress(
                 let what = format!("{} is up on the other node", peer.name);
                 let why = "it is not known which data is good: no node has served it yet";
                 Err(
-                    ErrorReport::new(ErrorId::ResourceExists, what, why).next(format!(
+                    ErrorReport::new(Code::ResourceExists, what, why).next(format!(
                         "if its disk there is not needed: twinadm down {} on that node",
                         peer.name
                     )),
@@ -168,7 +168,7 @@ fn progress(
                 "the node that served it last, in view {view}, has data that this disk lacks"
             );
             Err(
-                ErrorReport::new(ErrorId::ResourceExists, what, why).next(format!(
+                ErrorReport::new(Code::ResourceExists, what, why).next(format!(
                     "if a guest wrote to this disk directly, decide which copy to keep: twinadm split-brain show {name}"
                 )),
             )
@@ -215,7 +215,7 @@ fn beside(source: &Path, resource: &str) -> Result<PathBuf, ErrorReport> {
         "{} is not a logical volume, so no new one can be created beside it",
         source.display()
     );
-    Err(ErrorReport::new(ErrorId::MissingKey, what, why)
+    Err(ErrorReport::new(Code::MissingKey, what, why)
         .next("name a new one: --peer-disk /dev/vg0/vm-web, or --peer-disk /srv/images/vm-web.img"))
 }
 
@@ -229,7 +229,7 @@ mod tests {
     fn judge(
         source: Option<&ResourceStatus>,
         peer: Option<&ResourceStatus>,
-    ) -> Result<Progress, String> {
+    ) -> Result<Progress, Code> {
         progress([source, peer], "kvm-a", Path::new(DISK)).map_err(|report| report.id)
     }
 
@@ -238,7 +238,7 @@ mod tests {
         let mut served = healthy().resources.remove(1);
         served.volumes[0].disk_path = Some(DISK.to_owned());
         served.volumes[0].size_bytes = Some(1 << 30);
-        let refused = Err(ErrorId::ResourceExists.code().to_owned());
+        let refused = Err(Code::ResourceExists);
         assert_eq!(judge(None, None), Ok(Progress::New));
         assert_eq!(
             judge(Some(&served), Some(&served)),
@@ -269,9 +269,6 @@ mod tests {
             |source: &str| beside(Path::new(source), "vm").map(|it| it.display().to_string());
         assert_eq!(beside("/dev/vg0/web").unwrap(), "/dev/vg0/vm");
         assert_eq!(beside("/srv/old.raw").unwrap(), "/srv/vm.img");
-        assert_eq!(
-            beside("/dev/sda3").unwrap_err().id,
-            ErrorId::MissingKey.code()
-        );
+        assert_eq!(beside("/dev/sda3").unwrap_err().id, Code::MissingKey);
     }
 }

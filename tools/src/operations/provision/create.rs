@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use replicator::types::NodeId;
 use twinblk_api::text::quoted;
 use twinblk_api::{
-    DiskOrigin, ErrorId, ErrorReport, OperationKind, PartOrder, PartStep, ResourceStatus, exit,
+    Code, DiskOrigin, ErrorReport, OperationKind, PartOrder, PartStep, ResourceStatus, exit,
 };
 use twinblk_host::config::{Config, is_no_domain_name, size_text};
 use twinblk_host::lvm;
@@ -158,7 +158,7 @@ fn check_no_left_over(
     };
     let what = format!("{node} still has data of an earlier {name}");
     let why = "the earlier one was removed while the node was away";
-    Err(ErrorReport::new(ErrorId::ResourceExists, what, why)
+    Err(ErrorReport::new(Code::ResourceExists, what, why)
         .next(format!("twinadm remove {name} --left-over")))
 }
 
@@ -233,7 +233,7 @@ fn is_another(known: &ResourceStatus, away: Option<&str>) -> ErrorReport {
     if let Some(away) = away.filter(|_| known.up) {
         let what = format!("{name} exists already");
         let why = format!("it is not up on {away}");
-        return ErrorReport::new(ErrorId::ResourceExists, what, why)
+        return ErrorReport::new(Code::ResourceExists, what, why)
             .next(format!("on {away}: twinadm up {name}"));
     }
     if !known.up {
@@ -247,7 +247,7 @@ fn is_another(known: &ResourceStatus, away: Option<&str>) -> ErrorReport {
         size.as_deref().unwrap_or("a volume"),
         disk.unwrap_or("a disk"),
     );
-    ErrorReport::new(ErrorId::ResourceExists, what, why)
+    ErrorReport::new(Code::ResourceExists, what, why)
         .next("give the new resource another name")
         .next(format!("to make this one larger: twinadm resize {name}"))
 }
@@ -278,14 +278,14 @@ fn pools(arguments: &cli::Create) -> Result<Vec<Pool>, ErrorReport> {
         false => format!("this host has the volume groups {}", groups.join(", ")),
     };
     let what = "it is not known where to create its disks";
-    Err(ErrorReport::new(ErrorId::MissingKey, what, why)
+    Err(ErrorReport::new(Code::MissingKey, what, why)
         .next("name a volume group, or a directory for files: --pool vg0, --pool /srv/images"))
 }
 
 /// Adds advice if `node` lacks the volume group: only the one of this host was looked up, and the other
 /// host's may have another name.
 fn group_of_its_own(report: ErrorReport, (here, group): (&str, &str), node: &str) -> ErrorReport {
-    match report.id == ErrorId::VolumeManager.code() {
+    match report.id == Code::VolumeManager {
         true => report.next(format!(
             "if its volume group has another name, add: --pool {here}:{group} --pool {node}:ITS-GROUP"
         )),
@@ -361,8 +361,8 @@ mod tests {
             group_of_its_own(report, ("kvm-a", "kvm-a-vg"), "kvm-b").next
         };
         let pools = "--pool kvm-a:kvm-a-vg --pool kvm-b:ITS-GROUP";
-        assert!(told(ErrorId::VolumeManager)[0].ends_with(pools));
-        assert!(!told(ErrorId::DeviceInUse)[0].contains("--pool"));
+        assert!(told(Code::VolumeManager)[0].ends_with(pools));
+        assert!(!told(Code::DeviceInUse)[0].contains("--pool"));
     }
 
     /// Story: the sockets were in a `socket-dir`, and the command that was printed after `create` found none.
@@ -383,11 +383,8 @@ mod tests {
         let mixed = ["/dev/fast/vm", "/srv/vm.img"].map(PathBuf::from);
         assert_eq!(paths(&["/srv", "kvm-a:fast"]), mixed);
         let id = |pools: &[&str], address: &str| planned(pools, address).unwrap_err().id;
-        assert_eq!(id(&["kvm-a:fast"], "10.0.0."), ErrorId::MissingKey.code());
-        assert_eq!(
-            id(&["kvm-c:fast", "vg0"], "10.0.0."),
-            ErrorId::NoSuchNode.code()
-        );
-        assert_eq!(id(&["/srv"], "127.0.0."), ErrorId::DeviceTwice.code());
+        assert_eq!(id(&["kvm-a:fast"], "10.0.0."), Code::MissingKey);
+        assert_eq!(id(&["kvm-c:fast", "vg0"], "10.0.0."), Code::NoSuchNode);
+        assert_eq!(id(&["/srv"], "127.0.0."), Code::DeviceTwice);
     }
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::posix_fallocate;
 use replicator::meta::MetaOptions;
 use replicator::types::NodeId;
-use twinblk_api::{Allocation, DiskOrder, ErrorId, ErrorReport, PartReport, PartStep, Response};
+use twinblk_api::{Allocation, Code, DiskOrder, ErrorReport, PartReport, PartStep, Reply};
 use twinblk_host::config::{Config, MetaPlace, ResourceConfig, size_text};
 use twinblk_host::files::{self, create_dir_all};
 use twinblk_host::lvm::Volume;
@@ -66,7 +66,7 @@ fn warn_without_snapshots(context: &Context, changes: &[Change]) {
         && let Some(message) = snapshot_support::warning(&context.local_node(), &space, bytes)
     {
         // The final answer notices if nobody reads.
-        context.put_json(&Response::Progress { message }, true).ok();
+        context.put_json(&Reply::Progress { message }, true).ok();
     }
 }
 
@@ -103,7 +103,7 @@ impl Part<'_> {
         let mut volumes = self.resource.into_iter().flat_map(|it| &it.volumes);
         let volume = volumes.find(|it| it.id.0 == number).ok_or_else(|| {
             let what = format!("{} has no volume {number}", self.order.resource);
-            ErrorReport::new(ErrorId::NoSuchPart, what, "the files do not define it")
+            ErrorReport::new(Code::NoSuchPart, what, "the files do not define it")
         })?;
         Ok(&volume.replica(self.node).disk)
     }
@@ -127,7 +127,7 @@ impl Part<'_> {
             Some(other) if other.name != self.order.resource => {
                 let what = format!("{} belongs to {}", path.display(), other.name);
                 let why = "a disk can belong to one resource only";
-                Err(ErrorReport::new(ErrorId::DeviceTwice, what, why))
+                Err(ErrorReport::new(Code::DeviceTwice, what, why))
             }
             _ => Ok(owner.is_some()),
         }
@@ -191,7 +191,7 @@ impl Change {
         if !is_file && Volume::of(path).is_none() {
             let what = format!("{} cannot be extended", path.display());
             let why = "it is neither a file nor a logical volume like /dev/VG/LV";
-            return Err(ErrorReport::new(ErrorId::NoRoom, what, why).next(format!(
+            return Err(ErrorReport::new(Code::NoRoom, what, why).next(format!(
                 "extend it to {} yourself, then run the command again",
                 size_text(to)
             )));

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use twinblk_api::{ErrorId, ErrorReport, PartOrder, QUALIFY_RESOURCE};
+use twinblk_api::{Code, ErrorReport, PartOrder, QUALIFY_RESOURCE};
 use twinblk_host::config::canonical::{Value, key_text, toml_text};
 use twinblk_host::config::{
     Config, Earlier, FileKind, SourceFile, load_usable, load_with, size_text,
@@ -43,7 +43,7 @@ impl ResourceFile {
             Err(error) => error.to_string(),
         };
         let what = format!("{path} exists already");
-        Err(ErrorReport::new(ErrorId::ResourceExists, what, why)
+        Err(ErrorReport::new(Code::ResourceExists, what, why)
             .next("give the new resource another name")
             .next(format!(
                 "read it, and check whether it is still needed: {path}"

@@ -9,7 +9,7 @@ use replicator::types::{
     VolumeRow,
 };
 use twinblk_api::{
-    DiskOrder, ErrorId, ErrorReport, PartStep, ResourceStatus, SizedDisk, Verb, VolumeUse,
+    Code, DiskOrder, ErrorReport, PartStep, ResourceStatus, SizedDisk, Verb, VolumeUse,
 };
 use twinblk_host::config::{Config, ResourceConfig, layout_text, size_text};
 use twinblk_host::wait::{Timeout, Wait};
@@ -49,7 +49,7 @@ impl Mirrored {
         let config = context.load_config_for(&[Selector::of(name)])?.config;
         let resource = config.resource(name).cloned().ok_or_else(|| {
             let why = format!("no file in {} defines it", context.config_dir.display());
-            ErrorReport::new(ErrorId::NoSuchResource, what, why)
+            ErrorReport::new(Code::NoSuchResource, what, why)
         })?;
         let mut mirrored = Self {
             primary: primary(context, &config, name, what)?,
@@ -77,7 +77,7 @@ impl Mirrored {
         places_beside(&self.config, pools, Some(&self.resource))
     }
 
-    pub(crate) fn refuse(&self, id: ErrorId, why: impl Into<String>) -> ErrorReport {
+    pub(crate) fn refuse(&self, id: Code, why: impl Into<String>) -> ErrorReport {
         ErrorReport::new(id, self.what.clone(), why.into())
     }
 
@@ -102,7 +102,7 @@ impl Mirrored {
             return Ok(total);
         }
         let why = "a size is a multiple of 4 KiB, and all volumes together have at most 64 TiB";
-        Err(self.refuse(ErrorId::BadValue, why))
+        Err(self.refuse(Code::BadValue, why))
     }
 
     /// What `node` knows of a volume. With `may_leave` it also looks for its users.
@@ -138,11 +138,8 @@ impl Mirrored {
     }
 
     fn under_way(&self) -> ErrorReport {
-        self.refuse(
-            ErrorId::OrderUnderWay,
-            "another command changes its volumes",
-        )
-        .next("wait until that has ended, then run the command again")
+        self.refuse(Code::OrderUnderWay, "another command changes its volumes")
+            .next("wait until that has ended, then run the command again")
     }
 
     /// What both nodes say once they know the same size.
@@ -157,7 +154,7 @@ impl Mirrored {
             }
             if wait.pause().is_err() {
                 let why = "the nodes do not know the same size of it yet";
-                let report = self.refuse(ErrorId::TimedOut, why);
+                let report = self.refuse(Code::TimedOut, why);
                 return Err(report.next(format!("twinadm status {}", self.name())));
             }
         }
@@ -176,7 +173,7 @@ impl Mirrored {
                     "to see the difference: twinadm adjust {} --dry-run",
                     self.name()
                 );
-                return Err(self.refuse(ErrorId::VolumesDiffer, why).next(next));
+                return Err(self.refuse(Code::VolumesDiffer, why).next(next));
             }
         }
         Ok(())
@@ -211,7 +208,7 @@ impl Mirrored {
         };
         let why = format!("the {change} of {label} is in the files, but not finished");
         Err(self
-            .refuse(ErrorId::VolumeWaits, why)
+            .refuse(Code::VolumeWaits, why)
             .next(format!("to finish it: twinadm {finish}"))
             .next(format!(
                 "to give it up: in the files delete {undo}; then: twinadm apply"
@@ -240,7 +237,7 @@ impl Mirrored {
                     "its layout is full: inner volumes have grown or left {} times",
                     VolumeRow::CHANGES_MAX
                 );
-                self.refuse(ErrorId::NoRoom, why)
+                self.refuse(Code::NoRoom, why)
                     .next("copy its volumes into a new resource")
             })?;
         file.set(Table::Resource(self.name()), "layout", layout_text(&row))
@@ -287,7 +284,7 @@ impl Mirrored {
                     (order.step, order.create) = (PartStep::Finish, vec![SizedDisk { path, size }]);
                     match request_disks(&self.context, self.config.node_name(node), order, |_| ()) {
                         // Then no command of this host has created it either.
-                        Err(report) if report.id == ErrorId::NotFromElsewhere.code() => {}
+                        Err(report) if report.id == Code::NotFromElsewhere => {}
                         result => drop(result?),
                     }
                 }
@@ -347,12 +344,12 @@ fn primary(
     let then = |verb| format!("twinadm {verb} {name}, then run the command again");
     let both = [ask(a)?, ask(b)?];
     let Some((node, status)) = both.into_iter().find(|(_, status)| is_primary(status)) else {
-        let report = ErrorReport::new(ErrorId::NoPrimary, what, "no node serves it");
+        let report = ErrorReport::new(Code::NoPrimary, what, "no node serves it");
         return Err(report.next(then("primary")));
     };
     if !is_mirrored(&status) {
         let why = "both replicas must be connected and up to date";
-        return Err(ErrorReport::new(ErrorId::NotUpToDate, what, why).next(then("wait-sync")));
+        return Err(ErrorReport::new(Code::NotUpToDate, what, why).next(then("wait-sync")));
     }
     Ok(node.to_owned())
 }

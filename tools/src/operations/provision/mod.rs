@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use replicator::meta::MetaOptions;
 use twinblk_api::{
-    Allocation, DiskOrder, ErrorId, ErrorReport, NodePath, PartOrder, PartReport, PartStep,
+    Allocation, Code, DiskOrder, ErrorReport, NodePath, PartOrder, PartReport, PartStep,
     ResourceStatus, Verb,
 };
 use twinblk_host::config::Config;
@@ -84,7 +84,7 @@ fn check_apart(
         return Ok(());
     }
     let what = format!("both nodes would use {}", a.path);
-    let report = ErrorReport::new(ErrorId::DeviceTwice, what, "they are on one machine");
+    let report = ErrorReport::new(Code::DeviceTwice, what, "they are on one machine");
     Err(report.next(next(&a.node, &b.node)))
 }
 
@@ -137,7 +137,7 @@ pub(crate) fn known(
 ) -> Result<Option<ResourceStatus>, ErrorReport> {
     match status_of(&context.at(node), resource) {
         Ok(status) => Ok(Some(status)),
-        Err(report) if report.id == ErrorId::NoSuchResource.code() => Ok(None),
+        Err(report) if report.id == Code::NoSuchResource => Ok(None),
         Err(report) => Err(report),
     }
 }

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use replicator::types::NodeId;
-use twinblk_api::{ErrorId, ErrorReport, PartReport, ReplicaOrder, ResourceStatus};
+use twinblk_api::{Code, ErrorReport, PartReport, ReplicaOrder, ResourceStatus};
 use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
 use twinblk_host::lvm::{self, Volume};
 
@@ -106,7 +106,7 @@ impl ReplicaDisks {
                 continue;
             }
             let state = target.look(true).map_err(|mut report| {
-                if report.id == ErrorId::DiskExists.code() {
+                if report.id == Code::DiskExists {
                     report.next = vec![advice(&target.path)];
                 }
                 report
@@ -123,7 +123,7 @@ impl ReplicaDisks {
         // Without a size, a thin pool is still checked for its settings.
         let sparse = sparse.into_iter().map(Target::need);
         check_room(sparse.map(|(space, bytes)| (space, if self.overcommits { 0 } else { bytes })))
-            .map_err(|report| match report.id == ErrorId::NoRoom.code() {
+            .map_err(|report| match report.id == Code::NoRoom {
                 true => report.next("if the data will fit, overcommit: add --yes"),
                 false => report,
             })?;
@@ -166,7 +166,7 @@ fn size_of(volume: &VolumeConfig, order: &ReplicaOrder) -> Result<u64, ErrorRepo
             let (name, id) = (&order.resource, volume.id.0);
             let what = format!("the size of {name}/{id} is not known");
             ErrorReport::new(
-                ErrorId::MissingKey,
+                Code::MissingKey,
                 what,
                 "it is not served, and its file has no `size`",
             )
@@ -188,7 +188,7 @@ pub(crate) fn check_sizes(
             let (size, listed) = (size_text(size), size_text(listed.0));
             let what = format!("the disk of {name} is not replaced");
             let why = format!("{name} has {size}, but its file says size = \"{listed}\"");
-            return Err(ErrorReport::new(ErrorId::DeviceTooSmall, what, why)
+            return Err(ErrorReport::new(Code::DeviceTooSmall, what, why)
                 .next(format!("twinadm set {name}.volume.{id}.size {size}"))
                 .next("then run the command again"));
         }

@@ -1,7 +1,7 @@
 //! A new resource with several volumes: `create`, and then `volume add` for each further one.
 
 use replicator::types::VolumeRow;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::add_volume::Addition;
 use super::create::Creation;
@@ -83,7 +83,7 @@ fn look(
     if !(1..=VolumeRow::VOLUMES_MAX).contains(&count) {
         let what = format!("{name} cannot have {count} volumes");
         let why = format!("a resource has 1 to {}", VolumeRow::VOLUMES_MAX);
-        return Err(ErrorReport::new(ErrorId::BadValue, what, why).into());
+        return Err(ErrorReport::new(Code::BadValue, what, why).into());
     }
     let total = new.sizes.iter().copied().fold(0, u64::saturating_add);
     for size in new.sizes.iter().chain([&total]) {
@@ -137,7 +137,7 @@ fn joined(context: &Context, new: &NewResource, creation: &Creation) -> Result<u
     });
     if !is_meant {
         let what = format!("{name} exists already");
-        let report = ErrorReport::new(ErrorId::ResourceExists, what, "it has other volumes");
+        let report = ErrorReport::new(Code::ResourceExists, what, "it has other volumes");
         return Err(report.next("give the new resource another name"));
     }
     Ok(volumes.iter().filter(|it| it.size_bytes.is_some()).count())

@@ -2,7 +2,7 @@
 
 use replicator::types::{VolumeId, VolumeRow};
 use twinblk_api::text::size;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::add_volume::Addition;
 use super::mirrored::Mirrored;
@@ -57,7 +57,7 @@ pub(crate) fn check_volumes(
         .filter(|it| it.id.0 < first.number);
     if joined.count() + missing.len() > VolumeRow::VOLUMES_MAX {
         let why = format!("a resource has at most {}", VolumeRow::VOLUMES_MAX);
-        return Err(mirrored.refuse(ErrorId::BadValue, why).into());
+        return Err(mirrored.refuse(Code::BadValue, why).into());
     }
     apply::check_resource(context, name)?;
     let total = mirrored.total_with(size_of_all(&missing))?;
@@ -102,7 +102,7 @@ pub(super) fn look_at_place(
         request_disks(context, node, place.order(name, &sizes, total), warn)
     };
     match look(|it| it.size_bytes) {
-        Err(report) if report.id == ErrorId::NoRoom.code() && place.is_directory() => {
+        Err(report) if report.id == Code::NoRoom && place.is_directory() => {
             look(|it| it.data_bytes)?;
             warn(&format!(
                 "there is room for the present data, but not for the {} to which they may grow: watch the free space",

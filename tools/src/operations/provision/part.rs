@@ -18,8 +18,8 @@ use replicator::meta::MetaOptions;
 use replicator::meta::activity_log::SLOTS_ELASTIC;
 use replicator::types::{BlockCount, ByteLen, NodeId};
 use twinblk_api::{
-    DiskOrigin, ErrorId, ErrorReport, PartOrder, PartReport, PartStep, ResourceStatus, Response,
-    Verb, exit,
+    Code, DiskOrigin, ErrorReport, PartOrder, PartReport, PartStep, Reply, ResourceStatus, Verb,
+    exit,
 };
 use twinblk_host::config::{Config, size_text};
 use twinblk_host::libvirt::Libvirt;
@@ -50,7 +50,7 @@ pub(crate) fn answer(
         output: Output::Plain,
         ..context.clone()
     };
-    let answer = carry_out(&context).map_or_else(Response::Error, Response::Part);
+    let answer = carry_out(&context).map_or_else(Reply::Error, Reply::Part);
     context.put_json(&answer, true)?;
     Ok(exit::OK)
 }
@@ -89,7 +89,7 @@ pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartRepor
     let own = order.disks.iter().position(|disk| disk.node == here);
     let own = own.ok_or_else(|| {
         let what = format!("no disk of {here} is named");
-        ErrorReport::new(ErrorId::UnknownNode, what, "the request is for other nodes")
+        ErrorReport::new(Code::UnknownNode, what, "the request is for other nodes")
     })?;
     let path = Path::new(&order.disks[own].path);
     let known = known(context, &order.resource, &here)?;
@@ -234,7 +234,7 @@ impl Part<'_> {
             size.map_or("no known size".to_owned(), size_text)
         );
         Err(
-            ErrorReport::new(ErrorId::ResourceExists, what, why).next(format!(
+            ErrorReport::new(Code::ResourceExists, what, why).next(format!(
                 "if you do not want that one: twinadm down {name}, on this node"
             )),
         )
@@ -251,7 +251,7 @@ impl Part<'_> {
             if let Some(path) = paths.find(|theirs| own.iter().any(|own| is_same(own, theirs))) {
                 let what = format!("{} belongs to {}", path.display(), other.name);
                 let why = "a disk can belong to one resource only; otherwise the metadata of both would be wrong";
-                return Err(ErrorReport::new(ErrorId::DeviceTwice, what, why));
+                return Err(ErrorReport::new(Code::DeviceTwice, what, why));
             }
         }
         Ok(())
@@ -330,13 +330,13 @@ impl Part<'_> {
 
     /// Replaces the advice of `create-md` to keep existing metadata, which would be wrong here.
     fn as_told(&self, report: ErrorReport) -> ErrorReport {
-        if report.id != ErrorId::MetadataExists.code() {
+        if report.id != Code::MetadataExists {
             return report;
         }
         let path = self.meta.path.display();
         let what = format!("{path} has metadata from an earlier use of the disk");
         let why = "it is wrong if anything else has written to the disk since";
-        ErrorReport::new(ErrorId::DiskExists, what, why).next(format!(
+        ErrorReport::new(Code::DiskExists, what, why).next(format!(
             "if {} has the newest data of all: twinadm wipe-md {}, then run the command again",
             self.disk.path.display(),
             self.order.resource
@@ -350,7 +350,7 @@ fn check_free(path: &Path) -> Result<(), ErrorReport> {
     let Some(_lock) = open_locked(path, false)? else {
         let what = format!("{} does not exist", path.display());
         let why = "it was named as the disk with the data";
-        return Err(ErrorReport::new(ErrorId::DeviceUnusable, what, why));
+        return Err(ErrorReport::new(Code::DeviceUnusable, what, why));
     };
     check_no_writer(path, None)
 }
@@ -369,7 +369,7 @@ fn size_of_data(path: &Path) -> Result<u64, ErrorReport> {
         true => format!("enlarge it to {whole} bytes or more, in steps of 4096"),
         false => format!("enlarge it: truncate -s {whole} {}", shell_path(path)),
     };
-    Err(ErrorReport::new(ErrorId::DeviceUnusable, what, why).next(longer))
+    Err(ErrorReport::new(Code::DeviceUnusable, what, why).next(longer))
 }
 
 /// Refuses a disk image: a guest sees what is in the image, but the volume would be the image file itself.
@@ -385,7 +385,7 @@ fn check_raw(path: &Path) -> Result<(), ErrorReport> {
         "it is an image in the format {format}, and guests would see the image file instead of the \
          disk in it"
     );
-    Err(ErrorReport::new(ErrorId::DeviceUnusable, what, why)
+    Err(ErrorReport::new(Code::DeviceUnusable, what, why)
         .next("create a resource (twinadm create), then copy the guest's disk into it: twinadm guest migrate-in"))
 }
 
@@ -399,7 +399,7 @@ pub(super) fn meta_len(size: u64) -> Result<u64, ErrorReport> {
         None => {
             let what = format!("a volume cannot have {}", size_text(size));
             let why = "a size is a multiple of 4 KiB, and at most 64 TiB";
-            Err(ErrorReport::new(ErrorId::BadValue, what, why))
+            Err(ErrorReport::new(Code::BadValue, what, why))
         }
     }
 }
@@ -414,7 +414,7 @@ fn check_names(config: &Config, order: &PartOrder) -> Result<(), ErrorReport> {
     }
     let what = format!("{} and {} are not the two data nodes", a.node, b.node);
     Err(ErrorReport::new(
-        ErrorId::UnknownNode,
+        Code::UnknownNode,
         what,
         "the files here name others",
     ))
@@ -424,7 +424,7 @@ pub(super) fn has_history(name: &str, view: u64) -> ErrorReport {
     let what = format!("{name} was served before, and is not created again");
     let why =
         format!("the nodes have a record of its view {view}, and of the disks that belong to it");
-    ErrorReport::new(ErrorId::ResourceExists, what, why)
+    ErrorReport::new(Code::ResourceExists, what, why)
         .next(format!(
             "if nothing has written to its disks since it went down: twinadm up {name}, on both nodes"
         ))
@@ -440,5 +440,5 @@ pub(super) fn failure_report(failure: Failure) -> ErrorReport {
         Failure::Told(code) => format!("a step ended with exit code {code}"),
         Failure::ReaderGone => "the program that asked has ended".to_owned(),
     };
-    ErrorReport::new(ErrorId::PartFailed, "the resource is not up", why)
+    ErrorReport::new(Code::PartFailed, "the resource is not up", why)
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use replicator::types::NodeId;
-use twinblk_api::{Allocation, DiskOrder, ErrorId, ErrorReport, NodePath, SizedDisk};
+use twinblk_api::{Allocation, Code, DiskOrder, ErrorReport, NodePath, SizedDisk};
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::lvm::Volume;
 
@@ -132,7 +132,7 @@ pub(super) fn places_beside(
                 true => "the first disk there is neither a logical volume nor a file",
                 false => "--pool names a place for the other node only",
             };
-            ErrorReport::new(ErrorId::MissingKey, what, why)
+            ErrorReport::new(Code::MissingKey, what, why)
                 .next(format!("add --pool {node}:VG, or --pool {node}:/DIR"))
         })?;
         let node = node.to_owned();

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use replicator::types::NodeId;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::{Config, ResourceConfig, VolumeConfig};
 
 use super::pool::Place;
@@ -33,7 +33,7 @@ impl NodePool {
             }
         };
         Err(ErrorReport::new(
-            ErrorId::BadCommandLine,
+            Code::BadCommandLine,
             format!("--pool is no place for the disks of {name}"),
             why,
         ))
@@ -107,12 +107,10 @@ pub(crate) fn first_free(
         }
     }
     let what = format!("there is no free name for a disk of {name}");
-    Err(ErrorReport::new(
-        ErrorId::DiskExists,
-        what,
-        format!("{ATTEMPTS_MAX} are taken"),
+    Err(
+        ErrorReport::new(Code::DiskExists, what, format!("{ATTEMPTS_MAX} are taken"))
+            .next("remove its earlier disks from the pool"),
     )
-    .next("remove its earlier disks from the pool"))
 }
 
 /// The file of the resource, edited from the paths of `old` to those of `new`.

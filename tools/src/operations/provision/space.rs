@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use twinblk_api::text::size;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::files::free_bytes;
 use twinblk_host::lvm::{self, Volume};
 
@@ -59,7 +59,7 @@ pub(super) fn check_room(needs: impl Iterator<Item = (Space, u64)>) -> Result<()
         let what = format!("{name} does not have enough free space");
         let [free, needed] = [free, needed].map(size);
         let why = format!("{free} are free, but {needed} are needed");
-        Err(ErrorReport::new(ErrorId::NoRoom, what, why)
+        Err(ErrorReport::new(Code::NoRoom, what, why)
             .next(format!("{remedy}, or name another place or a smaller size")))
     })
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::OFlag;
 use replicator::types::ByteLen;
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::size_text;
 use twinblk_host::files::{check_not_wider, create_dir_all, is_too_large, nearest_existing};
 use twinblk_host::lvm::{self, Volume};
@@ -87,7 +87,7 @@ impl Target {
         if let Some(pool) = pool.filter(|it| self.volume.is_none() || !lvm::is_name(it)) {
             let what = format!("{} cannot be created in {pool}", self.path.display());
             let why = "that is no thin pool of its volume group";
-            return Err(ErrorReport::new(ErrorId::BadValue, what, why));
+            return Err(ErrorReport::new(Code::BadValue, what, why));
         }
         let thin_pool = pool.map(str::to_owned);
         Ok(Self { thin_pool, ..self })
@@ -143,7 +143,7 @@ impl Target {
             Held::TooLittle(len) => {
                 let what = format!("{} has {}", self.path.display(), size_text(len));
                 let why = format!("the volume needs {}", size_text(self.size));
-                Err(ErrorReport::new(ErrorId::DeviceTooSmall, what, why))
+                Err(ErrorReport::new(Code::DeviceTooSmall, what, why))
             }
         }
     }
@@ -172,14 +172,14 @@ impl Target {
             true if is_too_large(self.directory(), self.size) => {
                 let what = format!("{path} cannot have {}", size_text(self.size));
                 let why = "its filesystem allows no file of that size";
-                let report = ErrorReport::new(ErrorId::DeviceUnusable, what, why);
+                let report = ErrorReport::new(Code::DeviceUnusable, what, why);
                 return Err(report.next("name another place or a smaller size"));
             }
             true => return Ok(TargetState::Free),
             false => "a part of its path is not a directory",
         };
         let what = format!("{path} does not exist, and cannot be created");
-        Err(ErrorReport::new(ErrorId::DeviceUnusable, what, why))
+        Err(ErrorReport::new(Code::DeviceUnusable, what, why))
     }
 
     /// What the disk holds. Of a volume that was made here only the ends are read, since only these were
@@ -207,7 +207,7 @@ impl Target {
     fn taken(&self, why: &str) -> ErrorReport {
         let path = self.path.display();
         let what = format!("{path} exists already, and is not overwritten");
-        ErrorReport::new(ErrorId::DiskExists, what, why)
+        ErrorReport::new(Code::DiskExists, what, why)
             .next("use another name for the resource, or another place")
             .next("check what it is; twinblk never deletes it, so delete it yourself if it is not needed")
     }

@@ -7,7 +7,7 @@ use nix::unistd::Pid;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use twinblk_api::{ErrorId, ErrorReport, exit};
+use twinblk_api::{Code, ErrorReport, exit};
 use twinblk_host::program::Program;
 use twinblk_host::wait::Timeout;
 
@@ -34,7 +34,7 @@ pub(super) fn run(
 ) -> Result<Printed, Failure> {
     let failed = |why: String| {
         let what = format!("twinadm {} cannot be run", words.join(" "));
-        ErrorReport::new(ErrorId::SystemRefused, what, why)
+        ErrorReport::new(Code::SystemRefused, what, why)
     };
     let json = Context {
         output: Output::Json,
@@ -82,7 +82,7 @@ impl Printed {
         }
         #[derive(Deserialize)]
         struct Error {
-            id: String,
+            id: Code,
             what: String,
             why: String,
             next: Vec<String>,
@@ -95,11 +95,12 @@ impl Printed {
                 why: error.why,
                 next: error.next,
                 exit: self.exit,
+                cause: None,
             },
             None => {
                 let what = format!("twinadm {} has failed", words.join(" "));
                 let why = format!("it ended with exit code {}", self.exit);
-                ErrorReport::new(ErrorId::PartFailed, what, why)
+                ErrorReport::new(Code::PartFailed, what, why)
             }
         }
     }
@@ -112,7 +113,7 @@ mod tests {
 
     #[test]
     fn the_last_value_and_the_error_of_a_verb_are_read_back() {
-        let report = ErrorReport::new(ErrorId::NoQuorum, "r is not moved", "no majority");
+        let report = ErrorReport::new(Code::NoQuorum, "r is not moved", "no majority");
         let printed = |stdout: &str| Printed {
             exit: report.exit,
             stdout: stdout.to_owned(),

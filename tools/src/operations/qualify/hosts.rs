@@ -6,14 +6,14 @@ use std::time::Duration;
 use replicator::types::NodeId;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use twinblk_api::{Code, ErrorId, ErrorReport, ResourceStatus, Status, StatusReport, Verb};
+use twinblk_api::{Code, ErrorReport, ResourceStatus, Status, Verb};
 use twinblk_host::rpc;
 use twinblk_host::wait::{Deadline, FOREVER, Timeout, Wait};
 
 use super::probe::{self, Probe};
 use super::scratch::{self, NAME};
 use crate::client;
-use crate::client::orders::status_report;
+use crate::client::orders::snapshot;
 use crate::context::{Context, Failure, Output};
 use crate::operations::provision::answering;
 
@@ -43,7 +43,7 @@ impl Hosts {
             return Err(report.next("run the command on either host").into());
         };
         Ok(Self {
-            cluster: status_report(&quiet, None)?.status.cluster.name,
+            cluster: snapshot(&quiet, None)?.cluster.name,
             arbitrator: name(NodeId::ARBITRATOR),
             quiet,
             node,
@@ -58,7 +58,7 @@ impl Hosts {
         };
         let what = format!("qualify is not run for {other} from here");
         let why = "it tests all nodes, from the host on which you run it";
-        Err(ErrorReport::new(ErrorId::BadCommandLine, what, why).next("leave --node out"))
+        Err(ErrorReport::new(Code::BadCommandLine, what, why).next("leave --node out"))
     }
 
     /// This host, then the other one.
@@ -74,15 +74,15 @@ impl Hosts {
         }
     }
 
-    pub(super) fn status(&self, node: &str) -> Result<StatusReport, ErrorReport> {
-        status_report(&self.on(node), None)
+    pub(super) fn status(&self, node: &str) -> Result<Status, ErrorReport> {
+        snapshot(&self.on(node), None)
     }
 
     /// Those of [`Self::both`].
     pub(super) fn statuses(&self) -> Result<Vec<Status>, ErrorReport> {
         self.both()
             .into_iter()
-            .map(|node| Ok(self.status(node)?.status))
+            .map(|node| Ok(self.status(node)?))
             .collect()
     }
 
@@ -158,12 +158,12 @@ impl Hosts {
         check_in()?;
         let what = format!("{} does not answer", self.peer);
         let why = "its heartbeats have stopped";
-        Err(ErrorReport::new(ErrorId::NodeUnreachable, what, why).into())
+        Err(ErrorReport::new(Code::NodeUnreachable, what, why).into())
     }
 
     fn is_peer_silent(&self) -> bool {
         self.status(&self.node).is_ok_and(|report| {
-            let peer = report.status.cluster.other_node(&self.peer);
+            let peer = report.cluster.other_node(&self.peer);
             peer.is_some_and(|it| !it.seen)
         })
     }
@@ -171,12 +171,12 @@ impl Hosts {
 
 /// Whether a node could not be reached, which says nothing about the request.
 pub(super) fn is_outage(failure: &Failure) -> bool {
-    use ErrorId::{DaemonGone, DaemonUnreachable, NodeUnreachable};
+    use Code::{DaemonGone, DaemonUnreachable, NodeUnreachable};
     has_id(failure, &[DaemonGone, DaemonUnreachable, NodeUnreachable])
 }
 
-pub(super) fn has_id(failure: &Failure, ids: &[ErrorId]) -> bool {
-    matches!(failure, Failure::Report(report) if ids.iter().any(|id| id.code() == report.id))
+pub(super) fn has_id(failure: &Failure, ids: &[Code]) -> bool {
+    matches!(failure, Failure::Report(report) if ids.contains(&report.id))
 }
 
 /// The context of steps and probes: it prints nothing, asks nothing, and has no `--timeout`.

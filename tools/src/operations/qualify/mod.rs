@@ -31,7 +31,7 @@ mod session;
 mod speed;
 mod text;
 
-use twinblk_api::{Code, ErrorId, ErrorReport, OperationKind, exit};
+use twinblk_api::{Code, ErrorReport, OperationKind, exit};
 
 pub(crate) use self::cleanup::recover;
 use self::hosts::Hosts;
@@ -74,7 +74,7 @@ pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8,
         if let Err(failure) = last::store(context, &result) {
             let why = run::describe(&failure);
             let what = "the result is not kept for --last";
-            context.tell_warning(&ErrorReport::new(ErrorId::DirectoryUnusable, what, why));
+            context.tell_warning(&ErrorReport::new(Code::DirectoryUnusable, what, why));
         }
         tell_earlier_findings(context, &hosts);
         context.tell("");
@@ -102,7 +102,7 @@ fn confirm(context: &Context, plan: &Plan) -> Result<(), ErrorReport> {
     }
     let what = "qualify does not begin until you confirm it";
     let why = "it loads the disks and the network of both hosts";
-    Err(ErrorReport::new(ErrorId::NeedsYes, what, why).next("run the command again with --yes"))
+    Err(ErrorReport::new(Code::NeedsYes, what, why).next("run the command again with --yes"))
 }
 
 /// Prints the text or the JSON, and writes the page. Either is done even if the other fails.

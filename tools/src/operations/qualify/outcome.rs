@@ -235,7 +235,7 @@ impl Check {
 
     /// Converts a check that version 0.4.0 has stored. Only its sentences tell why it was skipped.
     fn upgrade(&mut self) {
-        self.optional = crate::compat::is_unrequested_check(&self.message);
+        self.optional = is_unrequested_check(&self.message);
         if let Some(next) = &mut self.next {
             *next = next.replace("node resume --node ", "node resume ");
         }
@@ -330,6 +330,18 @@ pub(crate) struct Suggestion {
 #[cfg(test)]
 pub(super) fn sample() -> Qualification {
     serde_json::from_str(tests::SAMPLE).unwrap()
+}
+
+/// Whether `qualify` of version 0.4.0 has skipped a check with this message because it was not requested.
+fn is_unrequested_check(message: &str) -> bool {
+    const UNREQUESTED: [&str; 4] = [
+        "only a power cut shows",
+        "it would pause the I/O",
+        "the guest's memory travels within TLS",
+        // The check of the first migration says why, and decides.
+        "the guest has not migrated",
+    ];
+    UNREQUESTED.iter().any(|start| message.starts_with(start))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! What a run will do, and the refusals that are known before it begins. Changes nothing.
 
 use twinblk_api::text::{quoted, size};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::cleanup::scratch_resource;
 use super::hosts::{Hosts, has_id, is_outage};
@@ -202,14 +202,14 @@ fn pool_on(hosts: &Hosts, node: &str, named: &[Pool]) -> Result<String, Failure>
         let what = format!("it is not known where to create the scratch resource on {node}");
         let why = "it has no resource in a pool yet, and not exactly one volume group";
         let next = "name the place of your guests' disks: --pool vg0, or --pool /srv/images";
-        let report = ErrorReport::new(ErrorId::MissingKey, what, why);
+        let report = ErrorReport::new(Code::MissingKey, what, why);
         report.next(next).into()
     })
 }
 
 /// The advice of `create` is about its own arguments.
 fn with_other_pool(mut failure: Failure) -> Failure {
-    if has_id(&failure, &[ErrorId::NoRoom, ErrorId::DiskExists])
+    if has_id(&failure, &[Code::NoRoom, Code::DiskExists])
         && let Failure::Report(report) = &mut failure
     {
         let next = format!("make room for {NAME} there, or name another place with --pool");

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use twinblk_api::{Code, ErrorId, ErrorReport, OperationRequest, exit};
+use twinblk_api::{Code, ErrorReport, OperationRequest, exit};
 
 use super::scratch::{self, NAME};
 use super::{failures, guest, hardware, hosts, last, power_cut, readiness, speed};
@@ -66,7 +66,7 @@ pub(super) fn send(
     serde_json::from_str::<Result<Value, ErrorReport>>(&output.stdout).unwrap_or_else(|_| {
         let what = format!("twinadm on {host} has given no answer");
         let why = output.stderr.lines().next().unwrap_or("it printed nothing");
-        Err(ErrorReport::new(ErrorId::PartFailed, what, why))
+        Err(ErrorReport::new(Code::PartFailed, what, why))
     })
 }
 
@@ -80,7 +80,7 @@ pub(crate) fn serve(context: &Context, payload: &str, state_dir: PathBuf) -> Res
             Failure::Report(report) => *report,
             Failure::Told(_) | Failure::ReaderGone => {
                 let what = format!("a step has failed on {}", context.local_node());
-                ErrorReport::new(ErrorId::PartFailed, what, "twinadm check there may say why")
+                ErrorReport::new(Code::PartFailed, what, "twinadm check there may say why")
             }
         });
     context.put_json(&answer, true).map(|()| exit::OK)

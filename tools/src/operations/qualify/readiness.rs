@@ -1,7 +1,7 @@
 //! The stage `readiness`: `doctor`, on both hosts, since each sees its own libvirt, LVM and security module.
 
 use serde::{Deserialize, Serialize};
-use twinblk_api::{ErrorId, ErrorReport, Severity};
+use twinblk_api::{Code, ErrorReport, Severity};
 use twinblk_host::wait::{Deadline, Timeout};
 
 use super::child;
@@ -15,7 +15,7 @@ use crate::operations::provision::answering;
 const DECISIVE: [&str; 5] = ["nodes", "caches", "syncs", "votes", "MTU"];
 
 /// What the drained host and its peer report.
-const OF_A_DRAIN: [ErrorId; 2] = [ErrorId::Standby, ErrorId::NoFailover];
+const OF_A_DRAIN: [Code; 2] = [Code::Standby, Code::NoFailover];
 
 /// The JSON of `doctor`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ pub(super) fn doctor_here(context: &Context) -> Result<Diagnosis, Failure> {
     let check_in = || match deadline.is_over() {
         true => {
             let why = "LVM or libvirt may hang";
-            Err(ErrorReport::new(ErrorId::TimedOut, "doctor has not ended", why).into())
+            Err(ErrorReport::new(Code::TimedOut, "doctor has not ended", why).into())
         }
         false => Ok(()),
     };
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn the_drain_that_a_power_cut_requires_is_no_warning() {
-        for id in [ErrorId::Standby, ErrorId::NoFailover] {
+        for id in [Code::Standby, Code::NoFailover] {
             let drained = [examined("cluster", &[(id.code(), Severity::Warning)])];
             let verdicts = [true, false].map(|needs_drain| judge(&drained, needs_drain)[0].verdict);
             assert_eq!(verdicts, [Verdict::Passed, Verdict::Warning]);

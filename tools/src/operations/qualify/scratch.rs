@@ -18,7 +18,7 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use twinblk_api::text::size;
-use twinblk_api::{Code, ErrorId, ErrorReport, QUALIFY_RESOURCE, ResourceStatus};
+use twinblk_api::{Code, ErrorReport, QUALIFY_RESOURCE, ResourceStatus};
 use twinblk_host::config::Config;
 use twinblk_host::wait::Timeout;
 use twinblk_host::{files, lvm};
@@ -214,7 +214,7 @@ fn check_room(node: &str, pool: &str, shared_room: Option<u64>) -> Result<(), Er
     let [free, needed] = [free, FREE_MIN].map(size);
     let why = format!("{free} are free, and qualify needs {needed} to leave room for other guests");
     let next = "make room there, or name another place with --pool";
-    Err(ErrorReport::new(ErrorId::NoRoom, what, why).next(next))
+    Err(ErrorReport::new(Code::NoRoom, what, why).next(next))
 }
 
 pub(super) fn name_taken(node: &str) -> ErrorReport {
@@ -283,7 +283,7 @@ fn daemon_notes(context: &Context) -> Result<[PathBuf; 7], Failure> {
 
 pub(super) fn busy(node: &str) -> ErrorReport {
     let what = format!("{NAME} is still in use on {node}");
-    ErrorReport::new(ErrorId::Busy, what, "a step of qualify has not ended there")
+    ErrorReport::new(Code::Busy, what, "a step of qualify has not ended there")
 }
 
 /// Locks the claim. `None` if there is none, or if the lock is taken.
@@ -299,7 +299,7 @@ pub(super) fn use_claim(context: &Context) -> Result<File, Failure> {
     let file = lock(context, FlockOperation::LockShared)?;
     file.ok_or_else(|| {
         let why = "the host has lost its claim on the name, or no run has made one";
-        ErrorReport::new(ErrorId::NoSuchResource, "there is no scratch resource", why).into()
+        ErrorReport::new(Code::NoSuchResource, "there is no scratch resource", why).into()
     })
 }
 
@@ -366,7 +366,7 @@ pub(super) fn state_directory(context: &Context) -> Result<&'static Path, Failur
 
 pub(super) fn unusable(path: &Path, error: &io::Error) -> Failure {
     let what = format!("{} cannot be used", path.display());
-    ErrorReport::new(ErrorId::DirectoryUnusable, what, error.to_string()).into()
+    ErrorReport::new(Code::DirectoryUnusable, what, error.to_string()).into()
 }
 
 #[cfg(test)]

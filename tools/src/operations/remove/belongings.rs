@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use replicator::types::NodeId;
 use serde::{Deserialize, Serialize};
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport, PartReport};
+use twinblk_api::{Code, ErrorReport, PartReport};
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
 use twinblk_host::libvirt::defined::{Defined, definitions, uses};
@@ -201,7 +201,7 @@ fn guest_among<'a>(
 impl Obstacle<'_> {
     fn report(&self, domain: &str, resource: &ResourceConfig) -> ErrorReport {
         let report = ErrorReport::new(
-            ErrorId::StillServed,
+            Code::StillServed,
             format!("{domain} is not deleted"),
             self.to_string(),
         );

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use replicator::types::ResourceId;
 use serde::{Deserialize, Serialize};
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport, GuestPart, OperationKind, RemoveStep, Verb};
+use twinblk_api::{Code, ErrorReport, GuestPart, OperationKind, RemoveStep, Verb};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::Xml;
 use twinblk_policy::guests::definition::Inventory;
@@ -176,7 +176,7 @@ fn resource_of(hosts: &Hosts<'_>, domain: &str) -> Result<String, ErrorReport> {
             "delete it with libvirt's own tools".to_owned(),
         ),
     };
-    Err(ErrorReport::new(ErrorId::GuestUnfit, format!("{domain} is not deleted"), why).next(next))
+    Err(ErrorReport::new(Code::GuestUnfit, format!("{domain} is not deleted"), why).next(next))
 }
 
 impl<'a> Deletion<'a> {
@@ -198,7 +198,7 @@ impl<'a> Deletion<'a> {
                 );
                 let next =
                     format!("end its clients; to see them: twinadm status {name} -v --node {node}");
-                return Err(ErrorReport::new(ErrorId::StillServed, what, why).next(next));
+                return Err(ErrorReport::new(Code::StillServed, what, why).next(next));
             }
             if is_primary(status) {
                 steps.push((Step::Demote(node), format!("{node}: stop serving {name}")));
@@ -291,7 +291,7 @@ impl<'a> Deletion<'a> {
                 let what = format!("{domain} is not deleted until you confirm it");
                 let why = "it is deleted on both hosts with its disks and snapshots, as listed; its backups stay";
                 let next = format!("twinadm guest delete {} --yes-lose={word}", quoted(domain));
-                return Err(ErrorReport::new(ErrorId::WouldLose, what, why)
+                return Err(ErrorReport::new(Code::WouldLose, what, why)
                     .next(next)
                     .into());
             }

@@ -18,7 +18,7 @@ use std::path::Path;
 use replicator::types::{NodeId, Role};
 use twinblk_api::text::quoted;
 use twinblk_api::{
-    ErrorId, ErrorReport, OperationKind, PartReport, RemoveStep, ResourceStatus, Verb, exit,
+    Code, ErrorReport, OperationKind, PartReport, RemoveStep, ResourceStatus, Verb, exit,
 };
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
@@ -181,7 +181,7 @@ fn check_no_node(context: &Context, here: &str) -> Result<(), ErrorReport> {
     };
     let what = format!("a resource is removed on both nodes, not on {node} alone");
     let why = "afterwards no node serves it, wherever you run this command";
-    Err(ErrorReport::new(ErrorId::BadCommandLine, what, why)
+    Err(ErrorReport::new(Code::BadCommandLine, what, why)
         .next("if that is what you want, leave --node out"))
 }
 
@@ -189,7 +189,7 @@ fn look(context: &Context, name: &str, node: &str) -> Result<There, ErrorReport>
     match known(context, name, node) {
         Ok(Some(status)) => Ok(There::Known(Box::new(status))),
         Ok(None) => Ok(There::Nothing),
-        Err(report) if report.id == ErrorId::NodeUnreachable.code() => Ok(There::Away),
+        Err(report) if report.id == Code::NodeUnreachable => Ok(There::Away),
         Err(report) => Err(report),
     }
 }
@@ -197,7 +197,7 @@ fn look(context: &Context, name: &str, node: &str) -> Result<There, ErrorReport>
 fn not_taken_over(name: &str, here: &str) -> ErrorReport {
     let what = format!("the daemons do not know {name} yet");
     let why = format!("it is in the files of {here}, but these were not applied yet");
-    ErrorReport::new(ErrorId::NoSuchResource, what, why)
+    ErrorReport::new(Code::NoSuchResource, what, why)
         .next(format!("twinadm adjust {name}, then run the command again"))
 }
 
@@ -242,7 +242,7 @@ fn may_have_it(name: &str, away: &str) -> ErrorReport {
     let what = format!("{name} is not removed");
     let why =
         format!("it is in no file here, and {away}, which is away, may have the latest writes");
-    ErrorReport::new(ErrorId::NodeUnreachable, what, why)
+    ErrorReport::new(Code::NodeUnreachable, what, why)
         .next(format!("bring {away} back, then: twinadm remove {name}"))
         .next(format!(
             "or put {name} back into the files and run twinadm adjust; this then says what would be lost: twinadm \
@@ -259,7 +259,7 @@ fn check_left_over(name: &str, found: &Survey<'_>) -> Result<(), ErrorReport> {
     let what = format!("{name} is not a left-over");
     let why = format!("{node} knows a resource with that name: its view is {view}");
     Err(
-        ErrorReport::new(ErrorId::ResourceExists, what, why).next(format!(
+        ErrorReport::new(Code::ResourceExists, what, why).next(format!(
             "to see what a node still has of an older one, and what to do: twinadm status {name}"
         )),
     )
@@ -285,7 +285,7 @@ fn check(name: &str, found: &Survey<'_>, yes_lose: Option<&str>) -> Result<(), E
             (clients, _) => format!("{clients} clients use it on {node}"),
         };
         let what = format!("{name} is not removed");
-        let mut report = ErrorReport::new(ErrorId::StillServed, what, why);
+        let mut report = ErrorReport::new(Code::StillServed, what, why);
         let is_used = clients > 0 || !idle.is_empty();
         if let Some(guest) = status.guest.as_ref().filter(|_| is_used) {
             report = report.next(format!("stop its {}: twinadm stop {name}", guest.noun()));
@@ -312,7 +312,7 @@ fn check(name: &str, found: &Survey<'_>, yes_lose: Option<&str>) -> Result<(), E
             "no view of it is known here, and {away}, which is away, may have the only good copy"
         );
         return Err(
-            ErrorReport::new(ErrorId::LastGoodCopy, format!("{name} is not removed"), why)
+            ErrorReport::new(Code::LastGoodCopy, format!("{name} is not removed"), why)
                 .next(format!("bring {away} back, {again}"))
                 .next(format!(
                     "if nothing on it is needed: twinadm remove {name} --yes-lose={name}@0"
@@ -331,7 +331,7 @@ fn check(name: &str, found: &Survey<'_>, yes_lose: Option<&str>) -> Result<(), E
         "in view {view} only the disk of {only} is in sync, and afterwards nothing records which of the two is the \
          good one"
     );
-    Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+    Err(ErrorReport::new(Code::LastGoodCopy, what, why)
         .next(format!(
             "to make both disks equal first: twinadm up {name} on both nodes, twinadm primary {name} --node {only}, \
              twinadm wait-sync {name}, twinadm secondary {name} --node {only}"
@@ -358,7 +358,7 @@ fn ask_for_yes(
     let what = format!("{name} is not removed until you confirm it");
     let why =
         "its metadata is erased on both nodes, and no node serves it again; its disks are kept";
-    Err(ErrorReport::new(ErrorId::NeedsYes, what, why).next(format!("twinadm remove {name} --yes")))
+    Err(ErrorReport::new(Code::NeedsYes, what, why).next(format!("twinadm remove {name} --yes")))
 }
 
 /// Messages about the disks that are kept. Nothing records any more which of them is good, so this says once how to
@@ -446,7 +446,7 @@ pub(crate) fn run_remove_part(
         _ => {
             let what = format!("{name} is not removed on {}", context.local_node());
             let why = "a step failed; the log of its daemon says why";
-            ErrorReport::new(ErrorId::PartFailed, what, why)
+            ErrorReport::new(Code::PartFailed, what, why)
         }
     };
     answer(context, |quiet| step(quiet, name).map_err(explain))
@@ -517,7 +517,7 @@ fn forget(context: &Context, name: &str) -> Result<PartReport, Failure> {
     let steps = take_out(&context.config_dir, name)?;
     match apply_files(context, Some(name.to_owned()), false) {
         // An earlier run may have removed it already.
-        Err(report) if report.id != ErrorId::NoSuchResource.code() => Err(report.into()),
+        Err(report) if report.id != Code::NoSuchResource => Err(report.into()),
         _ => Ok(part_report(0, steps)),
     }
 }
@@ -546,11 +546,11 @@ mod tests {
         There::Known(Box::new(status))
     }
 
-    fn refused(there: [There; 2], yes: Option<&str>) -> Option<(String, Vec<String>)> {
+    fn refused(there: [There; 2], yes: Option<&str>) -> Option<(Code, Vec<String>)> {
         let [a, b] = there;
         let found = [("kvm-a", a), ("kvm-b", b)];
         let report = check("vm-web", &found, yes).err()?;
-        Some((report.id.clone(), report.next))
+        Some((report.id, report.next))
     }
 
     #[test]
@@ -560,7 +560,7 @@ mod tests {
         assert_eq!(refused([idle(), idle()], None), None);
         assert_eq!(refused([idle(), There::Away], None), None);
         let (id, next) = refused([idle(), status(&both, Role::Primary, 0)], None).unwrap();
-        assert_eq!(id, ErrorId::StillServed.code());
+        assert_eq!(id, Code::StillServed);
         assert_eq!(next[0], "twinadm secondary vm-web --node kvm-b");
         let (_, next) = refused([status(&both, Role::Primary, 1), There::Away], None).unwrap();
         assert!(next[0].ends_with("twinadm stop vm-web"), "{next:?}");
@@ -578,7 +578,7 @@ mod tests {
     fn the_only_good_copy_is_forgotten_only_once_its_view_is_typed() {
         let only = || [status(&["kvm-a"], Role::Secondary, 0), There::Away];
         let (id, next) = refused(only(), None).unwrap();
-        assert_eq!(id, ErrorId::LastGoodCopy.code());
+        assert_eq!(id, Code::LastGoodCopy);
         assert!(next[1].ends_with("--yes-lose=vm-web@7"), "{next:?}");
         assert!(refused(only(), Some("vm-web@6")).is_some());
         assert!(refused(only(), Some("vm-web@7")).is_none());

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use replicator::types::ByteLen;
 use replicator::types::NodeId;
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::disk_owner::{
     Content, Facts, Owner, Ownership, content_of, is_blank, neighbours, owner_among,
@@ -132,7 +132,7 @@ fn known_guest(
         Err(_) if content == Content::Nothing => Ok(None),
         answer => answer.map_err(|error| {
             let what = format!("it is not known whether a guest needs {}", disk.display());
-            ErrorReport::new(ErrorId::LibvirtFailed, what, error.to_string())
+            ErrorReport::new(Code::LibvirtFailed, what, error.to_string())
                 .next("start libvirt, then run the command again")
         }),
     }
@@ -154,7 +154,7 @@ fn judge(facts: Facts, disk: &Path, order: Order<'_>) -> Result<(), ErrorReport>
     }
     let path = shell_path(disk);
     Err(
-        ErrorReport::new(ErrorId::DiskNotEmpty, what, format!("it holds {content}"))
+        ErrorReport::new(Code::DiskNotEmpty, what, format!("it holds {content}"))
             .next(format!("to see what it is: blkid -p {path}"))
             .next("if it is needed, name the right disk")
             .next(format!(
@@ -164,7 +164,7 @@ fn judge(facts: Facts, disk: &Path, order: Order<'_>) -> Result<(), ErrorReport>
 }
 
 fn of_others(what: String, owner: &Owner) -> ErrorReport {
-    let report = ErrorReport::new(ErrorId::DiskOfOthers, what, owner.to_string());
+    let report = ErrorReport::new(Code::DiskOfOthers, what, owner.to_string());
     let report = report.next("name the right disk");
     match owner {
         Owner::Guest(guest) => report.next(format!(
@@ -202,13 +202,13 @@ mod tests {
         assert_eq!(refusal(&facts, &[]), None);
         facts.content = Content::Known("a partition table");
         let refused = refusal(&facts, &["/dev/vg1/vm-mail2"]).unwrap();
-        assert_eq!(refused.id, ErrorId::DiskNotEmpty.code());
+        assert_eq!(refused.id, Code::DiskNotEmpty);
         let word = "--yes-overwrite=/dev/vg1/vm-mail";
         assert!(refused.next[2].ends_with(word), "{refused:?}");
         assert_eq!(refusal(&facts, &["/dev/vg1/vm-mail"]), None);
         facts.guest = Some("mail".to_owned());
         let refused = refusal(&facts, &["/dev/vg1/vm-mail"]).unwrap();
-        assert_eq!(refused.id, ErrorId::DiskOfOthers.code());
+        assert_eq!(refused.id, Code::DiskOfOthers);
         assert!(refused.why.contains("mail"), "{refused:?}");
     }
 

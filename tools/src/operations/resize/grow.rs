@@ -3,7 +3,7 @@
 //! An inner volume goes on in a new segment, which waits in the files like a further volume until a view includes it.
 
 use replicator::types::VolumeId;
-use twinblk_api::{ErrorId, ErrorReport, OperationKind, PartStep, Verb};
+use twinblk_api::{Code, ErrorReport, OperationKind, PartStep, Verb};
 use twinblk_host::config::size_text;
 
 use crate::cli;
@@ -82,7 +82,7 @@ impl<'a> Growth<'a> {
         let (name, resource) = (mirrored.name(), &mirrored.resource);
         if number.is_none() && resource.volumes.len() > 1 {
             let report = mirrored.refuse(
-                ErrorId::NotTheLast,
+                Code::NotTheLast,
                 "it has several volumes, and the command names none",
             );
             return Err(report.next(format!(
@@ -93,7 +93,7 @@ impl<'a> Growth<'a> {
         let volume = VolumeId(number.unwrap_or(0));
         let from = mirrored.size_of(volume);
         if from == 0 {
-            let report = mirrored.refuse(ErrorId::NoSuchPart, format!("{name} has no such volume"));
+            let report = mirrored.refuse(Code::NoSuchPart, format!("{name} has no such volume"));
             return Err(report.next(format!("twinadm status {name}")));
         }
         let Some(steps) = volume_plan::grow(from, to) else {
@@ -102,11 +102,11 @@ impl<'a> Growth<'a> {
                 size_text(from),
                 size_text(to)
             );
-            return Err(mirrored.refuse(ErrorId::WouldShrink, why));
+            return Err(mirrored.refuse(Code::WouldShrink, why));
         };
         if to > from && volume.0 == 0 && resource.has_internal_meta() {
             let report = mirrored.refuse(
-                ErrorId::NotTheLast,
+                Code::NotTheLast,
                 "its metadata is internal, and lies behind it",
             );
             return Err(report.next(

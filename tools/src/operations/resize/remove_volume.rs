@@ -2,7 +2,7 @@
 //! alone, and which earlier versions understand. Any other one gets a tombstone.
 
 use replicator::types::{VolumeId, VolumeRow};
-use twinblk_api::{ErrorId, ErrorReport, Operation, OperationKind, PartStep, Verb, exit};
+use twinblk_api::{Code, ErrorReport, Operation, OperationKind, PartStep, Verb, exit};
 use twinblk_host::config::ResourceConfig;
 
 use crate::cli;
@@ -26,7 +26,7 @@ pub(crate) fn volume_del(context: &Context, arguments: &cli::VolumeDel) -> Resul
     if !context.dry_run && !context.agrees(&step) {
         let what = format!("{label} is not removed: this was not confirmed");
         let why = "afterwards no client can open it, also none on other hosts";
-        let report = ErrorReport::new(ErrorId::NeedsYes, what, why);
+        let report = ErrorReport::new(Code::NeedsYes, what, why);
         return Err(report
             .next(format!("twinadm volume del {label} --yes"))
             .into());
@@ -72,7 +72,7 @@ fn remove_by_tombstone(
     let is_named = mirrored.resource.volumes.iter().any(|it| it.id == volume);
     let row = mirrored.resource.row();
     if !is_in && row.place(volume).and_then(|it| row.tombstone(it)).is_none() {
-        let report = mirrored.refuse(ErrorId::VolumeWaits, "it has not been added yet");
+        let report = mirrored.refuse(Code::VolumeWaits, "it has not been added yet");
         return Err(report
             .next("delete it from the files, then: twinadm apply")
             .into());
@@ -119,7 +119,7 @@ fn remove_by_tombstone(
         if mirrored.use_of(node, volume, false)?.is_named {
             let what = format!("{label} is gone, but {node} has not released its disk");
             let report =
-                ErrorReport::new(ErrorId::OrderUnderWay, what, "another command is under way");
+                ErrorReport::new(Code::OrderUnderWay, what, "another command is under way");
             return Err(report.next("run the command again").into());
         }
     }
@@ -147,7 +147,7 @@ fn look(mirrored: &Mirrored, volume: VolumeId) -> Result<String, ErrorReport> {
         let known = mirrored.use_of(node, volume, true)?;
         if !known.users.is_empty() {
             let why = format!("{node}: {}", known.users.join("; "));
-            return Err(mirrored.refuse(ErrorId::StillServed, why).next(
+            return Err(mirrored.refuse(Code::StillServed, why).next(
                 "on each host that defines the guest: virsh detach-disk GUEST TARGET --persistent; then run the command again",
             ));
         }

@@ -10,7 +10,7 @@ mod undo;
 
 use std::path::PathBuf;
 
-use twinblk_api::{ErrorReport, Response, ResyncSnapshotStep, exit};
+use twinblk_api::{ErrorReport, Reply, ResyncSnapshotStep, exit};
 use twinblk_host::config::Config;
 use twinblk_host::snapshot::{SnapshotError, resync};
 
@@ -30,11 +30,11 @@ pub(crate) fn run_step(
     disks: &[PathBuf],
 ) -> Result<u8, Failure> {
     let answer = match carry_out(step, disks) {
-        Ok(word) => Response::Done {
+        Ok(word) => Reply::Done {
             changed: true,
             message: word.to_owned(),
         },
-        Err(error) => Response::Error(error.into()),
+        Err(error) => Reply::Error(error.into()),
     };
     context.put_json(&answer, true)?;
     Ok(exit::OK)

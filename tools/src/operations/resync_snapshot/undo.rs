@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 
 use replicator::types::{ConnectionState, DiskState, Role};
-use twinblk_api::{ErrorId, ErrorReport, OperationKind, ResourceStatus, Verb, exit};
+use twinblk_api::{Code, ErrorReport, OperationKind, ResourceStatus, Verb, exit};
 use twinblk_host::config::Config;
 use twinblk_host::lvm::Volume;
 use twinblk_host::snapshot::resync::{SUFFIX, merge, volumes_of};
@@ -288,7 +288,7 @@ fn left_beside_mixture(known: &ResourceStatus, here: &str) -> Option<String> {
 
 fn no_way_back(name: &str, why: &str) -> ErrorReport {
     let what = format!("the replica of {name} is not restored");
-    ErrorReport::new(ErrorId::NoWayBack, what, why)
+    ErrorReport::new(Code::NoWayBack, what, why)
 }
 
 fn would_lose(known: &ResourceStatus, here: &str, since: &str, word: &str) -> ErrorReport {
@@ -301,7 +301,7 @@ fn would_lose(known: &ResourceStatus, here: &str, since: &str, word: &str) -> Er
     let why = format!(
         "afterwards everything written since {since} is only on {peer}, also what was copied from there already"
     );
-    ErrorReport::new(ErrorId::WouldLose, what, why)
+    ErrorReport::new(Code::WouldLose, what, why)
         .next(format!(
             "to lose nothing, bring {peer} back; the resync continues automatically"
         ))

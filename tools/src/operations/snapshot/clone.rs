@@ -3,7 +3,7 @@
 use toml_edit::{DocumentMut, Item, Value};
 use twinblk_api::text::quoted;
 use twinblk_api::{
-    ContentOrigin, ErrorId, ErrorReport, Operation, OperationKind, SnapshotInfo, Verb, exit,
+    Code, ContentOrigin, ErrorReport, Operation, OperationKind, SnapshotInfo, Verb, exit,
 };
 
 use super::compare::bytes;
@@ -152,7 +152,7 @@ pub(crate) fn check_none_unfinished(
             "or to give it up, on its Primary: twinadm secondary {new}; then: twinadm remove {new}"
         ),
     };
-    Err(ErrorReport::new(ErrorId::NotReplaced, what, why)
+    Err(ErrorReport::new(Code::NotReplaced, what, why)
         .next(format!(
             "to finish the clone, on {node}: twinadm tasks --resume {id}"
         ))
@@ -251,8 +251,7 @@ impl Cloning<'_> {
                     let next =
                         format!("check the filesystems and data in {new} before you rely on them");
                     context.tell_warning(
-                        &ErrorReport::new(ErrorId::SnapshotAtRisk, doubt.what, doubt.why)
-                            .next(next),
+                        &ErrorReport::new(Code::SnapshotAtRisk, doubt.what, doubt.why).next(next),
                     );
                 }
                 checked => checked?,
@@ -296,7 +295,7 @@ impl Cloning<'_> {
         let Nodes {
             status, primary, ..
         } = match Nodes::of(self.context, self.new) {
-            Err(report) if report.id == ErrorId::NoSuchResource.code() => {
+            Err(report) if report.id == Code::NoSuchResource => {
                 return Ok(Stage::LacksVolumes);
             }
             known => known?,
@@ -434,7 +433,7 @@ impl Cloning<'_> {
         facts.chosen = info.volumes.iter().map(|it| it.volume).zip(0..).collect();
         let name = format!("the snapshot {}", info.name);
         let plan = replace::plan(&facts)
-            .map_err(|it| it.report(ErrorId::NotReplaced, &name, new, Some(target)))?;
+            .map_err(|it| it.report(Code::NotReplaced, &name, new, Some(target)))?;
         let replacement = Replacement {
             target,
             plan,
@@ -457,7 +456,7 @@ impl Cloning<'_> {
 
     fn exists(&self) -> ErrorReport {
         ErrorReport::new(
-            ErrorId::ResourceExists,
+            Code::ResourceExists,
             format!("{} exists already", self.new),
             "a clone overwrites nothing",
         )
@@ -505,7 +504,7 @@ mod tests {
                 clone.data.insert("stage".to_owned(), Default::default());
                 vec![clone]
             });
-            let silence = ErrorReport::new(ErrorId::TimedOut, "", "");
+            let silence = ErrorReport::new(Code::TimedOut, "", "");
             check_none_unfinished(tasks.ok_or(silence), &snapshot).is_ok()
         });
     }

@@ -1,6 +1,6 @@
 //! Has the Primary take a snapshot that holds what the guest would have read.
 
-use twinblk_api::{ErrorId, ErrorReport, NewSnapshot, SnapshotHosts, SnapshotStep};
+use twinblk_api::{Code, ErrorReport, NewSnapshot, SnapshotHosts, SnapshotStep};
 
 use super::scrub::{self, Verdict};
 use super::{Listing, Nodes, ask, is_away, list, remove, remove_on};
@@ -77,7 +77,7 @@ fn check(
     let unchecked = || {
         let what = format!("no snapshot of {resource} is taken");
         let why = "a host or its copy was lost before that was checked against the checksums";
-        ErrorReport::new(ErrorId::SnapshotFailed, what, why).next("run the command again")
+        ErrorReport::new(Code::SnapshotFailed, what, why).next("run the command again")
     };
     let usable = listing
         .copies
@@ -104,7 +104,7 @@ fn check(
             let what = format!("no snapshot of {resource} is taken");
             let why = format!("only {} could take one", first.0);
             let next = "check that this host's thin pool or filesystem is not nearly full";
-            return Err(ErrorReport::new(ErrorId::NoRoom, what, why).next(next));
+            return Err(ErrorReport::new(Code::NoRoom, what, why).next(next));
         }
         verdict = scrub::check_single_copy(context, resource, &first)?;
         if is_local && Nodes::of(context, resource)?.corrupt_blocks() != corrupt_blocks {

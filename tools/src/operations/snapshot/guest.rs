@@ -4,7 +4,7 @@ use std::fs;
 
 use twinblk_api::text::quoted;
 use twinblk_api::{
-    Code, ErrorId, ErrorReport, GuestStateReport, GuestStateStep, ResourceStatus, SnapshotInfo,
+    Code, ErrorReport, GuestStateReport, GuestStateStep, ResourceStatus, SnapshotInfo,
 };
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::{Libvirt, Xml, if_defined};
@@ -98,7 +98,7 @@ impl ClonedGuest {
         } = original;
         let refused = |why: String| {
             let what = format!("the guest {domain} is not defined");
-            ErrorReport::new(ErrorId::GuestStateRefused, what, why)
+            ErrorReport::new(Code::GuestStateRefused, what, why)
         };
         let unfit = |why: String| refused(why).next("to clone only the disks, leave out --guest");
         let state = state.ok_or_else(|| unfit(format!("the snapshot on {node} has no guest")))?;

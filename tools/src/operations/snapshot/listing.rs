@@ -1,6 +1,6 @@
 //! The copies of a resource's snapshots on both hosts.
 
-use twinblk_api::{ErrorId, ErrorReport, SnapshotInfo, rfc3339_seconds};
+use twinblk_api::{Code, ErrorReport, SnapshotInfo, rfc3339_seconds};
 
 /// The snapshots of a resource on both hosts.
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ impl Listing {
         let look = format!(
             "to see the data of one, on its host: twinadm snapshot clone {resource} {name} NEW"
         );
-        Err(ErrorReport::new(ErrorId::SnapshotExists, what, why)
+        Err(ErrorReport::new(Code::SnapshotExists, what, why)
             .steps(steps)
             .next(look))
     }
@@ -90,7 +90,7 @@ impl Listing {
             }
             let what = format!("{} has no usable copy of the snapshot {name}", self.here);
             ErrorReport::new(
-            ErrorId::NoSuchSnapshot,
+            Code::NoSuchSnapshot,
             what,
             format!("it is {}", states.join(", and ")),
         )
@@ -106,7 +106,7 @@ impl Listing {
             None => "neither host has one of that name".to_owned(),
         };
         ErrorReport::new(
-            ErrorId::NoSuchSnapshot,
+            Code::NoSuchSnapshot,
             format!("{resource} has no snapshot {name}"),
             why,
         )

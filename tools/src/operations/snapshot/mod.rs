@@ -25,7 +25,7 @@ pub(crate) mod storage;
 mod verbs;
 
 use twinblk_api::{
-    ContentQuery, ContentReport, ErrorId, ErrorReport, Generations, GuestStateReport,
+    Code, ContentQuery, ContentReport, ErrorReport, Generations, GuestStateReport,
     ResourceIdentity, SnapshotReport, SnapshotStep, Verb, snapshot_order,
 };
 
@@ -133,7 +133,7 @@ pub(crate) fn check_none(context: &Context, node: &str, resource: &str) -> Resul
     let report = match ask(context, Some(node), resource, rpc::list_snapshots(resource)) {
         Ok(report) => report,
         // Any user may ask what `remove` would do.
-        Err(report) if !is_away(&report) && report.id != ErrorId::Permission.code() => {
+        Err(report) if !is_away(&report) && report.id != Code::Permission => {
             return Err(report);
         }
         _ => return Ok(()),
@@ -148,7 +148,7 @@ pub(crate) fn check_none(context: &Context, node: &str, resource: &str) -> Resul
     let steps = report.snapshots.iter();
     let steps =
         steps.map(|it| format!("on {node}: twinadm snapshot remove {resource} {}", it.name));
-    Err(ErrorReport::new(ErrorId::SnapshotExists, what, why).steps(steps))
+    Err(ErrorReport::new(Code::SnapshotExists, what, why).steps(steps))
 }
 
 /// Tells the resource's volumes from earlier ones with their numbers.
@@ -186,11 +186,11 @@ fn command(context: &Context, node: Option<&str>, verb: Verb) -> Result<(), Erro
 
 fn is_away(report: &ErrorReport) -> bool {
     let ids = [
-        ErrorId::NodeUnreachable,
-        ErrorId::BadRequest,
-        ErrorId::NoSuchResource,
+        Code::NodeUnreachable,
+        Code::BadRequest,
+        Code::NoSuchResource,
     ];
-    ids.iter().any(|id| report.id == id.code())
+    ids.contains(&report.id)
 }
 
 /// `--timeout` limits one part of a step, so it adds to the step's time.

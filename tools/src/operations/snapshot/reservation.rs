@@ -2,9 +2,7 @@
 
 use std::path::Path;
 
-use twinblk_api::{
-    Command, ContentOrigin, ErrorId, ErrorReport, SnapshotReport, SnapshotStep, Verb,
-};
+use twinblk_api::{Code, ContentOrigin, ErrorReport, SnapshotReport, SnapshotStep, Verb};
 use twinblk_host::rpc;
 use twinblk_host::snapshot::marker::{SECTOR_LEN, has_marker};
 use twinblk_host::wait::{Timeout, Wait};
@@ -26,10 +24,10 @@ pub(crate) struct Reservation {
 impl Reservation {
     /// Refuses unless this host is Primary, and nothing uses the resource. A rollback or restore stops its service.
     pub(crate) fn take(context: &Context, resource: &str) -> Result<Self, ErrorReport> {
-        let request = rpc::stream(Command::Verb(Verb::Snapshot {
+        let request = rpc::stream(Verb::Snapshot {
             resource: resource.to_owned(),
             step: SnapshotStep::Reserve,
-        }));
+        });
         let connection = client::hold(context, None, super::with_timeout(context, request))?;
         let mut reservation = Self {
             context: context.clone(),
@@ -100,7 +98,7 @@ impl Reservation {
 
     pub(super) fn failed(&self, why: impl ToString) -> ErrorReport {
         let what = format!("the content of {} cannot be read or written", self.resource);
-        ErrorReport::new(ErrorId::SnapshotFailed, what, why.to_string())
+        ErrorReport::new(Code::SnapshotFailed, what, why.to_string())
     }
 }
 

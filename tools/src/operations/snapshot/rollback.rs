@@ -2,7 +2,7 @@
 
 use super::storage::FULL_PERCENT;
 use twinblk_api::{
-    ContentOrigin, ErrorId, ErrorReport, Operation, OperationKind, SnapshotInfo, SnapshotKind,
+    Code, ContentOrigin, ErrorReport, Operation, OperationKind, SnapshotInfo, SnapshotKind,
     SnapshotState, exit, rfc3339_seconds,
 };
 
@@ -47,7 +47,7 @@ fn roll_back(target: &Target<'_>, name: &str, consent: Option<&str>) -> Result<u
     }
     let plan = plan(&target.facts(info)?).map_err(|it| {
         it.report(
-            ErrorId::NotReplaced,
+            Code::NotReplaced,
             &format!("the snapshot {name}"),
             resource,
             Some(target),
@@ -110,7 +110,7 @@ fn finish(context: &Context, resource: &str, intent: Intent) -> Result<u8, Failu
                 if killed.is_some_and(|it| !has_begun_to_write(it)) {
                     let what = format!("{resource} may still have its earlier content");
                     let why = "the command was interrupted, and no volume is half written";
-                    return Err(ErrorReport::new(ErrorId::NotReplaced, what, why).into());
+                    return Err(ErrorReport::new(Code::NotReplaced, what, why).into());
                 }
             }
             Some(ContentOrigin::Snapshot { name }) => {
@@ -167,7 +167,7 @@ fn choose<'l>(
             let clone = format!(
                 "to get the data of that one: twinadm snapshot clone {resource} {name} NEW"
             );
-            ErrorReport::new(ErrorId::NoSuchSnapshot, what, why).next(clone)
+            ErrorReport::new(Code::NoSuchSnapshot, what, why).next(clone)
         }
         Err(report) => report,
     };
@@ -188,7 +188,7 @@ fn check_space(resource: &str, info: &SnapshotInfo, listing: &Listing) -> Result
     let name = &info.name;
     let refused = |why: String| {
         let what = format!("{resource} is not rolled back to {name}");
-        ErrorReport::new(ErrorId::NotReplaced, what, why)
+        ErrorReport::new(Code::NotReplaced, what, why)
     };
     for (node, copy) in listing
         .named(name)

@@ -5,7 +5,7 @@
 //! digest of the checked content is recorded, and vouches for each copy from then on.
 
 use twinblk_api::{
-    ContentCheck, ContentQuery, ErrorId, ErrorReport, LastVerify, SnapshotInfo, SnapshotVolume,
+    Code, ContentCheck, ContentQuery, ErrorReport, LastVerify, SnapshotInfo, SnapshotVolume,
     VERIFY_DONE, Verb,
 };
 use twinblk_host::image::{CHUNK_LEN, chunk_len, digest};
@@ -236,7 +236,7 @@ fn served_digests(
     let corrupt = |offset| {
         let what = format!("the MiB at byte {offset} of {resource}/{volume} cannot be read");
         let why = "the only replica in sync has a corrupt or unreadable block there";
-        ErrorReport::new(ErrorId::SnapshotFailed, what, why).next(format!(
+        ErrorReport::new(Code::SnapshotFailed, what, why).next(format!(
             "bring the other replica back, then: twinadm verify {resource} --wait"
         ))
     };
@@ -284,7 +284,7 @@ pub(super) fn check_before_use(
     has_checksums: bool,
 ) -> Result<(), ErrorReport> {
     let (name, here) = (&info.name, &listing.here);
-    let refused = |what: String, why: String| ErrorReport::new(ErrorId::SnapshotFailed, what, why);
+    let refused = |what: String, why: String| ErrorReport::new(Code::SnapshotFailed, what, why);
     let ways_out = [
         "use another snapshot, or a backup".to_owned(),
         format!(
@@ -385,7 +385,7 @@ pub(super) fn repair_replicas(
 pub(super) fn not_repaired(resource: &str) -> ErrorReport {
     let what = format!("no snapshot of {resource} is taken");
     ErrorReport::new(
-        ErrorId::ReplicasDiffer,
+        Code::ReplicasDiffer,
         what,
         "a replica may have corrupt blocks that are not repaired",
     )

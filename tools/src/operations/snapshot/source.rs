@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use twinblk_api::{ErrorId, ErrorReport, SnapshotInfo, SnapshotVolume};
+use twinblk_api::{Code, ErrorReport, SnapshotInfo, SnapshotVolume};
 use twinblk_host::image::RawImage;
 
 /// A volume as a snapshot or a backup has it.
@@ -72,7 +72,7 @@ pub(super) fn open_copy(volume: &SnapshotVolume) -> Result<RawImage, ErrorReport
 
 pub(super) fn unreadable(what: &str, error: &io::Error) -> ErrorReport {
     ErrorReport::new(
-        ErrorId::SnapshotFailed,
+        Code::SnapshotFailed,
         format!("{what} cannot be read"),
         error.to_string(),
     )

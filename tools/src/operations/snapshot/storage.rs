@@ -3,8 +3,8 @@
 use std::io;
 
 use twinblk_api::{
-    ContentReport, ErrorReport, GrowthRequest, Response, ServedVolume, SnapshotReport,
-    StorageOrder, exit,
+    ContentReport, ErrorReport, GrowthRequest, Reply, ServedVolume, SnapshotReport, StorageOrder,
+    exit,
 };
 use twinblk_host::image::{CHUNK_LEN, RawImage, chunk_len, digest};
 pub(super) use twinblk_host::snapshot::named::FULL_PERCENT;
@@ -19,11 +19,11 @@ use crate::operations::provision::said_of;
 /// Carries out the request, and prints the reply in the form of the control socket.
 pub(crate) fn run(context: &Context, request: StorageOrder) -> Result<u8, Failure> {
     let reply = match named::execute(request) {
-        Ok(snapshots) => Response::Snapshots(Box::new(SnapshotReport {
+        Ok(snapshots) => Reply::Snapshots(Box::new(SnapshotReport {
             snapshots,
             ..SnapshotReport::default()
         })),
-        Err(error) => Response::Error(said_of(&context.local_node(), error.into())),
+        Err(error) => Reply::Error(said_of(&context.local_node(), error.into())),
     };
     context.put_json(&reply, true)?;
     Ok(exit::OK)

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use twinblk_api::{
-    ErrorId, ErrorReport, NewSnapshot, OperationKind, SnapshotHosts, exit, rfc3339_seconds,
+    Code, ErrorReport, NewSnapshot, OperationKind, SnapshotHosts, exit, rfc3339_seconds,
 };
 
 use super::clone::{check_none_unfinished, clone};
@@ -45,7 +45,7 @@ fn create(context: &Context, arguments: &cli::SnapshotCreate) -> Result<u8, Fail
                 let next =
                     format!("choose another name, or: twinadm snapshot remove {resource} {name}");
                 return Err(ErrorReport::new(
-                    ErrorId::SnapshotExists,
+                    Code::SnapshotExists,
                     what,
                     format!("it is on {node}"),
                 )
@@ -84,7 +84,7 @@ fn check_not_left_on(
     missed.map_or(Ok(()), |removal| {
         let what = format!("{node} may still have a snapshot {name} of {resource}");
         let report = ErrorReport::new(
-            ErrorId::SnapshotExists,
+            Code::SnapshotExists,
             what,
             "it was away when that was removed",
         );
@@ -114,7 +114,7 @@ fn take(
         let what = format!("the snapshot {name} is on {node} only");
         let why = "the other host is away or not in sync, and a resync copies no snapshots";
         let next = "for a snapshot on both hosts, take another one once they are in sync";
-        context.tell_warning(&ErrorReport::new(ErrorId::SnapshotAtRisk, what, why).next(next));
+        context.tell_warning(&ErrorReport::new(Code::SnapshotAtRisk, what, why).next(next));
     }
     coverage.warn(context, &status, &format!("the snapshot {name}"));
     for (node, _) in listing
@@ -166,7 +166,7 @@ fn remove(context: &Context, task: &Task, arguments: &cli::SnapshotRemove) -> Re
                 format!("{only} has no snapshots"),
                 "it is no data node of this cluster",
             );
-            return Err(ErrorReport::new(ErrorId::NoSuchNode, what, why).into());
+            return Err(ErrorReport::new(Code::NoSuchNode, what, why).into());
         }
         listing.copies.retain(|(node, _)| node == only);
         listing.away.retain(|node| node == only);
@@ -198,13 +198,13 @@ fn remove(context: &Context, task: &Task, arguments: &cli::SnapshotRemove) -> Re
         let what = format!("only the unusable one of two snapshots called {name} is removed");
         let why = format!("{node} has another one, taken while the other host was away");
         let next = format!("to remove that too: twinadm snapshot remove {resource} {name}");
-        return Err(ErrorReport::new(ErrorId::SnapshotExists, what, why)
+        return Err(ErrorReport::new(Code::SnapshotExists, what, why)
             .next(next)
             .into());
     }
     if let Some(node) = listing.away.first() {
         let what = format!("the snapshot {name} is removed on {} only", listing.here);
-        let report = ErrorReport::new(ErrorId::NodeUnreachable, what, format!("{node} is away"));
+        let report = ErrorReport::new(Code::NodeUnreachable, what, format!("{node} is away"));
         return Err(report
             .next(format!("run the command again when {node} is back"))
             .into());

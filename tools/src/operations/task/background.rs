@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use twinblk_api::{
-    BackgroundRequest, CommandOutput, ErrorId, ErrorReport, Operation, OperationRequest,
+    BackgroundRequest, Code, CommandOutput, ErrorReport, Operation, OperationRequest,
     OperationState, TASK_RESULT_VARIABLE, TaskResult, exit,
 };
 use twinblk_host::{files, rpc};
@@ -116,7 +116,7 @@ pub(crate) fn exec(
         |mut it| it.args(words).stdin(Stdio::null()).exec(),
     );
     let what = "the command is not started";
-    ErrorReport::new(ErrorId::SystemRefused, what, error.to_string())
+    ErrorReport::new(Code::SystemRefused, what, error.to_string())
 }
 
 /// This program, with the directories and the form of output of `context`.

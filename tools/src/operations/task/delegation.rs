@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory};
-use twinblk_api::{ErrorId, ErrorReport, Operation, OperationKind};
+use twinblk_api::{Code, ErrorReport, Operation, OperationKind};
 
 use crate::cli::CommandLine;
 
@@ -148,9 +148,9 @@ impl From<Refusal> for ErrorReport {
     fn from(refusal: Refusal) -> Self {
         let (id, next) = match refusal {
             Refusal::Verb(_) | Refusal::Changes | Refusal::Arbitrator(_) => {
-                (ErrorId::NotFromElsewhere, "run it directly, on its host")
+                (Code::NotFromElsewhere, "run it directly, on its host")
             }
-            _ => (ErrorId::BadCommandLine, "correct it, and start it again"),
+            _ => (Code::BadCommandLine, "correct it, and start it again"),
         };
         Self::new(id, "the command is not started", refusal.to_string()).next(next)
     }

@@ -25,8 +25,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use twinblk_api::{
-    Code, ErrorId, ErrorReport, Operation, OperationChange, OperationProgress, OperationState,
-    Undo, exit,
+    Code, ErrorReport, Operation, OperationChange, OperationProgress, OperationState, Undo, exit,
 };
 use twinblk_host::wait::Deadline;
 
@@ -118,8 +117,8 @@ pub(crate) fn run<T>(
 
 /// Whether what a command was to work on is gone, or has been made or enlarged in another way.
 fn is_overtaken(report: &ErrorReport) -> bool {
-    let ids = [ErrorId::ResourceExists, ErrorId::WouldShrink];
-    report.exit == exit::NOT_FOUND || ids.iter().any(|id| report.id == id.code())
+    let ids = [Code::ResourceExists, Code::WouldShrink];
+    report.exit == exit::NOT_FOUND || ids.contains(&report.id)
 }
 
 /// Pairs each step of a plan with its text. `describe` may refuse a step.
@@ -262,7 +261,7 @@ impl Task {
         for step in steps {
             let title = step.describe().lines().next().map(shortened);
             match title.map(|title| self.change(OperationChange::Step(title))) {
-                Some(Err(report)) if report.id == Code::OperationRunning.code() => {
+                Some(Err(report)) if report.id == Code::OperationRunning => {
                     return Err(report.into());
                 }
                 // A step that needs the daemon reports its absence itself.
@@ -302,7 +301,7 @@ impl Task {
     ) -> Result<(), ErrorReport> {
         let text = serde_json::to_string(value).map_err(|error| {
             ErrorReport::new(
-                ErrorId::BadValue,
+                Code::BadValue,
                 "the operation cannot be recorded",
                 error.to_string(),
             )
@@ -368,9 +367,9 @@ impl Task {
 
 /// Whether a node has dropped out, so that the verb could neither finish its step nor take it back.
 fn is_outage(report: &ErrorReport) -> bool {
-    use ErrorId::{DaemonUnreachable, NoQuorum, NodeUnreachable, TimedOut};
+    use Code::{DaemonUnreachable, NoQuorum, NodeUnreachable, TimedOut};
     let outages = [DaemonUnreachable, NodeUnreachable, NoQuorum, TimedOut];
-    report.is_undecided() || outages.iter().any(|it| it.code() == report.id)
+    report.is_undecided() || outages.contains(&report.id)
 }
 
 fn note_progress(progress: OperationProgress) {
@@ -391,7 +390,7 @@ fn parse<T: DeserializeOwned>(text: Option<&String>) -> Result<Option<T>, ErrorR
         .transpose()
         .map_err(|error| {
             let what = "the record of an interrupted operation is not understood";
-            ErrorReport::new(ErrorId::BadValue, what, error.to_string())
+            ErrorReport::new(Code::BadValue, what, error.to_string())
                 .next("finish it with the version that began it, or abandon it: twinadm tasks")
         })
 }

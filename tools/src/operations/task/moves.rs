@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use replicator::types::{ConnectionState, Role};
-use twinblk_api::{Code, ErrorId, ErrorReport, OperationList, exit};
+use twinblk_api::{Code, ErrorReport, OperationList, exit};
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
 
 use super::record::of_both_hosts;
@@ -90,7 +90,7 @@ pub(crate) fn between_moves<T, E: StepError>(
 
 /// Not if the operator has ended the step, or a wait of its own is over.
 fn may_be_due_to_move(report: &ErrorReport) -> bool {
-    report.exit != exit::INTERRUPTED && report.id != Code::OperationRunning.code()
+    report.exit != exit::INTERRUPTED && report.id != Code::OperationRunning
 }
 
 /// Whether a move explains the failure of a step. A move that has failed in the meantime shows only in the refusal.
@@ -100,7 +100,7 @@ fn is_overtaken(
     after: Option<&Placement>,
 ) -> bool {
     let has_changed = before.zip(after).is_some_and(|(old, new)| old != new);
-    has_changed || report.id == ErrorId::OrderUnderWay.code()
+    has_changed || report.id == Code::OrderUnderWay
 }
 
 /// Waits until nothing moves. `earlier` is the placement before a step that has failed.
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_step_is_repeated_only_if_its_own_resource_has_moved_or_is_moving() {
-        let failure = ErrorReport::new(ErrorId::SnapshotFailed, "", "");
+        let failure = ErrorReport::new(Code::SnapshotFailed, "", "");
         let cases: [(&str, &[&str], &[&str], bool); 6] = [
             ("web", &["db", "web"], &[], false),
             ("web", &["db", "web"], &["web"], true),
@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn a_step_that_a_failed_move_has_refused_is_repeated() {
         let same = placement("web", &["web"], &[]);
-        let refusal = ErrorReport::new(ErrorId::OrderUnderWay, "", "");
+        let refusal = ErrorReport::new(Code::OrderUnderWay, "", "");
         assert!(is_overtaken(&refusal, Some(&same), Some(&same)));
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nix::fcntl::{Flock, FlockArg};
 use twinblk_api::{
-    ErrorId, ErrorReport, OPERATION_LOCKS, Operation, OperationChange, OperationList,
+    Code, ErrorReport, OPERATION_LOCKS, Operation, OperationChange, OperationList,
     OperationProgress, OperationRequest,
 };
 
@@ -55,7 +55,7 @@ impl Record {
                 lock.map_or(Self::Unsupported, |lock| Self::Kept { context, lock }),
                 list.operations,
             )),
-            Err(error) if dry_run && error.is(ErrorId::Permission) => {
+            Err(error) if dry_run && error.is(Code::Permission) => {
                 Ok((Self::Unsupported, Vec::new()))
             }
             Err(error) => Err(error.into()),
@@ -156,8 +156,8 @@ impl Drop for LockFile {
 
 fn not_locked(directory: &Path, error: &io::Error) -> ErrorReport {
     let id = match error.kind() {
-        io::ErrorKind::PermissionDenied => ErrorId::Permission,
-        _ => ErrorId::SystemRefused,
+        io::ErrorKind::PermissionDenied => Code::Permission,
+        _ => Code::SystemRefused,
     };
     ErrorReport::new(
         id,

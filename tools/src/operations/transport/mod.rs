@@ -7,7 +7,7 @@ mod definition;
 
 use serde_json::json;
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport, OperationKind, ResourceStatus, exit};
+use twinblk_api::{Code, ErrorReport, OperationKind, ResourceStatus, exit};
 use twinblk_host::config::canonical::Value;
 use twinblk_host::config::{Configuration, ResourceConfig, is_no_domain_name};
 use twinblk_host::libvirt::Xml;
@@ -332,7 +332,7 @@ impl Switch<'_> {
                 "{} still has the old definition, which works, too",
                 self.hosts.peer
             );
-            let warning = ErrorReport::new(ErrorId::GuestStateRefused, what, error.why);
+            let warning = ErrorReport::new(Code::GuestStateRefused, what, error.why);
             self.hosts
                 .context
                 .tell_warning(&warning.next("none; the daemon keeps trying to send the new one"));

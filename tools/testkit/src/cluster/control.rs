@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use replicator::types::{DiskState, Role};
 use serde_json::{Value, json};
-use twinblk_api::{PeerVolumeStatus, Request, Response, Status, Verb};
+use twinblk_api::{PeerVolumeStatus, Reply, Request, Status, Verb};
 
 use super::{Cluster, NAMES, end, is_stopped};
 use crate::error::{Result, TestError, failed};
@@ -105,7 +105,7 @@ impl Cluster {
     pub fn typed_status(&self, node: usize, resource: Option<&str>) -> Option<Status> {
         let resource = resource.map(str::to_owned);
         match self.ask(node, Verb::Status { resource })? {
-            Response::Status(status) => Some(*status),
+            Reply::Status(status) => Some(*status),
             _ => None,
         }
     }
@@ -127,7 +127,7 @@ impl Cluster {
     }
 
     /// The answer of a node's daemon to a question that needs no waiting; `None` if it gives none.
-    pub fn ask(&self, node: usize, verb: Verb) -> Option<Response> {
+    pub fn ask(&self, node: usize, verb: Verb) -> Option<Reply> {
         let request = serde_json::to_value(Request::from(verb)).ok()?;
         serde_json::from_value(self.ask_json(node, &request)?).ok()
     }

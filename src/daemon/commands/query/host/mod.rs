@@ -12,8 +12,7 @@ use std::time::Duration;
 use nix::sys::statvfs::statvfs;
 use replicator::io::{Unmapping, clock, unmapping};
 use twinblk_api::{
-    AddressReport, ErrorId, ErrorReport, GuestReport, HOST_SCHEMA, HostReport, Response,
-    VotesReport,
+    AddressReport, Code, ErrorReport, GuestReport, HOST_SCHEMA, HostReport, Reply, VotesReport,
 };
 
 use super::status::Reporter;
@@ -60,7 +59,7 @@ pub(crate) fn describe_host(settings: &Settings, board: &Board, reporter: &Repor
         .iter()
         .filter(|disk| is_unflushed(Path::new(SYS), disk));
     let definitions = next_definitions(settings);
-    Ok(Response::Host(Box::new(HostReport {
+    Ok(Reply::Host(Box::new(HostReport {
         schema: HOST_SCHEMA.to_owned(),
         daemon: version(settings),
         unix_millis: clock::unix_millis(),
@@ -153,7 +152,7 @@ fn lvm_findings(settings: &Settings) -> Vec<ErrorReport> {
             disk.display(),
             settings.name()
         );
-        let report = ErrorReport::new(ErrorId::DiskVisibleToLvm, what, why);
+        let report = ErrorReport::new(Code::DiskVisibleToLvm, what, why);
         Some(report.steps(steps))
     });
     findings.collect()

@@ -1,7 +1,7 @@
 //! Turns an [`Objection`] into the error of a move.
 
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport, GuestObstacle, GuestStatus};
+use twinblk_api::{Code, ErrorReport, GuestObstacle, GuestStatus};
 
 use super::Destination;
 use crate::commands::guest::readiness::{refusal_for, step_to_move_regardless};
@@ -22,13 +22,13 @@ pub(super) fn report(
     let (here, there) = (settings.name(), settings.peer_name());
     let stays = format!("{name} stays on {here}");
     let regardless = step_to_move_regardless(settings, name);
-    let unanswered = |id: ErrorId, why: String, error: Option<&RpcError>| {
+    let unanswered = |id: Code, why: String, error: Option<&RpcError>| {
         let cause = error.map_or_else(String::new, |error| format!(" ({error})"));
         ErrorReport::new(id, &stays, why + &cause)
             .next(format!("check {there}, then run the command again"))
     };
     let drained = |how: &str| {
-        ErrorReport::new(ErrorId::NotDrained, &stays, format!("{there} {how}"))
+        ErrorReport::new(Code::NotDrained, &stays, format!("{there} {how}"))
             .next(format!(
                 "unless it is rebooting: twinadm node resume {there}"
             ))
@@ -46,22 +46,22 @@ pub(super) fn report(
     match (objection, &destination.resource.guest) {
         (Unknown(Requirement::Answers), _) => {
             let why = format!("{there} does not answer");
-            unanswered(ErrorId::PeerCannotFollow, why, view.status().err())
+            unanswered(Code::PeerCannotFollow, why, view.status().err())
         }
         (Unknown(Requirement::HookAgrees), _) => {
             let why = format!("it is not known whether the hook pre-promote on {there} agrees");
-            unanswered(ErrorId::PeerCannotFollow, why, hook_error)
+            unanswered(Code::PeerCannotFollow, why, hook_error)
         }
         (Unknown(Requirement::CanStart | Requirement::Ready), Some(guest)) => {
             let id = match load {
-                Load::Live => ErrorId::GuestNotMigrated,
-                Load::Restart | Load::Volume => ErrorId::PeerCannotRunGuest,
+                Load::Live => Code::GuestNotMigrated,
+                Load::Restart | Load::Volume => Code::PeerCannotRunGuest,
             };
             let why = format!("it is not known whether {there} can run {}", guest.domain);
             let answer = destination.readiness.as_ref();
             let error = answer.and_then(|answer| answer.as_ref().err());
             // The peer knows what is wrong with its libvirt, and its remedy restarts no guest.
-            let theirs = error.filter(|error| error.is(ErrorId::LibvirtFailed));
+            let theirs = error.filter(|error| error.is(Code::LibvirtFailed));
             let remedies = theirs.iter().flat_map(|error| &error.report().next);
             unanswered(id, why, error).steps(remedies).next(regardless)
         }
@@ -84,7 +84,7 @@ pub(super) fn report(
             let what = format!("{stays}: its {noun} {domain} could not be started on {there}");
             let obstacles = destination.assessment().map(|report| &report.obstacles[..]);
             refusal_for(
-                ErrorId::PeerCannotRunGuest,
+                Code::PeerCannotRunGuest,
                 what,
                 obstacles.unwrap_or_default(),
             )
@@ -92,14 +92,14 @@ pub(super) fn report(
         }
         (Unmet(Requirement::CanMigrate), Some(GuestConfig { domain, .. })) => {
             let blockers = destination.migration_blockers();
-            refusal_for(ErrorId::GuestNotMigrated, stays, &blockers).next(format!(
+            refusal_for(Code::GuestNotMigrated, stays, &blockers).next(format!(
                 "or shut {domain} down, and start it there: twinadm move {name} {there} --restart"
             ))
         }
         // An automatic move begins only when the other requirements are met.
         _ => {
             let why = format!("the situation on {there} changed while the move was being prepared");
-            ErrorReport::new(ErrorId::Busy, stays, why)
+            ErrorReport::new(Code::Busy, stays, why)
         }
     }
 }
@@ -117,7 +117,7 @@ fn cannot_start(
         None => format!("{noun} {domain}"),
     };
     let what = format!("{name} stays on {here}: its {subject} could not be started on {there}");
-    let report = |why: &str| ErrorReport::new(ErrorId::GuestStays, &what, why);
+    let report = |why: &str| ErrorReport::new(Code::GuestStays, &what, why);
     let Some(theirs) = theirs else {
         let next = format!("upgrade twinblk on {there} if it is older, then: twinadm apply");
         return report(&format!("{there} has no [resource.{name}.{noun}] in force")).next(next);
@@ -135,7 +135,10 @@ fn cannot_start(
             "{program} is not there, or its QEMU does not answer"
         ))
         .next(format!("on {there}, provide {program} as on {here}"))
-    } else if theirs.obstacle() == Some(GuestObstacle::NewerDataElsewhere) {
+    } else if matches!(
+        theirs.obstacle,
+        Some(GuestObstacle::NewerDataElsewhere | GuestObstacle::NewerDataPlaceLost)
+    ) {
         // That was so a moment ago, and is over.
         return report(why).next(format!(
             "{domain} writes to the volume again: {there} knows that within a few seconds, so run the command again"

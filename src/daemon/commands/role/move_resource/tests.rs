@@ -5,7 +5,7 @@ use std::time::Duration;
 use replicator::engine::AdminRequest::Hurry;
 use replicator::types::ViewNumber;
 use twinblk_api::OperationKind::{Backup, Resize};
-use twinblk_api::{Code, Command, ErrorReport, Response, Verb};
+use twinblk_api::{Code, ErrorReport, Reply, Verb};
 
 use crate::tests::{Guest, Host, Peer, Replica, pair, pair_with_guest_keys, pair_with_migration};
 use twinblk_quorum::controller::Blocker;
@@ -47,12 +47,12 @@ fn the_target_forwards_the_command_to_the_primary() {
     let (a, b) = pair();
     b.run("move data kvm-b").assert_changed();
 
-    let forwarded = Command::Verb(Verb::Move {
+    let forwarded = Verb::Move {
         resource: "data".to_owned(),
         to: "kvm-b".to_owned(),
         passed_on: true,
         restart: false,
-    });
+    };
     assert_eq!(a.take_requests().last(), Some(&forwarded));
     assert_eq!(a.take_events(), ["kvm-a: order Move data"]);
     assert!(b.serves("data"));
@@ -455,7 +455,7 @@ fn a_second_move_does_not_take_the_volume_of_a_guest_that_is_being_migrated() {
 /// Its status arrives, but not its assessment.
 const LIBVIRT_HANGS: Peer = Peer::Scripted(|command| {
     let report = ErrorReport::new(Code::LibvirtFailed, "libvirt hangs", "").next("start it");
-    matches!(command, Command::Readiness(_)).then_some(Response::Error(report))
+    matches!(command, Verb::Readiness(_)).then_some(Reply::Error(report))
 });
 
 #[test]
@@ -497,7 +497,7 @@ fn a_hook_that_was_not_heard_has_not_agreed() {
     a.set(Peer::VetoesPromotion);
     b.set(Peer::Scripted(|command| {
         let report = ErrorReport::new(Code::DaemonGone, "", "");
-        matches!(command, Command::Verb(Verb::PrePromote { .. })).then_some(Response::Error(report))
+        matches!(command, Verb::PrePromote { .. }).then_some(Reply::Error(report))
     }));
     let mut moving = a.spawn("move web kvm-b");
     moving.progress();
@@ -579,7 +579,7 @@ fn a_drain_moves_nothing_to_a_drained_peer_that_does_not_answer() {
 fn a_resource_with_forwarding_moves_only_after_the_peer_has_confirmed_the_pause() {
     let answers_something_else = Peer::Scripted(|command| {
         let files = std::collections::BTreeMap::new();
-        matches!(command, Command::PauseForwarded { .. }).then_some(Response::Files { files })
+        matches!(command, Verb::PauseForwarded { .. }).then_some(Reply::Files { files })
     });
     let (a, b) = pair_with_guest_keys("[resource.data]\nforward = true");
     for peer in [Peer::Silent, answers_something_else] {

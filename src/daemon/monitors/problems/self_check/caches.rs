@@ -6,7 +6,7 @@ use std::fs;
 
 use replicator::io::DiskNumber;
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, Problem};
+use twinblk_api::{Code, Problem};
 
 use crate::state::board::Board;
 use crate::state::settings::Settings;
@@ -41,7 +41,7 @@ fn problems(node: &str, found: impl Iterator<Item = UnflushedCache>) -> Vec<Prob
     let problem = |(disk, layers): (String, Vec<Layer>)| {
         let what = format!("the write cache of {disk} on {node} is never flushed");
         let repairs = repairs(&layers);
-        Problem::new(ErrorId::CacheNotFlushed, what)
+        Problem::new(Code::CacheNotFlushed, what)
             .why(
                 "the kernel assumes that the disk, or a volume on it, has none: a power cut loses data that was \
                  reported as durable",

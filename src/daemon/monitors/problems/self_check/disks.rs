@@ -8,7 +8,7 @@ use replicator::io::DiskNumber;
 use replicator::meta::layout::BITMAP_OFFSET;
 use replicator::types::{BlockCount, DiskState, Role};
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, Problem};
+use twinblk_api::{Code, Problem};
 
 use crate::state::board::Board;
 use crate::state::settings::Settings;
@@ -86,7 +86,7 @@ fn missing_socket(settings: &Settings, resource: &ResourceConfig) -> Option<Prob
     let missing = sockets.find(|it| matches!(it.try_exists(), Ok(false)));
     missing.map(|socket| {
         let what = format!("{name}: its socket {} was deleted", socket.display());
-        Problem::new(ErrorId::SocketMissing, what)
+        Problem::new(Code::SocketMissing, what)
             .about(name)
             .why("no guest can start or reconnect")
             .steps([format!("on {here}: twinadm reexec")])
@@ -108,7 +108,7 @@ fn problem(settings: &Settings, resource: &ResourceConfig, path: &Path, fate: &s
     let what = format!("{name}: {} {fate} while {here} has it open", path.display());
     let socket = settings.nbd_socket(name);
     let uri = format!("nbd+unix:///{name}?socket={}", socket.display());
-    Problem::new(ErrorId::DiskUnlinked, what)
+    Problem::new(Code::DiskUnlinked, what)
         .about(name)
         .steps([
             "if it was renamed, rename it back".to_owned(),

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, Problem};
+use twinblk_api::{Code, Problem};
 
 use twinblk_os::state_file;
 
@@ -37,8 +37,8 @@ impl HostName {
             format!("the daemon of {node} would not start {cause}"),
             quoted(node),
         );
-        let problem = Problem::new(ErrorId::RestartUnsafe, what)
-            .why("the host name must equal the node's name");
+        let problem =
+            Problem::new(Code::RestartUnsafe, what).why("the host name must equal the node's name");
         Some(problem.steps([
             format!("on {node}: hostnamectl set-hostname {word}"),
             format!("or keep the new name: add --node {word} to ExecStart of {program}.service, and restart that"),

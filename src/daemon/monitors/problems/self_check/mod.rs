@@ -17,7 +17,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use twinblk_api::{ErrorId, Problem, Severity};
+use twinblk_api::{Code, Problem, Severity};
 
 use self::direct_writes::DirectWrites;
 use self::next_start::NextStart;
@@ -137,7 +137,7 @@ impl SelfCheck {
                 node.settings.name(),
                 harm.why
             );
-            Problem::new(ErrorId::RestartUnsafe, what).steps([harm.next])
+            Problem::new(Code::RestartUnsafe, what).steps([harm.next])
         }));
         found.extend(of_watchdog(&node.settings, &node.reporter));
         found.extend(apply::send::problems(&node.settings));
@@ -164,10 +164,7 @@ fn of_lost_records(settings: &Settings, board: &Board) -> Vec<Problem> {
 fn of_fence_hook(settings: &Settings) -> Option<Problem> {
     let found = fence_hook_finding(settings)?;
     let what = format!("{}: {}", found.what, found.why);
-    Some(
-        Problem::new(ErrorId::HookUnusable, what)
-            .why("no guest would start there after a takeover"),
-    )
+    Some(Problem::new(Code::HookUnusable, what).why("no guest would start there after a takeover"))
 }
 
 /// A watchdog that should be armed, but cannot be. With `"auto"` none is expected unless the host has one and the
@@ -184,7 +181,7 @@ fn of_watchdog(settings: &Settings, reporter: &Reporter) -> Option<Problem> {
     }
     let (name, why) = (settings.name(), reporter.watchdog()?.why?);
     let problem = Problem::new(
-        ErrorId::NoWatchdog,
+        Code::NoWatchdog,
         format!("{name} cannot arm a watchdog: {why}"),
     );
     Some(match is_required {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use replicator::io::{DiskNumber, clock};
 use replicator::types::Instant;
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport, Problem};
+use twinblk_api::{Code, ErrorReport, Problem};
 
 use super::host_name::HostName;
 use super::service::Service;
@@ -124,7 +124,7 @@ impl NextStart {
                 format!("on a data node: twinadm voter readmit {name}"),
             ),
         };
-        let problem = Problem::new(ErrorId::RestartUnsafe, what).steps([
+        let problem = Problem::new(Code::RestartUnsafe, what).steps([
             "if it was moved, move it back".to_owned(),
             format!("otherwise, while the other nodes run, on {name}: {renew}"),
             format!("then, {readmit}"),
@@ -154,7 +154,7 @@ fn of_setback(node: &str, setback: Setback) -> Problem {
     };
     let cause = setback.into_cause();
     let what = format!("{what}: {}: {}", cause.what, cause.why);
-    Problem::new(ErrorId::RestartUnsafe, what).steps(cause.next)
+    Problem::new(Code::RestartUnsafe, what).steps(cause.next)
 }
 
 fn number_of(path: &Path) -> Option<DiskNumber> {
@@ -213,7 +213,7 @@ fn of_usable(settings: &Settings, board: &Board, usable: Usable) -> (Option<Conf
             file.path,
             file.reason()
         );
-        Problem::new(ErrorId::RestartUnsafe, what)
+        Problem::new(Code::RestartUnsafe, what)
             .why("it would then serve no resource of that file")
             .steps([check_step(name)])
     });
@@ -242,7 +242,7 @@ fn of_errors(settings: &Settings, errors: &[Diagnostic]) -> Option<Problem> {
         "the daemon of {name} would not start again: {place}{}",
         error.message
     );
-    Some(Problem::new(ErrorId::RestartUnsafe, what).steps([check_step(name)]))
+    Some(Problem::new(Code::RestartUnsafe, what).steps([check_step(name)]))
 }
 
 /// Reports files in which this node or its cluster has another name, or the node another role.
@@ -259,7 +259,7 @@ fn of_names(settings: &Settings, files: &Config) -> Option<Problem> {
     let role = if is_data { "data node" } else { "arbitrator" };
     let why = format!("it has no {role} {name} in a cluster {cluster}");
     let cause = ErrorReport::new(
-        ErrorId::UnknownNode,
+        Code::UnknownNode,
         "twinblk.toml does not describe this node",
         why,
     );

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, Problem};
+use twinblk_api::{Code, Problem};
 
 /// The directories of units that survive a reboot (systemd.unit(5)).
 const UNIT_DIRS: [&str; 4] = [
@@ -59,7 +59,7 @@ impl Service {
             (false, true) => return None,
         };
         let what = format!("{unit} is {state} on {node}");
-        let problem = Problem::new(ErrorId::ServiceDisabled, what)
+        let problem = Problem::new(Code::ServiceDisabled, what)
             .why("the daemon does not start when that host boots");
         Some(problem.steps([format!("on {node}: {unmask}systemctl enable {word}")]))
     }

@@ -5,7 +5,7 @@ use twinblk_api::MigrationSource;
 use super::kernel::{processor, text};
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::program::Program;
-use twinblk_host::wait::Timeout;
+use twinblk_host::wait::{Timeout, time_left};
 use twinblk_policy::guests::Fault;
 
 /// This host, and those of `domains` that it knows.
@@ -31,7 +31,7 @@ fn utc_offsets(zone_file: &str) -> Option<Vec<String>> {
         .c_locale()
         .env("TZ", format!(":{zone_file}"));
     let date = date.args(["--file=-", "+%:z"]).input("Jan 15\nJul 15\n");
-    let output = date.run(Timeout::Query.left()).ok()?.success().ok()?;
+    let output = date.run(time_left(Timeout::Query)).ok()?.success().ok()?;
     Some(output.lines().map(str::to_owned).collect())
 }
 

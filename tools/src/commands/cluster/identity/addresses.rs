@@ -5,7 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 
 use nix::net::if_::if_nametoindex;
 use replicator::types::NodeId;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::Place;
 use crate::context::Context;
@@ -21,7 +21,7 @@ pub(super) fn check(context: &Context, place: &Place, correction: &str) -> Resul
     }
     let what = format!("the daemon of {} could not start here", place.name);
     let why = format!("this machine does not have {}", missing.join(" or "));
-    Err(ErrorReport::new(ErrorId::BadValue, what, why)
+    Err(ErrorReport::new(Code::BadValue, what, why)
         .next("to see the addresses that it has: ip -brief address")
         .next(format!("if the address is wrong, {correction}"))
         .next("if the machine gets it later, run this command again with --yes --no-start"))

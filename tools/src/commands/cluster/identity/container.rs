@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::identity::files::{KeysError, NodeKeys};
 use twinblk_host::mounts::{self, MountEntry};
 
@@ -29,16 +29,14 @@ pub(crate) fn container(context: &Context, arguments: &cli::StateDir) -> Result<
         ..context.clone()
     };
     let name = context.local_node();
-    let table = mounts::read().map_err(|error| not_started(ErrorId::SystemRefused, error))?;
+    let table = mounts::read().map_err(|error| not_started(Code::SystemRefused, error))?;
     if !is_volume(&table, state_dir) {
         let dir = state_dir.display();
         let why = format!(
             "{dir} is no volume on a disk, so its keys and votes would be lost with this container"
         );
         let next = format!("create the container again, with: --volume twinblk:{dir}");
-        return Err(not_started(ErrorId::DirectoryUnusable, why)
-            .next(next)
-            .into());
+        return Err(not_started(Code::DirectoryUnusable, why).next(next).into());
     }
     // The token stays in the container's settings after it was used.
     if matches!(NodeKeys::open(state_dir), Err(KeysError::Missing(_))) {
@@ -46,7 +44,7 @@ pub(crate) fn container(context: &Context, arguments: &cli::StateDir) -> Result<
             Some(token) => join_with(context, token, arguments)?,
             None if first_file::is_missing(context) => {
                 let why = format!("its volume has no keys, and {TOKEN_VARIABLE} is not set");
-                let report = not_started(ErrorId::TlsKeysMissing, why);
+                let report = not_started(Code::TlsKeysMissing, why);
                 return Err(how_to_get_keys(report, &name).into());
             }
             // The arbitrator knows whether this configuration needs keys.
@@ -69,7 +67,7 @@ pub(crate) fn container(context: &Context, arguments: &cli::StateDir) -> Result<
             .exec(),
         Err(error) => error,
     };
-    Err(not_started(ErrorId::SystemRefused, error).into())
+    Err(not_started(Code::SystemRefused, error).into())
 }
 
 fn variable(name: &str) -> Option<String> {
@@ -90,7 +88,7 @@ fn join_with(context: &Context, token: String, state_dir: &cli::StateDir) -> Res
     };
     match join(context, &arguments) {
         // A token that is used up is the usual sign of a wrong or lost volume.
-        Err(Failure::Report(report)) if report.id == ErrorId::JoinRefused.code() => {
+        Err(Failure::Report(report)) if report.id == Code::JoinRefused => {
             Err(how_to_get_keys(*report, &context.local_node()).into())
         }
         joined => joined.map(drop),
@@ -109,7 +107,7 @@ fn how_to_get_keys(report: ErrorReport, name: &str) -> ErrorReport {
         ))
 }
 
-fn not_started(id: ErrorId, why: impl ToString) -> ErrorReport {
+fn not_started(id: Code, why: impl ToString) -> ErrorReport {
     ErrorReport::new(id, "the arbitrator is not started", why.to_string())
 }
 

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::{fs, io};
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::canonical::{Value, key_text, toml_text};
 use twinblk_host::config::{Config, FileKind, SourceFile, parse};
 use twinblk_host::config_editor::ConfigEditor;
@@ -30,7 +30,7 @@ pub(super) fn text(
     arbitrator: Option<&str>,
 ) -> Result<String, ErrorReport> {
     let refusal = |why: String| {
-        ErrorReport::new(ErrorId::BadValue, "twinblk.toml is not written", why).next(format!(
+        ErrorReport::new(Code::BadValue, "twinblk.toml is not written", why).next(format!(
             "twinadm init {cluster} --node kvm-a=10.9.0.1 --node kvm-b=10.9.0.2 --arbitrator arb=10.9.0.3"
         ))
     };

@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::Path;
 
 use replicator::types::ResourceId;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::{FileKind, FurtherCluster, parse, read_source};
 use twinblk_host::config_editor::ConfigEditor;
 use twinblk_host::identity::token::Token;
@@ -35,7 +35,7 @@ pub(super) fn join(
     let text = read
         .map_err(|error| {
             let what = format!("cannot read {}", file.display());
-            ErrorReport::new(ErrorId::ConfigUnreadable, what, error.cause.to_string())
+            ErrorReport::new(Code::ConfigUnreadable, what, error.cause.to_string())
                 .next("name a copy of that cluster's twinblk.toml")
         })?
         .text;
@@ -85,7 +85,7 @@ fn check(
             data.config.cluster
         );
         let next = "run this command on the arbitrator";
-        return Err(ErrorReport::new(ErrorId::ClusterShape, what, why).next(next));
+        return Err(ErrorReport::new(Code::ClusterShape, what, why).next(next));
     }
     let all = FurtherCluster::all(&context.config_dir).map_err(unusable(&context.config_dir))?;
     // With the same file this is the same cluster, which gets new keys.
@@ -103,7 +103,7 @@ fn check(
                 format!("it serves a cluster called {other}, and could not tell the two apart");
             let next = "give the new cluster another [cluster] name, before `twinadm init`";
             let same = "if it is that cluster and needs new keys, name its twinblk.toml in clusters.d here";
-            Err(ErrorReport::new(ErrorId::JoinRefused, what, why)
+            Err(ErrorReport::new(Code::JoinRefused, what, why)
                 .next(next)
                 .next(same))
         }

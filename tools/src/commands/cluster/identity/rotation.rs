@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use twinblk_api::{ErrorId, ErrorReport, exit};
+use twinblk_api::{Code, ErrorReport, exit};
 use twinblk_host::config::Tls;
 use twinblk_host::identity::files::{self, NodeKeys};
 use twinblk_host::rpc;
@@ -28,7 +28,7 @@ pub(crate) fn rotate(context: &Context, arguments: &cli::StateDir) -> Result<u8,
     if next.is_some() {
         let what = "the keys are being replaced already";
         let why = "this node has the new ones, and waits for other nodes";
-        return Err(ErrorReport::new(ErrorId::KeysExist, what, why)
+        return Err(ErrorReport::new(Code::KeysExist, what, why)
             .next("for another token, where it was begun: twinadm init --token NODE")
             .into());
     }
@@ -64,7 +64,7 @@ fn refuse_unfit(place: &Place, keys: &NodeKeys) -> Result<(), ErrorReport> {
     } else {
         return Ok(());
     };
-    Err(ErrorReport::new(ErrorId::KeysUnusable, what, why))
+    Err(ErrorReport::new(Code::KeysUnusable, what, why))
 }
 
 /// Deletes the old keys of this node, whoever still has no others.
@@ -93,7 +93,7 @@ pub(crate) fn finish(context: &Context, arguments: &cli::StateDir) -> Result<u8,
             "from then on it would not hear {} until `twinadm join TOKEN` there",
             without_new_keys(context)
         );
-        return Err(ErrorReport::new(ErrorId::NeedsYes, what, why).into());
+        return Err(ErrorReport::new(Code::NeedsYes, what, why).into());
     }
     files::replace(state_dir)?;
     let (node, cluster) = (&next.node, &next.cluster);

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::program::{NO_TIMEOUT, Program};
 
 use super::Place;
@@ -36,7 +36,7 @@ pub(super) fn start(context: &Context, unit: &str) -> Result<(), ErrorReport> {
         Err(error) => format!("systemctl: {error}"),
     };
     let what = format!("this node has its keys, but {unit} does not start");
-    Err(ErrorReport::new(ErrorId::SystemRefused, what, why)
+    Err(ErrorReport::new(Code::SystemRefused, what, why)
         .next(format!("read why: journalctl -u {unit}"))
         .next(format!("then: systemctl enable --now {unit}")))
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use twinblk_api::ErrorId;
+use twinblk_api::Code;
 use twinblk_host::config::{Diagnostic, FileKind, SourceFile, SourceSpan};
 use twinblk_host::input_file::{ReadError, Text, read_argument, read_text};
 
@@ -67,7 +67,7 @@ impl Files {
         Box::new(Diagnostic {
             place: file.map(|file| SourceSpan::of(file, start, end)),
             label: mistake.label,
-            ..Diagnostic::nowhere(ErrorId::DrbdSyntax, mistake.message)
+            ..Diagnostic::nowhere(Code::DrbdSyntax, mistake.message)
         })
     }
 
@@ -79,7 +79,7 @@ impl Files {
         let Text { text, latin1 } = read.map_err(|error| {
             Box::new(Diagnostic {
                 next: Some("name a file of DRBD's configuration that you may read".to_owned()),
-                ..Diagnostic::nowhere(ErrorId::ConfigUnreadable, error.to_string())
+                ..Diagnostic::nowhere(Code::ConfigUnreadable, error.to_string())
             })
         })?;
         let file = self.sources.len();

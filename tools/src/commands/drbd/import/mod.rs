@@ -20,7 +20,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use twinblk_api::{ErrorId, ErrorReport, exit};
+use twinblk_api::{Code, ErrorReport, exit};
 use twinblk_host::config_editor::ConfigEditor;
 use twinblk_host::input_file::read_bytes;
 
@@ -64,7 +64,7 @@ pub(crate) fn import_drbd(context: &Context, arguments: &cli::ImportDrbd) -> Res
             true => "the files have no resource",
             false => "every resource was refused, for the reasons above",
         };
-        return Err(ErrorReport::new(ErrorId::NothingImported, what, why).into());
+        return Err(ErrorReport::new(Code::NothingImported, what, why).into());
     }
     let code = match &arguments.out {
         Some(directory) => write(context, directory, &import, arguments.force)?,
@@ -170,7 +170,7 @@ fn write(context: &Context, directory: &Path, import: &Import, force: bool) -> R
         return Ok(exit::OK);
     }
     let why = "the import has other content for these files";
-    let report = ErrorReport::new(ErrorId::FileExists, what, why);
+    let report = ErrorReport::new(Code::FileExists, what, why);
     context.tell_error(&report.next(format!(
         "to create the file of a resource again: remove it and run the import again, or add --force. Change \
          {CLUSTER_FILE} by hand"

@@ -1,6 +1,6 @@
 //! Turns the problems that `status` lists on each node into findings.
 
-use twinblk_api::{Code, ErrorId, ErrorReport, Problem, Status};
+use twinblk_api::{Code, ErrorReport, Problem, Status};
 
 use super::judge::{Check, Facts};
 
@@ -14,11 +14,7 @@ pub(super) fn resources(facts: &Facts) -> Check {
 
 /// The other problems, except those that have a check of their own.
 pub(super) fn cluster(facts: &Facts) -> Check {
-    let checked = [
-        ErrorId::CacheNotFlushed,
-        ErrorId::ConfigDrift,
-        ErrorId::NoWatchdog,
-    ];
+    let checked = [Code::CacheNotFlushed, Code::ConfigDrift, Code::NoWatchdog];
     let has_check = |problem: &Problem| checked.iter().any(|id| problem.is(*id));
     let found = findings(facts, |it| it.resource.is_none() && !has_check(it));
     Check::new("cluster", "works automatically", found)
@@ -31,23 +27,26 @@ pub(super) fn findings(facts: &Facts, wanted: impl Fn(&Problem) -> bool) -> Vec<
     };
     let has_both_hosts = facts.statuses().filter(is_host).count() > 1;
     let mut found: Vec<ErrorReport> = Vec::new();
-    for finding in facts.statuses().flat_map(Status::findings) {
-        let node = finding.node.clone();
-        let problem = Problem::from(match node == facts.status.node {
-            true => finding,
-            false => finding.read_elsewhere(),
-        });
+    let all = facts.statuses().flat_map(|status| {
+        let problems = status.problems().into_iter();
+        problems.map(move |problem| (&status.node, problem))
+    });
+    for (node, problem) in all {
+        let problem = match *node == facts.status.node {
+            true => problem,
+            false => problem.read_elsewhere(node),
+        };
         let is_same = |known: &ErrorReport| known.id == problem.id && known.what == problem.what;
         let is_repeated = has_both_hosts && problem.is(Code::PeerProblem);
         if wanted(&problem) && !is_repeated && !found.iter().any(is_same) {
-            found.push(report(&node, problem));
+            found.push(report(node, problem));
         }
     }
     found
 }
 
 fn report(node: &str, problem: Problem) -> ErrorReport {
-    let mut next = problem.next;
+    let mut next = Vec::from_iter(problem.next.into_iter().map(String::from));
     if next.is_empty() {
         next.push("none; it continues automatically".to_owned());
     }
@@ -57,5 +56,6 @@ fn report(node: &str, problem: Problem) -> ErrorReport {
         why: problem.why.unwrap_or_else(|| format!("{node} reports it")),
         next,
         exit: problem.severity.exit(),
+        cause: None,
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use twinblk_api::{Code, ErrorId, ErrorReport, HostReport, Problem, Status, exit};
+use twinblk_api::{Code, ErrorReport, HostReport, Problem, Status, exit};
 
 use super::capacity::{builds, memory, pools};
 use super::cluster::{cluster, findings, resources};
@@ -184,9 +184,9 @@ fn nodes(facts: &Facts) -> Check {
         let is_arbitrator = arbitrator.is_some_and(|it| it.node == node.name);
         let known = facts.status.cluster.other_node(&node.name);
         let id = match is_arbitrator {
-            _ if known.is_some_and(|it| it.tcp_error.is_some()) => ErrorId::TcpBlocked,
-            true => ErrorId::ArbitratorLost,
-            false => ErrorId::NodeUnreachable,
+            _ if known.is_some_and(|it| it.tcp_error.is_some()) => Code::TcpBlocked,
+            true => Code::ArbitratorLost,
+            false => Code::NodeUnreachable,
         };
         let what = format!("{} does not report its state", node.name);
         Some(ErrorReport::new(
@@ -205,8 +205,7 @@ fn versions(hosts: &[&Answer]) -> Check {
     let why = listed(daemons().map(|daemon| format!("{} runs {}", daemon.node, daemon.version)));
     let what = "the nodes run different versions";
     // Only a note: if the versions did not understand each other, `status` would say so.
-    let finding =
-        (all.len() > 1).then(|| note(ErrorReport::new(ErrorId::VersionsDiffer, what, why)));
+    let finding = (all.len() > 1).then(|| note(ErrorReport::new(Code::VersionsDiffer, what, why)));
     Check::new("versions", format!("{} everywhere", listed(all)), finding)
 }
 
@@ -219,7 +218,7 @@ fn files(hosts: &[&Answer]) -> Check {
         );
         let why = "the nodes may follow different rules: the files must be identical on every node";
         let differs = own.config.as_ref()?.differs(other.config.as_ref()?);
-        differs.then(|| ErrorReport::new(ErrorId::ConfigDrift, what, why))
+        differs.then(|| ErrorReport::new(Code::ConfigDrift, what, why))
     });
     Check::new("files", "the same everywhere", differ)
 }
@@ -242,7 +241,7 @@ fn clocks(hosts: &[&Answer]) -> Check {
         );
         let why =
             "events of the nodes cannot be put in order, and certificates may not be valid yet";
-        (by > CLOCK_SLACK_MILLIS).then(|| ErrorReport::new(ErrorId::ClocksDiffer, what, why))
+        (by > CLOCK_SLACK_MILLIS).then(|| ErrorReport::new(Code::ClocksDiffer, what, why))
     });
     Check::new("clocks", "within 2 s of each other", late)
 }
@@ -259,13 +258,13 @@ fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
             );
             let next =
                 format!("on {node}: sysctl kernel.io_uring_disabled=0, then: twinadm reexec");
-            findings.push(ErrorReport::new(ErrorId::NoRing, what, why).next(next));
+            findings.push(ErrorReport::new(Code::NoRing, what, why).next(next));
         } else if numbers_of(release).is_some_and(|it| it < KERNEL_MIN) {
             let what = format!("the kernel of {node} is {release}");
             let why = "writes cost less from 6.1 on";
             // Only a note: nothing is wrong with this kernel.
             findings.push(note(
-                ErrorReport::new(ErrorId::NoRing, what, why).next("use Linux 6.1 or newer"),
+                ErrorReport::new(Code::NoRing, what, why).next("use Linux 6.1 or newer"),
             ));
         }
     }
@@ -277,7 +276,7 @@ fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
         let what = format!("{} does not use io_uring on {}", resource.name, status.node);
         let why = "the kernel refused io_uring when the daemon started: a seccomp filter, a security module or a \
                    sysctl forbade it then, or the kernel lacks it";
-        let report = ErrorReport::new(ErrorId::NoRing, what, why)
+        let report = ErrorReport::new(Code::NoRing, what, why)
             .next("read the kernel's error: journalctl -u twinblkd --grep io_uring")
             .next("allow io_uring in the daemon's unit or container, and restart the daemon");
         findings.push(report);
@@ -309,7 +308,7 @@ fn paths(hosts: &[&Answer]) -> Check {
                     own.address, one.daemon.node, theirs.address, other.daemon.node
                 );
                 let why = "small messages arrive but data does not: the connection breaks again and again";
-                findings.push(ErrorReport::new(ErrorId::MtuDiffers, what, why));
+                findings.push(ErrorReport::new(Code::MtuDiffers, what, why));
             }
         }
     }
@@ -333,14 +332,14 @@ fn room(hosts: &[&Answer]) -> Check {
             host.daemon.node
         );
         let why = "a vote counts only once it is written there";
-        ErrorReport::new(ErrorId::StateDirFull, what, why)
+        ErrorReport::new(Code::StateDirFull, what, why)
     });
     let least = free.map(|(_, free)| free).min().unwrap_or(0);
     Check::new("state", format!("{} free or more", size(least)), findings)
 }
 
 fn caches(facts: &Facts, hosts: &[&Answer]) -> Check {
-    let is_cache = |it: &Problem| it.is(ErrorId::CacheNotFlushed);
+    let is_cache = |it: &Problem| it.is(Code::CacheNotFlushed);
     // The status of the arbitrator is not among the facts, and that of an older version has no such problem.
     let reports_them = |node: &str| {
         let mut statuses = facts.statuses();
@@ -355,7 +354,7 @@ fn caches(facts: &Facts, hosts: &[&Answer]) -> Check {
             let what = format!("the write cache of {disk} on {node} is never flushed");
             let why = "the disk has one, but the kernel is set to assume that it has none: a power cut loses data \
                        that was reported as durable";
-            ErrorReport::new(ErrorId::CacheNotFlushed, what, why)
+            ErrorReport::new(Code::CacheNotFlushed, what, why)
         })
     });
     let mut found = findings(facts, is_cache);
@@ -370,7 +369,7 @@ fn watchdogs(facts: &Facts, hosts: &[&Answer]) -> Option<Check> {
         .iter()
         .filter_map(|it| Some((&it.host.daemon.node, it.host.watchdog.as_ref()?)));
     let known: Vec<_> = known.collect();
-    let findings = findings(facts, |it| it.is(ErrorId::NoWatchdog));
+    let findings = findings(facts, |it| it.is(Code::NoWatchdog));
     let shown = known.iter().map(|(node, watchdog)| match &watchdog.why {
         Some(why) => format!("{node} uses none ({why})"),
         None if watchdog.armed => format!("{node} armed"),
@@ -384,7 +383,7 @@ fn sockets(barred: &[Barred]) -> Check {
     let findings = barred.iter().map(|it| {
         let what = format!("{} may not open {}", it.user, it.path);
         let why = "guests of libvirt run as that user";
-        ErrorReport::new(ErrorId::SocketNotForQemu, what, why)
+        ErrorReport::new(Code::SocketNotForQemu, what, why)
     });
     Check::new("sockets", "open to QEMU", findings)
 }
@@ -396,7 +395,7 @@ fn guests(all: &Guests) -> Check {
         let domain = &guest.domain;
         let what = format!("libvirt starts {domain} when this host boots");
         let why = "it may run on the other host by then; only twinblk may start it";
-        ErrorReport::new(ErrorId::GuestAutostarts, what, why).next(format!(
+        ErrorReport::new(Code::GuestAutostarts, what, why).next(format!(
             "on both hosts: virsh autostart --disable {}",
             quoted(domain)
         ))
@@ -444,7 +443,7 @@ fn does_not_wait(guest: &Guest) -> Option<ErrorReport> {
     };
     let what = format!("{domain} does not wait for {resource}");
     let edit = format!("on both hosts: virsh edit {}", quoted(domain));
-    let report = ErrorReport::new(ErrorId::NoReconnectDelay, what, why);
+    let report = ErrorReport::new(Code::NoReconnectDelay, what, why);
     Some(report.next(format!(
         "{edit}; {change}, then shut the guest down and start it again"
     )))

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use replicator::types::NodeId;
 use twinblk_api::text::quoted;
-use twinblk_api::{Code, ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::{Config, vhost_path};
 use twinblk_host::disk_users::{
     Holders, is_partition_of, is_same, lvm_filter_step, may_be_scanned_by_lvm,
@@ -26,7 +26,7 @@ pub(super) fn checks(context: &Context, facts: &Facts) -> Vec<Check> {
     let reported = |id: Code| -> Vec<_> {
         let hosts = facts.answers().into_iter();
         let findings = hosts.flat_map(|it| &it.host.findings);
-        findings.filter(|it| it.id == id.code()).cloned().collect()
+        findings.filter(|it| it.id == id).cloned().collect()
     };
     let hooks = reported(Code::HookUnusable);
     let mut lvm = reported(Code::DiskVisibleToLvm);
@@ -72,9 +72,8 @@ fn scanned_disks(config: &Config, node: NodeId) -> Vec<ErrorReport> {
         let mut on_it = physical.iter();
         let found = on_it.find(|(path, _)| is_same(path, disk) || is_partition_of(path, disk));
         let what = format!("LVM on {} scans {}", config.node_name(node), disk.display());
-        let report = |why| {
-            ErrorReport::new(ErrorId::DiskVisibleToLvm, what, why).next(lvm_filter_step(disk))
-        };
+        let report =
+            |why| ErrorReport::new(Code::DiskVisibleToLvm, what, why).next(lvm_filter_step(disk));
         match found {
             Some((_, group)) => Some(report(format!(
                 "it activates the guest's volume group {group} at the next boot, and then the replica cannot be attached"
@@ -131,7 +130,7 @@ fn confined_sockets(context: &Context, config: &Config, node: NodeId) -> Option<
             "{module} does not let QEMU connect to {}",
             quoted(&socket.to_string_lossy())
         );
-        let report = ErrorReport::new(ErrorId::SocketConfined, what, why);
+        let report = ErrorReport::new(Code::SocketConfined, what, why);
         report.steps(steps)
     });
     Some(Check::new(module, "lets QEMU connect", finding))

@@ -1,6 +1,6 @@
 //! Checks whether each voter keeps the votes that it reports as recorded.
 
-use twinblk_api::{ErrorId, ErrorReport, StoreReport};
+use twinblk_api::{Code, ErrorReport, StoreReport};
 use twinblk_host::disk_cache::{is_in_memory, option_without_flushes};
 
 use super::judge::{Answer, Check, note};
@@ -26,7 +26,7 @@ pub(super) fn syncs(hosts: &[&Answer]) -> Option<Check> {
 
 /// What is wrong with the state directory that `place` names. What may be harmless is only a note.
 fn finding(place: &str, store: &StoreReport) -> Option<ErrorReport> {
-    let report = |what: String, why: &str| ErrorReport::new(ErrorId::VotesNotDurable, what, why);
+    let report = |what: String, why: &str| ErrorReport::new(Code::VotesNotDurable, what, why);
     let filesystem = store.filesystem.as_str();
     if is_in_memory(filesystem, &store.disks) {
         let why = "at each reboot that node loses its vote; if a copy is put back then, it may vote twice";

@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn small_pages_are_noted_only_where_a_guest_is_known_to_get_them() {
         let note = small_pages("always advise [never] deny", &["web"]).unwrap();
-        assert_eq!((note.id.as_str(), note.exit), ("W0446", 0));
+        assert_eq!((note.id.code(), note.exit), ("W0446", 0));
         assert!(small_pages("always advise [never] deny", &[]).is_none());
         assert!(small_pages("always [advise] never deny", &["web"]).is_none());
         assert!(small_pages("", &["web"]).is_none());

@@ -50,7 +50,7 @@ pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Ha
 }
 
 fn look(context: &Context) -> Result<Happened, rpc::RpcError> {
-    let report = client::query_within(context, Duration::ZERO, rpc::status_report(None))?;
+    let report = client::query_within(context, Duration::ZERO, rpc::status(None))?;
     let status = Box::new(report.for_display());
     // Only the node that serves a guest knows how long its writes take.
     let peers = status.resources.iter().flat_map(|it| &it.peers);

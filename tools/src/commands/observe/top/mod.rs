@@ -23,7 +23,7 @@ use std::thread;
 
 use nix::sys::signal::{SigSet, Signal};
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
-use twinblk_api::{ErrorId, ErrorReport, HistoryReport, Status, exit};
+use twinblk_api::{Code, ErrorReport, HistoryReport, Status, exit};
 use twinblk_host::program::{NO_TIMEOUT, Program};
 use twinblk_host::rpc;
 
@@ -122,7 +122,7 @@ fn require_terminal() -> Result<(), ErrorReport> {
         (_, false) => "standard output is not a terminal",
     };
     Err(ErrorReport::new(
-        ErrorId::NoTerminal,
+        Code::NoTerminal,
         "top needs a terminal",
         why,
     ))

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use rustix::process::{FlockType, Signal, fcntl_getlk, kill_process};
 use serde_json::json;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::program::{Output, Program, ProgramError};
 use twinblk_host::wait::Timeout;
 
@@ -104,7 +104,7 @@ fn run(tool: &str, arguments: impl FnOnce(Program) -> Program) -> Result<()> {
     let output = arguments(Program::new(tool)).run(Timeout::Guest);
     output.and_then(Output::success).map(drop).map_err(|error| {
         let report = ErrorReport::new(
-            ErrorId::LibvirtFailed,
+            Code::LibvirtFailed,
             format!("{tool} failed"),
             error.to_string(),
         );

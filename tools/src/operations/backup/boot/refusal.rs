@@ -1,7 +1,7 @@
 //! Why `backup boot` does not go on, and what to do then.
 
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_policy::guests::definition::UnsupportedState;
 
 use super::instance::Instance;
@@ -58,12 +58,12 @@ impl Refusal {
         let command = instance.command();
         let discard = format!("to remove it with its writes: {command} --discard");
         let id = match self {
-            Self::Busy => ErrorId::BackupBusy,
-            Self::BackupGone { .. } => ErrorId::NoSuchBackup,
-            Self::NotBooted => ErrorId::NoSuchGuest,
-            Self::Unconfirmed => ErrorId::WouldLose,
-            Self::PullFailed(_) => ErrorId::LibvirtFailed,
-            _ => ErrorId::BackupRefused,
+            Self::Busy => Code::BackupBusy,
+            Self::BackupGone { .. } => Code::NoSuchBackup,
+            Self::NotBooted => Code::NoSuchGuest,
+            Self::Unconfirmed => Code::WouldLose,
+            Self::PullFailed(_) => Code::LibvirtFailed,
+            _ => Code::BackupRefused,
         };
         let next: &str = match self {
             Self::NoGuest(_) | Self::Definition(_) | Self::NoDisk => &format!(

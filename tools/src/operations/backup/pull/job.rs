@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use twinblk_api::{Consistency, ErrorId, ErrorReport, Operation, Undo, UndoAction, exit};
+use twinblk_api::{Code, Consistency, ErrorReport, Operation, Undo, UndoAction, exit};
 use twinblk_host::libvirt::{BACKUP_PREFIX, Domain, FreezeError, Libvirt, LibvirtError};
 use twinblk_host::system_error;
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
@@ -110,7 +110,7 @@ impl Job {
         let (FreezeError::Refused(error) | FreezeError::Failed(error)) = error;
         let what = format!("the filesystems of {} cannot be frozen", self.domain.name());
         Err(
-            ErrorReport::new(ErrorId::SnapshotFailed, what, error.to_string()).next(
+            ErrorReport::new(Code::SnapshotFailed, what, error.to_string()).next(
                 "check the agent in the guest, or take a crash-consistent backup with --no-freeze",
             ),
         )
@@ -193,6 +193,6 @@ pub(crate) fn recover(context: &Context, operation: &Operation) -> Result<u8, Fa
         }
         let what = format!("the backup of {} was not completed", operation.resource);
         let why = operation.error.as_deref().unwrap_or("it was interrupted");
-        Err(ErrorReport::new(ErrorId::BackupRefused, what, why).into())
+        Err(ErrorReport::new(Code::BackupRefused, what, why).into())
     })
 }

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport, Operation, OperationKind, exit};
+use twinblk_api::{Code, ErrorReport, Operation, OperationKind, exit};
 use twinblk_host::disk_guard::{DiskUser, unknown_users, users_of};
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::wait::Wait;
@@ -38,9 +38,7 @@ pub(crate) fn prune(context: &Context, arguments: &cli::BackupPrune) -> Result<u
     inspect::numbers(&unlocked)?;
     let timeout = context.timeout.filter(|_| !context.dry_run);
     match (prune_once(context, arguments), timeout) {
-        (Err(Failure::Report(report)), Some(timeout))
-            if report.id == ErrorId::BackupBusy.code() =>
-        {
+        (Err(Failure::Report(report)), Some(timeout)) if report.id == Code::BackupBusy => {
             wait_for_readers(context, &unlocked, timeout)?;
             prune_once(context, arguments)
         }
@@ -110,7 +108,7 @@ fn check_unneeded(
                 cause.what
             );
             return Err(
-                ErrorReport::new(ErrorId::BackupBusy, "no backup is dropped", why)
+                ErrorReport::new(Code::BackupBusy, "no backup is dropped", why)
                     .next("run the command again once this answers: twinadm tasks")
                     .next("or, if no restore is unfinished, add --yes"),
             );
@@ -125,7 +123,7 @@ fn check_unneeded(
             && !it.incomplete.is_empty()
         {
             let why = format!("{} is half restored from backup {number}", it.resource);
-            let report = ErrorReport::new(ErrorId::BackupBusy, "no backup is dropped", why);
+            let report = ErrorReport::new(Code::BackupBusy, "no backup is dropped", why);
             return Err(report.next(format!("finish that first: twinadm status {}", it.resource)));
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::super::directory::{Directory, Part};
 use super::super::error::{Result, damage_of};
@@ -169,7 +169,7 @@ fn newest_is_damaged(dir: &Directory, damage: &ErrorReport) -> ErrorReport {
         "the newest one is not good: {}: {}",
         damage.what, damage.why
     );
-    ErrorReport::new(ErrorId::BackupDamaged, what, why)
+    ErrorReport::new(Code::BackupDamaged, what, why)
         .next("take another backup, which will be a full one, then run the command again")
 }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use twinblk_api::text::size;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::mounts;
 use twinblk_policy::evidence::Fact;
 
@@ -250,7 +250,7 @@ Some(Reader::HiddenBy(_) | Reader::NotChecked) if self.is_sole_user => return Ok
                     format!("repair file locking on that mount; {OR_CONFIRM}"),
                 ),
             };
-            Err(self.refusal(ErrorId::BackupBusy, why).next(next))
+            Err(self.refusal(Code::BackupBusy, why).next(next))
         })
     }
 
@@ -259,11 +259,11 @@ Some(Reader::HiddenBy(_) | Reader::NotChecked) if self.is_sole_user => return Ok
             "no space is left to merge them, which needs {} and its tables for a moment",
             size(bytes)
         );
-        self.refusal(ErrorId::BackupUnwritable, why)
+        self.refusal(Code::BackupUnwritable, why)
             .next("free that much there, or drop fewer backups at once")
     }
 
-    fn refusal(&self, id: ErrorId, why: String) -> ErrorReport {
+    fn refusal(&self, id: Code, why: String) -> ErrorReport {
         ErrorReport::new(
             id,
             format!(

@@ -1,6 +1,6 @@
 //! Why a key or a value on the command line is not understood.
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::did_you_mean;
 
 use super::schema::Schema;
@@ -37,7 +37,7 @@ pub(super) enum Part {
 
 impl KeyError {
     pub(super) fn report(&self, key: &str) -> ErrorReport {
-        use ErrorId::{BadCommandLine, BadValue, UnknownKey};
+        use Code::{BadCommandLine, BadValue, UnknownKey};
         let (id, why, next) = match self {
             Self::Unknown { kind, word, known } => return unknown(key, *kind, word, known),
             Self::Malformed => (
@@ -82,10 +82,10 @@ impl KeyError {
 
 fn unknown(key: &str, kind: Part, word: &str, known: &[String]) -> ErrorReport {
     let (id, noun) = match kind {
-        Part::Key => (ErrorId::UnknownKey, "key"),
-        Part::Node => (ErrorId::NoSuchNode, "node"),
-        Part::Resource => (ErrorId::NoSuchResource, "resource"),
-        Part::Entry => (ErrorId::NoSuchPart, "entry"),
+        Part::Key => (Code::UnknownKey, "key"),
+        Part::Node => (Code::NoSuchNode, "node"),
+        Part::Resource => (Code::NoSuchResource, "resource"),
+        Part::Entry => (Code::NoSuchPart, "entry"),
     };
     let why = match known {
         [] => format!("there is no {noun} `{word}` at that place"),

@@ -11,7 +11,7 @@ mod schema;
 
 use std::path::Path;
 
-use twinblk_api::{ApplyReport, ErrorId, ErrorReport, FileChange, OperationKind};
+use twinblk_api::{ApplyReport, Code, ErrorReport, FileChange, OperationKind};
 use twinblk_host::config::{
     Config, Diagnostic, Extensions, FileKind, SourceFile, parse, read_source, read_sources,
 };
@@ -26,7 +26,6 @@ use super::apply::{self, Outcome};
 use super::reexec::version;
 use super::rolling;
 use crate::cli::Set;
-use crate::compat;
 use crate::context::{Context, Failure};
 use crate::operations::guest::vhost_user::check_unused;
 use crate::operations::task::{self, Intent};
@@ -171,7 +170,7 @@ fn of_this_node(context: &Context) -> Result<Context, ErrorReport> {
     if context.node.as_ref().is_some_and(|it| *it != daemon.node) {
         let why = "all nodes have the same files, and set changes them on all";
         return Err(
-            ErrorReport::new(ErrorId::BadCommandLine, "set takes no other --node", why)
+            ErrorReport::new(Code::BadCommandLine, "set takes no other --node", why)
                 .next("leave it out; a key of one node has its name, as in node.NAME.guest-memory"),
         );
     }
@@ -183,7 +182,7 @@ fn plan(context: &Context, assignments: &[Assignment<'_>]) -> Result<Plan, Failu
     let mut sources = read_sources(&context.config_dir).map_err(|found| context.refuse(&found))?;
     let (before, refused) = match context.load_usable() {
         Ok(usable) => (Some(usable.checked), usable.refused),
-        Err(found) if found.iter().any(|it| it.id == ErrorId::ConfigSyntax) => {
+        Err(found) if found.iter().any(|it| it.id == Code::ConfigSyntax) => {
             return Err(context.refuse(&found));
         }
         Err(_) => (None, Vec::new()),
@@ -193,7 +192,7 @@ fn plan(context: &Context, assignments: &[Assignment<'_>]) -> Result<Plan, Failu
     let mut files = Files::of(&sources);
     for (key, value) in assignments {
         files.change(key, *value).map_err(|error| {
-            let broken = refused.iter().filter(|it| it.id() == ErrorId::ConfigSyntax);
+            let broken = refused.iter().filter(|it| it.id() == Code::ConfigSyntax);
             broken.fold(error.report(key), |report, it| {
                 report.next(format!(
                     "if {} defines it, correct that file first: twinadm check",
@@ -237,9 +236,9 @@ fn plan(context: &Context, assignments: &[Assignment<'_>]) -> Result<Plan, Failu
             .all(|it| it.message != new.message)
     });
     // As for `check`: no other file can define the guest.
-    if let Some(unknown) = warnings.iter().find(|it| it.id == ErrorId::UnknownGuest) {
+    if let Some(unknown) = warnings.iter().find(|it| it.id == Code::UnknownGuest) {
         return Err(refuse(vec![Diagnostic {
-            id: ErrorId::BadValue,
+            id: Code::BadValue,
             ..unknown.clone()
         }]));
     }
@@ -264,7 +263,7 @@ fn check_no_other_edits(
     let Ok(report) = apply::ask(context, resource, true, false) else {
         return Ok(());
     };
-    let refusal = |why: String| ErrorReport::new(ErrorId::FilesConflict, "no key is changed", why);
+    let refusal = |why: String| ErrorReport::new(Code::FilesConflict, "no key is changed", why);
     for peer in report.nodes.iter().filter(|it| !it.arbitrator) {
         if let Some(file) = edits.iter().find(|it| peer.kept.contains(&it.name)) {
             return Err(refusal(format!(
@@ -328,7 +327,7 @@ fn take_back(context: &Context, edits: &[FileChange], refusal: ErrorReport) -> E
         Ok(editor) if edits.iter().all(|it| restore(&editor, it)) => ErrorReport {
             what: format!("no key is changed: {}", refusal.what),
             // The daemon advises on files that still have the edits.
-            next: Vec::from_iter(refusal.next.iter().map(|step| compat::step_for_set(step))),
+            next: Vec::from_iter(refusal.next.iter().map(|step| step_for_set(step))),
             ..refusal
         },
         _ => left_edited(refusal),
@@ -337,4 +336,12 @@ fn take_back(context: &Context, edits: &[FileChange], refusal: ErrorReport) -> E
 
 fn left_edited(report: ErrorReport) -> ErrorReport {
     report.next("the files here have the new values; to finish: twinadm apply")
+}
+
+/// Turns a step of a refused `apply` into one for `set`, which has taken its edits back.
+fn step_for_set(step: &str) -> String {
+    match step.strip_suffix("then: twinadm apply") {
+        Some(first) => first.replace("the file", "the value") + "then run the command again",
+        None => step.to_owned(),
+    }
 }

@@ -5,14 +5,14 @@
 //!
 //! Invariant: after a failure, the files have addresses that are known to work.
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::{Config, NodeConfig};
 use twinblk_host::wait::{Timeout, Wait};
 
 use super::super::apply::waits_for_restart;
 use super::super::{reexec, rolling};
 use super::{edit_and_apply, plan};
-use crate::client::orders::status_report;
+use crate::client::orders::snapshot;
 use crate::context::{Context, Failure};
 
 /// The nodes whose addresses change, each before and after.
@@ -106,7 +106,7 @@ impl<'a> Renumbering<'a> {
     fn await_new_paths(&self, context: &Context) -> Result<(), ErrorReport> {
         let check = || {
             for host in self.after.nodes.iter().take(2) {
-                let paths = status_report(&context.at(&host.name), None)?.paths;
+                let paths = snapshot(&context.at(&host.name), None)?.paths;
                 for [_, new] in self.nodes.iter().filter(|[it, _]| it.name != host.name) {
                     let answers = paths.iter().any(|path| {
                         let address = path.address.parse::<std::net::SocketAddr>();
@@ -119,7 +119,7 @@ impl<'a> Renumbering<'a> {
                     if !answers {
                         let why = format!("{} does not reach {} at a new one", host.name, new.name);
                         let what = "the addresses are not changed";
-                        return Err(ErrorReport::new(ErrorId::RestartRefused, what, why).next(
+                        return Err(ErrorReport::new(Code::RestartRefused, what, why).next(
                             "check the new addresses, routes and firewalls; then run the command again",
                         ));
                     }

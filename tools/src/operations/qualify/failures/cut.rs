@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use replicator::types::{ReplicationProtocol, Role};
-use twinblk_api::{Command, DRILL_DELAY, ErrorId, FateReport, ResourceStatus, Verb};
+use twinblk_api::{Code, DRILL_DELAY, FateReport, ResourceStatus, Verb};
 
 use crate::client;
 use crate::client::orders::missing;
@@ -226,13 +226,13 @@ impl Cut {
         run.step(&format!("cutting {node} off for {} s", time.as_secs()));
         let time_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let command = match scope {
-            Scope::Node => Command::Verb(Verb::DrillIsolate {
+            Scope::Node => Verb::DrillIsolate {
                 isolated: node.to_owned(),
                 time_ms,
-            }),
-            Scope::Scratch(_) => Command::DrillScratch { time_ms },
+            },
+            Scope::Scratch(_) => Verb::DrillScratch { time_ms },
         };
-        match client::query(&run.on(node), rpc::command(command)) {
+        match client::query(&run.on(node), rpc::verb(command)) {
             Ok(_) => Ok(Some(Self {
                 scope,
                 last_record,
@@ -240,7 +240,7 @@ impl Cut {
                 begins: now() + DRILL_DELAY,
             })),
             // For example, another drill is running.
-            Err(RpcError::Refused(report)) if report.id == ErrorId::DrillRefused.code() => {
+            Err(RpcError::Refused(report)) if report.id == Code::DrillRefused => {
                 let why = format!("the drill was refused: {}", report.why);
                 no_cut(Check::skipped(id, why).next("twinadm qualify --only failures"))
             }

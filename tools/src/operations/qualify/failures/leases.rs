@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use twinblk_api::{ErrorId, ErrorReport, LatencyStatus, Status};
+use twinblk_api::{Code, ErrorReport, LatencyStatus, Status};
 use twinblk_host::wait::{Deadline, Timeout};
 use twinblk_quorum::controller::Timing;
 
@@ -79,7 +79,7 @@ pub(super) fn check(run: &Run<'_>, host: &str) -> Result<(), Failure> {
 pub(in super::super) fn observe(context: &Context) -> Result<Observed, Failure> {
     let failed = |why: String| {
         let what = format!("{NAME} cannot be put under load");
-        ErrorReport::new(ErrorId::NoPrimary, what, why)
+        ErrorReport::new(Code::NoPrimary, what, why)
     };
     let io_failed = |error: io::Error| failed(error.to_string());
     let first = snapshot(context, Some(NAME))?;
@@ -263,6 +263,7 @@ mod tests {
                 view: Some(view),
                 ..ResourceStatus::default()
             }],
+            ..Status::default()
         }
     }
 

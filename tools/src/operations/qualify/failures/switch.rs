@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use replicator::types::GuestPhase;
-use twinblk_api::{Command, DRILL_DELAY, ResourceStatus};
+use twinblk_api::{DRILL_DELAY, ResourceStatus, Verb};
 use twinblk_host::rpc::{self};
 use twinblk_host::wait::{Deadline, Timeout};
 
@@ -82,11 +82,7 @@ pub(super) fn check(
     let cuts = [(arbitrator, time), (host, time), (peer, 2 * time)];
     let begun = cuts.into_iter().try_for_each(|(node, time)| {
         let time_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        client::query(
-            &run.on(node),
-            rpc::command(Command::DrillScratch { time_ms }),
-        )
-        .map(drop)
+        client::query(&run.on(node), rpc::verb(Verb::DrillScratch { time_ms })).map(drop)
     });
     let end = Deadline::after(DRILL_DELAY + 2 * time);
     let is_frozen = |scratch: &ResourceStatus| {

@@ -1,7 +1,7 @@
 //! Looks for the guest's acknowledged records on the disks of both hosts.
 
 use twinblk_api::text::resource_line;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::wait::{Timeout, Wait};
 
 use super::records::{Ledger, Loss};
@@ -77,7 +77,7 @@ fn await_sync(run: &Run<'_>) -> Result<(), Failure> {
         }
         if wait.pause().is_err() {
             let what = "the replicas do not get in sync";
-            return Err(ErrorReport::new(ErrorId::TimedOut, what, resource_line(&status)).into());
+            return Err(ErrorReport::new(Code::TimedOut, what, resource_line(&status)).into());
         }
         run.check_in()?;
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::libvirt::{Libvirt, Listed};
 use twinblk_host::wait::Wait;
 use twinblk_host::{files, system_error};
@@ -106,7 +106,7 @@ fn libvirt(context: &Context) -> Result<Libvirt, Failure> {
 fn inspect(libvirt: &Libvirt) -> Result<Hypervisor, Failure> {
     let mut hypervisor = Hypervisor::parse(&libvirt.capabilities()?).ok_or_else(|| {
         let why = "its answer names no architecture of the host";
-        ErrorReport::new(ErrorId::LibvirtFailed, "virsh capabilities failed", why)
+        ErrorReport::new(Code::LibvirtFailed, "virsh capabilities failed", why)
     })?;
     if hypervisor.machines.is_empty() {
         // `capabilities` leaves a broken QEMU out without a word.

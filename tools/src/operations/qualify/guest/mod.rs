@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use nbd_frontend::ClientCommand;
 use serde::de::DeserializeOwned;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::Tls;
 use twinblk_host::system_error;
 use twinblk_host::wait::{Deadline, Timeout};
@@ -52,7 +52,7 @@ static FAILED_START: OnceLock<String> = OnceLock::new();
 
 /// Sets the guest up and starts it, unless that is done. Fails unless both hosts can start it.
 pub(super) fn ensure_running(run: &Run<'_>) -> Result<(), Failure> {
-    let refusal = |why: &str| ErrorReport::new(ErrorId::GuestNotStarted, "it cannot start", why);
+    let refusal = |why: &str| ErrorReport::new(Code::GuestNotStarted, "it cannot start", why);
     if let Some(failure) = FAILED_START.get() {
         return Err(refusal(failure).into());
     }
@@ -136,7 +136,7 @@ fn install(run: &Run<'_>, platform: &Platform) -> Result<(), Failure> {
     for (node, defined) in on_both(run, define) {
         defined.map_err(|failure| {
             let what = format!("{node} cannot define the guest");
-            ErrorReport::new(ErrorId::GuestNotStarted, what, describe(&failure))
+            ErrorReport::new(Code::GuestNotStarted, what, describe(&failure))
         })?;
     }
     Ok(())
@@ -200,7 +200,7 @@ fn next_record(run: &Run<'_>, node: &str) -> Result<Record, Failure> {
     });
     let seconds = Timeout::Change.get().as_secs();
     let what = format!("the guest has written nothing on {node} for {seconds} s");
-    Err(ErrorReport::new(ErrorId::TimedOut, what, why).into())
+    Err(ErrorReport::new(Code::TimedOut, what, why).into())
 }
 
 fn await_record(

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::image::{CHUNK_LEN, RawImage};
 use twinblk_host::system_error;
 use twinblk_host::wait::sleep;
@@ -35,7 +35,7 @@ impl Replica {
         path.map(|path| Self(path.into())).ok_or_else(|| {
             let what = format!("the replica of {NAME} cannot be read");
             let why = format!("it has no disk on {}", status.node);
-            ErrorReport::new(ErrorId::DeviceFailed, what, why)
+            ErrorReport::new(Code::DeviceFailed, what, why)
         })
     }
 

@@ -16,7 +16,7 @@ use super::audit::{Audit, audit, ledger};
 use super::records::{Ledger, Record};
 use super::replica::Replica;
 use super::{Probe, ask, beside, can_migrate, install, next_record, order, park, start, survey};
-use crate::client::orders::status_report;
+use crate::client::orders::snapshot;
 use crate::context::{Context, Failure};
 use crate::operations::config::adjust::apply_files;
 use crate::operations::qualify::hosts::Hosts;
@@ -335,7 +335,7 @@ impl Effect {
 /// The skipped check, if this host's daemon must not be restarted. Meanwhile the guests of its host wait for their disks,
 /// and those of the other host lose their mirror. So any other resource that is up there would notice.
 fn restart_obstacle(here: &Context, may_disturb: bool) -> Result<Option<Check>, Failure> {
-    let resources = status_report(here, None)?.status.resources;
+    let resources = snapshot(here, None)?.resources;
     let other = resources
         .iter()
         .find(|resource| resource.up && resource.name != NAME);

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use nbd_frontend::ClientCommand;
 use replicator::types::SplitMix64;
-use twinblk_api::{BallotReport, ErrorId, ErrorReport, Verb};
+use twinblk_api::{BallotReport, Code, ErrorReport, Verb};
 use twinblk_host::wait::{Deadline, Timeout, sleep};
 
 use super::super::run::Run;
@@ -119,7 +119,7 @@ impl<'a> Load<'a> {
 
 fn write_failed(error: io::Error) -> Failure {
     let what = format!("cannot write to {NAME}");
-    ErrorReport::new(ErrorId::DeviceFailed, what, error.to_string())
+    ErrorReport::new(Code::DeviceFailed, what, error.to_string())
         .next("twinadm status shows the cause")
         .into()
 }

@@ -202,7 +202,7 @@ fn read_store(run: &Run, host: &str) -> Result<Store, Failure> {
 
 /// `None` if the host does not know the scratch resource.
 fn scratch_status(run: &Run, host: &str) -> Result<Option<ResourceStatus>, Failure> {
-    let mut resources = run.status(host)?.status.resources.into_iter();
+    let mut resources = run.status(host)?.resources.into_iter();
     Ok(resources.find(|it| it.name == NAME))
 }
 

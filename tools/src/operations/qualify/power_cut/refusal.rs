@@ -20,8 +20,8 @@ enum Obstacle {
 
 /// Changes nothing, and needs no scratch resource.
 pub(in super::super) fn check(hosts: &Hosts, host: &str) -> Result<(), Failure> {
-    let here = hosts.status(&hosts.node)?.status;
-    let there = hosts.status(host)?.status;
+    let here = hosts.status(&hosts.node)?;
+    let there = hosts.status(host)?;
     match obstacle(&here, &there) {
         Some(obstacle) => Err(report(&obstacle, &here.node, host).into()),
         None => Ok(()),
@@ -118,6 +118,7 @@ mod tests {
                 }],
                 ..ResourceStatus::default()
             }],
+            ..Status::default()
         }
     }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use replicator::types::{NodeId, ResourceId};
 use serde::{Deserialize, Serialize};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::bad_sectors;
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::voter_store::VoterStore;
@@ -71,7 +71,7 @@ pub(in super::super) fn answer(
     let node = data_node(&config, &answering(context)?)?;
     let boot = boot_id().ok_or_else(|| {
         let why = "/proc/sys/kernel/random/boot_id cannot be read";
-        ErrorReport::new(ErrorId::SystemRefused, "a boot cannot be recognised", why)
+        ErrorReport::new(Code::SystemRefused, "a boot cannot be recognised", why)
     })?;
     match probe {
         Probe::Store => to_value(&Store {

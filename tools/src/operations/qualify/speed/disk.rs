@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::disk_cache::{
     all_rotate, disks_of, is_in_memory, option_without_flushes, place_below, unflushed_below,
 };
@@ -91,7 +91,7 @@ pub(in super::super) fn measure_here(context: &Context, loads: Loads) -> Result<
         .ok_or_else(|| missing("the scratch volume"))?;
     let unusable = |why: String| {
         let what = format!("the disk of {NAME} cannot be measured");
-        ErrorReport::new(ErrorId::DeviceUnusable, what, why)
+        ErrorReport::new(Code::DeviceUnusable, what, why)
     };
     let fits = volume.size_bytes.is_some_and(|len| loads.fit(len));
     let Some(path) = volume.disk_path.as_deref().filter(|_| fits).map(Path::new) else {

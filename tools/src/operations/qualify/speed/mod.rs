@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use replicator::types::Role;
 use serde::{Deserialize, Serialize};
-use twinblk_api::{ErrorId, exit};
+use twinblk_api::{Code, exit};
 use twinblk_host::libvirt::Libvirt;
 
 use self::bottleneck::Parts;
@@ -50,7 +50,7 @@ pub(super) fn check_nodes(run: &Run) -> Result<bool, Failure> {
     let can_replicate = paths::check(run)?;
     let votes = voters::check(run)?;
     let hosts = run.both().into_iter().filter(|_| can_replicate);
-    let leases = hosts.filter_map(|host| run.status(host).ok()?.status.cluster.leases);
+    let leases = hosts.filter_map(|host| run.status(host).ok()?.cluster.leases);
     let leases = Vec::from_iter(leases.filter_map(|it| it.suggested));
     if let Some(change) = suggest::timing(&votes, &leases) {
         run.suggest(change.suggestion());
@@ -92,7 +92,7 @@ pub(super) fn run(run: &Run) -> Result<(), Failure> {
 
 /// The guests of this host that are defined with NBD. A guest is switched on its own host.
 fn nbd_guests(run: &Run) -> Result<Vec<String>, Failure> {
-    let resources = run.status(&run.node)?.status.resources.into_iter();
+    let resources = run.status(&run.node)?.resources.into_iter();
     let config = run.context.load_config()?.config;
     let libvirt = Libvirt::of(config.node_id(&run.node).and_then(|node| config.node(node)));
     let uses_nbd = |resource| matches!(vhost_user::is_defined(&libvirt, resource), Ok(false));
@@ -129,13 +129,13 @@ fn has_time(run: &Run, id: &str) -> Result<bool, Failure> {
 /// The check for a measurement of `node` that ended with `failure`. One that could not begin says nothing about the
 /// hardware, and a node that is away has failed the check of its paths.
 fn unmeasured(id: &str, node: &str, failure: &Failure) -> Check {
-    if has_id(failure, &[ErrorId::BadRequest]) {
+    if has_id(failure, &[Code::BadRequest]) {
         Check::skipped(
             id,
             format!("{node} runs a version that cannot measure this"),
         )
         .next(format!("install this version of twinblk on {node}"))
-    } else if has_id(failure, &[ErrorId::Busy, ErrorId::NodeUnreachable]) {
+    } else if has_id(failure, &[Code::Busy, Code::NodeUnreachable]) {
         Check::skipped(id, describe(failure))
     } else {
         Check::failed(id, describe(failure))

@@ -3,7 +3,7 @@
 //! A switch that drops jumbo frames lets beacons through, so the cluster looks healthy until a guest writes. On a
 //! second path that shows only when the first one has failed.
 
-use twinblk_api::{ErrorId, Passage, PathProbe};
+use twinblk_api::{Code, Passage, PathProbe};
 
 use super::{has_id, unmeasured};
 use crate::client;
@@ -67,7 +67,7 @@ pub(super) fn check(run: &Run) -> Result<bool, Failure> {
 
 /// All packets reach `node`, so its part of the TLS handshake is the first large one that can be lost.
 fn unanswered(node: &str, failure: &Failure) -> Check {
-    if !has_id(failure, &[ErrorId::NodeUnreachable]) {
+    if !has_id(failure, &[Code::NodeUnreachable]) {
         return unmeasured(ID, node, failure);
     }
     let message = format!(

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nbd_frontend::ClientCommand;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::wait::{Deadline, Timeout};
 
 use super::has_time;
@@ -84,7 +84,7 @@ impl<'a> Volume<'a> {
                 "read the logs of both daemons, and on {} that of the kernel",
                 run.peer
             );
-            return Err(ErrorReport::new(ErrorId::PeerCannotFollow, what, why)
+            return Err(ErrorReport::new(Code::PeerCannotFollow, what, why)
                 .next(next)
                 .into());
         }
@@ -132,6 +132,6 @@ impl<'a> Volume<'a> {
 
 fn failed(error: io::Error) -> ErrorReport {
     let what = "the scratch volume has failed under the load";
-    ErrorReport::new(ErrorId::DeviceUnusable, what, error.to_string())
+    ErrorReport::new(Code::DeviceUnusable, what, error.to_string())
         .next("read the logs of both daemons and kernels")
 }

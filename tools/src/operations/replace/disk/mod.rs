@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationProtocol, Role};
 use twinblk_api::text::quoted;
 use twinblk_api::{
-    ChangeEffect, ConfigChange, ErrorId, ErrorReport, OperationKind, ResourceStatus, Verb,
+    ChangeEffect, Code, ConfigChange, ErrorReport, OperationKind, ResourceStatus, Verb,
     VolumeStatus, exit,
 };
 use twinblk_host::config::{ResourceConfig, size_text};
@@ -58,7 +58,7 @@ pub(crate) fn replace_disk(
         if new.node != here {
             let what = format!("the disk of {} cannot be replaced from {here}", new.node);
             let why = "its metadata must be created on the node that has it";
-            let report = ErrorReport::new(ErrorId::NodeUnreachable, what, why);
+            let report = ErrorReport::new(Code::NodeUnreachable, what, why);
             return Err(report.next(format!("on {}: {again}", new.node)).into());
         }
         let context = context.at(&here);
@@ -238,7 +238,7 @@ fn check_files(
     );
     let named: Vec<_> = disks.iter().map(|it| it.display().to_string()).collect();
     let why = format!("the files say {}", named.join(", "));
-    Err(ErrorReport::new(ErrorId::DeviceUnusable, what, why)
+    Err(ErrorReport::new(Code::DeviceUnusable, what, why)
         .next(format!(
             "twinadm set {}.volume.{}.disk.{} {}",
             resource.name,
@@ -287,7 +287,7 @@ fn check_taken(name: &str, changes: &[ConfigChange]) -> Result<(), ErrorReport> 
         "the daemon still has the old {}: another command is changing {name}",
         kept.key
     );
-    Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why))
+    Err(ErrorReport::new(Code::OrderUnderWay, what, why))
 }
 
 /// Asks whether a disk should be given up although it works.
@@ -310,7 +310,7 @@ fn check_is_meant(
     };
     let what = format!("{text} is not given up: it works, and is up to date");
     let why = format!("until everything is copied again, the only copy would be on {peer}{fails}");
-    Err(ErrorReport::new(ErrorId::NeedsYes, what, why)
+    Err(ErrorReport::new(Code::NeedsYes, what, why)
         .next(format!(
             "if the disk of {peer} is meant, on {peer}: twinadm replace-disk {name} {peer}:DISK"
         ))
@@ -356,7 +356,7 @@ fn check_discard(name: &str, here: &str, peer: &str, old: &Old) -> Result<(), Er
     let why = format!(
         "{here} and {peer} have different histories, and {here} holds {size} that {peer} may never have had"
     );
-    Err(ErrorReport::new(ErrorId::WouldDiscard, what, why)
+    Err(ErrorReport::new(Code::WouldDiscard, what, why)
         .next(format!("look first: twinadm split-brain show {name}"))
         .next(format!("discard them: {} --yes-discard={size}", old.again)))
 }
@@ -383,13 +383,13 @@ fn check_peer_has_all(
     let Some(theirs) = theirs.filter(|it| it.up && (connected || apart || !known.up)) else {
         let why =
             format!("{peer} is not connected, so it is not known whether its copy still exists");
-        return Err(ErrorReport::new(ErrorId::NodeUnreachable, what, why)
+        return Err(ErrorReport::new(Code::NodeUnreachable, what, why)
             .next(format!("on {peer}: twinadm up {name}"))
             .next(again));
     };
     if !is_current(theirs) {
         let why = format!("{peer} has no disk that is up to date: there may be no other copy");
-        return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+        return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
             .next(format!("on {peer}: twinadm status {name}"))
             .next(again));
     }
@@ -400,7 +400,7 @@ fn check_peer_has_all(
     if ahead {
         let why =
             format!("{here} was the last Primary, and with protocol A {peer} may lack writes");
-        return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+        return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
             .next(format!("twinadm primary {name} --node {peer}"))
             .next(again));
     }
@@ -430,7 +430,7 @@ fn only_copy(known: &ResourceStatus, what: String, peer: &str) -> ErrorReport {
         true => String::new(),
         false => format!("twinadm up {name} && "),
     };
-    ErrorReport::new(ErrorId::OnlyCopyMissing, what, why)
+    ErrorReport::new(Code::OnlyCopyMissing, what, why)
         .next(format!(
             "if the old disk still works, let {peer} catch up first: {up}twinadm wait-sync {name}"
         ))
@@ -446,7 +446,7 @@ mod tests {
     use crate::render::samples::{down, healthy};
 
     /// The id of the refusal if the peer reports `theirs`; `None` if nothing is refused.
-    fn refusal(known: &ResourceStatus, theirs: Option<&ResourceStatus>) -> Option<String> {
+    fn refusal(known: &ResourceStatus, theirs: Option<&ResourceStatus>) -> Option<Code> {
         let checked = check_peer_has_all(known, "kvm-a", "kvm-b", theirs, false);
         checked.err().map(|report| report.id)
     }
@@ -458,25 +458,19 @@ mod tests {
         assert_eq!(refusal(&known, Some(&theirs)), None);
         // After `down` there is no connection to judge by.
         assert_eq!(refusal(&down(), Some(&theirs)), None);
-        let unreachable = ErrorId::NodeUnreachable.code();
-        assert_eq!(refusal(&known, None).as_deref(), Some(unreachable));
-        assert_eq!(
-            refusal(&down(), Some(&down())).as_deref(),
-            Some(unreachable)
-        );
+        let unreachable = Code::NodeUnreachable;
+        assert_eq!(refusal(&known, None), Some(unreachable));
+        assert_eq!(refusal(&down(), Some(&down())), Some(unreachable));
         let mut cut_off = known.clone();
         cut_off.peers[0].connection = ConnectionState::Connecting;
-        assert_eq!(
-            refusal(&cut_off, Some(&theirs)).as_deref(),
-            Some(unreachable)
-        );
+        assert_eq!(refusal(&cut_off, Some(&theirs)), Some(unreachable));
         let mut alone = known.clone();
         alone.in_sync = vec!["kvm-a".to_owned()];
-        let only_copy = ErrorId::OnlyCopyMissing.code();
-        assert_eq!(refusal(&alone, Some(&theirs)).as_deref(), Some(only_copy));
+        let only_copy = Code::OnlyCopyMissing;
+        assert_eq!(refusal(&alone, Some(&theirs)), Some(only_copy));
         theirs.volumes[0].disk = Some(DiskState::Failed);
-        let last = ErrorId::LastGoodCopy.code();
-        assert_eq!(refusal(&known, Some(&theirs)).as_deref(), Some(last));
+        let last = Code::LastGoodCopy;
+        assert_eq!(refusal(&known, Some(&theirs)), Some(last));
     }
 
     #[test]
@@ -565,8 +559,8 @@ mod tests {
         let mut known = down();
         known.protocol = ReplicationProtocol::A;
         let mut theirs = healthy().resources.remove(1);
-        let last = ErrorId::LastGoodCopy.code();
-        assert_eq!(refusal(&known, Some(&theirs)).as_deref(), Some(last));
+        let last = Code::LastGoodCopy;
+        assert_eq!(refusal(&known, Some(&theirs)), Some(last));
         theirs.view_primary = Some("kvm-b".to_owned());
         assert_eq!(refusal(&known, Some(&theirs)), None);
     }

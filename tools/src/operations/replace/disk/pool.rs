@@ -4,7 +4,7 @@ use std::path::Path;
 
 use replicator::types::DiskState;
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorId, ErrorReport, OperationKind};
+use twinblk_api::{Code, ErrorReport, OperationKind};
 
 use super::plan::plan;
 use super::{Old, Replacement, check_is_meant};
@@ -123,7 +123,7 @@ fn check_without_view(hosts: &Hosts<'_>, name: &str, old: &Old) -> Result<(), Er
     }
     let what = format!("the disk of {name} is not given up");
     let why = format!("it may be the only copy: this node does not know whether {peer} is in sync");
-    Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+    Err(ErrorReport::new(Code::LastGoodCopy, what, why)
         .next(format!("on both hosts: twinadm up {name}"))
         .next(format!("once it is served: {}", old.again)))
 }

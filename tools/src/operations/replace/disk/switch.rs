@@ -8,7 +8,7 @@
 //! A replica that the view has dropped cannot take over, so it cannot become the only current copy. If the peer fails
 //! before the new metadata exist, the old replica is put back even so, since it may be the only one left.
 
-use twinblk_api::{ErrorId, ErrorReport, ResourceStatus, Verb};
+use twinblk_api::{Code, ErrorReport, ResourceStatus, Verb};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
 
@@ -119,7 +119,7 @@ impl Switch<'_> {
         let has_taken_over = self
             .check()
             .err()
-            .filter(|now| now.id == ErrorId::OnlyCopyMissing.code());
+            .filter(|now| now.id == Code::OnlyCopyMissing);
         has_taken_over.unwrap_or(refusal).next(format!(
             "{name} was down on this node for a moment, and is up again with its old disk"
         ))

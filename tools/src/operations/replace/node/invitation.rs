@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use twinblk_api::{ErrorId, ErrorReport, ReplaceStep};
+use twinblk_api::{Code, ErrorReport, ReplaceStep};
 use twinblk_host::config::Tls;
 use twinblk_host::identity::authority::fingerprint;
 use twinblk_host::identity::files::NodeKeys;
@@ -49,13 +49,13 @@ impl Invitation {
         if let Some(third) = nodes.third {
             match nodes.call(third, ReplaceStep::FindAuthority) {
                 Ok(()) => return Ok(Self::FromNode(third.to_owned())),
-                Err(report) if report.id == ErrorId::NotTheAuthority.code() => {}
+                Err(report) if report.id == Code::NotTheAuthority => {}
                 Err(report) => {
                     let (what, cause) = (format!("{new} cannot get a token"), report.why);
                     let why = format!(
                         "{here} lacks the CA key, and {third} cannot be asked for it: {cause}"
                     );
-                    return Err(ErrorReport::new(ErrorId::NotTheAuthority, what, why)
+                    return Err(ErrorReport::new(Code::NotTheAuthority, what, why)
                         .next(format!(
                             "start {third}, or upgrade it; then run the command again"
                         ))
@@ -69,7 +69,7 @@ impl Invitation {
         {
             let what = format!("{} was lost in the middle of its key rotation", nodes.new);
             return Err(ErrorReport::new(
-                ErrorId::KeysExist,
+                Code::KeysExist,
                 what,
                 "the other nodes may have different keys",
             )
@@ -122,7 +122,7 @@ impl Invitation {
             return Ok(());
         }
         let why = format!("its daemon does not answer {remaining} by both UDP and TCP");
-        let report = ErrorReport::new(ErrorId::TimedOut, format!("{new} has not joined yet"), why);
+        let report = ErrorReport::new(Code::TimedOut, format!("{new} has not joined yet"), why);
         let start =
             format!("if `join` has succeeded, start the daemon on {new}, and check its firewall");
         Err(report.next(start).next("then run the command again").into())
@@ -138,7 +138,7 @@ fn check_is_lost(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
     if !nodes.context.agrees(&question) {
         let what = format!("{new} is not replaced");
         let why = "it has the CA key, so all keys would be replaced, which cannot be cancelled";
-        return Err(ErrorReport::new(ErrorId::NeedsYes, what, why)
+        return Err(ErrorReport::new(Code::NeedsYes, what, why)
             .next(format!("if {new} is only away: start it"))
             .next("if it is lost: repeat the command with --yes"));
     }
@@ -147,7 +147,7 @@ fn check_is_lost(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
     for witness in [nodes.here].into_iter().chain(nodes.third) {
         let check = |lost| nodes.call(witness, ReplaceStep::CheckGone { lost });
         while let Err(report) = check(new.to_owned()) {
-            if report.id != ErrorId::JoinRefused.code() {
+            if report.id != Code::JoinRefused {
                 return Err(report);
             }
             if wait.pause().is_err() {

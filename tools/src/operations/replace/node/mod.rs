@@ -11,7 +11,7 @@ mod readiness;
 mod replicas;
 
 use serde_json::json;
-use twinblk_api::{Code, ErrorId, ErrorReport, OperationKind, Problem, Verb, exit};
+use twinblk_api::{Code, ErrorReport, OperationKind, Problem, Verb, exit};
 
 use self::invitation::Invitation;
 use self::nodes::Nodes;
@@ -60,7 +60,7 @@ impl Replacement<'_> {
         if let Some(new) = new.filter(|it| it.resources.len() > remaining.resources.len()) {
             let what = format!("{} is not replaced", new.node);
             let why = format!("it has resources that {} lacks", remaining.node);
-            return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+            return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
                 .next(format!("name the new machine: twinadm node replace {}", remaining.node))
                 .next(format!("or, if those resources were removed, delete their files on {0}; then, on {0}: twinadm adjust", new.node)));
         }
@@ -170,7 +170,7 @@ impl Replacement<'_> {
                     let voter = nodes.new.to_owned();
                     match nodes.ask(host, rpc::verb(Verb::VoterReadmit { voter })) {
                         // It has the vote on all resources that are served.
-                        Err(report) if report.id == ErrorId::NobodyServes.code() => {
+                        Err(report) if report.id == Code::NobodyServes => {
                             nodes.context.tell_error(&report)
                         }
                         readmitted => drop(readmitted?),
@@ -198,7 +198,7 @@ impl Replacement<'_> {
         let why = format!(
             "{remaining} does not serve it from an up-to-date disk, so {new} may have its newest data"
         );
-        ErrorReport::new(ErrorId::LastGoodCopy, format!("{name} is left out"), why)
+        ErrorReport::new(Code::LastGoodCopy, format!("{name} is left out"), why)
             .next(format!("on {remaining}: twinadm up {name} && twinadm primary {name}"))
             .next(format!("if that is refused, and the disks of {new} have survived, on {new}: twinadm up {name} && twinadm why {name}"))
     }

@@ -1,7 +1,7 @@
 //! The nodes of a replacement, and requests to them.
 
 use replicator::types::NodeId;
-use twinblk_api::{Command, ErrorId, ErrorReport, ReplaceStep, Status};
+use twinblk_api::{Code, ErrorReport, ReplaceStep, Status, Verb};
 use twinblk_host::config::Config;
 use twinblk_host::rpc::{self, Rpc};
 
@@ -39,7 +39,7 @@ impl<'a> Nodes<'a> {
             None => {
                 let what = format!("{new} cannot be replaced from {here}");
                 return Err(ErrorReport::new(
-                    ErrorId::ArbitratorHoldsNoData,
+                    Code::ArbitratorHoldsNoData,
                     what,
                     "only a host has the files and data",
                 )
@@ -80,8 +80,7 @@ impl<'a> Nodes<'a> {
     }
 
     pub(super) fn call(&self, node: &str, step: ReplaceStep) -> Result<(), ErrorReport> {
-        self.ask(node, rpc::command(Command::Replace(step)))
-            .map(drop)
+        self.ask(node, rpc::verb(Verb::Replace(step))).map(drop)
     }
 
     pub(super) fn ask<R>(&self, node: &str, request: Rpc<R>) -> Result<R, ErrorReport> {

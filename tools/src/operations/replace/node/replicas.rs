@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use replicator::types::DiskState;
-use twinblk_api::{ErrorId, ErrorReport, ReplaceStep, ReplicaOrder, ResourceStatus, ResyncStatus};
+use twinblk_api::{Code, ErrorReport, ReplaceStep, ReplicaOrder, ResourceStatus, ResyncStatus};
 use twinblk_host::lvm::Volume;
 use twinblk_host::rpc;
 use twinblk_host::wait::{Deadline, FOREVER, Timeout, Wait};
@@ -32,7 +32,7 @@ pub(super) fn check_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
     };
     let what = format!("the files of {remaining} have edits that are not applied");
     Err(
-        ErrorReport::new(ErrorId::FilesConflict, what, change.to_string())
+        ErrorReport::new(Code::FilesConflict, what, change.to_string())
             .next(format!("undo them, or, on {remaining}: twinadm apply"))
             .next("then run the command again"),
     )
@@ -95,7 +95,7 @@ fn create_in_pool(
         let mut paths = pool.paths(&pool.gathered(old, attempt), None);
         paths.retain(|it| !listed.contains(it) && !order.yes_overwrite.contains(it));
         match nodes.call(nodes.new, ReplaceStep::CheckFree { paths }) {
-            Err(report) if report.id == ErrorId::DiskExists.code() => Ok(false),
+            Err(report) if report.id == Code::DiskExists => Ok(false),
             checked => checked.map(|()| true),
         }
     };
@@ -203,7 +203,7 @@ pub(super) fn wait_for_resync(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
         if wait.pause().is_err() {
             let what = format!("{} is not in sync yet", nodes.new);
             return Err(
-                ErrorReport::new(ErrorId::TimedOut, what, "the resync continues")
+                ErrorReport::new(Code::TimedOut, what, "the resync continues")
                     .next("to wait for it, run the command again"),
             );
         }

@@ -6,7 +6,7 @@ use std::path::Path;
 use replicator::meta::Layout;
 use replicator::meta::MetaOptions;
 use replicator::types::{BlockCount, ByteLen, NodeId, ReplicaId, ResourceId, VolumeId};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::{MetaPlace, size_text};
 use twinblk_host::disk_users::is_device;
 
@@ -176,7 +176,7 @@ pub(super) fn check_founded(
     let why = "the resource was created with the other node's disk, which is larger";
     let missing = needed.0 - has.0;
     let last = wanted.volumes.last().map(|it| it.disk.as_path());
-    let report = ErrorReport::new(ErrorId::DeviceTooSmall, what, why);
+    let report = ErrorReport::new(Code::DeviceTooSmall, what, why);
     if wanted.volumes.last().is_some_and(|it| it.size.is_some()) {
         // The configured `size` is older than a `resize`, so a larger disk would change nothing.
         return Err(
@@ -195,7 +195,7 @@ fn moves_internal(wanted: &Wanted, listed: ByteLen, present: ByteLen) -> ErrorRe
         "it has {present}, but its file says {}",
         size_text(listed.0)
     );
-    ErrorReport::new(ErrorId::DeviceUnusable, what, why)
+    ErrorReport::new(Code::DeviceUnusable, what, why)
         .next("write `size` as it was, on every node")
         .next(
             "to let it grow: move its metadata out first (/usr/share/doc/twinblk/metadata.md, \"Internal metadata\")",
@@ -251,7 +251,7 @@ pub(super) fn volume_size(
     match volume.size {
         None if whole.0 > 0 => Ok(whole),
         None => Err(ErrorReport::new(
-            ErrorId::DeviceTooSmall,
+            Code::DeviceTooSmall,
             format!("{path} on {node} has {} bytes", disk.len.0),
             "a volume has at least one block of 4 KiB",
         )),
@@ -263,7 +263,7 @@ pub(super) fn volume_size(
                 "{} bytes are missing",
                 wanted_size.0.saturating_sub(disk.len.0)
             );
-            Err(ErrorReport::new(ErrorId::DeviceTooSmall, what, why)
+            Err(ErrorReport::new(Code::DeviceTooSmall, what, why)
                 .next(enlarge(&volume.disk, wanted_size.0)))
         }
     }
@@ -283,7 +283,7 @@ fn check_drbd(
     let wipe = format!("if nothing of DRBD is needed any more: {wipefs}");
     if let Some(why) = drbd.state.fault() {
         let what = format!("the data of {path} on {node} must not be served");
-        return Err(ErrorReport::new(ErrorId::DrbdNotUpToDate, what, why)
+        return Err(ErrorReport::new(Code::DrbdNotUpToDate, what, why)
             .next(
                 "let DRBD finish its resync first: drbdadm status must show UpToDate on both sides",
             )
@@ -292,7 +292,7 @@ fn check_drbd(
     let what = format!("{path} on {node} ends with DRBD's metadata");
     if wanted.place.is_internal() && wanted.place.path == volume.disk {
         let why = "internal metadata would overwrite them, and with them the way back";
-        return Err(ErrorReport::new(ErrorId::DrbdMetadata, what, why)
+        return Err(ErrorReport::new(Code::DrbdMetadata, what, why)
             .next("to keep the data: write the path of another device or file as `meta`")
             .next(wipe));
     }
@@ -302,7 +302,7 @@ fn check_drbd(
     }
     let (has, wants) = (size_text(drbd.device.0), size_text(size.0));
     let why = format!("DRBD's device uses {has} of it, but the volume would have {wants}");
-    Err(ErrorReport::new(ErrorId::DrbdMetadata, what, why)
+    Err(ErrorReport::new(Code::DrbdMetadata, what, why)
         .next(format!(
             "to continue with its data: size = \"{has}\" in the file of {}, on both nodes",
             wanted.resource_name
@@ -317,7 +317,7 @@ fn check_content(
 ) -> Result<bool, ErrorReport> {
     let (name, path) = (&wanted.resource_name, &wanted.place);
     let exists = |held: &str, why: &str| {
-        ErrorReport::new(ErrorId::MetadataExists, format!("{path} holds {held}"), why)
+        ErrorReport::new(Code::MetadataExists, format!("{path} holds {held}"), why)
     };
     let force = format!("twinadm create-md {name} --force");
     let keep_or_force = |held, why| {
@@ -364,7 +364,7 @@ fn check_content(
         )
         .next(format!("to create new metadata over it: {force}"))),
         Content::Foreign { offset } => Err(ErrorReport::new(
-            ErrorId::ForeignSignature,
+            Code::ForeignSignature,
             format!("{path} holds something else"),
             format!("byte {offset} is not zero, and it is not metadata of twinblk"),
         )
@@ -395,7 +395,7 @@ fn area_too_small(wanted: &Wanted, len: ByteLen, needed: ByteLen) -> ErrorReport
         needed.0,
         size(needed.0)
     );
-    ErrorReport::new(ErrorId::MetadataTooSmall, what, why)
+    ErrorReport::new(Code::MetadataTooSmall, what, why)
         .next(enlarge(&meta.path, meta.origin.0 + needed.0))
 }
 
@@ -405,7 +405,7 @@ fn too_large(wanted: &Wanted, size: BlockCount) -> ErrorReport {
         "{} blocks of 4 KiB are more than metadata can describe",
         size.0
     );
-    ErrorReport::new(ErrorId::DeviceUnusable, what, why).next("write a `size` of at most 64TiB")
+    ErrorReport::new(Code::DeviceUnusable, what, why).next("write a `size` of at most 64TiB")
 }
 
 fn enlarge(path: &Path, bytes: impl Display) -> String {
@@ -552,7 +552,7 @@ mod tests {
             false,
         )
         .unwrap_err();
-        assert_eq!((refused.id.as_str(), refused.exit), ("E0117", 3));
+        assert_eq!((refused.id.code(), refused.exit), ("E0117", 3));
         assert_eq!(refused.next, ["truncate -s 2097152 /x/a.img"]);
     }
 
@@ -586,13 +586,13 @@ mod tests {
         assert_eq!(whole.size.bytes().0, MIB);
         for size in [None, Some(MIB + 4096), Some(MIB - 4096)] {
             let refused = made(size, DataState::UpToDate).unwrap_err();
-            assert_eq!((refused.id.as_str(), refused.exit), ("E0461", 4));
+            assert_eq!((refused.id.code(), refused.exit), ("E0461", 4));
             assert!(refused.next[0].contains("size = \"1MiB\""), "{refused:?}");
             assert!(refused.next[1].contains("wipefs -a -t drbd /x/a.img"));
         }
         for state in [DataState::Inconsistent, DataState::Outdated] {
             let refused = made(Some(MIB), state).unwrap_err();
-            assert_eq!((refused.id.as_str(), refused.exit), ("E0470", 4));
+            assert_eq!((refused.id.code(), refused.exit), ("E0470", 4));
         }
     }
 
@@ -612,7 +612,7 @@ mod tests {
         }
         for force in [false, true] {
             let refused = try_it(Content::Foreign { offset: 1080 }, force).unwrap_err();
-            assert_eq!((refused.id.as_str(), refused.exit), ("E0402", 4));
+            assert_eq!((refused.id.code(), refused.exit), ("E0402", 4));
         }
         assert!(!try_it(Content::Zeroes, false).unwrap().forget);
     }

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 
 use replicator::types::{NodeId, ReplicaId};
 use serde_json::json;
-use twinblk_api::{ErrorId, ErrorReport, exit};
+use twinblk_api::{Code, ErrorReport, exit};
 use twinblk_host::config::{Config, ResourceConfig};
 
 use crate::cli;
@@ -221,7 +221,7 @@ fn covers_all(label: &str) -> ErrorReport {
     let what = format!("the metadata of {label} covers all its volumes");
     let why = "--force would give up the whole existing replica, not one volume of it; to add a volume to a resource \
                that has data: twinadm volume add";
-    ErrorReport::new(ErrorId::MetadataExists, what, why)
+    ErrorReport::new(Code::MetadataExists, what, why)
         .next(format!("to give it up: twinadm create-md {label} --force"))
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use replicator::meta::Superblock;
 use replicator::meta::evidence::Verdict;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::size_text;
 use twinblk_host::disk_evidence::{self, OfferedDisk};
 use twinblk_host::disk_identity;
@@ -65,7 +65,7 @@ pub(super) fn check_disks(
             (Ownership::LikelyOwn, Fate::Overwritten) => check_owner(heir, disk, order)?,
             (Ownership::Unknown, Fate::Overwritten) => {
                 check(heir, disk, order).map_err(|report| {
-                    let is_asked = report.id == ErrorId::DiskNotEmpty.code();
+                    let is_asked = report.id == Code::DiskNotEmpty;
                     match is_asked && own.is_none() && held.is_none() {
                         true => report.next(its_own(&to.resource.name)),
                         false => report,
@@ -148,7 +148,7 @@ pub(super) fn holds_data(
                 "{content} is on it, and there is data behind the configured `size` of {}: byte {at} is not zero",
                 size_text(size.0)
             );
-            let report = ErrorReport::new(ErrorId::DiskNotEmpty, what, why)
+            let report = ErrorReport::new(Code::DiskNotEmpty, what, why)
                 .next(format!(
                     "if that is part of the data: size = \"{len}\" in the file of {}, on both nodes",
                     wanted.label
@@ -182,7 +182,7 @@ pub(super) fn check_new_if_internal(wanted: &Wanted) -> Result<(), ErrorReport> 
     let path = disk.display();
     let what = format!("{path} cannot have internal metadata");
     let why = format!("{content} is on it, which may need the end of the disk");
-    Err(ErrorReport::new(ErrorId::DiskNotEmpty, what, why)
+    Err(ErrorReport::new(Code::DiskNotEmpty, what, why)
         .next("to keep the data: write the path of another device or file as `meta`")
         .next(format!(
             "if you need nothing on the disk: wipefs -a {}",

@@ -11,7 +11,7 @@ use replicator::meta::layout::{ACTIVITY_LOG_OFFSET, SUPERBLOCK_OFFSETS};
 use replicator::meta::superblock::{ChooseError, ReplicaState};
 use replicator::meta::{PAGE_LEN, Superblock, probe as probe_superblocks};
 use replicator::types::{ByteLen, DeviceIdentity};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::MetaPlace;
 use twinblk_host::disk_identity;
 use twinblk_host::image;
@@ -103,7 +103,7 @@ pub(crate) fn data_len(path: &Path) -> Result<ByteLen, ErrorReport> {
             None => Ok(drbd.device),
             Some(why) => {
                 let what = format!("the data of {} must not be served", path.display());
-                Err(ErrorReport::new(ErrorId::DrbdNotUpToDate, what, why))
+                Err(ErrorReport::new(Code::DrbdNotUpToDate, what, why))
             }
         },
     }
@@ -174,7 +174,7 @@ impl Meta {
         let path = &place.path;
         match Self::open(place) {
             Ok(meta) => meta.facts(needed),
-            Err(report) if report.id == ErrorId::DeviceInUse.code() => {
+            Err(report) if report.id == Code::DeviceInUse => {
                 let look = || meta_facts(&MetaArea::new(File::open(path)?, place.origin), needed);
                 look().map_err(|error| failed(path, &error))
             }
@@ -276,7 +276,7 @@ pub(crate) fn open_locked(path: &Path, write: bool) -> Result<Option<Flock<File>
     if !kind.is_file() && !kind.is_block_device() {
         let what = format!("{} cannot be used", path.display());
         let why = "it is neither a regular file nor a block device";
-        return Err(ErrorReport::new(ErrorId::DeviceUnusable, what, why));
+        return Err(ErrorReport::new(Code::DeviceUnusable, what, why));
     }
     // On a block device O_EXCL keeps mounts, LVM, md and other users out.
     let flags = if kind.is_block_device() {
@@ -316,7 +316,7 @@ pub(super) fn lock(mut file: File, path: &Path) -> Result<Flock<File>, ErrorRepo
 fn missing(path: &Path) -> ErrorReport {
     let what = format!("{} does not exist", path.display());
     ErrorReport::new(
-        ErrorId::DeviceUnusable,
+        Code::DeviceUnusable,
         what,
         "it is named in the resource's file",
     )
@@ -328,7 +328,7 @@ pub(crate) fn failed(disk: &Path, error: &io::Error) -> ErrorReport {
     match error.raw_os_error().map(Errno::from_raw) {
         Some(Errno::EBUSY | Errno::EWOULDBLOCK) => taken(disk),
         Some(Errno::EACCES | Errno::EPERM | Errno::EROFS) => ErrorReport::new(
-            ErrorId::Permission,
+            Code::Permission,
             format!("you may not use {path}"),
             error.to_string(),
         ),

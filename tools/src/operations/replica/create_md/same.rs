@@ -5,7 +5,7 @@
 //! nothing: the comparison of every block does, which begins automatically.
 
 use replicator::types::{BLOCK_LEN, ReplicaId};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use super::decide::{Wanted, volume_size};
 use super::probe::{Disk, failed};
@@ -27,7 +27,7 @@ pub(super) fn content(wanted: &Wanted, disks: &[Disk]) -> Result<ReplicaId, Erro
             let (path, node) = (volume.disk.display(), &wanted.node_name);
             let what = format!("{path} on {node} may differ from the other node's");
             let name = &wanted.resource_name;
-            return Err(ErrorReport::new(ErrorId::EqualityDoubtful, what, apart)
+            return Err(ErrorReport::new(Code::EqualityDoubtful, what, apart)
                 .next(format!(
                     "to copy this disk over the other one, here: twinadm create-md {name} && twinadm up {name}"
                 ))

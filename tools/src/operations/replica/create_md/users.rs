@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::disk_users::{how_to_end, reader, why_taken, writer};
 
 /// Refuses a disk that a process has open for writing. `daemon`: the process id for which that is allowed.
@@ -36,7 +36,7 @@ pub(super) fn taken(disk: &Path) -> ErrorReport {
 
 fn report(disk: &Path, why: String, steps: Vec<String>) -> ErrorReport {
     let what = format!("{} is in use", disk.display());
-    let report = ErrorReport::new(ErrorId::DeviceInUse, what, why);
+    let report = ErrorReport::new(Code::DeviceInUse, what, why);
     let report = report.steps(steps);
     report.next("then run the command again")
 }

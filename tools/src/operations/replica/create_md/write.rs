@@ -12,7 +12,7 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::{FormatPlan, NewReplica, PAGE_LEN, Superblock, format};
 use replicator::types::{ByteOffset, DeviceIdentity, ReplicaId};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::files::sync_parent;
 use twinblk_host::meta_area::MetaArea;
 
@@ -38,7 +38,7 @@ pub(super) fn write(
     };
     let plan = format(&superblock).map_err(|error| {
         ErrorReport::new(
-            ErrorId::DeviceUnusable,
+            Code::DeviceUnusable,
             "no metadata can be created",
             error.to_string(),
         )
@@ -95,12 +95,7 @@ fn write_new(path: &Path, recipe: &Recipe, plan: &FormatPlan) -> Result<(), Erro
 fn no_directory(path: &Path) -> ErrorReport {
     let what = format!("{} cannot be created", path.display());
     let next = "create the directory, or correct the path in the resource's file";
-    ErrorReport::new(
-        ErrorId::DeviceUnusable,
-        what,
-        "its directory does not exist",
-    )
-    .next(next)
+    ErrorReport::new(Code::DeviceUnusable, what, "its directory does not exist").next(next)
 }
 
 /// Gives the file this length and allocates all of it: metadata that met a full filesystem later would fail

@@ -14,7 +14,7 @@ use replicator::meta::{
     go_on_with_older_data,
 };
 use replicator::types::{DeviceIdentity, VolumeRow};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::Config;
 use twinblk_host::disk_evidence::{self, OfferedDisk};
 use twinblk_host::disk_identity;
@@ -66,7 +66,7 @@ pub(crate) fn check_confirmed(
         let what = format!("{} is not repaired without --yes", wanted.place);
         let why = "its beginning was zeroed, as lvcreate does: if its volumes were created again, the rest describes \
                    disks that do not exist any more";
-        return Err(ErrorReport::new(ErrorId::NeedsYes, what, why));
+        return Err(ErrorReport::new(Code::NeedsYes, what, why));
     }
     if let Some(other) = other_disk(wanted, seen) {
         let heir = Heir {
@@ -90,14 +90,14 @@ pub(crate) fn check_confirmed(
                 }
             };
             let why = format!("{cause}: add --yes only if it holds the same data");
-            return Err(ErrorReport::new(ErrorId::NeedsYes, what, why));
+            return Err(ErrorReport::new(Code::NeedsYes, what, why));
         }
     }
     if is_put_back(seen) && !yes {
         let what = format!("{label} on {node} does not continue with older data without --yes");
         let why = "disk and metadata were restored from a backup or a snapshot: if the other node has newer data, let \
                    that node serve, and this replica is resynced automatically";
-        return Err(ErrorReport::new(ErrorId::NeedsYes, what, why));
+        return Err(ErrorReport::new(Code::NeedsYes, what, why));
     }
     Ok(())
 }

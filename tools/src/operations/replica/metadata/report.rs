@@ -9,7 +9,7 @@ use replicator::meta::superblock::{CopyIndex, FORMAT_VERSION, SuperblockError};
 use replicator::meta::{Features, Inspection, MetaError, ReplicaState, Superblock};
 use replicator::types::{BlockCount, EXTENT_LEN, ExtentNr, VolumeId};
 use serde::Serialize;
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 
 use crate::operations::replica::create_md::after_begin_zeroed;
 pub(crate) use crate::operations::replica::wanted::Wanted;
@@ -363,18 +363,18 @@ pub(crate) fn problem(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport>
     let report = |id, what: String, why: String| Some(ErrorReport::new(id, what, why));
     match seen.refusal {
         Some(MetaError::NoMetadata) => report(
-            ErrorId::NoMetadata,
+            Code::NoMetadata,
             format!("{path} holds no metadata"),
             "both superblock places are empty: create-md was never run, or did not finish"
                 .to_owned(),
         ),
         Some(MetaError::NotOurs) => report(
-            ErrorId::ForeignSignature,
+            Code::ForeignSignature,
             format!("{path} holds something else"),
             "there is no superblock of twinblk in either place".to_owned(),
         ),
         Some(MetaError::TooNew { version, features }) => report(
-            ErrorId::MetadataTooNew,
+            Code::MetadataTooNew,
             format!("{path} was made by a newer version"),
             format!(
                 "it has format {version}, features ro-compat 0x{:x} incompat 0x{:x}; this program reads format {FORMAT_VERSION} without features",
@@ -384,7 +384,7 @@ pub(crate) fn problem(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport>
         Some(refusal) => {
             let what = format!("the metadata in {path} is damaged and cannot be used");
             let why = refusal_words(seen, refusal);
-            let report = ErrorReport::new(ErrorId::MetadataDamaged, what, why);
+            let report = ErrorReport::new(Code::MetadataDamaged, what, why);
             let next = match refusal {
                 MetaError::BeginZeroed => after_begin_zeroed(&wanted.resource_name).to_vec(),
                 _ => Vec::new(),
@@ -392,7 +392,7 @@ pub(crate) fn problem(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport>
             Some(report.steps(next))
         }
         None if seen.is_damaged() => report(
-            ErrorId::MetadataDamaged,
+            Code::MetadataDamaged,
             format!("the metadata in {path} is damaged"),
             damage_words(seen),
         )
@@ -411,7 +411,7 @@ pub(super) fn refusal(wanted: &Wanted, seen: &Inspection, treated: &str) -> Erro
     let what = format!("{} is not {treated}", wanted.place);
     match problem(wanted, seen) {
         Some(problem) => ErrorReport { what, ..problem },
-        None => ErrorReport::new(ErrorId::MetadataDamaged, what, "it cannot be opened"),
+        None => ErrorReport::new(Code::MetadataDamaged, what, "it cannot be opened"),
     }
 }
 
@@ -427,7 +427,7 @@ fn belonging(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport> {
     differs.extend((superblock.node != wanted.node).then_some("node"));
     let what = format!("{} holds the metadata of another replica", wanted.place);
     let why = format!("it belongs to another {}", differs.join(" and "));
-    Some(ErrorReport::new(ErrorId::MetadataForeign, what, why))
+    Some(ErrorReport::new(Code::MetadataForeign, what, why))
 }
 
 fn refusal_words(seen: &Inspection, refusal: MetaError) -> String {

@@ -8,7 +8,7 @@ use std::io;
 
 use replicator::meta::{Inspection, NewReplica, ReplicaState, Superblock, format};
 use replicator::types::BLOCK_LEN;
-use twinblk_api::{ErrorId, ErrorReport, text};
+use twinblk_api::{Code, ErrorReport, text};
 use twinblk_host::meta_area::MetaArea;
 
 use super::repair::count_on;
@@ -41,7 +41,7 @@ pub(crate) fn lost<'s>(
         );
         let why = "every byte of it was zero when its metadata was created";
         let name = &wanted.resource_name;
-        return Err(ErrorReport::new(ErrorId::NoDataHere, what, why)
+        return Err(ErrorReport::new(Code::NoDataHere, what, why)
             .next("write the old disk as `disk` into the file again, and check that disk")
             .next(format!(
                 "if the old disk is lost permanently, see on the other node what force \
@@ -64,7 +64,7 @@ fn too_short(wanted: &Wanted, lost: &Standing, blocks: u64) -> ErrorReport {
         text::size(now),
         text::size(blocks * BLOCK_LEN)
     );
-    ErrorReport::new(ErrorId::DeviceTooSmall, what, why)
+    ErrorReport::new(Code::DeviceTooSmall, what, why)
         .next(format!(
             "write the volume's present size into the file: {now} bytes in all"
         ))
@@ -100,7 +100,7 @@ pub(crate) fn ask(wanted: &Wanted, lost: &Standing) -> ErrorReport {
         lost.view
     );
     let word = lost.word(name);
-    ErrorReport::new(ErrorId::NeedsYes, what, why)
+    ErrorReport::new(Code::NeedsYes, what, why)
         .next(format!(
             "if it is the same disk, and nothing has written to it since: twinadm repair-md {name} \
              --yes-same-data={word}"
@@ -188,7 +188,7 @@ mod tests {
             let found = seen(superblock.encode());
             assert!(found.contents.is_some());
             let verdict = lost(&wanted(), Some(&standing(size)), &found).map(|it| it.is_some());
-            let short = verdict.is_err_and(|it| it.id == ErrorId::DeviceTooSmall.code());
+            let short = verdict.is_err_and(|it| it.id == Code::DeviceTooSmall);
             assert_eq!(short, refused, "{put_back} {size}");
         }
     }

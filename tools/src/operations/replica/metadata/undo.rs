@@ -8,7 +8,7 @@ use std::io;
 
 use replicator::meta::inspect::Contents;
 use replicator::meta::{Inspection, ReplicaState, note_undone_resync};
-use twinblk_api::{ErrorId, ErrorReport};
+use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::Config;
 use twinblk_host::meta_area::MetaArea;
 
@@ -153,7 +153,7 @@ fn has_begun(wanted: &Wanted, seen: &Inspection) -> Result<bool, ErrorReport> {
 const WHAT: &str = "the replica is not restored";
 
 fn refused(why: &str) -> ErrorReport {
-    ErrorReport::new(ErrorId::NoWayBack, WHAT, why)
+    ErrorReport::new(Code::NoWayBack, WHAT, why)
 }
 
 fn stand(contents: &Contents) -> Stand {

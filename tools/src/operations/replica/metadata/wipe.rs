@@ -11,7 +11,7 @@ use replicator::meta::inspect::{CopyContent, is_log_or_bitmap};
 use replicator::meta::layout::{ACTIVITY_LOG_OFFSET, BITMAP_OFFSET, SUPERBLOCK_OFFSETS};
 use replicator::meta::superblock::SuperblockError;
 use replicator::meta::{Inspection, MetaError, PAGE_LEN};
-use twinblk_api::{ErrorId, ErrorReport, ResourceStatus};
+use twinblk_api::{Code, ErrorReport, ResourceStatus};
 use twinblk_host::meta_area::MetaArea;
 
 use super::area;
@@ -81,11 +81,11 @@ pub(crate) fn check_copies(
         match copy {
             CopyContent::Not(SuperblockError::Foreign) => {
                 let why = "there is something else in the place of one superblock copy";
-                return Err(ErrorReport::new(ErrorId::ForeignSignature, what, why));
+                return Err(ErrorReport::new(Code::ForeignSignature, what, why));
             }
             CopyContent::Whole(superblock) if !wanted.fits(superblock) => {
                 let why = "it holds the metadata of another replica (resource, volume or node)";
-                return Err(ErrorReport::new(ErrorId::MetadataForeign, what, why));
+                return Err(ErrorReport::new(Code::MetadataForeign, what, why));
             }
             _ => {}
         }
@@ -127,7 +127,7 @@ pub(crate) fn check_down(
     let what = format!("the metadata of {} is not erased", wanted.label());
     let why = format!("{} is up on {}", wanted.resource_name, wanted.node_name);
     let down = format!("twinadm down {}, then try again", wanted.resource_name);
-    Err(ErrorReport::new(ErrorId::DeviceInUse, what, why).next(down))
+    Err(ErrorReport::new(Code::DeviceInUse, what, why).next(down))
 }
 
 /// Whether an area without a superblock holds the rest of our metadata, and nothing else in the place of the
@@ -256,7 +256,7 @@ pub(crate) mod tests {
     fn while_the_resource_is_up_it_is_refused_and_down_or_unknown_it_is_not() {
         let up = samples::healthy().resources.remove(1);
         let refused = check_down(&wanted(), Some(&up)).unwrap_err();
-        assert_eq!((refused.id.as_str(), refused.exit), ("E0404", 4));
+        assert_eq!((refused.id.code(), refused.exit), ("E0404", 4));
         assert_eq!(refused.next, ["twinadm down vm-web, then try again"]);
         assert_eq!(check_down(&wanted(), Some(&samples::down())), Ok(()));
         assert_eq!(check_down(&wanted(), None), Ok(()));

@@ -18,9 +18,7 @@ use std::{fs, io};
 
 use replicator::types::DiskState;
 use twinblk_api::text::size;
-use twinblk_api::{
-    Code, ContentOrigin, ErrorId, ErrorReport, GuestStateReport, Operation, SnapshotStep,
-};
+use twinblk_api::{Code, ContentOrigin, ErrorReport, GuestStateReport, Operation, SnapshotStep};
 use twinblk_host::config::size_text;
 use twinblk_host::files;
 use twinblk_host::image::chunk_len;
@@ -33,7 +31,6 @@ pub(crate) use self::target::Target;
 use super::guest::domain;
 use super::{Source, scrub};
 use crate::client::nbd::Nbd;
-use crate::compat;
 use crate::context::Failure;
 use crate::operations::task;
 
@@ -57,7 +54,7 @@ fn forget_writing(task: &task::Task) -> Result<(), ErrorReport> {
 
 /// For an operation whose volumes have no marker: whether it has removed them, rather than never written them.
 pub(super) fn has_begun_to_write(operation: &Operation) -> bool {
-    operation.data.contains_key(WRITING) || compat::is_at_write_step(operation)
+    operation.data.contains_key(WRITING) || is_at_write_step(operation)
 }
 
 impl Replacement<'_> {
@@ -317,7 +314,7 @@ impl Refusal {
     /// `source` names the snapshot or backup; `target` is `None` if there is no resource `name`.
     pub(crate) fn report(
         &self,
-        id: ErrorId,
+        id: Code,
         source: &str,
         name: &str,
         target: Option<&Target<'_>>,
@@ -352,4 +349,9 @@ impl Refusal {
             }
         }
     }
+}
+
+/// Whether a record that version 0.4.0 or older has stored says that it has begun to write.
+fn is_at_write_step(operation: &Operation) -> bool {
+    (operation.step.iter()).any(|step| step.contains("write what differs from the saved volume"))
 }

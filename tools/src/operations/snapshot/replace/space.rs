@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use twinblk_api::text::size;
-use twinblk_api::{ContentOrigin, ContentQuery, ErrorId, ErrorReport, PoolSpace, snapshot_order};
+use twinblk_api::{Code, ContentOrigin, ContentQuery, ErrorReport, PoolSpace, snapshot_order};
 
 use super::copy::VolumeCopy;
 use super::{Pair, Replacement};
@@ -64,7 +64,7 @@ pub(super) fn check(
         size(needed),
         size(disk.space.free_bytes)
     );
-    let report = ErrorReport::new(ErrorId::NoRoom, what, why).next(format!(
+    let report = ErrorReport::new(Code::NoRoom, what, why).next(format!(
         "on {node}: extend {pool}, or free some space there"
     ));
     let removals = disk

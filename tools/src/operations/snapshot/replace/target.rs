@@ -3,7 +3,7 @@
 use std::cell::OnceCell;
 
 use replicator::types::{ConnectionState, Role};
-use twinblk_api::{ErrorId, ErrorReport, ResourceStatus};
+use twinblk_api::{Code, ErrorReport, ResourceStatus};
 
 use super::Facts;
 use crate::context::Context;
@@ -54,7 +54,7 @@ impl<'a> Target<'a> {
         let what = format!("the content of {name} is not replaced");
         if status.suspended.as_deref() == Some("user") {
             return Err(ErrorReport::new(
-                ErrorId::IoSuspended,
+                Code::IoSuspended,
                 what,
                 "its writes are suspended (suspend-io)",
             )
@@ -77,7 +77,7 @@ impl<'a> Target<'a> {
         };
         if facts.present.is_empty() {
             return Err(
-                ErrorReport::new(ErrorId::NoPrimary, what, "this host does not serve it").next(
+                ErrorReport::new(Code::NoPrimary, what, "this host does not serve it").next(
                     format!(
                         "run the command on the Primary; if there is none: twinadm primary {name}"
                     ),
@@ -141,7 +141,7 @@ impl<'a> Target<'a> {
             return Ok(());
         }
         let what = format!("{name} is not changed until you confirm it");
-        Err(ErrorReport::new(ErrorId::NeedsYes, what, loss)
+        Err(ErrorReport::new(Code::NeedsYes, what, loss)
             .next(format!("run the command again with --yes-lose={name}")))
     }
 }

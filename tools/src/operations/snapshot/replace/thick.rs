@@ -3,7 +3,7 @@
 
 use twinblk_api::text::size;
 use twinblk_api::{
-    ContentOrigin, ContentQuery, ErrorId, ErrorReport, SnapshotInfo, SnapshotKind, SnapshotRoom,
+    Code, ContentOrigin, ContentQuery, ErrorReport, SnapshotInfo, SnapshotKind, SnapshotRoom,
     snapshot_order,
 };
 use twinblk_host::image::CHUNK_LEN;
@@ -124,7 +124,7 @@ fn refusal(
             format!("on {node}: free some space in {group}, or extend that with vgextend"),
         ),
     };
-    ErrorReport::new(ErrorId::NoRoom, what, why)
+    ErrorReport::new(Code::NoRoom, what, why)
         .next(next)
         .next(format!(
             "or give up the snapshot: twinadm snapshot remove {resource} {name}"

@@ -49,10 +49,7 @@ impl Cluster {
     pub fn wait_problem(&self, node: usize, id: &str, words: &str) -> Problem {
         let problems = || Some(self.typed_status(node, None)?.problems());
         let has_words = |it: &Problem| {
-            it.next
-                .iter()
-                .chain([&it.what])
-                .any(|it| it.contains(words))
+            it.what.contains(words) || it.next.iter().any(|step| step.contains(words))
         };
         let found = poll(PROBLEM_TIMEOUT, || {
             let mut all = problems()?.into_iter();

@@ -97,7 +97,10 @@ fn found(facts: &Facts) -> (Vec<String>, u8) {
         .iter()
         .flat_map(|it| &it.findings)
         .map(|it| it.id.clone());
-    (ids.collect(), worst(facts, &checks).exit())
+    (
+        ids.map(String::from).collect(),
+        worst(facts, &checks).exit(),
+    )
 }
 
 #[test]
@@ -307,7 +310,7 @@ fn a_cache_that_status_reports_is_one_finding() {
     let mut both = facts(|it| it.unflushed_disks.push("sdb".to_owned()));
     let mut other = healthy();
     other.node = "kvm-b".to_owned();
-    let problem = Problem::new(ErrorId::CacheNotFlushed, "sdb is never flushed");
+    let problem = Problem::new(Code::CacheNotFlushed, "sdb is never flushed");
     other.cluster.self_check.push(problem);
     both.others = vec![other];
     assert_eq!(found(&both), (vec!["W0212".to_owned()], 12));
@@ -325,7 +328,7 @@ fn a_missing_watchdog_is_a_finding_only_where_one_is_expected() {
     assert_eq!(found(&none), (Vec::new(), 0));
     let shown = judge(&none).into_iter().find(|it| it.name == "watchdog");
     assert_eq!(shown.unwrap().well, "kvm-b uses none (this host has none)");
-    let expected = Problem::new(ErrorId::NoWatchdog, "kvm-a cannot arm a watchdog");
+    let expected = Problem::new(Code::NoWatchdog, "kvm-a cannot arm a watchdog");
     none.status.cluster.self_check.push(expected);
     assert_eq!(found(&none), (vec!["W0170".to_owned()], 0));
     let armed = facts(|it| it.watchdog = Some(watchdog(None)));
@@ -431,7 +434,7 @@ fn an_outage_that_only_the_other_node_knows_decides_the_exit_code() {
 fn a_silent_node_and_what_status_says_are_findings_too() {
     let silent = || {
         ErrorReport::new(
-            ErrorId::NodeUnreachable,
+            Code::NodeUnreachable,
             "kvm-b cannot be reached",
             "timed out",
         )

@@ -1,7 +1,0 @@
-//! The rules whose findings are never the `problem` of a resource.
-
-pub(super) mod guest_state;
-pub(super) mod host;
-pub(super) mod links;
-pub(super) mod lossy;
-pub(super) mod trouble;

@@ -1,0 +1,33 @@
+//! Rules for the copies of guests' definitions, UEFI variables and TPM states.
+
+use crate::problem::advice::advice;
+use crate::text::quoted;
+use crate::{Code, Problem, ResourceStatus};
+
+pub(crate) fn of(node: &str, resource: &ResourceStatus) -> Vec<Problem> {
+    let guest = resource.guest.as_ref();
+    let Some((domain, copy)) = guest.and_then(|it| Some((&it.domain, it.state_copy.as_ref()?)))
+    else {
+        return Vec::new();
+    };
+    let stale = copy.overdue.then(|| {
+        let cause = copy.why.as_deref().unwrap_or("the transfer has not ended");
+        let what = format!(
+            "the definition, UEFI variables and TPM state of {domain} are not replicated: {cause}"
+        );
+        Problem::new(Code::GuestStateStale, what)
+            .why("a failover would use older ones, and a move is refused")
+    });
+    let replaced = copy.replaced.iter().map(|directory| {
+        let what = format!(
+            "the definition of {domain} was changed on {node}, and the Primary's has replaced it"
+        );
+        let directory = quoted(directory);
+        Problem::new(Code::DefinitionReplaced, what).steps([
+            advice!("repeat the change on the Primary; the old one is in {directory} on {node}"),
+            advice!("remove that directory to end this note"),
+        ])
+    });
+    let all = stale.into_iter().chain(replaced);
+    all.map(|it| it.about(&resource.name)).collect()
+}

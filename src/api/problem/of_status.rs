@@ -1,0 +1,117 @@
+//! Collects the problems of a status.
+
+// SPDX-License-Identifier: MIT OR Apache-2.0
+
+use replicator::types::Role;
+
+use super::{Problem, Severity, node, rules};
+use crate::{Code, ResourceStatus, Status};
+
+impl Status {
+    /// Fills `status`, `action` and `problem` of each resource with its gravest problem, and lists and counts the
+    /// others. The daemon calls it last.
+    #[must_use]
+    pub fn concluded(mut self) -> Self {
+        let is_stopped = self.is_cluster_stopped();
+        for resource in &mut self.resources {
+            let found = rules::of_resource(&self.node, &self.cluster, resource);
+            let gravest = found.first().filter(|_| !is_stopped);
+            resource.problem = gravest.and_then(|found| found.cause);
+            resource.status = gravest.map(|found| found.text.what.clone());
+            resource.action =
+                gravest.and_then(|found| Some(found.text.advice.as_ref()?.to_string()));
+        }
+        self.cluster.node_problems = self.node_problems();
+        let alarms = self
+            .problems()
+            .into_iter()
+            .filter(Problem::is_alarm)
+            .count();
+        self.cluster.problems = u32::try_from(alarms).unwrap_or(u32::MAX);
+        self
+    }
+
+    /// The gravest problem of each resource that is listed, then [`Self::node_problems`].
+    pub fn problems(&self) -> Vec<Problem> {
+        let gravest = |resource| {
+            let sent = sent_problem(resource)?;
+            // A daemon of another version may have other rules, and its word counts.
+            let derived = self.problems_of(resource).find(|derived| *derived == sent);
+            Some(derived.unwrap_or_else(|| sent.with_places(&self.node, &self.cluster.other_nodes)))
+        };
+        let gravest = self.resources.iter().filter_map(gravest);
+        gravest.chain(self.node_problems()).collect()
+    }
+
+    /// The problems that are not the `problem` of a resource.
+    pub fn node_problems(&self) -> Vec<Problem> {
+        let mut all = rules::of_node(&self.node, &self.cluster);
+        if self.is_cluster_stopped() {
+            all.retain(|problem| problem.is(Code::ClusterStopped));
+            return all;
+        }
+        let serves = (self.resources.iter()).any(|resource| resource.role == Some(Role::Primary));
+        for problem in &mut all {
+            // Clients by TCP can still reach their volumes on the other host.
+            if problem.is(Code::CertificateExpired) && !serves {
+                problem.severity = Severity::Warning;
+            }
+        }
+        all.extend(node::lossy::of(&self.resources));
+        for resource in &self.resources {
+            if let Some(shown) = resource.problem {
+                all.extend(
+                    self.problems_of(resource)
+                        .filter(|problem| !problem.is(shown)),
+                );
+            }
+            all.extend(node::guest_state::of(&self.node, resource));
+        }
+        for sent in &self.cluster.node_problems {
+            if matches!(sent.id, Code::Unknown(_)) && !self.cluster.self_check.contains(sent) {
+                all.push(
+                    sent.clone()
+                        .with_places(&self.node, &self.cluster.other_nodes),
+                );
+            }
+        }
+        all
+    }
+
+    fn problems_of(&self, resource: &ResourceStatus) -> impl Iterator<Item = Problem> {
+        let found = rules::of_resource(&self.node, &self.cluster, resource);
+        found.into_iter().filter_map(|found| {
+            let what = format!("{}: {}", resource.name, found.text.what);
+            let problem = Problem::new(found.cause?, what).with_severity(found.severity());
+            Some(problem.about(&resource.name).steps(found.text.advice))
+        })
+    }
+
+    /// Severity of the worst problem; [`Severity::Note`] if there is none.
+    pub fn severity(&self) -> Severity {
+        let all = self.problems().into_iter();
+        all.map(|problem| problem.severity)
+            .fold(Severity::Note, Ord::max)
+    }
+
+    /// Whether `cluster stop` is in effect. Its note is then the only problem, since hosts and links are expected to go.
+    pub fn is_cluster_stopped(&self) -> bool {
+        self.cluster.reports(Code::ClusterStopped)
+    }
+}
+
+/// The gravest problem of `resource`, as its daemon has reported it.
+fn sent_problem(resource: &ResourceStatus) -> Option<Problem> {
+    let id = resource.problem?;
+    let severity = match resource.suspended {
+        Some(_) => Severity::Critical,
+        None => Severity::of(id).max(Severity::Warning),
+    };
+    let status = resource.status.as_deref().unwrap_or(id.code());
+    let problem = Problem::new(id, format!("{}: {status}", resource.name)).with_severity(severity);
+    Some(
+        problem
+            .about(&resource.name)
+            .steps(resource.action.as_deref()),
+    )
+}

@@ -1,0 +1,220 @@
+//! Rules for guests and services that do not run, or could not after a failover.
+//!
+//! A guest with a `program` is a plain QEMU process (docs/dev/design.md#guests), which `virsh` does not know.
+
+use super::{Advice, Facts, Text, advice, resync};
+use crate::status::GuestStatus;
+use crate::text::{quoted, size};
+use crate::{GuestObstacle, Place};
+use replicator::types::{GuestPhase, Role};
+
+fn guest(facts: Facts<'_>) -> Option<&GuestStatus> {
+    facts.resource.guest.as_ref().filter(|guest| !guest.service)
+}
+
+fn service(facts: Facts<'_>) -> Option<&GuestStatus> {
+    facts.resource.guest.as_ref().filter(|guest| guest.service)
+}
+
+fn in_state(facts: Facts<'_>, guest: &GuestStatus, advice: Advice) -> Text {
+    let (noun, domain, node, state) = (guest.noun(), &guest.domain, facts.node, &guest.state);
+    let why = guest.why.as_deref().unwrap_or("the log says why");
+    let what = format!("the {noun} {domain} on {node} is {state}: {why}");
+    Text::new(what, advice)
+}
+
+/// The volume is served, but its guest does not run as it should.
+pub(crate) fn fails(facts: Facts<'_>) -> Option<Text> {
+    let ((name, node, _), guest) = (facts.names(), guest(facts)?);
+    let (domain, word) = (&guest.domain, quoted(&guest.domain));
+    let usual = match guest.phase() {
+        GuestPhase::Blocked => start_again(facts),
+        GuestPhase::WaitingToRetry => advice!("none; twinblk tries again automatically"),
+        GuestPhase::Unguarded => advice!(
+            "see the log of {node}; until this is fixed, {domain} keeps running if the daemon hangs"
+        ),
+        GuestPhase::PausedIo if guest.obstacle == Some(GuestObstacle::NoSpace) => {
+            advice!("free space for that disk; the guest then continues automatically")
+        }
+        // Without a reason the pause is short: the guest waits for its disk.
+        GuestPhase::PausedIo if guest.why.is_some() => {
+            let repair = resync::for_read_error(facts);
+            let setting = match &guest.program {
+                Some(program) => format!("rerror=report in {program}"),
+                None => "rerror_policy='report' in its definition".to_owned(),
+            };
+            advice!(repair "; or, to pass the error on to {domain}: {setting}, then: "
+                ["twinadm restart {name} --force"])
+        }
+        GuestPhase::Unmirrored => advice!("find the DISK: " ["virsh domblklist {word}"]
+            "; then bring its data back into the volume: " ["virsh blockcommit {word} DISK --active --pivot"]),
+        GuestPhase::StopFailed => {
+            advice!("shut {domain} down from within the guest, or run the command with --force")
+        }
+        _ => return None,
+    };
+    let overcommit =
+        |room: Advice| advice!(room "; to start it all the same: " [node => "virsh start {word}"]);
+    let special = past_obstacle(facts, guest).or_else(|| make_room(guest, node).map(overcommit));
+    Some(in_state(facts, guest, special.unwrap_or(usual)))
+}
+
+pub(crate) fn service_fails(facts: Facts<'_>) -> Option<Text> {
+    let (name, node, _) = facts.names();
+    let service = service(facts).filter(|service| service.why.is_some())?;
+    let advice = match service.phase() {
+        GuestPhase::Blocked if service.obstacle == Some(GuestObstacle::NotFenced) => {
+            past_obstacle(facts, service)?
+        }
+        GuestPhase::Blocked => start_again(facts),
+        GuestPhase::WaitingToRetry => advice!("none; twinblk tries again automatically"),
+        GuestPhase::StopFailed => advice!("run the command with --force"),
+        GuestPhase::Unguarded => advice!(
+            "see the log of {node}; until this is fixed, {name} keeps its addresses if the daemon hangs"
+        ),
+        GuestPhase::Starting | GuestPhase::WaitingForDisk => advice!("on {node}: "
+            [node => "systemctl status 'twinblk-service-{name}-*'"] "; " [node => "systemctl list-jobs"]),
+        _ => return None,
+    };
+    Some(in_state(facts, service, advice))
+}
+
+/// The guest should run, and has not for minutes. Each guest is in these phases for a moment; it has a reason only if
+/// that lasts.
+pub(crate) fn idles(facts: Facts<'_>) -> Option<Text> {
+    let (name, node, _) = facts.names();
+    let guest = facts.resource.guest.as_ref();
+    let guest = guest.filter(|guest| guest.why.is_some() && facts.is_wanted())?;
+    let word = quoted(&guest.domain);
+    let advice = match guest.phase() {
+        // `virsh resume` does not wake a guest that is asleep.
+        GuestPhase::Paused => advice!("to resume or wake it: "["twinadm start {name}"]),
+        GuestPhase::Starting | GuestPhase::WaitingForDisk => match guest.program {
+            Some(_) => advice!("see the log of {node}"),
+            None => advice!("on {node}: " [node => "virsh domstate --reason {word}"]),
+        },
+        _ => return None,
+    };
+    Some(in_state(facts, guest, advice))
+}
+
+fn is_failover_target(facts: Facts<'_>) -> bool {
+    facts.resource.role == Some(Role::Secondary) && facts.is_wanted()
+}
+
+/// After a failover the guest could not be started here, or could not be when that was last tried.
+pub(crate) fn would_not_start(facts: Facts<'_>) -> Option<Text> {
+    let guest = guest(facts).filter(|_| is_failover_target(facts))?;
+    let (node, domain) = (facts.node, &guest.domain);
+    match (guest.can_start, &guest.failed, &guest.why) {
+        (Some(false), ..) => Some(cannot_start(facts, guest)),
+        (_, Some(why), _) => Some(Text::new(
+            format!("the guest {domain} did not start on {node} at the last attempt: {why}"),
+            try_again(facts),
+        )),
+        (Some(true), _, Some(why)) if guest.phase() == GuestPhase::Unknown => Some(Text::new(
+            format!("the guest {domain} may not start on {node}: {why}"),
+            advice!(
+                "provide it on {node}, too, unless a hook of libvirt does that when {domain} starts"
+            ),
+        )),
+        _ => None,
+    }
+}
+
+fn cannot_start(facts: Facts<'_>, guest: &GuestStatus) -> Text {
+    let (node, domain, word) = (facts.node, &guest.domain, quoted(&guest.domain));
+    if guest.obstacle == Some(GuestObstacle::LibvirtSilent) {
+        return Text::new(
+            format!(
+                "libvirt on {node} does not answer, so a failover might not start the guest {domain} there"
+            ),
+            advice!("on {node}, check the load and libvirt's daemon; this ends when `"
+                [node => "virsh domstate {word}"] "` answers promptly"),
+        );
+    }
+    let why = guest.why.as_deref().unwrap_or(match guest.program {
+        None => "libvirt here does not know it, or does not answer",
+        Some(_) => "its program is not there, or its QEMU does not answer",
+    });
+    let usual = match (&guest.program, &guest.why) {
+        (Some(program), _) => advice!("on {node}, provide {program} as on the other node"),
+        (None, Some(_)) => {
+            advice!("fix that on {node}, or in the definition there: " [node => "virsh edit {word}"])
+        }
+        (None, None) => advice!("on {node}: " [node => "virsh domstate {word}"]
+            "; to define it there, run on its Primary: " [Place::Chosen => "twinadm guest protect {word}"]),
+    };
+    let special = past_obstacle(facts, guest).or_else(|| make_room(guest, node));
+    let what = format!("a failover could not start the guest {domain} on {node}: {why}");
+    Text::new(what, special.unwrap_or(usual))
+}
+
+pub(crate) fn service_would_not_start(facts: Facts<'_>) -> Option<Text> {
+    let (name, node, _) = facts.names();
+    let service = service(facts).filter(|_| is_failover_target(facts))?;
+    if service.can_start == Some(false) {
+        let why = service.why.as_deref().unwrap_or("the log says why");
+        let what = format!("a failover could not start the service {name} on {node}: {why}");
+        return Some(Text::new(what, advice!("fix that on {node}")));
+    }
+    let why = service.failed.as_ref()?;
+    let what = format!("the service {name} failed on {node} at the last attempt: {why}");
+    Some(Text::new(what, try_again(facts)))
+}
+
+fn start_again(facts: Facts<'_>) -> Advice {
+    let (name, node, _) = facts.names();
+    advice!("fix that on {node}, then: " [node => "twinadm start {name}"])
+}
+
+fn try_again(facts: Facts<'_>) -> Advice {
+    let (name, node, _) = facts.names();
+    advice!("fix that on {node}, then run there: " [node => "twinadm up {name}"] "; or try again now: "
+        [node => "twinadm move {name} {node}"])
+}
+
+/// Advice for a guest that is not started for the sake of its data.
+fn past_obstacle(facts: Facts<'_>, guest: &GuestStatus) -> Option<Advice> {
+    let ((_, node, peer), word) = (facts.names(), quoted(&guest.domain));
+    Some(match guest.obstacle? {
+        GuestObstacle::NewerDataPlaceLost if facts.is_primary() => {
+            advice!("check that its disks on {peer} are no local files, with this command there: "
+                [peer => "virsh domblklist {word}"] "; then, on {node}: "
+                [node => "virsh start {word}"])
+        }
+        GuestObstacle::NewerDataPlaceLost => {
+            advice!("none; {peer} restores the record once it runs the guest")
+        }
+        GuestObstacle::NewerDataElsewhere if guest.phase() == GuestPhase::Blocked => {
+            advice!("when that node is back, bring this data into the volume, as \
+                     /usr/share/doc/twinblk/troubleshooting.md says; or give it up: "
+                [node => "virsh start {word}"] ", on {node}")
+        }
+        GuestObstacle::NewerDataElsewhere => {
+            advice!("to bring it back into the volume, on that node: "
+            [peer => "virsh blockcommit {word} DISK --active --pivot"])
+        }
+        GuestObstacle::NotFenced => {
+            advice!("fix that; twinblk tries again automatically. Or make sure that {peer} is off, then on {node}: "
+                [node => "twinadm confirm-fenced {peer}"])
+        }
+        _ => return None,
+    })
+}
+
+fn make_room(guest: &GuestStatus, node: &str) -> Option<Advice> {
+    let (lacks, domain) = (size(guest.lacks_memory_bytes?), &guest.domain);
+    Some(
+        advice!("free {lacks} on {node}: shut another guest down or move it, or give {domain} less memory; or raise \
+                  the limit: " [node => "twinadm set node.{node}.guest-memory SIZE"]),
+    )
+}
+
+impl GuestStatus {
+    /// How to make room for the guest on `node`, whose status this is. `None` if it fits there.
+    #[must_use]
+    pub fn step_to_room(&self, node: &str) -> Option<String> {
+        Some(make_room(self, node)?.to_string())
+    }
+}

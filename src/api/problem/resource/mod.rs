@@ -1,0 +1,202 @@
+//! The rules about one resource, and the facts that several of them need.
+
+pub(super) mod disks;
+pub(super) mod guest;
+pub(super) mod held;
+pub(super) mod peer;
+pub(super) mod presence;
+pub(super) mod resync;
+pub(super) mod unserved;
+pub(super) mod votes;
+
+use super::advice::{Advice, advice};
+use super::node::links;
+use crate::catalogue::Code;
+use crate::status::{ClusterStatus, PeerStatus, ResourceStatus};
+use replicator::types::{ConnectionState, ReplicationState, Role};
+
+/// How long a session may be interrupted before that is a problem. Each change of roles makes a new one, within a
+/// few round trips, or after one refused connection at worst.
+const RECONNECT_SECONDS: f64 = 1.0;
+
+/// The same for a peer whose heartbeats say that the resource is up there. After a start or a change of roles, slow
+/// hosts need seconds to connect.
+const RECONNECT_ALIVE_SECONDS: f64 = 5.0;
+
+/// How old the last beacon of a node may be for the node to count as running: more than two beacon intervals of the
+/// slowest profile.
+const HEARD_SECONDS: f64 = 2.0;
+
+/// After this time without any change, a transient state counts as stalled.
+const STALL_SECONDS: f64 = 30.0;
+
+/// The words of a rule that applies.
+pub(crate) struct Text {
+    pub(super) what: String,
+    /// `None`: it ends automatically.
+    pub(super) advice: Option<Advice>,
+}
+
+impl Text {
+    fn new(what: impl Into<String>, advice: Advice) -> Self {
+        let (what, advice) = (what.into(), Some(advice));
+        Self { what, advice }
+    }
+
+    /// Adds a circumstance, whose advice is to be followed first.
+    pub(super) fn include(&mut self, other: Self) {
+        self.what = format!("{}; {}", self.what, other.what);
+        self.advice = match (other.advice, self.advice.take()) {
+            (Some(first), Some(second)) => Some(advice!(first "; " second)),
+            (first, second) => first.or(second),
+        };
+    }
+}
+
+/// One node's knowledge of one resource.
+#[derive(Clone, Copy)]
+pub(crate) struct Facts<'a> {
+    node: &'a str,
+    cluster: &'a ClusterStatus,
+    resource: &'a ResourceStatus,
+    peer: &'a PeerStatus,
+}
+
+impl<'a> Facts<'a> {
+    pub(super) fn new(
+        node: &'a str,
+        cluster: &'a ClusterStatus,
+        resource: &'a ResourceStatus,
+    ) -> Option<Self> {
+        let peer = resource.peers.first()?;
+        Some(Self {
+            node,
+            cluster,
+            resource,
+            peer,
+        })
+    }
+
+    /// The names of the resource, this node and its peer.
+    fn names(self) -> (&'a str, &'a str, &'a str) {
+        (&self.resource.name, self.node, &self.peer.node)
+    }
+
+    /// The names of the Primary and the Secondary, provided that one node serves.
+    fn names_by_role(self) -> (&'a str, &'a str) {
+        match self.is_primary() {
+            true => (self.node, &self.peer.node),
+            false => (&self.peer.node, self.node),
+        }
+    }
+
+    fn is_primary(self) -> bool {
+        self.resource.role == Some(Role::Primary)
+    }
+
+    fn is_view_primary(self, node: &str) -> bool {
+        self.resource.view_primary.as_deref() == Some(node)
+    }
+
+    fn is_in_sync(self, node: &str) -> bool {
+        self.resource.in_sync.iter().any(|name| name == node)
+    }
+
+    fn has_only_copy(self, node: &str) -> bool {
+        self.resource.in_sync == [node]
+    }
+
+    /// A node that hears no voter knows no view, but its peer may serve all the same.
+    fn is_new(self) -> bool {
+        self.resource.view.is_none() && self.peer.role != Role::Primary
+    }
+
+    /// Whether some node should serve the resource.
+    fn is_wanted(self) -> bool {
+        !self.is_new() && !self.resource.held
+    }
+
+    fn is_connected(self) -> bool {
+        self.peer.connection == ConnectionState::Connected
+    }
+
+    fn is_connecting(self) -> bool {
+        self.peer.connection == ConnectionState::Connecting
+    }
+
+    /// Whether the peer's daemon runs although the connection is lost. If it died, its last beacon may be recent, too,
+    /// but came before the loss of the connection.
+    fn hears_peer(self) -> bool {
+        let since = self.peer.disconnected_seconds.unwrap_or(f64::INFINITY);
+        is_below(self.peer.last_seen_seconds, HEARD_SECONDS.min(since))
+    }
+
+    /// `None` if that is not known.
+    fn arbitrator_hears_peer(self) -> Option<bool> {
+        let arbitrator = self.cluster.arbitrator.as_ref()?;
+        arbitrator.hears_peer.filter(|_| arbitrator.seen)
+    }
+
+    /// Whether the peer was connected a moment ago and is expected back, which is not worth mentioning yet.
+    fn reconnects(self) -> bool {
+        let is_alive = self.peer.up == Some(true) && self.hears_peer();
+        self.is_connecting()
+            && self.peer.refused.is_none()
+            && (is_below(self.peer.disconnected_seconds, RECONNECT_SECONDS)
+                || is_alive && is_below(self.peer.degraded_seconds, RECONNECT_ALIVE_SECONDS))
+    }
+
+    fn is_stalled(self) -> bool {
+        use ReplicationState::{Ahead, Behind, PausedSyncS, PausedSyncT};
+        let mut states = self.peer.volumes.iter().map(|volume| volume.replication);
+        (self.resource.unchanged_seconds).is_some_and(|seconds| seconds >= STALL_SECONDS)
+            && !states.any(|state| matches!(state, Ahead | Behind | PausedSyncS | PausedSyncT))
+    }
+
+    /// Describes `what` as the effect of a blocked link, if there is one.
+    fn blame_link(self, what: &str) -> Option<Text> {
+        let other = self.cluster.other_node(&self.peer.node)?;
+        // Only one of the nodes dials, so data may flow although TCP is blocked in the other direction.
+        let link = links::to(self.node, self.cluster, other);
+        match link.filter(|link| !(self.is_connected() && link.is(Code::TcpBlocked))) {
+            Some(link) => Some(Text {
+                what: format!("{what}; {}", link.what),
+                advice: (link.next.into_iter()).reduce(|first, next| advice!(first "; " next)),
+            }),
+            None if self.is_connected() && !other.seen => Some(Text::new(
+                format!(
+                    "{what}; {} is connected by TCP, but does not answer by UDP",
+                    other.node
+                ),
+                advice!(
+                    "if this lasts, allow UDP as well as TCP between the nodes in their firewalls"
+                ),
+            )),
+            None => None,
+        }
+    }
+
+    /// Describes a state that ends automatically, unless the link is blocked or it has stalled.
+    fn transient(self, what: String) -> Text {
+        let name = &self.resource.name;
+        match self.blame_link(&what) {
+            Some(text) => text,
+            None if self.is_stalled() => {
+                self.stalled(&what, advice!("and: "["twinadm why {name}"]))
+            }
+            None => Text { what, advice: None },
+        }
+    }
+
+    fn stalled(self, what: &str, further: Advice) -> Text {
+        let (name, _, peer) = self.names();
+        Text::new(
+            format!("{what}; there was no progress for over {STALL_SECONDS} s"),
+            advice!("see what the other node waits for: " [peer => "twinadm status {name} --node {peer}"] "; " further),
+        )
+    }
+}
+
+fn is_below(seconds: Option<f64>, limit: f64) -> bool {
+    seconds.is_some_and(|seconds| seconds < limit)
+}

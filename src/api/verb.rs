@@ -1,0 +1,509 @@
+//! The table of all requests that a daemon takes.
+//!
+//! A row has the request's fields, and these columns:
+//!
+//! | column | meaning |
+//! |---|---|
+//! | `access` | who may make it |
+//! | `time` | how long the daemon may work on it, including the requests that it causes, so that no caller gives up first |
+//! | `about` | the field that names its resource, if it has one |
+//! | `history` | its words in the history of that resource, or of all; without them it is not recorded |
+
+// SPDX-License-Identifier: MIT OR Apache-2.0
+
+use std::time::Duration;
+
+use replicator::types::HostRequirement;
+use serde::{Deserialize, Serialize};
+
+use crate::Access::{self, Configure, Daemon, Discard, Local, Operate, Read};
+use crate::timeout::AT_ONCE;
+use crate::timeout::Timeout::{Brief, Change, Cluster, Disk, Peer, Query, Storage, Thread};
+use crate::timeout::fixed::{HOOK, PRE_PROMOTE_HOOK, REQUEST_MAX, STOP_PAUSE};
+use crate::{
+    BackupEvent, ContentQuery, DiskOrder, GenerationStep, GuestPart, GuestStateStep, LibvirtAction,
+    MaxRate, Measurement, NodeIntent, OperationRequest, PartOrder, PowerRequest, ReadinessStep,
+    RemoveStep, ReplaceStep, SnapshotStep, TunnelStream,
+};
+
+macro_rules! verbs {
+    ($(
+        $(#[$meta:meta])*
+        $name:ident
+        $({ $($(#[$field_meta:meta])* $field:ident: $field_type:ty),* $(,)? })?
+        $(($inner:ident: $inner_type:ty))?
+        => access $access:expr, time $time:expr $(, about $about:ident)? $(, history $history:expr)?;
+    )*) => {
+        /// What a client can ask for. `resource` always names one configured resource: the client expands `all`.
+        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(tag = "verb", rename_all = "kebab-case")]
+        pub enum Verb {
+            $($(#[$meta])* $name $({ $($(#[$field_meta])* $field: $field_type),* })? $(($inner_type))?),*
+        }
+
+        #[allow(unused_variables, reason = "a column names only the fields that it needs")]
+        impl Verb {
+            /// Who may make the request.
+            pub fn access(&self) -> Access {
+                match self { $(Self::$name $({ $($field),* })? $(($inner))? => $access),* }
+            }
+
+            /// How long the daemon may work on the request.
+            pub fn work_time(&self) -> Duration {
+                match self { $(Self::$name $({ $($field),* })? $(($inner))? => $time.into()),* }
+            }
+
+            /// The resource that the request is about, if it names one.
+            pub fn resource(&self) -> Option<&str> {
+                match self { $(Self::$name $({ $($field),* })? $(($inner))? => column!($(name_in($about)?)?)),* }
+            }
+
+            /// The command as it was typed; `None` for requests that the history does not record.
+            pub fn words(&self) -> Option<String> {
+                match self { $(Self::$name $({ $($field),* })? $(($inner))? => column!($($history.into())?)),* }
+            }
+        }
+    };
+}
+
+/// The value of a column that a row may leave out.
+macro_rules! column {
+    () => {
+        None
+    };
+    ($value:expr) => {
+        Some($value)
+    };
+}
+
+/// Reads a field that always names a resource, or only sometimes.
+fn name_in<'a>(field: impl Into<Option<&'a String>>) -> Option<&'a str> {
+    field.into().map(String::as_str)
+}
+
+verbs! {
+    /// The snapshot of one resource or of all; answered by [`Reply::Status`].
+    Status { resource: Option<String> } => access Read, time AT_ONCE, about resource;
+
+    // It waits for other commands, for the disk, and for the voters.
+    /// Attach, connect and export the resource. Also ends a hold by an operator.
+    Up { resource: String } => access Operate, time Change + Change + Peer, about resource, history "up";
+
+    /// Undo `up`; a Primary is demoted first. `force` disconnects NBD clients.
+    Down {
+        resource: String,
+        #[serde(default)]
+        force: bool,
+    } => access if *force { Discard } else { Operate }, time Change, about resource, history "down";
+
+    /// Attach the backing device.
+    Attach {
+        resource: String,
+        volume: Option<u16>,
+    } => access Operate, time Change, about resource, history "attach";
+
+    /// Release the backing device.
+    Detach {
+        resource: String,
+        volume: Option<u16>,
+    } => access Operate, time Change, about resource, history "detach";
+
+    /// Connect to the peer, and reconnect whenever the connection is lost.
+    Connect {
+        resource: String,
+        peer: Option<String>,
+    } => access Operate, time Change, about resource, history "connect";
+
+    /// Drop the connection, and do not reconnect.
+    Disconnect {
+        resource: String,
+        peer: Option<String>,
+    } => access Operate, time Change, about resource, history "disconnect";
+
+    /// Become Primary. Waits for what can still arrive, and refuses at once if waiting cannot help. With `force` it
+    /// goes ahead whatever the view and the voters say, if `yes_lose` is `RES@VIEW`, the resource and the newest
+    /// view known: this gives up data that this replica lacks.
+    Primary {
+        resource: String,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        yes_lose: Option<String>,
+    }
+        => access if *force { Discard } else { Operate },
+           time Change,
+           about resource,
+           history if *force { "primary --force" } else { "primary" };
+
+    /// Stop being Primary, and let no node take over automatically. `force` disconnects NBD clients.
+    Secondary {
+        resource: String,
+        #[serde(default)]
+        force: bool,
+    } => access Operate, time Change, about resource, history "secondary";
+
+    /// Make `to` the Primary in place of the present one. The present Primary answers, whichever node is asked.
+    /// `passed_on`: another node took this one for the Primary, so it must not pass the request on again.
+    /// `restart`: the guest is stopped and started again, even if it could be migrated.
+    Move {
+        resource: String,
+        to: String,
+        #[serde(default)]
+        passed_on: bool,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        restart: bool,
+    } => access Operate, time Change, about resource, history format!("move to {to}");
+
+    /// Sent by the Primary before it stops anything for a move: ask the hook `pre-promote` of this node. Answered
+    /// with E0495 if that refuses.
+    PrePromote { resource: String } => access Configure, time PRE_PROMOTE_HOOK, about resource;
+
+    /// Sent by the Primary before it migrates the guest: let the guest's QEMU in, and keep it paused. One
+    /// [`Reply::Progress`] says that this holds. When the connection ends, a guest that was not released is killed.
+    /// `ticket` tells this migration from others.
+    AwaitGuest { resource: String, ticket: u64 } => access Daemon, time Thread, about resource;
+
+    /// Sent by the old Primary once all of the guest was migrated, its own QEMU has ended, and `view` names the other
+    /// node: let the guest of this `ticket` run. Answered when it does.
+    ReleaseGuest {
+        resource: String,
+        ticket: u64,
+        view: u64,
+    } => access Daemon, time Query + Thread, about resource;
+
+    /// A step in replicating the definition, UEFI variables and TPM state of the resource's guest.
+    GuestState {
+        resource: String,
+        step: GuestStateStep,
+    } => access step.access(), time step.work_time(), about resource;
+
+    /// Move everything that the node serves to the other one, and take nothing over automatically until
+    /// `node-resume`.
+    NodeDrain => access Operate, time Change, history "node drain";
+
+    /// Before a shutdown: be in standby until the daemon ends, move the running guests to the other node, and ask for
+    /// them back afterwards.
+    NodeEvacuate => access Operate, time Change, history "node evacuate";
+
+    /// End `node-drain`: the node may take over again.
+    NodeResume => access Operate, time Change, history "node resume";
+
+    /// While this is `on`, the node takes nothing over automatically, and hands nothing over when it stops.
+    Maintenance { on: bool }
+        => access Operate, time Change, history if *on { "maintenance on" } else { "maintenance off" };
+
+    /// While this is `on`, the node begins nothing automatically.
+    FreezeAutomation { on: bool }
+        => access Operate, time Change, history if *on { "freeze-automation on" } else { "freeze-automation off" };
+
+    /// An operator confirms that the node `dead` does not run: its leases need not be waited for.
+    ConfirmFenced { dead: String } => access Discard, time Change, history format!("confirm-fenced {dead}");
+
+    /// Give the node `voter` its vote back, after it has lost its voter store and has a new one. Each data node
+    /// does this for the resources whose Primary it is.
+    VoterReadmit { voter: String } => access Operate, time Change, history format!("voter readmit {voter}");
+
+    /// Give the vote of the node `voter`, which is lost permanently, to the node that comes in its place.
+    VoterReplace { voter: String } => access Operate, time Change, history format!("voter replace {voter}");
+
+    /// Cut the node `isolated` off for `time_ms`, from [`DRILL_DELAY`] on: it neither sends anything to the others
+    /// nor hears them. It sends the others the same request, which they only note.
+    DrillIsolate { isolated: String, time_ms: u64 }
+        => access Operate, time Peer + Peer, history format!("drill isolate {isolated}");
+
+    /// Hold the resource's resyncs, including future ones.
+    PauseSync { resource: String } => access Operate, time Change, about resource, history "pause-sync";
+
+    /// End the hold of resyncs on this node.
+    ResumeSync { resource: String } => access Operate, time Change, about resource, history "resume-sync";
+
+    /// Hold guests' writes. Done once all earlier ones are durable on every replica in sync.
+    SuspendIo { resource: String } => access Operate, time Change, about resource, history "suspend-io";
+
+    /// Let guests write again.
+    ResumeIo { resource: String } => access Operate, time Change, about resource, history "resume-io";
+
+    /// A step in taking, removing or using a named snapshot of the resource.
+    Snapshot {
+        resource: String,
+        step: SnapshotStep,
+    } => access step.access(), time step.work_time(), about resource, history step.words()?;
+
+    /// Make the volume larger: of this size in bytes, or as large as both disks allow. Answered by the
+    /// Primary.
+    Resize {
+        resource: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        volume: Option<u16>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        size: Option<u64>,
+    } => access Operate, time REQUEST_MAX, about resource, history "resize";
+
+    /// Let a volume join the resource that the files of both nodes name behind the others, together with all
+    /// waiting volumes before it. With `force` also if their disks are not empty. Answered by the Primary.
+    VolumeAdd {
+        resource: String,
+        volume: u16,
+        #[serde(default)]
+        force: bool,
+    } => access Configure, time REQUEST_MAX, about resource, history format!("volume add {volume}");
+
+    /// Make a volume, or all of them, a block device of this node, which must be Primary.
+    Map {
+        resource: String,
+        volume: Option<u16>,
+    } => access Operate, time Change, about resource, history "map";
+
+    /// Undo `map`. With `force` also if the device is in use, whose requests then fail.
+    Unmap {
+        resource: String,
+        volume: Option<u16>,
+        #[serde(default)]
+        force: bool,
+    } => access Operate, time Change, about resource, history if *force { "unmap --force" } else { "unmap" };
+
+    /// Tell the resource's guest on this node the present size of a volume.
+    RefreshGuest { resource: String, volume: u16 } => access Operate, time Storage + Change, about resource;
+
+    /// Remove a volume of a resource: the last one, or one with a tombstone in the files. Its disks keep their data.
+    VolumeDel { resource: String, volume: u16 }
+        => access Configure, time Storage + Change, about resource, history format!("volume del {volume}");
+
+    /// Sent by the node that carries out `VolumeDel`: what this node knows about the volume. `may_leave` also asks for
+    /// guests that have it, and is refused if the node's files lack it. Answered by [`Reply::VolumeUse`].
+    VolumeUse {
+        resource: String,
+        volume: u16,
+        may_leave: bool,
+    } => access Operate, time Change, about resource;
+
+    /// Asked by the Primary: how large the volume could be on this node; of several volumes, the last one. With
+    /// `size` a metadata file is lengthened for it first. Answered by [`Reply::Room`].
+    Room {
+        resource: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        size: Option<u64>,
+        /// The asking node is about to become the first Primary, and its data may be copied over those of this node.
+        #[serde(default)]
+        gives_way: bool,
+    } => access Configure, time if size.is_some() { Change } else { Disk }, about resource;
+
+    /// Limit the speed of the resource's resyncs, on both nodes.
+    Resync { resource: String, max_rate: MaxRate } => access Operate, time Change, about resource, history "resync";
+
+    /// Let the resource's resync go before those of others, until it ends. Answered by the target of the resync.
+    ResyncFirst { resource: String } => access Operate, time Change, about resource, history "resync --first";
+
+    /// Apply the files to what runs, for one resource or for all; with `dry_run` only report what would change.
+    /// Answered by [`Reply::Adjusted`].
+    Adjust {
+        resource: Option<String>,
+        #[serde(default)]
+        dry_run: bool,
+    } => access if *dry_run { Operate } else { Configure }, time Cluster, about resource;
+
+    // Each of the two other nodes checks the files, and then fetches them.
+    /// Send the files, or the one that defines `resource`, to the other nodes, and adjust all. `force` also replaces
+    /// files that were edited there. Answered by [`Reply::Applied`].
+    Apply {
+        resource: Option<String>,
+        #[serde(default)]
+        dry_run: bool,
+        #[serde(default)]
+        force: bool,
+    } => access Configure, time (Self::FetchFiles.work_time() + Peer) * 4, about resource;
+
+    // The arbitrator fetches `twinblk.toml` with it, and the answer has no other file then.
+    /// Sent by another daemon: describe the configuration files; answered by [`Reply::Files`].
+    ListFiles => access Operate, time Thread;
+
+    /// Sent by a data node: take the files that it offers, and adjust; answered by [`Reply::Adjusted`].
+    FetchFiles => access Daemon, time Self::ListFiles.work_time() + Peer + Cluster;
+
+    /// Throw this Secondary's data away and copy everything from the peer.
+    Invalidate {
+        resource: String,
+        from: String,
+        /// Most bytes of data that only this replica has and that may be lost.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        yes_discard: Option<u64>,
+    } => access Discard, time Change, about resource, history "invalidate";
+
+    /// Throw the peer's data away and copy everything from this node, which is asked and keeps its data.
+    InvalidateRemote {
+        resource: String,
+        peer: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        yes_discard: Option<u64>,
+    } => access Discard, time Change, about resource, history "invalidate-remote";
+
+    /// Compare both replicas, and with `repair` write differing blocks again; or `stop` the running verify. `keep`:
+    /// the node whose copy must be kept, which must be the Primary.
+    Verify {
+        resource: String,
+        #[serde(default)]
+        repair: bool,
+        #[serde(default)]
+        stop: bool,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        keep: Option<String>,
+    } => access if *repair { Discard } else { Operate }, time Change, about resource, history "verify";
+
+    /// Send the snapshot as events, then each change until the client closes; with `now` the snapshot alone.
+    /// Answered by [`Reply::Event`] lines.
+    Events2 {
+        resource: Option<String>,
+        #[serde(default)]
+        now: bool,
+    } => access Read, time Change, about resource;
+
+    /// Why the node is Primary of the resource, or is not; answered by [`Reply::Why`].
+    Why { resource: String } => access Read, time AT_ONCE, about resource;
+
+    /// Which voters there are, and what they decided; answered by [`Reply::Quorum`].
+    Quorum => access Read, time AT_ONCE;
+
+    /// Describe the node's machine; answered by [`Reply::Host`].
+    Host => access Read, time AT_ONCE;
+
+    /// Whether the node's machine has what a guest needs; answered by [`Reply::GuestCheck`].
+    GuestCheck { requirements: Vec<HostRequirement> } => access Configure, time Storage + Change;
+
+    /// What would happen to the resources if the node `kill` died now. Answered by [`Reply::WhatIf`], from a
+    /// data node that would survive, whichever node is asked.
+    WhatIf { kill: String } => access Read, time AT_ONCE;
+
+    /// The newest `count` decisions about the resource; answered by [`Reply::History`].
+    History { resource: String, count: u32 } => access Read, time AT_ONCE, about resource;
+
+    /// Measure the connection to the node `peer` for about `time_ms`; answered by [`Reply::Net`].
+    BenchNet { peer: String, time_ms: u64 } => access Operate, time Duration::from_millis(*time_ms) + Cluster;
+
+    /// Sent by the daemon that carries out `BenchNet`. After one [`Reply::Progress`] the connection carries no
+    /// more lines, but messages of `message_bytes`, each answered by 64 bytes, until the asking side closes it.
+    /// `clear`: from then on without TLS, as the data links of that node are.
+    AnswerNet { message_bytes: u64, clear: bool } => access Operate, time Change;
+
+    /// Let no process but the asking one attach to the resource, until it closes this connection. `alone`:
+    /// disconnect from the peer meanwhile. One [`Reply::Progress`] says that the reservation holds.
+    Reserve {
+        resource: String,
+        #[serde(default)]
+        alone: bool,
+    } => access Local, time Change, about resource;
+
+    /// Do this node's part of creating a resource; answered by [`Reply::Part`].
+    #[serde(rename = "half")]
+    Part { order: Box<PartOrder> } => access Configure, time REQUEST_MAX;
+
+    /// Create or extend disks of a resource on this node; answered by [`Reply::Part`].
+    Disks { order: Box<DiskOrder> } => access Configure, time REQUEST_MAX;
+
+    /// End the resource for all voters: no node serves it any more, and its name is free. Refused while a node
+    /// serves it, or may begin to automatically.
+    End { resource: String } => access Configure, time Change, about resource, history "remove";
+
+    /// Do this node's part of removing a resource that has ended; answered by [`Reply::Part`].
+    #[serde(rename = "remove-half")]
+    RemovePart { resource: String, step: RemoveStep } => access Configure, time REQUEST_MAX, about resource;
+
+    /// Restart the daemon's program in its place; its clients reconnect. Answered before it happens.
+    Reexec => access Operate, time Disk;
+
+    /// Which program answers; answered by [`Reply::Version`].
+    Version => access Read, time AT_ONCE;
+
+    /// Records an event of the backups of a resource. The peer sends the stamp that orders it among the others.
+    BackupEvent {
+        resource: String,
+        event: BackupEvent,
+        stamp: Option<u64>,
+    } => access Configure, time Disk, about resource;
+
+    /// Between daemons: whether the files of the asking node would be taken, with these arguments of `apply`.
+    CheckFiles {
+        resource: Option<String>,
+        force: bool,
+    } => access Daemon, time Self::FetchFiles.work_time(), about resource;
+
+    /// Ends the warning about a lossy view, and its hold on failback.
+    AcceptLoss { resource: String } => access Discard, time Peer + Peer + Disk, about resource;
+
+    /// A node's part in `node replace`.
+    Replace(step: ReplaceStep) => access Configure, time REQUEST_MAX;
+
+    /// Asks what a replica or snapshot holds.
+    Content {
+        resource: String,
+        query: ContentQuery,
+    } => access Configure, time query.work_time(), about resource;
+
+    /// Asks which of a host's replicas are on encrypted disks.
+    Encryption => access Read, time AT_ONCE;
+
+    /// List, restore or reset the definition, UEFI variables and TPM state of a resource's guest.
+    GuestGeneration {
+        resource: String,
+        step: GenerationStep,
+    } => access step.access(), time step.work_time(), about resource;
+
+    /// A host's part in renaming or deleting a resource's guest.
+    GuestPart {
+        resource: String,
+        part: GuestPart,
+    } => access Configure, time REQUEST_MAX, about resource;
+
+    /// From libvirt's qemu hook: whether libvirt may continue. E0545 refuses.
+    LibvirtHook(action: LibvirtAction) => access Local, time Change;
+
+    /// Measure a node's paths or its voter store.
+    Measure(subject: Measurement) => access Operate, time Peer + Peer + Disk;
+
+    /// Between daemons: announces the intent of the asking host, and asks what this node reports.
+    NotifySync { intent: NodeIntent } => access Operate, time AT_ONCE;
+
+    /// Between daemons: try once to deliver `message`, the JSON of a notification that the asking host could not
+    /// deliver, to `receiver`.
+    NotifyRelay { receiver: String, message: String } => access Daemon, time HOOK + Thread;
+
+    /// Send a test message to each receiver of `[notify]`.
+    NotifyTest => access Operate, time HOOK + Thread;
+
+    /// List or change the records of operations.
+    Operation { request: OperationRequest } => access request.access(), time request.work_time();
+
+    /// Confirm that `count` forwarded clients of `resource` have finished their handshakes.
+    CheckForwarded { resource: String, count: usize } => access Read, time AT_ONCE, about resource;
+
+    /// Between daemons: pause the forwarded guests of `resources` that need it, until this connection ends.
+    PauseForwarded { resources: Vec<String> } => access Daemon, time STOP_PAUSE;
+
+    /// Start or stop a guest, a service or the cluster.
+    Power(request: PowerRequest) => access request.access(), time request.work_time();
+
+    /// Check or prepare a host for a guest or service.
+    Readiness(step: ReadinessStep) => access Configure, time step.work_time();
+
+    /// Between daemons: a stream of the awaited migration `ticket`. Its bytes follow one line of progress.
+    Tunnel {
+        resource: String,
+        ticket: u64,
+        stream: TunnelStream,
+    } => access Daemon, time Query + Brief, about resource;
+
+    /// Between daemons: whether the guest of the awaited migration `ticket` stays paused after its release.
+    ArrivePaused {
+        resource: String,
+        ticket: u64,
+        paused: bool,
+    } => access Daemon, time Thread, about resource;
+
+    /// Between daemons: whether [`Self::Tunnel`] would reach libvirt.
+    TunnelCheck { resource: String } => access Daemon, time Query + Brief, about resource;
+
+    /// Like [`Verb::NodeDrain`], but a guest that cannot migrate live is shut down, and started on the peer.
+    DrainRestarting => access Operate, time Change, history "node drain --restart";
+
+    /// Like [`Verb::DrillIsolate`] of the node that gets it, but cuts off only the scratch resource of `qualify`.
+    DrillScratch { time_ms: u64 } => access Operate, time Peer + Peer + Disk;
+}
