@@ -10,7 +10,7 @@ use clap::CommandFactory;
 use clap::error::ErrorKind;
 use twinblk_api as admin;
 use twinblk_api::{Code, ErrorReport, exit};
-use twinblk_host::config::Extensions;
+use twinblk_host::config::timeout_scale_in;
 use twinblk_host::wait::set_scale;
 
 use crate::cli::guest_names;
@@ -54,7 +54,7 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
     if wants_json(&cli.command) {
         context.output = Output::Json;
     }
-    set_scale(Extensions::timeout_scale_in(&context.config_dir));
+    set_scale(timeout_scale_in(&context.config_dir));
     install_signal_handlers(&cli.command);
     let (code, error) = match run(&context, &cli.command) {
         Ok(code) | Err(Failure::Told(code)) => (code, None),

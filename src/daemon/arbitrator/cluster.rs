@@ -63,7 +63,6 @@ impl Cluster {
         ports: &mut Ports,
         program_path: PathBuf,
     ) -> Result<(Self, Beacon), ErrorReport> {
-        let extensions = files.extensions().clone();
         let (config, id) = (log_warnings(files.checked, &files.notes), files.node);
         let site = Site {
             serves_metrics: further.is_none(),
@@ -95,7 +94,6 @@ impl Cluster {
             )
             .map_err(failed("eventfd"))?,
         );
-        node.settings.set_extensions(extensions);
         let beacon = Beacon::new(node.for_beacon(), make_controller(settings)?, carrier);
         let entrance = Entrance::new(&node, further.clone())
             .map_err(|error| errors::directory_refusal(&flags.run_dir, &error))?;

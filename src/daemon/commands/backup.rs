@@ -112,7 +112,7 @@ pub(crate) fn announce(
 
 /// The scheduled backups that have failed, are overdue or are damaged.
 pub(crate) fn problems(settings: &Settings) -> Vec<Problem> {
-    let (now, tables) = (clock::unix_millis() / 1000, settings.extensions());
+    let now = clock::unix_millis() / 1000;
     let problem = |name: &String| {
         let file = events_file(settings, name);
         let log = match file.read() {
@@ -121,7 +121,7 @@ pub(crate) fn problems(settings: &Settings) -> Vec<Problem> {
                 return Some(unreadable(settings.name(), &file.path(), &error).about(name));
             }
         };
-        let plan = tables.backup_of(Some(name)).plan(name);
+        let plan = settings.backup_of(name).plan(name);
         let is_scheduled = plan.is_some() || log.is_scheduled();
         plan.and_then(|(schedule, plan)| log.table_problem(schedule, &plan, now))
             .or_else(|| log.problem(name, last_backup(settings, name), now))

@@ -23,7 +23,7 @@ use crate::operations::store;
 use crate::state::board::{BoardState, GuestBoard};
 use crate::state::replicas::serves;
 use crate::state::settings::Settings;
-use twinblk_host::config::{Extensions, ResourceConfig, shortest_interval};
+use twinblk_host::config::{Config, ResourceConfig, shortest_interval};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -67,8 +67,10 @@ struct Attempt {
 }
 
 pub(crate) struct BackupMonitor {
-    /// The tables at the last pass.
-    tables: Arc<Extensions>,
+    /// [`Settings::live`] at the last pass.
+    live: Arc<Config>,
+    /// The whole configuration at that time.
+    config: Config,
     /// Of the resources with a pending backup.
     attempts: BTreeMap<String, Attempt>,
     /// The workers that were set aside, at most one for each resource.
@@ -80,7 +82,8 @@ pub(crate) struct BackupMonitor {
 impl BackupMonitor {
     pub(crate) fn new(settings: &Settings) -> Self {
         Self {
-            tables: settings.extensions(),
+            live: settings.live(),
+            config: settings.config_in_force(),
             attempts: BTreeMap::new(),
             stalled: BTreeMap::new(),
             settled_at: BTreeMap::new(),
@@ -93,11 +96,7 @@ impl BackupMonitor {
         if is_scratch(&node.board, name) {
             return None;
         }
-        let (schedule, plan) = node
-            .settings
-            .extensions()
-            .backup_of(Some(name))
-            .plan(name)?;
+        let (schedule, plan) = node.settings.backup_of(name).plan(name)?;
         let view = node
             .board
             .read(|board| board.controller_state(id)?.view)
@@ -289,28 +288,34 @@ fn may_start(guest: &GuestBoard) -> bool {
 
 impl Monitor for BackupMonitor {
     fn interval(&self) -> Duration {
-        match *self.tables == Extensions::default() && self.stalled.is_empty() {
+        let mut resources = self.config.resources.iter();
+        let has_tables =
+            self.config.backup.is_some() || resources.any(|resource| resource.backup.is_some());
+        match !has_tables && self.stalled.is_empty() {
             true => IDLE,
             false => CHECK_INTERVAL,
         }
     }
 
     fn has_news(&self, settings: &Settings, _board: &BoardState) -> bool {
-        !Arc::ptr_eq(&self.tables, &settings.extensions())
+        !Arc::ptr_eq(&self.live, &settings.live())
     }
 
     fn run(&mut self, node: &Node) {
-        let old = std::mem::replace(&mut self.tables, node.settings.extensions());
+        let live = std::mem::replace(&mut self.live, node.settings.live());
+        let old = (!Arc::ptr_eq(&live, &self.live))
+            .then(|| std::mem::replace(&mut self.config, node.settings.config_in_force()));
         let mut resources = node.settings.resources().all();
         resources.sort_by_key(|it| it.priority);
         self.collect_stalled(node);
         let mut earlier = std::mem::take(&mut self.attempts);
         for resource in resources {
-            let name = Some(resource.name.as_str());
+            let name = &resource.name;
             if self.awaits_users(
                 node,
                 &resource,
-                old.backup_of(name) != self.tables.backup_of(name),
+                old.iter()
+                    .any(|old| old.backup_of(name) != self.config.backup_of(name)),
             ) || self.stalled.contains_key(&resource.name)
             {
                 continue;

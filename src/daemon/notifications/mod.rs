@@ -125,10 +125,7 @@ impl Notifier {
         if self.is_switched_off() {
             return Vec::new();
         }
-        Receiver::all(
-            &self.settings.extensions().notify(),
-            self.settings.config_dir(),
-        )
+        Receiver::all(&self.settings.live().notify, self.settings.config_dir())
     }
 
     pub(crate) fn is_enabled(&self) -> bool {
@@ -234,7 +231,7 @@ impl Notifier {
     }
 
     fn decide(&self, mut seen: Observation, receivers: &[Receiver]) {
-        let table = &self.settings.extensions().notify();
+        let table = &self.settings.live().notify;
         (seen.intent, seen.delay, seen.downtime) = (self.intent(), table.delay, table.downtime);
         let mut state = self.state();
         for notice in state.incidents.observe(clock::now(), &seen) {

@@ -7,7 +7,7 @@ use super::format::FormatAdvice;
 use super::mail::{self, Envelope};
 use super::message::Message;
 use super::webhook::{Webhook, curl_failure};
-use twinblk_host::config::NotifyTable;
+use twinblk_host::config::NotifyConfig;
 use twinblk_host::input_file::ReadError;
 use twinblk_host::program::{Output, Program, ProgramError};
 use twinblk_host::wait::fixed;
@@ -70,7 +70,7 @@ impl From<DeliveryError> for Failure {
 }
 
 impl Receiver {
-    pub(super) fn all(table: &NotifyTable, config_dir: &Path) -> Vec<Self> {
+    pub(super) fn all(table: &NotifyConfig, config_dir: &Path) -> Vec<Self> {
         let mail = (!table.mail.is_empty()).then(|| {
             Self::Mail(Envelope {
                 from: table.from.clone(),

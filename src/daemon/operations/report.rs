@@ -1,7 +1,5 @@
 //! Operations in `status` and `events2`.
 
-use std::io;
-
 use twinblk_api::{Event, EventKind, Operation, Status};
 
 use super::store;
@@ -11,7 +9,6 @@ use crate::report::status::path_quality;
 use crate::report::status::power::{sort_in_start_order, workloads};
 use crate::state::board::Board;
 use crate::state::settings::Settings;
-use twinblk_net::request::Answers;
 use twinblk_policy::operations::exclusion::scratch_resource;
 
 /// The records of one resource, or of all.
@@ -52,12 +49,12 @@ pub(crate) fn with_operations(
 ) -> Status {
     status.workloads = board.read(|board| workloads(board, &status));
     sort_in_start_order(&mut status.workloads, &settings.resources().all());
-    let configured = settings.extensions().compression();
+    let configured = settings.live().net.compression;
     status.compression = board.read(|board| compression(board, configured, &status));
     let disks = board.read(|board| board.disks.clone());
     status.disks = disks.unwrap_or_default().speeds_of(resource);
     status.paths = board.read(|board| path_quality::figures(settings.config(), board));
-    let allows_fua = settings.extensions().allows_fua();
+    let allows_fua = settings.live().disk.fua;
     status.durability = board.read(|board| durability(board, allows_fua, &status));
     status.operations = records_of(board, resource);
     status.operations.retain(Operation::is_unfinished);

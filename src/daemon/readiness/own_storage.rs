@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use twinblk_api::{Code, ErrorReport};
-use twinblk_host::config::{ResourceConfig, keys};
+use twinblk_host::config::ResourceConfig;
 use twinblk_policy::guests::definition::needs::Footprint;
 use twinblk_policy::guests::{Fault, PrimaryChange};
 use twinblk_policy::readiness::guest::{Guest, Host};
@@ -253,7 +253,7 @@ impl OwnStorage<'_> {
 
 /// The key `allow-unreplicated`.
 pub(super) fn allowed(settings: &Settings, resource: &str) -> Vec<String> {
-    (settings.extensions()).get(Some(resource), &keys::guest::ALLOW_UNREPLICATED)
+    settings.guest_of(resource).allow_unreplicated
 }
 
 /// The places of the stores in a definition that are no exports, for [`OwnStorage::check_hook`].

@@ -201,12 +201,7 @@ fn problem(
             let mut problem = Problem::new(Code::NoLiveBackup, what)
                 .why("its disks cannot have snapshots, and with vhost-user its data do not pass through QEMU")
                 .steps([format!("on {home}: twinadm guest transport {typed} nbd"), restart, "or move its disks to LVM, XFS or Btrfs: twinadm help replace-disk".to_owned()]);
-            if settings
-                .extensions()
-                .backup_of(Some(name))
-                .plan(name)
-                .is_none()
-            {
+            if settings.backup_of(name).plan(name).is_none() {
                 problem.severity = Severity::Note;
             }
             problem

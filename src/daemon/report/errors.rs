@@ -9,7 +9,7 @@ use replicator::io::OpenError;
 use replicator::protocol::PreambleStatus;
 use replicator::types::{DiskError, NodeId, ResourceId};
 use twinblk_api::text::{quoted, size};
-use twinblk_api::{Code, ErrorReport, GuestObstacle, GuestStatus};
+use twinblk_api::{Code, ErrorReport, GuestObstacle};
 
 use super::refusals::{MAY_TAKE_EFFECT, Names};
 use crate::state::board::BoardState;

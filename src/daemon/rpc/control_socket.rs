@@ -21,7 +21,6 @@ use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::Uid;
 use replicator::io::clock;
 use replicator::protocol::ForwardPreamble;
-use twinblk_api as admin;
 use twinblk_api::{Code, ErrorReport, REQUEST_LEN_MAX, Reply, Request};
 
 use super::incoming_calls::IncomingCalls;

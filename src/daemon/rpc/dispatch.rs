@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::protocol::ForwardPreamble;
-use twinblk_api::{ErrorReport, Reply, Request, Verb};
+use twinblk_api::{Reply, Request, Verb};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{fixed, within};
 

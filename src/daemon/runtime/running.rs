@@ -108,7 +108,6 @@ const SHARDS_OF_TEST: &str = "TWINBLK_TEST_SHARDS";
 /// What was opened and checked before any thread is started.
 pub(crate) struct Prepared {
     pub(crate) unused_files: Vec<UnusedFile>,
-    pub(crate) extensions: twinblk_host::config::Extensions,
     pub(crate) store: VoterStore,
     /// The sockets of each address of this node.
     pub(crate) ports: Vec<(TcpListener, UdpSocket)>,
@@ -167,7 +166,6 @@ impl Running {
         signals: &SignalFd,
     ) -> Result<End, Failure> {
         let Prepared {
-            extensions,
             unused_files,
             store,
             ports,
@@ -197,7 +195,6 @@ impl Running {
             security,
         )
         .map_err(failed("eventfd"))?;
-        node.settings.set_extensions(extensions);
         let node = Arc::new(node);
         node.store_status.note_loaded(id, store.records());
         node.settings.files().note_unused(unused_files);

@@ -160,7 +160,7 @@ impl ShardSink for NodeSink {
     }
 
     fn allows_fua(&self) -> bool {
-        self.node.settings.extensions().allows_fua()
+        self.node.settings.live().disk.fua
     }
 
     fn has_vhost_key(&self, resource: ResourceId) -> bool {
@@ -197,7 +197,7 @@ impl ShardSink for NodeSink {
     }
 
     fn compression(&self) -> Compression {
-        self.node.settings.extensions().compression()
+        self.node.settings.live().net.compression
     }
 
     fn tell_client_error(&self, resource: ResourceId, at: Instant, error: GuestError) {

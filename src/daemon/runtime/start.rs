@@ -60,7 +60,6 @@ pub(crate) struct NodeFiles {
 #[derive(Default)]
 struct ResourceFiles {
     in_use: Record,
-    extensions: config::Extensions,
     unused: Vec<UnusedFile>,
     /// The errors of the refused files.
     errors: Vec<Diagnostic>,
@@ -69,10 +68,6 @@ struct ResourceFiles {
 }
 
 impl NodeFiles {
-    pub(crate) fn extensions(&self) -> &config::Extensions {
-        &self.resources.extensions
-    }
-
     /// Reads them, and checks that `program` may run with them.
     pub(crate) fn read(program: Program, flags: &Flags) -> Result<Self, Failure> {
         let (mut checked, resources) = load_config(program, flags).map_err(|it| refusal(&it))?;
@@ -130,7 +125,6 @@ pub(crate) fn run(flags: &Flags) -> Result<End, Failure> {
     resources.in_use.write(&flags.state_dir);
     let prepared = Prepared {
         unused_files: resources.unused,
-        extensions: resources.extensions,
         store: acquired.store,
         ports: acquired.ports,
         optional: acquired.optional,
@@ -232,12 +226,8 @@ fn load_config(
     flags: &Flags,
 ) -> Result<(Checked, ResourceFiles), Vec<Diagnostic>> {
     if program == Program::Arbitrator {
-        let usable = config::load_cluster(&flags.config)?;
-        let resources = ResourceFiles {
-            extensions: config::Extensions::of(&usable.files),
-            ..ResourceFiles::default()
-        };
-        return Ok((usable.checked, resources));
+        let checked = config::load(&flags.config, config::Scope::Cluster)?;
+        return Ok((checked, ResourceFiles::default()));
     }
     let record = Record::read(&flags.state_dir);
     let usable = record.load(&flags.config)?;
@@ -256,7 +246,6 @@ fn load_config(
     let resources = ResourceFiles {
         may_lose_served: usable.refused.iter().any(is_lost),
         in_use: Record::of(&usable),
-        extensions: config::Extensions::of(&usable.files),
         unused: resource_files::unused(&usable),
         errors,
     };

@@ -15,8 +15,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use twinblk_api::GuestStatus;
-
 use twinblk_os::guarded::Guarded;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
 use twinblk_os::stored::Stored;

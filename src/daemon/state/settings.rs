@@ -18,7 +18,7 @@ use super::resources::Resources;
 use super::workload_handle::WorkloadHandle;
 use twinblk_datapath::save_watch::SaveWatch;
 use twinblk_host::config::{
-    Config, Extensions, ResourceConfig, ResyncConfig, TimingProfile, VerifyConfig,
+    BackupConfig, Config, GuestConfig, ResourceConfig, ResyncConfig, TimingProfile, VerifyConfig,
 };
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::wait::set_scale;
@@ -45,34 +45,15 @@ pub(crate) struct Invocation {
     pub(crate) state_dir: PathBuf,
 }
 
-/// The keys of the cluster that can change while the daemon runs, beside `[resync]` and the extensions.
-struct LiveKeys {
-    protocol: ReplicationProtocol,
-    verify: VerifyConfig,
-    log_level: String,
-    guest_memory_bytes: [Option<u64>; 3],
-}
-
-impl LiveKeys {
-    fn of(config: &Config) -> Self {
-        Self {
-            protocol: config.net.protocol,
-            verify: config.verify,
-            log_level: config.log.level.clone(),
-            guest_memory_bytes: NodeId::ALL.map(|id| config.node(id)?.guest_memory_bytes),
-        }
-    }
-}
-
 /// The configuration in force. Only `adjust` changes it.
 pub(crate) struct Settings {
     invocation: Invocation,
     started: f64,
     node: NodeId,
     config: Config,
-    live: Guarded<LiveKeys>,
+    /// Like `config`, with the keys that have changed since. Each `adjust` makes a new one.
+    live: Guarded<Arc<Config>>,
     resync: Guarded<ResyncConfig>,
-    extensions: Guarded<Arc<Extensions>>,
     resources: Resources,
     adjusting: Guarded<()>,
     ledger: FileLedger,
@@ -94,7 +75,8 @@ impl Settings {
         power: PowerState,
         workloads: WorkloadHandle,
     ) -> Self {
-        Self {
+        let resources = Resources::new(std::mem::take(&mut config.resources));
+        let settings = Self {
             ledger: FileLedger::open(&invocation.state_dir),
             memory_uses: MemoryUses::open(&invocation.state_dir),
             save_watches: Guarded::default(),
@@ -105,13 +87,14 @@ impl Settings {
             invocation,
             started: Duration::from_millis(clock::unix_millis()).as_secs_f64(),
             node,
-            live: Guarded::new(LiveKeys::of(&config)),
+            live: Guarded::new(Arc::new(config.clone())),
             resync: Guarded::new(config.resync),
-            resources: Resources::new(std::mem::take(&mut config.resources)),
-            extensions: Guarded::default(),
+            resources,
             adjusting: Guarded::new(()),
             config,
-        }
+        };
+        settings.scale_timeouts();
+        settings
     }
 
     pub(crate) fn program(&self) -> &'static str {
@@ -235,7 +218,7 @@ impl Settings {
     }
 
     pub(crate) fn net_protocol(&self) -> ReplicationProtocol {
-        self.live.lock().protocol
+        self.live.lock().net.protocol
     }
 
     pub(crate) fn verify(&self) -> VerifyConfig {
@@ -244,20 +227,19 @@ impl Settings {
 
     /// How many bytes of memory the guests of `node` may have together; `None`: any number.
     pub(crate) fn guest_memory(&self, node: NodeId) -> Option<u64> {
-        self.live.lock().guest_memory_bytes[node.index()]
+        self.live.lock().node(node)?.guest_memory_bytes
     }
 
-    /// [`Self::config`] with the keys that have changed since the start.
-    pub(crate) fn live_config(&self) -> Config {
-        let mut config = self.config.clone();
+    /// What this process runs with: the configuration of its start, with what was applied since.
+    pub(crate) fn config_in_force(&self) -> Config {
+        let mut config = Config::clone(&self.live());
         config.resync = *self.resync();
-        let live = self.live.lock();
-        config.net.protocol = live.protocol;
-        config.verify = live.verify;
-        config.log.level.clone_from(&live.log_level);
-        for (node, bytes) in config.nodes.iter_mut().zip(live.guest_memory_bytes) {
-            node.guest_memory_bytes = bytes;
-        }
+        config.resources = self
+            .resources
+            .all()
+            .iter()
+            .map(|resource| (**resource).clone())
+            .collect();
         config
     }
 
@@ -276,16 +258,32 @@ impl Settings {
         self.resync.lock()
     }
 
-    pub(crate) fn extensions(&self) -> Arc<Extensions> {
-        Arc::clone(&self.extensions.lock())
+    /// The keys of the cluster in force, without the resources.
+    pub(crate) fn live(&self) -> Arc<Config> {
+        Arc::clone(&self.live.lock())
     }
 
-    pub(crate) fn set_extensions(&self, new: Extensions) {
-        // An arbitrator's process serves several clusters, and one of them must not slow the others down.
-        if self.node().is_data() {
-            set_scale(new.timeout_scale());
-        }
-        *self.extensions.lock() = Arc::new(new);
+    /// The backup keys of a resource, with those that it inherits.
+    pub(crate) fn backup_of(&self, resource: &str) -> BackupConfig {
+        let resource = self.resources.named(resource);
+        let own = resource
+            .as_ref()
+            .and_then(|resource| resource.backup.as_ref());
+        BackupConfig::inheriting(own, self.live().backup.as_ref())
+    }
+
+    /// The keys of a resource's guest or service, or their defaults if it has none.
+    pub(crate) fn guest_of(&self, resource: &str) -> GuestConfig {
+        let resource = self.resources.named(resource);
+        resource
+            .and_then(|resource| resource.guest.clone())
+            .unwrap_or_default()
+    }
+
+    /// Whether the disks of a resource are probed; for `None`, the system disk.
+    pub(crate) fn allows_probes(&self, resource: Option<&str>) -> bool {
+        let resource = resource.and_then(|name| self.resources.named(name));
+        self.live().disk.probe && resource.is_none_or(|resource| resource.probe)
     }
 
     /// The protocol that a resource is configured with.
@@ -294,7 +292,23 @@ impl Settings {
     }
 
     pub(crate) fn set_live_keys(&self, new: &Config) {
-        *self.live.lock() = LiveKeys::of(new);
+        let mut live = Config::clone(&self.live());
+        live.take_live_cluster_keys(new);
+        *self.live.lock() = Arc::new(live);
+        self.scale_timeouts();
+    }
+
+    /// Tells those who compare the pointers of [`Self::live`] that resources may have changed.
+    pub(crate) fn note_adjusted(&self) {
+        let mut live = self.live.lock();
+        *live = Arc::new(Config::clone(&live));
+    }
+
+    fn scale_timeouts(&self) {
+        // An arbitrator's process serves several clusters, and one of them must not slow the others down.
+        if self.node().is_data() {
+            set_scale(self.live().timeout_scale);
+        }
     }
 
     /// Keeps other threads from changing the settings for as long as the guard lives.

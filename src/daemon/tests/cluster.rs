@@ -23,7 +23,7 @@ use crate::runtime::args::Flags;
 use crate::runtime::handles::Handles;
 use crate::state::power::recall_intents;
 use crate::{Program, operations};
-use twinblk_host::config::{Config, Extensions, FileKind, MigrationConfig, SourceFile, parse};
+use twinblk_host::config::{Config, FileKind, MigrationConfig, SourceFile, parse};
 use twinblk_os::listeners::KeptListeners;
 use twinblk_os::polling::poll_until;
 use twinblk_quorum::controller::{Configured, ControllerSettings, Timing};
@@ -64,7 +64,6 @@ pub(super) struct Cluster {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
     config: Config,
-    extensions: Extensions,
     dir: TestDir,
 }
 
@@ -100,7 +99,6 @@ impl Cluster {
             path: "lab.toml".to_owned(),
             text: format!("{CONFIG}{guest_keys}\n"),
         };
-        let extensions = Extensions::of(std::slice::from_ref(&file));
         let mut config = parse(&[file]).expect("a valid configuration").config;
         // No file can say that of a guest without libvirt.
         for guest in config.resources.iter_mut().flat_map(|it| &mut it.guest) {
@@ -121,7 +119,6 @@ impl Cluster {
             shared: Arc::clone(&shared),
             thread: None,
             config,
-            extensions,
             dir: test_dir(),
         };
         let nodes = [NodeId::A, NodeId::B].map(|id| cluster.start_daemon(id));
@@ -198,7 +195,6 @@ impl Cluster {
             None,
         );
         let handles = Arc::new(handles.unwrap());
-        handles.settings.set_extensions(self.extensions.clone());
         let shard = Arc::new(Shard::default());
         assert!(handles.shards.install(Arc::clone(&shard) as _));
         network::connect(&handles.peers, Arc::downgrade(&self.shared));

@@ -16,7 +16,7 @@ use twinblk_policy::guests::exit::{Exit, Restart};
 
 /// After which exits the guest of `resource` is started again.
 pub(crate) fn restart_of(settings: &Settings, resource: &str) -> Restart {
-    match settings.extensions().restart_of(resource) {
+    match settings.guest_of(resource).restart {
         RestartPolicy::OnFailure => Restart::OnFailure,
         RestartPolicy::Always => Restart::Always,
     }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use replicator::types::NodeId;
 
-use super::types::Config;
+use super::keys::Config;
 
 /// Longest name of an interface: `IFNAMSIZ` without the NUL.
 const INTERFACE_LEN_MAX: usize = 15;

@@ -5,7 +5,6 @@ use std::time::Duration;
 use replicator::types::{AheadTerms, ReplicationProtocol};
 use twinblk_api::Code;
 
-use super::configuration::DraftExtensions;
 use super::diagnostic::Findings;
 use super::keys::{self, congestion};
 use super::reader::Section;
@@ -24,12 +23,7 @@ pub(super) struct DraftAhead {
 }
 
 /// Reads `flush-sync` and `congestion` from a resource's table.
-pub(super) fn read(
-    resource: &str,
-    section: &mut Section<'_>,
-    extensions: &mut DraftExtensions,
-    found: &mut Findings,
-) -> DraftAhead {
+pub(super) fn read(section: &mut Section<'_>, found: &mut Findings) -> DraftAhead {
     let flush_sync = keys::resource::FLUSH_SYNC.read(section, found);
     let mut terms = AheadTerms {
         flush_sync,
@@ -50,7 +44,6 @@ pub(super) fn read(
             let message = "`age` is too short";
             found.at(Code::BadValue, span, message, "at least 100ms");
         }
-        extensions.read(&congestion::TABLE, Some(resource), &mut own, found);
         own.finish(found);
     }
     DraftAhead {

@@ -7,15 +7,11 @@ use replicator::types::Zone;
 use twinblk_api::{BackupPlan, Code};
 
 use super::diagnostic::Findings;
-use super::keys::{Values, backup as keys};
+use super::keys::{BackupConfig, Config, backup as keys};
 use super::quantity::parse_rate;
 use super::schedule::{Schedule, zone_of};
-use super::source::Span;
+use super::source::{Located, Span};
 use super::types::Rate;
-
-/// The keys that hold for a resource. A zero switches off what the cluster's table has switched on.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BackupTable(Values);
 
 pub(super) fn parse_path(text: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(text);
@@ -34,25 +30,63 @@ pub(super) fn parse_limit(text: &str) -> Result<Rate, String> {
     }
 }
 
-impl BackupTable {
-    /// The keys of `own`, and those of `inherited` that it lacks.
-    pub(super) fn new(own: Values, mut inherited: Values) -> Self {
-        // `/` allows the root filesystem only for the directory that it was written for.
-        if let Some(directory) = own.written(&keys::DIRECTORY)
-            && let Some(point) = inherited.written(&keys::MOUNT_POINT)
-            && !(directory.starts_with(&point) && point.parent().is_some())
-        {
-            inherited.0.remove(keys::MOUNT_POINT.name);
-        }
-        inherited.0.extend(own.0);
-        Self(inherited)
+impl Config {
+    /// The backup keys of a resource, with those that it inherits. A zero switches off what the cluster's table has
+    /// switched on.
+    pub fn backup_of(&self, resource: &str) -> BackupConfig {
+        let own = self
+            .resource(resource)
+            .and_then(|resource| resource.backup.as_ref());
+        BackupConfig::inheriting(own, self.backup.as_ref())
     }
 
-    /// Checks a table that has its inherited keys.
-    pub(super) fn check(&self, span: Span, found: &mut Findings) {
-        let [directory, point] =
-            [keys::DIRECTORY, keys::MOUNT_POINT].map(|key| self.0.written(&key));
-        match (&directory, &point, self.0.written(&keys::SCHEDULE)) {
+    /// What must be mounted for a backup of `resource` in `to`, if that lies in its configured directory, or below the
+    /// mount point of any `[backup]` table.
+    pub fn backup_mount_point(&self, resource: &str, to: &Path) -> Option<PathBuf> {
+        self.backup_of(resource).mount_point_for(to).or_else(|| {
+            let of_resources = self
+                .resources
+                .iter()
+                .map(|resource| self.backup_of(&resource.name));
+            let points = of_resources
+                .chain(self.backup.clone())
+                .filter_map(|table| table.required_mount());
+            points.filter(|point| to.starts_with(point)).max()
+        })
+    }
+}
+
+/// Checks the table of the cluster, and those of the resources with their inherited keys.
+pub(super) fn check<'a>(
+    cluster: Option<&'a Located<BackupConfig>>,
+    resources: impl Iterator<Item = &'a Located<BackupConfig>>,
+    found: &mut Findings,
+) {
+    for table in cluster.into_iter().chain(resources) {
+        let whole = BackupConfig::inheriting(Some(&table.value), cluster.map(|table| &table.value));
+        found.given(&["directory", "mount-point", "schedule"], |found| {
+            whole.check(table.span, found)
+        });
+    }
+}
+
+impl BackupConfig {
+    /// The keys of `own`, and those of `inherited` that it lacks.
+    pub fn inheriting(own: Option<&Self>, inherited: Option<&Self>) -> Self {
+        let [mut own, mut inherited] =
+            [own, inherited].map(|table| table.cloned().unwrap_or_default());
+        // `/` allows the root filesystem only for the directory that it was written for.
+        if let Some(directory) = &own.directory {
+            let holds_it =
+                |point: &PathBuf| directory.starts_with(point) && point.parent().is_some();
+            inherited.mount_point = inherited.mount_point.filter(holds_it);
+        }
+        own.inherit(&inherited);
+        own
+    }
+
+    fn check(&self, span: Span, found: &mut Findings) {
+        match (&self.directory, &self.mount_point, self.schedule) {
             (None, _, Some(Some(_))) => {
                 let message = "backups are scheduled, but have no `directory`";
                 found.at(
@@ -80,41 +114,42 @@ impl BackupTable {
     }
 
     /// What must be mounted for a backup in `to`, if that lies in this table's directory.
-    pub(super) fn mount_point_for(&self, to: &Path) -> Option<PathBuf> {
-        let directory = self.0.written(&keys::DIRECTORY)?;
+    fn mount_point_for(&self, to: &Path) -> Option<PathBuf> {
+        let directory = self.directory.as_ref()?;
         self.required_mount().filter(|_| to.starts_with(directory))
     }
 
     /// What must be mounted for this table's directory.
-    pub(super) fn required_mount(&self) -> Option<PathBuf> {
-        let point = self.0.written(&keys::MOUNT_POINT);
-        point.or(self.0.written(&keys::DIRECTORY))
+    fn required_mount(&self) -> Option<PathBuf> {
+        self.mount_point.clone().or_else(|| self.directory.clone())
     }
 
     /// When and how `resource` is backed up; `None`: never.
-    pub fn plan(self, resource: &str) -> Option<(Schedule, BackupPlan)> {
-        let values = &self.0;
-        let schedule = values.written(&keys::SCHEDULE)??;
-        let kept = |key| NonZeroUsize::new(usize::try_from(values.written::<u32>(key)?).ok()?);
-        let mut plan = BackupPlan::default();
-        resource.clone_into(&mut plan.resource);
-        plan.to = values.written(&keys::DIRECTORY)?.join(resource);
-        plan.mount_point = self.required_mount()?;
-        plan.keep_last = kept(&keys::KEEP_LAST);
-        plan.keep_hourly = kept(&keys::KEEP_HOURLY);
-        plan.keep_daily = kept(&keys::KEEP_DAILY);
-        plan.keep_weekly = kept(&keys::KEEP_WEEKLY);
-        plan.keep_monthly = kept(&keys::KEEP_MONTHLY);
+    pub fn plan(&self, resource: &str) -> Option<(Schedule, BackupPlan)> {
+        let schedule = self.schedule??;
+        let kept = |count: Option<u32>| NonZeroUsize::new(usize::try_from(count?).ok()?);
         let zone = zone_of(schedule);
-        plan.time_zone = (zone != Zone::UTC).then(|| zone.name().to_owned());
-        plan.verify_every = Some(values.get(&keys::VERIFY_EVERY)).filter(|time| !time.is_zero());
-        if let Rate::BytesPerSecond(rate) = values.get(&keys::MAX_RATE) {
-            plan.bytes_per_second_max = NonZeroU64::new(rate);
-        }
-        plan.snapshot_bytes = values.written(&keys::SNAPSHOT_SIZE).filter(|len| *len > 0);
-        plan.scratch_dir = values.written(&keys::SCRATCH_DIR);
-        plan.no_freeze = !values.get(&keys::FREEZE);
-        plan.no_guest_state = !values.get(&keys::GUEST_STATE);
+        let plan = BackupPlan {
+            resource: resource.to_owned(),
+            to: self.directory.as_ref()?.join(resource),
+            mount_point: self.required_mount()?,
+            keep_last: kept(self.keep_last),
+            keep_hourly: kept(self.keep_hourly),
+            keep_daily: kept(self.keep_daily),
+            keep_weekly: kept(self.keep_weekly),
+            keep_monthly: kept(self.keep_monthly),
+            time_zone: (zone != Zone::UTC).then(|| zone.name().to_owned()),
+            verify_every: Some(keys::VERIFY_EVERY.or_default(self.verify_every))
+                .filter(|time| !time.is_zero()),
+            bytes_per_second_max: match keys::MAX_RATE.or_default(self.max_rate) {
+                Rate::BytesPerSecond(rate) => NonZeroU64::new(rate),
+                Rate::Auto | Rate::Unlimited => None,
+            },
+            snapshot_bytes: self.snapshot_size.filter(|len| *len > 0),
+            scratch_dir: self.scratch_dir.clone(),
+            no_freeze: !keys::FREEZE.or_default(self.freeze),
+            no_guest_state: !keys::GUEST_STATE.or_default(self.guest_state),
+        };
         Some((schedule, plan))
     }
 }
@@ -123,7 +158,7 @@ impl BackupTable {
 mod tests {
     use std::path::Path;
 
-    use crate::config::{Configuration, Diagnostic, FileKind, SourceFile};
+    use crate::config::{Config, Diagnostic, FileKind, SourceFile};
 
     fn text(cluster: &str, own: &str) -> String {
         format!(
@@ -132,9 +167,9 @@ mod tests {
         )
     }
 
-    fn read(text: String) -> Result<Configuration, Vec<Diagnostic>> {
+    fn read(text: String) -> Result<Config, Vec<Diagnostic>> {
         let (kind, path) = (FileKind::Cluster, "lab.toml".to_owned());
-        Configuration::parse(&[SourceFile { kind, path, text }])
+        crate::config::parse(&[SourceFile { kind, path, text }]).map(|checked| checked.config)
     }
 
     #[test]
@@ -144,11 +179,7 @@ mod tests {
         let plan = |own: &str| {
             let config = read(text(cluster, own)).unwrap();
             assert_eq!(read(config.to_toml(false)).unwrap(), config);
-            config
-                .extensions
-                .backup_of(Some("r"))
-                .plan("r")
-                .map(|it| it.1)
+            config.backup_of("r").plan("r").map(|it| it.1)
         };
         let own =
             plan("keep-last = 0, max-rate = 'unlimited', freeze = false, verify-every = '0s'")

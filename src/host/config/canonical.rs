@@ -11,9 +11,10 @@ use std::path::Path;
 use replicator::types::NodeId;
 
 use super::keys;
+use super::keys::{Config, ResourceConfig};
 use super::nbd::tls_dir_default;
 use super::shape::OF_REPLICA;
-use super::types::{Config, ReplicaPaths, ResourceConfig, VolumeConfig};
+use super::types::{ReplicaPaths, VolumeConfig};
 
 /// A table that has no meaning without keys, so it is left out then.
 const CONGESTION: &str = "congestion";
@@ -59,21 +60,42 @@ impl Config {
     /// All tables in canonical order.
     #[must_use]
     pub fn tables(&self) -> Vec<Table> {
-        let mut tables = vec![keys::top::print(None), keys::cluster::print(None, self)];
+        let mut tables = vec![
+            keys::top::print(None),
+            self.print(None, keys::cluster::computed(self)),
+        ];
         for node in &self.nodes {
             tables.push(keys::node::print(Some(&node.name), node));
         }
         tables.extend([
-            keys::quorum::print(None, &self.quorum),
-            keys::net::print(None, &self.net),
-            keys::resync::print(None, &self.resync),
-            keys::verify::print(None, &self.verify),
+            self.quorum
+                .print(None, keys::quorum::computed(&self.quorum)),
+            self.net.print(None, Vec::new()),
+            self.resync.print(None, Vec::new()),
+            self.verify.print(None, Vec::new()),
             self.nbd_table(),
             keys::metrics::print(None, self),
-            keys::log::print(None, &self.log),
+            self.log.print(None, Vec::new()),
         ]);
+        // An empty table would change the digest that nodes compare. Only `[backup]` counts without keys.
+        tables.extend(
+            self.backup
+                .iter()
+                .map(|backup| backup.print(None, Vec::new())),
+        );
+        let optional = [
+            self.notify.print(None, Vec::new()),
+            self.disk.print(None, Vec::new()),
+        ];
+        tables.extend(
+            optional
+                .into_iter()
+                .filter(|table| !table.entries.is_empty()),
+        );
         for resource in &self.resources {
             self.push_resource(resource, &mut tables);
+            let backup = resource.backup.iter();
+            tables.extend(backup.map(|backup| backup.print(Some(&resource.name), Vec::new())));
         }
         tables
     }
@@ -122,7 +144,7 @@ impl Config {
     /// Appends the table of a resource, then those within it.
     fn push_resource(&self, resource: &ResourceConfig, tables: &mut Vec<Table>) {
         let name = Some(resource.name.as_str());
-        tables.push(keys::resource::print(name, self, resource));
+        tables.push(resource.print(name, keys::resource::computed(self, resource)));
         tables.push(keys::congestion::print(name, &resource.ahead));
         for (place, volume) in resource.volumes.iter().enumerate() {
             let mut table = keys::volume::print(name, self, volume);
@@ -132,7 +154,7 @@ impl Config {
         }
         let Some(guest) = &resource.guest else { return };
         let Some(service) = super::service_of(resource) else {
-            return tables.push(keys::guest::print(name, guest));
+            return tables.push(guest.print(name, keys::guest::computed(guest)));
         };
         tables.push(keys::service::print(name, service, guest));
         for mount in &service.mounts {
@@ -158,7 +180,7 @@ impl Config {
     }
 }
 
-pub(super) fn toml_of(tables: Vec<Table>, show_defaults: bool) -> String {
+fn toml_of(tables: Vec<Table>, show_defaults: bool) -> String {
     let mut out = String::new();
     for table in tables {
         let shown = |entry: &&Entry| show_defaults || !entry.is_default;

@@ -7,8 +7,8 @@ use replicator::types::NodeId;
 
 use super::canonical::{Table, toml_text};
 use super::keys;
-use super::types::GuestConfig;
-use super::types::{Config, ResourceConfig, VolumeConfig};
+use super::keys::{Config, GuestConfig, ResourceConfig};
+use super::types::VolumeConfig;
 
 /// One difference between an old and a new configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl Config {
 }
 
 /// The keys that differ, by name.
-pub(super) fn changed_keys(old: &[Table], new: &[Table]) -> Vec<Difference> {
+fn changed_keys(old: &[Table], new: &[Table]) -> Vec<Difference> {
     let (old, new) = (flat(old), flat(new));
     let keys = BTreeSet::from_iter(old.keys().chain(new.keys())).into_iter();
     let changed = keys.filter(|at| old.get(at) != new.get(at));
@@ -134,12 +134,8 @@ impl ResourceConfig {
         mixed.protocol = new.protocol;
         mixed.ahead = new.ahead;
         mixed.prefer = new.prefer;
-        mixed.failback = new.failback;
-        mixed.hold_down = new.hold_down;
-        mixed.priority = new.priority;
-        mixed.failover = new.failover;
-        mixed.vhost_user = new.vhost_user;
-        mixed.resync_snapshot = new.resync_snapshot;
+        mixed.take_live_keys(new);
+        mixed.backup.clone_from(&new.backup);
         mixed.nbd_allow.clone_from(&new.nbd_allow);
         mixed.guest.clone_from(&new.guest);
         // Only the volume of the last segment has a free size: the others end where the next segment begins.

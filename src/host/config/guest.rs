@@ -4,12 +4,11 @@ use std::net::IpAddr;
 
 use twinblk_api::Code;
 
-use super::configuration::DraftExtensions;
 use super::diagnostic::Findings;
-use super::keys::guest as keys;
+use super::keys::{GuestConfig, guest as keys};
 use super::reader::{Section, shown};
 use super::rules::path;
-use super::types::{GuestConfig, QemuConfig};
+use super::types::QemuConfig;
 
 /// The key `restart`: after which exits a guest is started again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -100,12 +99,7 @@ fn read_qemu(section: &mut Section<'_>, found: &mut Findings) -> Option<QemuConf
     })
 }
 
-pub(super) fn read_guest(
-    resource: &str,
-    mut section: Section<'_>,
-    extensions: &mut DraftExtensions,
-    found: &mut Findings,
-) -> Option<GuestConfig> {
+pub(super) fn read_guest(mut section: Section<'_>, found: &mut Findings) -> Option<GuestConfig> {
     let domain = keys::DOMAIN.written(&mut section, found);
     if let Some(at) = section.key_span("domain")
         && let Some(name) = domain.as_deref()
@@ -115,23 +109,19 @@ pub(super) fn read_guest(
         let label = "virsh reads it as an option, an id or a UUID: rename the domain";
         found.at(Code::BadValue, at, message, label);
     }
-    let target = keys::TARGET.written(&mut section, found);
+    let guest = GuestConfig::read(&mut section, found);
     let qemu = read_qemu(&mut section, found);
-    let start_on_failover = keys::ON_FAILOVER.read(&mut section, found);
-    let added = extensions.read(&keys::TABLE, Some(resource), &mut section, found);
     if let Some(at) = section.value_span("restart")
-        && added.get(&keys::RESTART) == RestartPolicy::Always
-        && !start_on_failover
+        && guest.restart == RestartPolicy::Always
+        && !guest.start_on_failover
     {
         let message = "a guest with on-failover = \"leave\" is never started automatically";
         let label = "remove this key, or `on-failover`";
         found.at(Code::BadValue, at, message, label);
     }
-    let on_demote = keys::ON_DEMOTE.read(&mut section, found);
     let migration = read_migration(&mut section, found);
-    let replicate_state = keys::REPLICATE_STATE.read(&mut section, found);
     if let Some(at) = section.key_span("replicate-state")
-        && replicate_state
+        && guest.replicate_state
         && qemu.is_some()
     {
         let message = "the state of a guest without libvirt cannot be replicated";
@@ -143,15 +133,11 @@ pub(super) fn read_guest(
     section.finish(found);
     Some(GuestConfig {
         domain: domain?,
-        target,
         qemu,
-        service: None,
-        start_on_failover,
-        on_demote,
         migration,
-        replicate_state,
         after,
         apart_from,
+        ..guest
     })
 }
 

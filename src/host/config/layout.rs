@@ -7,9 +7,9 @@ use replicator::types::{BLOCK_LEN, BlockCount, BlockIndex, Segment, VolumeId, Vo
 use twinblk_api::Code;
 
 use super::diagnostic::Findings;
+use super::keys::ResourceConfig;
 use super::quantity::parse_size;
 use super::source::Located;
-use super::types::ResourceConfig;
 use super::types::VolumeConfig;
 use super::units::size_text;
 

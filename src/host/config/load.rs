@@ -104,6 +104,23 @@ pub fn load(directory: &Path, scope: Scope) -> Result<Checked, Vec<Diagnostic>> 
     }
 }
 
+/// Like [`load_usable`] for an arbitrator, which has only `twinblk.toml`.
+pub fn load_cluster(directory: &Path) -> Result<Usable, Vec<Diagnostic>> {
+    let file = read_source(FileKind::Cluster, &directory.join("twinblk.toml"));
+    let files = vec![file.map_err(|error| vec![*error])?];
+    Ok(Usable {
+        checked: super::parse(&files)?,
+        files,
+        refused: Vec::new(),
+        ignored: Vec::new(),
+    })
+}
+
+/// The key `timeout-scale` from the `twinblk.toml` in `directory`, or its default if that is unreadable or wrong.
+pub fn timeout_scale_in(directory: &Path) -> u32 {
+    load(directory, Scope::Cluster).map_or(1, |checked| checked.config.timeout_scale)
+}
+
 /// Like [`load`], but leaves out the files of `resources.d` that are wrong.
 ///
 /// # Errors

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use replicator::types::{ByteLen, ByteOffset, NodeId};
 
-use super::types::{ReplicaPaths, ResourceConfig};
+use super::keys::ResourceConfig;
+use super::types::ReplicaPaths;
 
 /// The value of `meta` that puts the metadata on the disk of volume 0, behind its `size`.
 pub(super) const INTERNAL: &str = "internal";

@@ -5,11 +5,12 @@ use twinblk_api::Code;
 
 use super::address::lacks_scope;
 use super::diagnostic::Findings;
+use super::keys::Config;
 use super::nbd::{NEEDS_NO_SCOPE, refuse_taken};
 use super::reader::{PerNode, bad_value, shown};
 use super::rules::node_hint;
 use super::source::Located;
-use super::types::{Config, MetricsConfig, NodeConfig};
+use super::types::{MetricsConfig, NodeConfig};
 
 /// Where the metrics page listens when nothing is written.
 pub const LISTEN_DEFAULT: &str = "127.0.0.1:9943";

@@ -16,7 +16,6 @@ mod address;
 mod ahead;
 mod backup;
 pub mod canonical;
-mod configuration;
 mod diagnostic;
 mod difference;
 mod failback;
@@ -50,9 +49,6 @@ use toml::de::DeTable;
 use twinblk_api::Code;
 
 pub use address::NodeAddress;
-pub use configuration::Configuration;
-pub use configuration::Extensions;
-pub use configuration::load_cluster;
 pub use diagnostic::Diagnostic;
 use diagnostic::Findings;
 pub use difference::{
@@ -60,16 +56,20 @@ pub use difference::{
 };
 pub use failback::{failback_text, parse_failback};
 pub use guest::{MigrationConfig, RestartPolicy, is_no_domain_name, migration_address};
+pub use keys::{BackupConfig, DiskConfig, NotifyConfig};
+pub use keys::{
+    Config, GuestConfig, LogConfig, NetConfig, QuorumConfig, ResourceConfig, ResyncConfig,
+    VerifyConfig,
+};
 pub use layout::{layout_text, with_layout_of};
 pub use load::{
-    FurtherCluster, IGNORED_BECAUSE, Scope, load, load_file, load_usable, load_with, read_source,
-    read_sources,
+    FurtherCluster, IGNORED_BECAUSE, Scope, load, load_cluster, load_file, load_usable, load_with,
+    read_source, read_sources, timeout_scale_in,
 };
 pub use log_level::parse_log_level;
 pub use meta_place::MetaPlace;
 pub use metrics::LISTEN_DEFAULT as METRICS_LISTEN_DEFAULT;
 pub use nbd::sparse_marker;
-pub use notify::NotifyTable;
 pub use quantity::{parse_duration, parse_rate, parse_size};
 pub use schedule::{
     Schedule, VerifySchedule, last_due, next_due, parse_schedule, shortest_interval, zone_of,
@@ -80,9 +80,8 @@ use source::Span;
 pub use source::{FileKind, SourceFile, SourceSpan};
 pub use subject::{AttributeKind, CertificateSubject, NbdAllow};
 pub use types::{
-    Config, DemoteStep, GuestConfig, LogConfig, LogTarget, MetricsConfig, NbdConfig, NetConfig,
-    NodeConfig, NodeRole, OnNoQuorum, QemuConfig, QuorumConfig, Rate, ReplicaPaths, ResourceConfig,
-    ResyncConfig, ResyncSnapshot, TimingProfile, Tls, VerifyConfig, VolumeConfig, WatchdogMode,
+    DemoteStep, LogTarget, MetricsConfig, NbdConfig, NodeConfig, NodeRole, OnNoQuorum, QemuConfig,
+    Rate, ReplicaPaths, ResyncSnapshot, TimingProfile, Tls, VolumeConfig, WatchdogMode,
 };
 pub use units::{NAME_LEN_MAX, did_you_mean, duration_text, name_fault, size_text};
 pub use usable::{Earlier, RefusedFile, Usable};
@@ -104,10 +103,6 @@ pub struct Checked {
 /// # Errors
 /// Every mistake at once, warnings among them, by file and place; at least one is an error.
 pub fn parse(files: &[SourceFile]) -> Result<Checked, Vec<Diagnostic>> {
-    parse_all(files).map(|(checked, _)| checked)
-}
-
-fn parse_all(files: &[SourceFile]) -> Result<(Checked, Extensions), Vec<Diagnostic>> {
     let mut found = Findings::default();
     let parsed = files.iter().enumerate();
     let parsed: Vec<_> = parsed
@@ -120,18 +115,13 @@ fn parse_all(files: &[SourceFile]) -> Result<(Checked, Extensions), Vec<Diagnost
         }
     }
     let all_read = parsed.iter().all(Option::is_some);
-    let config = if all_read {
-        let extensions = std::mem::take(&mut draft.extensions).check(&mut found);
-        rules::check(draft, &mut found).map(|config| (config, extensions))
-    } else {
-        None
-    };
+    let config = all_read.then(|| rules::check(draft, &mut found)).flatten();
     let failed = found.has_errors();
     let diagnostics = found.into_diagnostics(files);
     match config {
-        Some((config, extensions)) if !failed => {
+        Some(config) if !failed => {
             let warnings = diagnostics;
-            Ok((Checked { config, warnings }, extensions))
+            Ok(Checked { config, warnings })
         }
         _ => Err(diagnostics),
     }

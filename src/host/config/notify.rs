@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use twinblk_api::Code;
 
-use super::Extensions;
 use super::diagnostic::Findings;
-use super::keys::notify as keys;
 use super::quantity::parse_duration;
 use super::source::Located;
 use super::units::name_fault;
@@ -15,35 +13,6 @@ const LIST_LEN_MAX: usize = 16;
 const ADDRESS_LEN_MAX: usize = 254;
 const DELAY_MIN: Duration = Duration::from_secs(1);
 const DELAY_MAX: Duration = Duration::from_secs(3600);
-
-/// The table `[notify]`: who is told about problems, and when.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NotifyTable {
-    /// The addresses that get mail.
-    pub mail: Vec<String>,
-    /// The sender of the mail, if it is configured.
-    pub from: Option<String>,
-    /// The URLs that get a POST request.
-    pub webhooks: Vec<String>,
-    /// How long a problem must last before it is reported.
-    pub delay: Duration,
-    /// How long planned work may take before the problems that it causes are reported.
-    pub downtime: Duration,
-}
-
-impl Extensions {
-    /// The table `[notify]`.
-    #[must_use]
-    pub fn notify(&self) -> NotifyTable {
-        NotifyTable {
-            mail: self.get(None, &keys::MAIL),
-            from: self.written(None, &keys::FROM),
-            webhooks: self.get(None, &keys::WEBHOOKS),
-            delay: self.get(None, &keys::DELAY),
-            downtime: self.get(None, &keys::DOWNTIME),
-        }
-    }
-}
 
 /// Accepts nothing that sendmail could take for an option, a file, a program or another header.
 pub(super) fn parse_address(text: &str) -> Result<String, String> {
@@ -102,13 +71,13 @@ pub(super) fn read_list(
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Configuration, Diagnostic, FileKind, SourceFile};
+    use crate::config::{Config, Diagnostic, FileKind, SourceFile};
 
     const HEAD: &str = "cluster.name = 'lab'\nnode.a.address = ['10.0.0.1:1']\nnode.b.address = ['10.0.0.2:1']\n[notify]\n";
 
-    fn read(text: String) -> Result<Configuration, Vec<Diagnostic>> {
+    fn read(text: String) -> Result<Config, Vec<Diagnostic>> {
         let (kind, path) = (FileKind::Cluster, "lab.toml".to_owned());
-        Configuration::parse(&[SourceFile { kind, path, text }])
+        crate::config::parse(&[SourceFile { kind, path, text }]).map(|checked| checked.config)
     }
 
     #[test]

@@ -10,11 +10,12 @@ use twinblk_api::Code;
 use super::ahead;
 use super::canonical::key_text;
 use super::diagnostic::Findings;
+use super::keys::{Config, NetConfig, ResourceConfig};
 use super::meta_place::INTERNAL;
 use super::reader::{PerNode, bad_value, shown};
-use super::shape::{Draft, DraftNet, DraftNode, DraftResource};
+use super::shape::{Draft, DraftNode, DraftResource};
 use super::source::{Located, Span};
-use super::types::{Config, NetConfig, NodeConfig, NodeRole, ResourceConfig, Tls};
+use super::types::{NodeConfig, NodeRole, Tls};
 use super::units::{did_you_mean, is_same_host};
 use super::volumes;
 use super::{metrics, nbd};
@@ -23,7 +24,12 @@ use super::{metrics, nbd};
 /// to `found`, which the caller has to check.
 pub(super) fn check(draft: Draft<'_>, found: &mut Findings) -> Option<Config> {
     let nodes = check_nodes(draft.nodes, found);
-    let DraftNet { net, protocol, tls } = draft.net?;
+    let (net, protocol, tls) = (draft.net, draft.protocol_span, draft.tls_span);
+    let own_backups = draft
+        .resources
+        .iter()
+        .filter_map(|resource| resource.backup.as_ref());
+    super::backup::check(draft.backup.as_ref(), own_backups, found);
     let mut nodes = nodes?;
     found.given(&["insecure"], |found| check_tls(&net, tls, &nodes, found));
     check_pinged(&draft.pinged, &nodes, found);
@@ -52,16 +58,13 @@ pub(super) fn check(draft: Draft<'_>, found: &mut Findings) -> Option<Config> {
     let nbd = nbd::resolve(draft.nbd, &nodes, found);
     let metrics = metrics::resolve(draft.metrics, &mut nodes, found);
     Some(Config {
-        cluster: draft.cluster?,
         nodes,
-        quorum: draft.quorum,
         net,
-        resync: draft.resync?,
-        verify: draft.verify,
         nbd,
         metrics,
-        log: draft.log?,
         resources,
+        backup: draft.backup.map(|table| table.value),
+        ..draft.config?
     })
 }
 
@@ -175,7 +178,7 @@ fn check_protocol(
     found.given(&["protocol"], |found| {
         ahead::check(&resource.name.value, &resource.ahead, protocol, found)
     });
-    if protocol != ReplicationProtocol::A || resource.failover != Failover::Auto {
+    if protocol != ReplicationProtocol::A || resource.config.failover != Failover::Auto {
         return;
     }
     let span = own.map(|own| own.span).or(net_span);
@@ -309,7 +312,7 @@ fn resolve(
     let prefer = draft
         .prefer
         .and_then(|name| data_node(&name, nodes, "prefer", found));
-    if draft.vhost_user
+    if draft.config.vhost_user
         && let Some((other, number)) = super::vhost::split_number(&draft.name.value)
     {
         let other = shown(other);
@@ -318,7 +321,7 @@ fn resolve(
         let next = "with `vhost-user`, a name must not end with a dot and a number";
         found.at(Code::BadValue, draft.name.span, message, next);
     }
-    let resource = (draft.name.value.as_str(), draft.resync_snapshot);
+    let resource = (draft.name.value.as_str(), draft.config.resync_snapshot);
     let volumes = volumes::resolve(resource, draft.volumes, nodes, devices, found);
     if let Some((layout, volumes)) = draft.layout.as_ref().zip(volumes.as_ref()) {
         found.given(&["id", "size"], |found| {
@@ -328,21 +331,12 @@ fn resolve(
     Some(ResourceConfig {
         name: draft.name.value,
         prefer,
-        failback: draft.failback,
-        hold_down: draft.hold_down,
-        priority: draft.priority,
         protocol: draft.protocol.map(|word| word.value),
         ahead: draft.ahead.terms,
-        failover: draft.failover,
-        forward: draft.forward,
-        read_only_export: draft.read_only_export,
-        shareable: draft.shareable,
-        vhost_user: draft.vhost_user,
-        resync_snapshot: draft.resync_snapshot,
-        nbd_allow: draft.nbd_allow,
+        backup: draft.backup.map(|table| table.value),
         layout: draft.layout.map(|it| it.value),
         volumes: volumes?,
-        guest: draft.guest,
+        ..draft.config
     })
 }
 

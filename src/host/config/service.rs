@@ -8,12 +8,11 @@ use std::path::{Component, Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use twinblk_api::Code;
 
-use super::configuration::DraftExtensions;
 use super::diagnostic::Findings;
-use super::keys::{floating_address, mount, service};
+use super::keys::{GuestConfig, ResourceConfig, floating_address, mount, service};
 use super::reader::{Section, bad_value, shown};
 use super::source::Located;
-use super::types::{GuestConfig, NodeConfig, ResourceConfig};
+use super::types::NodeConfig;
 
 /// `IFNAMSIZ` without the final NUL.
 const INTERFACE_LEN_MAX: usize = 15;
@@ -74,7 +73,6 @@ impl fmt::Display for Mac {
 pub(super) fn read_service(
     resource: &str,
     mut section: Section<'_>,
-    extensions: &mut DraftExtensions,
     found: &mut Findings,
 ) -> GuestConfig {
     let mounts = section.repeated_sections("mount", found).into_iter();
@@ -93,23 +91,18 @@ pub(super) fn read_service(
     let on_demote = service::ON_DEMOTE.read(&mut section, found);
     let after = service::AFTER.read(&mut section, found);
     let apart_from = service::APART_FROM.read(&mut section, found);
-    extensions.read(&service::TABLE, Some(resource), &mut section, found);
     section.finish(found);
     GuestConfig {
         domain: resource.to_owned(),
-        target: None,
-        qemu: None,
         service: Some(ServiceConfig(ServiceDefinition {
             mounts,
             addresses,
             units: units.iter().map(|it| it.value.to_owned()).collect(),
         })),
-        start_on_failover: true,
         on_demote,
-        migration: None,
-        replicate_state: false,
         after,
         apart_from,
+        ..GuestConfig::default()
     }
 }
 

@@ -6,46 +6,44 @@ use std::time::Duration;
 
 use replicator::meta::activity_log::{SLOTS_MAX, SLOTS_MIN};
 use replicator::meta::{Granularity, MetaOptions};
-use replicator::types::{ByteLen, Failback, Failover, ReplicationProtocol, VolumeRow};
+use replicator::types::{ByteLen, ReplicationProtocol, VolumeRow};
 use toml::de::DeTable;
 use twinblk_api::Code;
 
 use super::address::NodeAddress;
 use super::ahead::{self, DraftAhead};
-use super::configuration::DraftExtensions;
 use super::diagnostic::Findings;
 use super::guest::read_guest;
-use super::keys::{self, Key, TableKeys};
+use super::keys::{self, Key};
+use super::keys::{
+    BackupConfig, Config, DiskConfig, GuestConfig, LogConfig, NetConfig, NotifyConfig,
+    QuorumConfig, ResourceConfig, ResyncConfig, VerifyConfig,
+};
 use super::quantity::{parse_duration, parse_size};
 use super::reader::{PerNode, Section, bad_value, shown};
 use super::service::read_service;
 use super::source::{FileKind, Located, Span};
 use super::subject::{CertificateSubject, NbdAllow};
-use super::types::{
-    GuestConfig, LogConfig, NetConfig, NodeRole, QuorumConfig, ResyncConfig, ResyncSnapshot,
-    TimingProfile, VerifyConfig, WatchdogMode,
-};
+use super::types::{NodeRole, TimingProfile, WatchdogMode};
 
 /// Least `timeout`: with a shorter one, a peer that is busy for a moment would be given up. Without any, a peer that
 /// hangs would hold the guests for ever.
 const NET_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// Everything the files say, part by part.
+/// Everything the files say. The parts that depend on the nodes are still text, with their places.
 #[derive(Default)]
 pub(super) struct Draft<'a> {
-    pub(super) cluster: Option<String>,
+    /// `None` without a valid `[cluster]`.
+    pub(super) config: Option<Config>,
     pub(super) nodes: Vec<DraftNode>,
-    pub(super) quorum: QuorumConfig,
-    /// `[quorum] ping`, with the places in the file.
     pub(super) pinged: Vec<Located<IpAddr>>,
-    pub(super) net: Option<DraftNet>,
-    pub(super) resync: Option<ResyncConfig>,
-    pub(super) verify: VerifyConfig,
+    pub(super) net: NetConfig,
+    pub(super) protocol_span: Option<Span>,
+    pub(super) tls_span: Option<Span>,
+    pub(super) backup: Option<Located<BackupConfig>>,
     pub(super) nbd: DraftNbd<'a>,
     pub(super) metrics: Option<Located<PerNode<'a>>>,
-    pub(super) log: Option<LogConfig>,
     pub(super) resources: Vec<DraftResource<'a>>,
-    pub(super) extensions: DraftExtensions,
 }
 
 pub(super) struct DraftNode {
@@ -54,12 +52,6 @@ pub(super) struct DraftNode {
     pub(super) addresses: Vec<Located<NodeAddress>>,
     pub(super) libvirt: String,
     pub(super) guest_memory_bytes: Option<u64>,
-}
-
-pub(super) struct DraftNet {
-    pub(super) net: NetConfig,
-    pub(super) protocol: Option<Span>,
-    pub(super) tls: Option<Span>,
 }
 
 #[derive(Default)]
@@ -71,23 +63,15 @@ pub(super) struct DraftNbd<'a> {
 }
 
 pub(super) struct DraftResource<'a> {
+    /// Without what the other fields become.
+    pub(super) config: ResourceConfig,
     pub(super) name: Located<String>,
     pub(super) prefer: Option<Located<&'a str>>,
-    pub(super) failback: Failback,
-    pub(super) hold_down: Duration,
-    pub(super) priority: u32,
     pub(super) protocol: Option<Located<ReplicationProtocol>>,
     pub(super) ahead: DraftAhead,
-    pub(super) failover: Failover,
-    pub(super) forward: bool,
-    pub(super) read_only_export: bool,
-    pub(super) shareable: bool,
-    pub(super) vhost_user: bool,
     pub(super) layout: Option<Located<VolumeRow>>,
-    pub(super) resync_snapshot: ResyncSnapshot,
-    pub(super) nbd_allow: Option<NbdAllow>,
+    pub(super) backup: Option<Located<BackupConfig>>,
     pub(super) volumes: Vec<DraftVolume<'a>>,
-    pub(super) guest: Option<GuestConfig>,
 }
 
 pub(super) struct DraftVolume<'a> {
@@ -115,7 +99,7 @@ pub(super) fn read_file<'a>(
         &["volume", "guest", "service", "congestion", "backup"],
         found,
     ) {
-        let resource = read_resource(name, section, &mut draft.extensions, found);
+        let resource = read_resource(name, section, found);
         draft.resources.push(resource);
     }
     match kind {
@@ -146,69 +130,79 @@ fn refuse_cluster_keys(mut root: Section<'_>, found: &mut Findings) {
 fn read_cluster<'a>(root: &mut Section<'a>, draft: &mut Draft<'a>, found: &mut Findings) {
     read_version(root, found);
     root.require("cluster", "a table: [cluster] with name = \"lab\"", found);
-    if let Some(section) = root.section("cluster", found) {
-        draft.cluster = read_cluster_name(section, &mut draft.extensions, found);
-    }
+    let cluster = root
+        .section("cluster", found)
+        .and_then(|section| read_identity(section, found));
     for (name, section) in root.named_sections("node", &["address"], found) {
         draft.nodes.push(read_node(name, section, found));
     }
-    let extensions = &mut draft.extensions;
-    let mut top = TopLevel {
-        root,
-        extensions,
-        found,
-    };
-    (draft.quorum, draft.pinged) = top.read(&keys::quorum::TABLE, read_quorum);
-    draft.net = Some(top.read(&keys::net::TABLE, read_net));
-    draft.resync = Some(top.read(&keys::resync::TABLE, read_resync));
-    draft.verify = top.read(&keys::verify::TABLE, read_verify);
-    draft.nbd = top.read(&keys::nbd::TABLE, read_nbd);
-    draft.metrics = top.read(&keys::metrics::TABLE, |section, found| {
+    let quorum;
+    (quorum, draft.pinged) = read_table(root, "quorum", found, read_quorum);
+    (draft.net, draft.protocol_span, draft.tls_span) =
+        read_table(root, "net", found, |section, found| {
+            (
+                NetConfig::read(section, found),
+                section.value_span("protocol"),
+                section.value_span("tls"),
+            )
+        });
+    let resync = read_table(root, "resync", found, ResyncConfig::read);
+    let verify = read_table(root, "verify", found, VerifyConfig::read);
+    draft.nbd = read_table(root, "nbd", found, read_nbd);
+    draft.metrics = read_table(root, "metrics", found, |section, found| {
         keys::metrics::LISTEN.by_node("IP:PORT", section, found)
     });
-    draft.log = Some(top.read(&keys::log::TABLE, read_log));
-    for table in keys::TABLES {
-        if table.since.is_some() && !table.is_inherited {
-            top.read(table, |_, _| ());
-        }
-    }
-    draft.extensions.read_backup(None, root, found);
+    let log = read_table(root, "log", found, LogConfig::read);
+    let notify = read_table(root, "notify", found, NotifyConfig::read);
+    let disk = read_table(root, "disk", found, DiskConfig::read);
+    draft.backup = read_backup(root, found);
+    draft.config = cluster.map(|cluster| Config {
+        quorum,
+        resync,
+        verify,
+        log,
+        notify,
+        disk,
+        ..cluster
+    });
 }
 
-/// Reads the tables at the top of `twinblk.toml`.
-struct TopLevel<'r, 'a> {
-    root: &'r mut Section<'a>,
-    extensions: &'r mut DraftExtensions,
-    found: &'r mut Findings,
-}
-
-impl<'a> TopLevel<'_, 'a> {
-    /// `fields` reads the keys that `Config` has fields for.
-    fn read<T>(
-        &mut self,
-        table: &TableKeys,
-        fields: impl FnOnce(&mut Section<'a>, &mut Findings) -> T,
-    ) -> T {
-        let mut section = self.root.section_or_empty(table.path, self.found);
-        let value = fields(&mut section, self.found);
-        self.extensions.read(table, None, &mut section, self.found);
-        section.finish(self.found);
-        value
-    }
-}
-
-fn read_cluster_name(
-    mut section: Section<'_>,
-    extensions: &mut DraftExtensions,
+/// Reads a table at the top of `twinblk.toml`, which may be absent.
+fn read_table<'a, T>(
+    root: &mut Section<'a>,
+    name: &'static str,
     found: &mut Findings,
-) -> Option<String> {
+    read: impl FnOnce(&mut Section<'a>, &mut Findings) -> T,
+) -> T {
+    let mut section = root.section_or_empty(name, found);
+    let value = read(&mut section, found);
+    section.finish(found);
+    value
+}
+
+/// Reads `[cluster]`.
+fn read_identity(mut section: Section<'_>, found: &mut Findings) -> Option<Config> {
     let name = keys::cluster::NAME.located(&mut section, found);
     if let Some(name) = &name {
         check_name(found, "cluster", &name.value, name.span);
     }
-    extensions.read(&keys::cluster::TABLE, None, &mut section, found);
+    let config = Config::read(&mut section, found);
     section.finish(found);
-    name.map(|name| name.value)
+    Some(Config {
+        cluster: name?.value,
+        ..config
+    })
+}
+
+/// Reads `backup` within the table of a resource, or at the top of `twinblk.toml`.
+fn read_backup(parent: &mut Section<'_>, found: &mut Findings) -> Option<Located<BackupConfig>> {
+    let mut section = parent.section("backup", found)?;
+    let value = BackupConfig::read(&mut section, found);
+    section.finish(found);
+    Some(Located {
+        value,
+        span: parent.key_span("backup")?,
+    })
 }
 
 fn read_version(root: &mut Section<'_>, found: &mut Findings) {
@@ -265,17 +259,17 @@ fn read_quorum(
     found: &mut Findings,
 ) -> (QuorumConfig, Vec<Located<IpAddr>>) {
     let pinged = read_pinged(section, found);
-    let timing = keys::quorum::TIMING.read(section, found);
-    let watchdog = keys::quorum::WATCHDOG.located(section, found);
-    if let Some(watchdog) = &watchdog {
-        check_watchdog(watchdog, timing, found);
+    let mut quorum = QuorumConfig::read(section, found);
+    quorum.ping = pinged.iter().map(|address| address.value).collect();
+    if let Some(span) = section.value_span("watchdog") {
+        let watchdog = Located {
+            value: quorum.watchdog,
+            span,
+        };
+        found.given(&["watchdog"], |found| {
+            check_watchdog(&watchdog, quorum.timing, found)
+        });
     }
-    let quorum = QuorumConfig {
-        timing,
-        on_no_quorum: keys::quorum::ON_NO_QUORUM.read(section, found),
-        watchdog: keys::quorum::WATCHDOG.or_default(watchdog.map(|word| word.value)),
-        ping: pinged.iter().map(|it| it.value).collect(),
-    };
     (quorum, pinged)
 }
 
@@ -339,19 +333,6 @@ fn is_bound_to_a_link(address: IpAddr) -> bool {
     }
 }
 
-fn read_net(section: &mut Section<'_>, found: &mut Findings) -> DraftNet {
-    DraftNet {
-        net: NetConfig {
-            protocol: keys::net::PROTOCOL.read(section, found),
-            tls: keys::net::TLS.read(section, found),
-            insecure: keys::net::INSECURE.read(section, found),
-            timeout: keys::net::TIMEOUT.read(section, found),
-        },
-        protocol: section.value_span("protocol"),
-        tls: section.value_span("tls"),
-    }
-}
-
 pub(super) fn parse_net_timeout(text: &str) -> Result<Duration, String> {
     match parse_duration(text)? {
         short if short < NET_TIMEOUT_MIN => Err(at_least(NET_TIMEOUT_MIN)),
@@ -363,22 +344,6 @@ fn at_least(min: Duration) -> String {
     format!("write at least \"{}ms\"", min.as_millis())
 }
 
-fn read_resync(section: &mut Section<'_>, found: &mut Findings) -> ResyncConfig {
-    ResyncConfig {
-        max_rate: keys::resync::MAX_RATE.read(section, found),
-        guest_latency_target: keys::resync::GUEST_LATENCY_TARGET.read(section, found),
-        parallel: keys::resync::PARALLEL.read(section, found),
-        checksum_first: keys::resync::CHECKSUM_FIRST.read(section, found),
-    }
-}
-
-fn read_verify(section: &mut Section<'_>, found: &mut Findings) -> VerifyConfig {
-    VerifyConfig {
-        schedule: keys::verify::SCHEDULE.read(section, found),
-        repair_from_primary: keys::verify::REPAIR.read(section, found),
-    }
-}
-
 fn read_nbd<'a>(section: &mut Section<'a>, found: &mut Findings) -> DraftNbd<'a> {
     DraftNbd {
         max_connections: keys::nbd::MAX_CONNECTIONS.read(section, found),
@@ -388,42 +353,26 @@ fn read_nbd<'a>(section: &mut Section<'a>, found: &mut Findings) -> DraftNbd<'a>
     }
 }
 
-fn read_log(section: &mut Section<'_>, found: &mut Findings) -> LogConfig {
-    LogConfig {
-        level: keys::log::LEVEL.read(section, found),
-        target: keys::log::TARGET.read(section, found),
-    }
-}
-
 fn read_resource<'a>(
     name: Located<String>,
     mut section: Section<'a>,
-    extensions: &mut DraftExtensions,
     found: &mut Findings,
 ) -> DraftResource<'a> {
     check_name(found, "resource", &name.value, name.span);
     let resource = DraftResource {
         prefer: section.string(keys::resource::PREFER.name, found),
-        failback: keys::resource::FAILBACK.read(&mut section, found),
-        hold_down: keys::resource::HOLD_DOWN.read(&mut section, found),
-        priority: keys::resource::PRIORITY.read(&mut section, found),
         protocol: keys::resource::PROTOCOL.located(&mut section, found),
-        ahead: ahead::read(&name.value, &mut section, extensions, found),
-        failover: keys::resource::FAILOVER.read(&mut section, found),
-        forward: keys::resource::FORWARD.read(&mut section, found),
-        read_only_export: keys::resource::READ_ONLY_EXPORT.read(&mut section, found),
-        shareable: keys::resource::SHAREABLE.read(&mut section, found),
-        vhost_user: keys::resource::VHOST_USER.read(&mut section, found),
-        resync_snapshot: keys::resource::RESYNC_SNAPSHOT.read(&mut section, found),
-        nbd_allow: read_nbd_allow(&mut section, found),
         layout: keys::resource::LAYOUT.located(&mut section, found),
+        ahead: ahead::read(&mut section, found),
         volumes: read_volumes(&name.value, &mut section, found),
-        guest: read_workload(&name.value, &mut section, extensions, found),
+        config: ResourceConfig {
+            nbd_allow: read_nbd_allow(&mut section, found),
+            guest: read_workload(&name.value, &mut section, found),
+            ..ResourceConfig::read(&mut section, found)
+        },
+        backup: read_backup(&mut section, found),
         name,
     };
-    let owner = Some(resource.name.value.as_str());
-    extensions.read(&keys::resource::TABLE, owner, &mut section, found);
-    extensions.read_backup(owner, &mut section, found);
     section.finish(found);
     resource
 }
@@ -443,13 +392,12 @@ fn read_volumes<'a>(
 fn read_workload(
     resource: &str,
     section: &mut Section<'_>,
-    extensions: &mut DraftExtensions,
     found: &mut Findings,
 ) -> Option<GuestConfig> {
     let guest = section.section("guest", found);
-    let guest = guest.and_then(|table| read_guest(resource, table, extensions, found));
+    let guest = guest.and_then(|table| read_guest(table, found));
     let service = section.section("service", found);
-    let service = service.map(|table| read_service(resource, table, extensions, found));
+    let service = service.map(|table| read_service(resource, table, found));
     if let (Some(_), Some(at)) = (section.key_span("guest"), section.key_span("service")) {
         let message = format!("{} has both a guest and a service", section.what());
         found.at(

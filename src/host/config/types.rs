@@ -1,47 +1,18 @@
 //! A checked configuration.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use replicator::meta::MetaOptions;
 use replicator::types::{
-    AheadTerms, BlockCount, ByteLen, Failback, Failover, NodeId, ReplicationProtocol, ResourceId,
-    ResyncRate, VolumeId, VolumeRow,
+    BlockCount, ByteLen, NodeId, ReplicationProtocol, ResourceId, ResyncRate, VolumeId, VolumeRow,
 };
 use twinblk_api::text::quoted;
 
 use super::address::NodeAddress;
-use super::guest::MigrationConfig;
-use super::schedule::VerifySchedule;
-use super::subject::NbdAllow;
-
-/// The whole configuration, the same on every node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Config {
-    /// Name of the cluster.
-    pub cluster: String,
-    /// The data nodes in the order of their names, then the arbitrator if there is one: a node's
-    /// index is its [`NodeId`].
-    pub nodes: Vec<NodeConfig>,
-    /// `[quorum]`
-    pub quorum: QuorumConfig,
-    /// `[net]`
-    pub net: NetConfig,
-    /// `[resync]`
-    pub resync: ResyncConfig,
-    /// `[verify]`
-    pub verify: VerifyConfig,
-    /// `[nbd]`
-    pub nbd: NbdConfig,
-    /// `[metrics]`
-    pub metrics: MetricsConfig,
-    /// `[log]`
-    pub log: LogConfig,
-    /// In the order of their names.
-    pub resources: Vec<ResourceConfig>,
-}
+use super::keys::{Config, GuestConfig, ResourceConfig};
 
 /// What a node is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,19 +88,6 @@ pub enum WatchdogMode {
     Required,
 }
 
-/// `[quorum]`
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct QuorumConfig {
-    /// The deadlines of leases and takeovers.
-    pub timing: TimingProfile,
-    /// What guests get without a majority.
-    pub on_no_quorum: OnNoQuorum,
-    /// Whether a watchdog resets a host whose guests must be dead.
-    pub watchdog: WatchdogMode,
-    /// Addresses that guests need: both data nodes ping them and compare how many they reach.
-    pub ping: Vec<IpAddr>,
-}
-
 /// Encryption between the nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Tls {
@@ -152,19 +110,6 @@ impl Tls {
             Self::Off => "off",
         }
     }
-}
-
-/// `[net]`
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NetConfig {
-    /// When a write is acknowledged.
-    pub protocol: ReplicationProtocol,
-    /// What is encrypted between the nodes.
-    pub tls: Tls,
-    /// Whether clear text is allowed between different machines.
-    pub insecure: bool,
-    /// How long a peer may be silent before it is given up.
-    pub timeout: Duration,
 }
 
 /// A rate limit.
@@ -193,33 +138,11 @@ impl Rate {
     }
 }
 
-/// `[resync]`
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ResyncConfig {
-    /// Upper limit of a resync's rate.
-    pub max_rate: Rate,
-    /// Resyncs slow down when the 99th percentile of guests' write latency exceeds this.
-    pub guest_latency_target: Duration,
-    /// How many resyncs into one node run at the same time; never 0.
-    pub parallel: u32,
-    /// Whether resyncs compare digests and copy only blocks that differ.
-    pub checksum_first: bool,
-}
-
-/// `[verify]`
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct VerifyConfig {
-    /// When replicas are compared automatically.
-    pub schedule: VerifySchedule,
-    /// Whether differences are repaired from the Primary or only reported.
-    pub repair_from_primary: bool,
-}
-
 /// Stands for a node's name in [`NbdConfig::socket_dir`].
 pub(super) const NODE_IN_PATH: &str = "{node}";
 
 /// `[nbd]`
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NbdConfig {
     /// Connections per resource; never 0.
     pub max_connections: u32,
@@ -232,7 +155,7 @@ pub struct NbdConfig {
 }
 
 /// `[metrics]`
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MetricsConfig {
     /// Address of the metrics page; `None`: there is none.
     pub listen: Option<SocketAddr>,
@@ -253,15 +176,6 @@ pub enum LogTarget {
     Stderr,
 }
 
-/// `[log]`
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogConfig {
-    /// `info`, or directives such as `info,replicator=debug`.
-    pub level: String,
-    /// Where the log goes.
-    pub target: LogTarget,
-}
-
 /// How a complete replica is kept before a resync writes to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ResyncSnapshot {
@@ -270,47 +184,6 @@ pub enum ResyncSnapshot {
     None,
     /// By snapshots of its logical volumes.
     Lvm,
-}
-
-/// `[resource.NAME]`
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ResourceConfig {
-    /// Name of the resource, unique in the cluster.
-    pub name: String,
-    /// Preferred Primary.
-    pub prefer: Option<NodeId>,
-    /// When it goes back to the preferred node automatically.
-    pub failback: Failback,
-    /// How long the preferred node must have been able to serve it before it goes back.
-    pub hold_down: Duration,
-    /// The resource with the lower number comes first when several are moved, resynced or compared, or have guests to
-    /// start.
-    pub priority: u32,
-    /// When a write is acknowledged; `None`: as `[net]` says.
-    pub protocol: Option<ReplicationProtocol>,
-    /// How far guests may be ahead of the peer under protocol A.
-    pub ahead: AheadTerms,
-    /// Whether the survivor takes over automatically.
-    pub failover: Failover,
-    /// A Secondary passes NBD clients on to the Primary.
-    pub forward: bool,
-    /// There is also a read-only export, with a name of its own.
-    pub read_only_export: bool,
-    /// Several guests of one host may write to it: a cluster filesystem.
-    pub shareable: bool,
-    /// Daemons before 0.5.0 serve it over vhost-user, too.
-    pub vhost_user: bool,
-    /// Its segments, unless its volumes simply lie end to end. See [`Self::row`].
-    pub layout: Option<VolumeRow>,
-    /// How a complete replica is kept before a resync writes to it.
-    pub resync_snapshot: ResyncSnapshot,
-    /// The clients that may open it over TCP; `None`: any with a certificate of the authority, and clients without
-    /// TLS.
-    pub nbd_allow: Option<NbdAllow>,
-    /// In the order of their numbers; never empty.
-    pub volumes: Vec<VolumeConfig>,
-    /// The guest that uses it, if it is started and stopped here.
-    pub guest: Option<GuestConfig>,
 }
 
 /// `[[resource.NAME.volume]]`
@@ -336,31 +209,6 @@ pub struct ReplicaPaths {
     pub disk: PathBuf,
     /// The metadata, one area for all volumes of a resource; `None`: internal. See [`ResourceConfig::meta`].
     pub meta: Option<PathBuf>,
-}
-
-/// `[resource.NAME.guest]`
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GuestConfig {
-    /// Name of the libvirt domain.
-    pub domain: String,
-    /// Which of its disks is the resource, such as `vda`: only `guest xml` needs it.
-    pub target: Option<String>,
-    /// How it is started and reached without libvirt; `None`: libvirt does both.
-    pub qemu: Option<QemuConfig>,
-    /// It is no virtual machine but `[resource.NAME.service]`, and its domain is the name of the resource.
-    pub service: Option<super::ServiceConfig>,
-    /// Start it where the resource is promoted.
-    pub start_on_failover: bool,
-    /// How the guest is stopped before the resource is given away, in this order; never empty.
-    pub on_demote: Vec<DemoteStep>,
-    /// How it is migrated live when its resource is moved; `None`: it is stopped, and started on the other host.
-    pub migration: Option<MigrationConfig>,
-    /// Its definition, UEFI variables and TPM state on the Primary replace those on the other host.
-    pub replicate_state: bool,
-    /// Domains of the guests that are started before it.
-    pub after: Vec<String>,
-    /// Domains of the guests that run on the other host while both hosts are healthy.
-    pub apart_from: Vec<String>,
 }
 
 impl GuestConfig {
@@ -401,6 +249,22 @@ pub enum DemoteStep {
 }
 
 impl Config {
+    /// Takes those keys of the cluster from `new` that take effect without a restart.
+    pub fn take_live_cluster_keys(&mut self, new: &Self) {
+        self.take_live_keys(new);
+        self.quorum.take_live_keys(&new.quorum);
+        self.net.take_live_keys(&new.net);
+        self.resync.take_live_keys(&new.resync);
+        self.verify.take_live_keys(&new.verify);
+        self.log.take_live_keys(&new.log);
+        self.notify.take_live_keys(&new.notify);
+        self.disk.take_live_keys(&new.disk);
+        self.backup.clone_from(&new.backup);
+        for (own, new) in self.nodes.iter_mut().zip(&new.nodes) {
+            own.guest_memory_bytes = new.guest_memory_bytes;
+        }
+    }
+
     /// The id of the node called `name`.
     #[must_use]
     pub fn node_id(&self, name: &str) -> Option<NodeId> {

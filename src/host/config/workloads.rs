@@ -6,9 +6,9 @@ use replicator::types::NodeId;
 use twinblk_api::Code;
 
 use super::diagnostic::Findings;
+use super::keys::ResourceConfig;
 use super::reader::shown;
 use super::source::Located;
-use super::types::ResourceConfig;
 
 /// Something that runs where its resource is served.
 #[derive(Clone, Copy, Debug)]

@@ -119,7 +119,7 @@ fn the_console_knows_which_problems_are_critical() {
     let source = include_str!("../../../tools/cockpit/src/model/problems.ts");
     let listed = between(source, "CRITICAL_IDS = [", ']').flat_map(words);
     let all = Code::ALL.iter();
-    let critical = all.filter(|it| Severity::of(*it) == Severity::Critical);
+    let critical = all.filter(|it| Severity::of(**it) == Severity::Critical);
     assert_eq!(
         BTreeSet::from_iter(listed),
         critical.map(Code::code).collect()

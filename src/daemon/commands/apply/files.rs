@@ -7,7 +7,7 @@ use replicator::types::NodeId;
 use twinblk_api::{Code, ErrorReport, FileOffer, FileState, exit};
 
 use super::replica_check;
-use crate::commands::node::adjust::{config_in_force, is_away, load_usable};
+use crate::commands::node::adjust::{is_away, load_usable};
 use crate::peer::relay::PeerClient;
 use crate::preflight::rehearsal::rehearse_restart;
 use crate::state::board::Board;
@@ -203,7 +203,7 @@ fn check_start(settings: &Settings, board: &Board, new: &Config) -> Result<(), E
     if setbacks.is_empty() {
         return Ok(());
     }
-    let known = rehearse_restart(settings, board, &config_in_force(settings));
+    let known = rehearse_restart(settings, board, &settings.config_in_force());
     let Some(setback) = setbacks.into_iter().find(|it| !known.contains(it)) else {
         return Ok(());
     };

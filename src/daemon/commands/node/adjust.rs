@@ -30,12 +30,11 @@ use crate::state::board::{Board, Presence};
 use crate::state::settings::Settings;
 use crate::state::shards::Shards;
 use twinblk_datapath::api::{NbdAccess, ShardCommand};
-use twinblk_host::config::with_layout_of;
 use twinblk_host::config::{
-    self, Config, Difference, Extensions, ResourceConfig, ResyncConfig, ResyncSnapshot, Usable,
+    Config, Difference, ResourceConfig, ResyncConfig, ResyncSnapshot, Usable, with_layout_of,
 };
-use twinblk_host::disk_users;
 use twinblk_host::wait::{Deadline, Timeout};
+use twinblk_host::{config, disk_users};
 use twinblk_os::log;
 use twinblk_quorum::controller::{Configured, Input};
 
@@ -146,7 +145,7 @@ pub(crate) fn adjust_selected(
     let (settings, board) = (adjuster.settings, adjuster.board);
     let _alone = settings.lock_for_adjust();
     let files = read_usable(settings)?;
-    let (in_force, new) = (config_in_force(settings), &files.checked.config);
+    let (in_force, new) = (settings.config_in_force(), &files.checked.config);
     if !dry_run {
         publish_unused(settings, board, &files);
     }
@@ -160,15 +159,8 @@ pub(crate) fn adjust_selected(
     }
     let plan = plan(adjuster, &in_force, new, selection);
     plan.check_devices(settings.node())?;
-    let mut changes = changes_of(settings, board, &plan);
-    let old = settings.extensions();
-    let extensions = old.with(&Extensions::of(&files.files), |it| selection.has(it));
-    changes.extend(old.differences(&extensions).iter().map(|it| ConfigChange {
-        effect: ChangeEffect::Live,
-        ..change_of(it, &plan, settings, board)
-    }));
+    let changes = changes_of(settings, board, &plan);
     if !dry_run {
-        settings.set_extensions(extensions);
         if settings.node().is_data() {
             Record::of(&files).write(settings.state_dir());
             note_versions(settings);
@@ -353,6 +345,8 @@ fn put_plan_in_force(
     let without_guest = list.iter().filter(|it| it.guest.is_none());
     let without_guest: Vec<_> = without_guest.map(ResourceConfig::id).collect();
     put_in_force(adjuster, list);
+    settings.note_adjusted();
+    board.announce();
     board.wait(Timeout::Thread, |board| {
         let mut known = without_guest
             .iter()
@@ -460,14 +454,6 @@ pub(crate) fn is_in_use(
     };
     let there = std::fs::metadata(path).map(|it| DiskNumber::of(&it));
     has.is_some() && has == there.ok()
-}
-
-/// What this process runs with: the configuration of its start, with what was applied since.
-pub(crate) fn config_in_force(settings: &Settings) -> Config {
-    let mut config = settings.live_config();
-    let resources = settings.resources().all();
-    config.resources = resources.iter().map(|it| (**it).clone()).collect();
-    config
 }
 
 fn put_in_force(adjuster: Adjuster<'_>, list: Vec<ResourceConfig>) {

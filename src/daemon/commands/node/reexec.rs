@@ -18,7 +18,7 @@ use nix::unistd::Pid;
 use replicator::types::{Role, VoterSet};
 use twinblk_api::{Code, ErrorReport, Reply, exit};
 
-use super::adjust::{self, config_in_force, is_away, load_usable};
+use super::adjust::{self, is_away, load_usable};
 use super::hung_disk::hanging_disk;
 use crate::commands::disk::attach::needs_peers_disk;
 use crate::commands::guest::stop::has_guest;
@@ -291,7 +291,7 @@ fn check_changes(settings: &Settings, board: &Board) -> Result<(), ErrorReport> 
 
 /// What a start with `files` would take away from what runs here.
 pub(crate) fn restart_harms(settings: &Settings, board: &Board, files: &Config) -> Vec<Harm> {
-    let in_force = config_in_force(settings);
+    let in_force = settings.config_in_force();
     if in_force == *files {
         return Vec::new();
     }

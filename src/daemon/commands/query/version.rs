@@ -4,9 +4,8 @@ use replicator::meta::activity_log::SLOTS_DEFAULT;
 use ring::digest::{Context, SHA256};
 use twinblk_api::{ConfigDigest, VersionInfo};
 
-use twinblk_host::config::Configuration;
+use twinblk_host::config::Config;
 
-use crate::commands::node::adjust::config_in_force;
 use crate::state::settings::Settings;
 
 use twinblk_host::config::canonical::Value;
@@ -24,11 +23,11 @@ pub(crate) fn version(settings: &Settings) -> VersionInfo {
 
 /// Digest of the configuration that this node runs with.
 pub(crate) fn config_digest(settings: &Settings) -> ConfigDigest {
-    let config = settings.extensions().with_base(config_in_force(settings));
+    let config = settings.config_in_force();
     digest_of(&config, settings.node().is_data())
 }
 
-fn digest_of(config: &Configuration, is_data: bool) -> ConfigDigest {
+fn digest_of(config: &Config, is_data: bool) -> ConfigDigest {
     let tables = config.tables();
     let of = |wanted: &dyn Fn(&str) -> bool| {
         let mut context = Context::new(&SHA256);
@@ -77,7 +76,10 @@ mod tests {
                  [node.b]\naddress = [\"127.0.0.1:2\"]\n{more}"
             ),
         };
-        digest_of(&Configuration::parse(&[file]).unwrap(), is_data)
+        digest_of(
+            &twinblk_host::config::parse(&[file]).unwrap().config,
+            is_data,
+        )
     }
 
     #[test]
@@ -107,7 +109,7 @@ mod tests {
                 text: std::fs::read_to_string(&path).unwrap(),
                 path,
             };
-            let digest = digest_of(&Configuration::parse(&[file]).unwrap(), true);
+            let digest = digest_of(&twinblk_host::config::parse(&[file]).unwrap().config, true);
             assert_eq!(digest.cluster, cluster, "{name}");
             assert_eq!(digest.all.as_deref(), Some(all), "{name}");
         }

@@ -126,7 +126,7 @@ impl Disks {
     }
 
     fn update_list(&mut self, node: &Node) {
-        let (settings, extensions) = (&node.settings, node.settings.extensions());
+        let settings = &node.settings;
         let pasts = self.pasts.get_or_insert_with(|| {
             Stored::open(
                 Kind::volatile(Format::JSON).at(settings.run_dir(), "slow-disks"),
@@ -144,7 +144,7 @@ impl Disks {
         let mut earlier =
             BTreeMap::from_iter(self.watched.drain(..).map(|disk| (disk.path.clone(), disk)));
         for (part, path, probe) in attached(node).into_iter().chain(system) {
-            let is_probed = extensions.allows_probes(part.labels().0);
+            let is_probed = settings.allows_probes(part.labels().0);
             let known = earlier
                 .remove(&path)
                 .filter(|disk| disk.probe.number == probe.number);

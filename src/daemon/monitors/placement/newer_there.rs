@@ -2,7 +2,7 @@
 //! [`NewerThere`](crate::state::newer_there::NewerThere).
 
 use replicator::types::Role;
-use twinblk_api::{GuestObstacle, Status};
+use twinblk_api::Status;
 
 use crate::commands::role::move_resource::peer_claim;
 use crate::monitors::scheduler::Node;

@@ -15,7 +15,7 @@ use crate::report::exits;
 use crate::state::board::BoardState;
 use crate::state::exits::UnexpectedExit;
 use crate::state::settings::Settings;
-use twinblk_host::config::Extensions;
+use twinblk_host::config::Config;
 use twinblk_policy::notify::exits::ExitReport;
 use twinblk_policy::notify::findings;
 use twinblk_policy::notify::incidents::Observation;
@@ -26,7 +26,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct NotifyMonitor {
     notifier: Arc<Notifier>,
     /// These five are as of the last pass.
-    tables: Arc<Extensions>,
+    config: Arc<Config>,
     failovers: BTreeMap<ResourceId, u64>,
     exit_numbers: BTreeMap<ResourceId, u64>,
     disk_returns: BTreeMap<ResourceId, u64>,
@@ -37,7 +37,7 @@ impl NotifyMonitor {
     pub(crate) fn new(notifier: &Arc<Notifier>) -> Self {
         Self {
             notifier: Arc::clone(notifier),
-            tables: Arc::default(),
+            config: Arc::default(),
             failovers: BTreeMap::new(),
             exit_numbers: BTreeMap::new(),
             disk_returns: BTreeMap::new(),
@@ -157,23 +157,23 @@ fn failover_counts(board: &BoardState) -> BTreeMap<ResourceId, u64> {
 impl Monitor for NotifyMonitor {
     fn interval(&self) -> Duration {
         match self.notifier.is_enabled() {
-            true => (self.tables.notify().delay / PASSES_PER_DELAY).min(INTERVAL_MAX),
+            true => (self.config.notify.delay / PASSES_PER_DELAY).min(INTERVAL_MAX),
             false => IDLE,
         }
     }
 
     fn has_news(&self, settings: &Settings, board: &BoardState) -> bool {
-        !Arc::ptr_eq(&self.tables, &settings.extensions())
+        !Arc::ptr_eq(&self.config, &settings.live())
             || self.is_cluster_stopping != is_cluster_stopping(board)
             || self.new_exits(board).next().is_some()
     }
 
     fn run(&mut self, node: &Node) {
-        let old = std::mem::replace(&mut self.tables, node.settings.extensions());
+        let old = std::mem::replace(&mut self.config, node.settings.live());
         self.is_cluster_stopping = node.board.read(is_cluster_stopping);
         let before = std::mem::replace(&mut self.failovers, node.board.read(failover_counts));
         // Failovers from before the first receiver was configured are history.
-        let was_enabled = !(old.notify().mail.is_empty() && old.notify().webhooks.is_empty());
+        let was_enabled = !(old.notify.mail.is_empty() && old.notify.webhooks.is_empty());
         let new = self
             .failovers
             .iter()

@@ -460,6 +460,7 @@ fn a_guest_that_is_no_longer_configured_is_forgotten() {
         replicate_state: false,
         after: Vec::new(),
         apart_from: Vec::new(),
+        ..GuestConfig::default()
     };
     let with = ResourceConfig {
         guest: Some(guest),

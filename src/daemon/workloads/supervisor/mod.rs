@@ -403,7 +403,7 @@ impl Guests {
         let name = &one.name;
         one.guest.set_restart(restart_of(&self.settings, name));
         if one.service.is_none() {
-            one.freeze.limit = self.settings.extensions().freeze_limit_of(name);
+            one.freeze.limit = self.settings.guest_of(name).freeze_limit;
         }
         let read = |board: &BoardState, hold| {
             let cluster_stop = &board.power.stop;

@@ -1,24 +1,16 @@
 //! What a row of the table of keys says, and how its key is read, printed and described.
 
-use std::any::Any;
-use std::panic::AssertUnwindSafe;
-
 use serde_json::Value as Json;
 
 use super::kinds::Kind;
 use super::schema::json_of;
-use super::values::Setting;
 use crate::config::canonical::{Entry, Table, Value};
 use crate::config::diagnostic::Findings;
 use crate::config::reader::{PerNode, Section};
 use crate::config::source::Located;
 
-/// Major and minor version.
-pub(in crate::config) type Release = (u8, u8);
-
 /// A key of the configuration, whose values have the type `T`.
 pub struct Key<T: 'static> {
-    pub(in crate::config) table: &'static str,
     pub(in crate::config) name: &'static str,
     about: &'static str,
     kind: &'static dyn Kind<T>,
@@ -28,19 +20,16 @@ pub struct Key<T: 'static> {
     is_default_implied: bool,
     is_default_printed: bool,
     is_live: bool,
-    since: Option<Release>,
 }
 
 /// The attributes of a row.
 impl<T> Key<T> {
     pub(super) const fn new(
-        table: &'static str,
         name: &'static str,
         about: &'static str,
         kind: &'static dyn Kind<T>,
     ) -> Self {
         Self {
-            table,
             name,
             about,
             kind,
@@ -49,7 +38,6 @@ impl<T> Key<T> {
             is_default_implied: false,
             is_default_printed: false,
             is_live: false,
-            since: None,
         }
     }
 
@@ -78,12 +66,6 @@ impl<T> Key<T> {
     /// A change takes effect without a restart.
     pub(super) const fn live(mut self) -> Self {
         self.is_live = true;
-        self
-    }
-
-    /// The first release that knows the key, if that is later than 0.2.0.
-    pub(super) const fn since(mut self, major: u8, minor: u8) -> Self {
-        self.since = Some((major, minor));
         self
     }
 }
@@ -171,13 +153,10 @@ pub(in crate::config) trait AnyKey {
     fn name(&self) -> &'static str;
     fn is_required(&self) -> bool;
     fn is_live(&self) -> bool;
-    fn release(&self) -> Option<Release>;
-    fn setting(&self, section: &mut Section<'_>, found: &mut Findings) -> Option<Setting>;
-    fn default_entry(&self) -> Option<Entry>;
     fn schema(&self) -> Json;
 }
 
-impl<T: Any + Clone + Send + Sync> AnyKey for Key<T> {
+impl<T> AnyKey for Key<T> {
     fn name(&self) -> &'static str {
         self.name
     }
@@ -188,22 +167,6 @@ impl<T: Any + Clone + Send + Sync> AnyKey for Key<T> {
 
     fn is_live(&self) -> bool {
         self.is_live
-    }
-
-    fn release(&self) -> Option<Release> {
-        self.since
-    }
-
-    fn setting(&self, section: &mut Section<'_>, found: &mut Findings) -> Option<Setting> {
-        let value = self.written(section, found)?;
-        Some(Setting {
-            entry: self.entry(value.clone())?,
-            value: AssertUnwindSafe(Box::new(value)),
-        })
-    }
-
-    fn default_entry(&self) -> Option<Entry> {
-        self.entry(self.default?())
     }
 
     fn schema(&self) -> Json {
@@ -224,16 +187,14 @@ pub(in crate::config) struct TableKeys {
     pub(in crate::config) path: &'static str,
     /// In canonical order.
     pub(in crate::config) keys: &'static [&'static dyn AnyKey],
-    /// The first release that knows the table, if that is later than 0.2.0.
-    pub(in crate::config) since: Option<Release>,
+    /// Its canonical form has no key with a default value, not even for `dump --show-defaults`.
+    pub(in crate::config) omits_defaults: bool,
     /// Changes of all its keys take effect without a restart.
     pub(in crate::config) is_live: bool,
     /// It is an array of tables.
     pub(in crate::config) is_repeated: bool,
     /// Each resource may have a table of this name, too.
     pub(in crate::config) is_inherited: bool,
-    /// The keys that the hint for an unknown key names first.
-    pub(in crate::config) listed_first: &'static [&'static str],
 }
 
 impl TableKeys {
@@ -241,22 +202,17 @@ impl TableKeys {
         Self {
             path,
             keys,
-            since: None,
+            omits_defaults: false,
             is_live: false,
             is_repeated: false,
             is_inherited: false,
-            listed_first: &[],
         }
     }
 
-    /// The keys that [`Config`](crate::config::Config) has no fields for.
-    pub(in crate::config) fn added(&self) -> impl Iterator<Item = &'static dyn AnyKey> {
-        let keys = self.keys.iter().copied();
-        keys.filter(|key| self.since.or(key.release()).is_some())
-    }
-
     /// The table in canonical form. `owner` is the name of its node or resource.
-    pub(in crate::config) fn print(&self, owner: Option<&str>, entries: Vec<Entry>) -> Table {
+    pub(in crate::config) fn print(&self, owner: Option<&str>, mut entries: Vec<Entry>) -> Table {
+        entries.retain(|entry| !(self.omits_defaults && entry.is_default));
+        entries.sort_by_key(|entry| self.keys.iter().position(|key| key.name() == entry.key));
         let mut path = Vec::from_iter(self.path.split_terminator('.'));
         if let Some(owner) = owner {
             if self.is_inherited {
@@ -275,38 +231,106 @@ impl TableKeys {
 /// Makes a module of each table, with a constant for each key, and lists all in `TABLES`.
 macro_rules! tables {
     ($(
-        $module:ident $path:literal ($($source:ident: $source_type:ty),*) $(, $field:ident: $setting:expr)*;
+        $module:ident $path:literal ($($source:ident: $source_type:ty),*) $(, $setting:ident: $value:expr)*;
+        $structure:tt
         {$(
             $(#[doc = $about:literal])*
-            $key:ident $name:literal: $type:ty = $kind:expr $(, $attribute:ident $arguments:tt)* $(=> $value:expr)?;
+            $key:ident $name:literal $(in $field:ident)? $(maybe $optional:ident)?: $type:ty
+                = $kind:expr $(, $attribute:ident $arguments:tt)* $(=> $computed:expr)?;
         )*}
     )*) => {
         pub(in crate::config) const TABLES: &[&TableKeys] = &[$(&$module::TABLE),*];
         $(
             #[doc = concat!("The keys of `[", $path, "]`.")]
+            #[allow(dead_code, reason = "no table needs all of these")]
             pub mod $module {
                 use super::*;
+
                 $(
-                    #[doc = concat!("The key `", $name, "`.")]
                     pub const $key: Key<$type> = {
                         const KIND: &dyn Kind<$type> = &$kind;
-                        Key::new($path, $name, concat!($($about),*), KIND)$(.$attribute $arguments)*
+                        Key::new( $name, concat!($($about),*), KIND)$(.$attribute $arguments)*
                     };
                 )*
+
                 const KEYS: &[&dyn AnyKey] = &[$(&$key),*];
                 pub(in crate::config) const TABLE: TableKeys = TableKeys {
-                    $($field: $setting,)*
+                    $($setting: $value,)*
                     ..TableKeys::new($path, KEYS)
                 };
 
-                /// The keys that `Config` has fields for, in canonical form.
-                #[allow(dead_code, reason = "a later table has no such keys")]
-                pub(in crate::config) fn print(owner: Option<&str> $(, $source: $source_type)*) -> Table {
-                    let entries: Vec<Option<Entry>> = vec![$($($key.entry($value),)?)*];
-                    TABLE.print(owner, entries.into_iter().flatten().collect())
+                /// The keys whose values are computed from other fields.
+                pub(in crate::config) fn computed($($source: $source_type),*) -> Vec<Entry> {
+                    let entries: Vec<Option<Entry>> = vec![$($($key.entry($computed),)?)*];
+                    entries.into_iter().flatten().collect()
                 }
+
+                /// The canonical form of a table that has no struct.
+                pub(in crate::config) fn print(owner: Option<&str> $(, $source: $source_type)*) -> Table {
+                    TABLE.print(owner, computed($($source),*))
+                }
+
+                key::structure!($structure [$($($field $key $type,)?)*] [$($($optional $key $type,)?)*]);
             }
         )*
     };
 }
-pub(super) use tables;
+
+/// Makes the struct of a table: its own fields, and one for each key whose row names a field.
+macro_rules! structure {
+    ([] [] []) => {};
+    (
+        [$(#[$meta:meta])* struct $name:ident { $($(#[$own_meta:meta])* $own:ident: $own_type:ty),* $(,)? }]
+        [$($field:ident $key:ident $type:ty,)*]
+        [$($optional:ident $optional_key:ident $optional_type:ty,)*]
+    ) => {
+        $(#[$meta])*
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub struct $name {
+            $($(#[$own_meta])* pub $own: $own_type,)*
+            $(pub $field: $type,)*
+            $(pub $optional: Option<$optional_type>,)*
+        }
+
+        impl Default for $name {
+            fn default() -> Self {
+                Self {
+                    $($own: Default::default(),)*
+                    $($field: $key.or_default(None),)*
+                    $($optional: None,)*
+                }
+            }
+        }
+
+        #[allow(unused_variables, reason = "only some tables have keys without a default")]
+        impl $name {
+            /// Reads the keys that have fields. The other fields keep their defaults.
+            pub(in crate::config) fn read(section: &mut Section<'_>, found: &mut Findings) -> Self {
+                Self {
+                    $($own: Default::default(),)*
+                    $($field: $key.read(section, found),)*
+                    $($optional: $optional_key.written(section, found),)*
+                }
+            }
+
+            /// The table in canonical form, with the entries that are `computed` from the other fields.
+            pub(in crate::config) fn print(&self, owner: Option<&str>, mut computed: Vec<Entry>) -> Table {
+                $(computed.extend($key.entry(Clone::clone(&self.$field)));)*
+                $(computed.extend($optional_key.entry(Clone::clone(&self.$optional)));)*
+                TABLE.print(owner, computed)
+            }
+
+            /// Takes those keys from `new` that have fields, and take effect without a restart.
+            pub(in crate::config) fn take_live_keys(&mut self, new: &Self) {
+                $(if TABLE.is_live || $key.is_live() { self.$field.clone_from(&new.$field); })*
+                $(if TABLE.is_live || $optional_key.is_live() { self.$optional.clone_from(&new.$optional); })*
+            }
+
+            /// Takes the keys that are not written here from `inherited`.
+            pub(in crate::config) fn inherit(&mut self, inherited: &Self) {
+                $(if self.$optional.is_none() { self.$optional.clone_from(&inherited.$optional); })*
+            }
+        }
+    };
+}
+pub(super) use {structure, tables};

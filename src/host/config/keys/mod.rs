@@ -1,20 +1,25 @@
-//! The table of all keys. Reading, the canonical form, the schema, `set`, `adjust` and `apply` follow from it.
+//! The table of all keys. The structs of the configuration, their reading, the canonical form, the schema, `set` and
+//! `adjust` follow from it.
 //!
 //! ```text
-//! /// The description in the schema and the manual.
-//! CONSTANT "name": type = kind, attributes => its field in `Config`;
+//! module "table" (sources of computed keys), settings; [struct Name { fields that no row makes }] {
+//!     /// The description in the schema and the manual.
+//!     CONSTANT "name" in field: type = kind, attributes;
+//!     CONSTANT "name" maybe field: type = kind, attributes;
+//!     CONSTANT "name": type = kind, attributes => its value, computed from the sources;
+//! }
 //! ```
 //!
-//! `Config` is released and cannot grow. So a new key, or a new table of the cluster, has `since` and no field, and
-//! needs nothing but its row: [`Extensions::get`](super::Extensions::get) returns its value. That holds for all tables
-//! except those of nodes, and arrays of tables.
+//! With `in` a key gets a field with its value or its default, and with `maybe` an `Option` of what is written. Such a
+//! key needs nothing but its row. A key without a field is read by hand, since its value depends on others.
 //!
 //! Invariant: the order of rows and tables stays. It is that of the canonical form, whose digest nodes compare.
 
 mod key;
 mod kinds;
 mod schema;
-mod values;
+#[cfg(test)]
+mod tests;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -23,55 +28,95 @@ use std::time::Duration;
 use replicator::meta::Granularity;
 use replicator::meta::activity_log::{SLOTS_ELASTIC, SLOTS_MAX, SLOTS_MIN};
 use replicator::types::{
-    AheadTerms, Compression, CongestionPolicy, Failback, Failover, ReplicationProtocol, VolumeRow,
+    AheadTerms, Compression, CongestionPolicy, Failback, Failover, NodeId, ReplicationProtocol,
+    VolumeRow,
 };
 use serde_json::json;
 use twinblk_api::BackupPlan;
 
+pub use self::backup::BackupConfig;
+pub use self::cluster::Config;
+pub use self::disk::DiskConfig;
+pub use self::guest::GuestConfig;
 pub use self::key::Key;
 pub(super) use self::key::TableKeys;
 use self::key::{AnyKey, tables};
 use self::kinds::Parsed::{Quantity, Text};
 use self::kinds::*;
+pub use self::log::LogConfig;
+pub use self::net::NetConfig;
+pub use self::notify::NotifyConfig;
+pub use self::quorum::QuorumConfig;
+pub use self::resource::ResourceConfig;
+pub use self::resync::ResyncConfig;
 use self::schema::reference;
 pub use self::schema::schema;
-pub(super) use self::values::Values;
+pub use self::verify::VerifyConfig;
 use super::backup::{parse_limit, parse_path};
 use super::canonical::{Entry, Table, Value, text};
-use super::guest::{RestartPolicy, parse_options, parse_target};
+use super::diagnostic::Findings;
+use super::guest::{MigrationConfig, RestartPolicy, parse_options, parse_target};
 use super::layout::{layout_text, parse_layout};
 use super::meta_place::INTERNAL;
 use super::metrics::LISTEN_DEFAULT;
 use super::nbd::TLS_DIR_DEFAULT;
 use super::notify::{parse_address, parse_delay, parse_webhook};
+use super::reader::Section;
 use super::schedule::{Schedule, VerifySchedule, WANTED, parse_schedule, schedule_text};
 use super::service::{
-    Address, Mac, Mount, ServiceDefinition, parse_fs_type, parse_interface, parse_ip, parse_mac,
-    parse_mount_options, parse_mount_point,
+    Address, Mac, Mount, ServiceConfig, ServiceDefinition, parse_fs_type, parse_interface,
+    parse_ip, parse_mac, parse_mount_options, parse_mount_point,
 };
 use super::shape::{
     PINGED_MAX, parse_disk_timeout, parse_granularity, parse_guest_memory, parse_net_timeout,
 };
+use super::subject::NbdAllow;
 use super::types::*;
 use super::units::{demote_steps_text, parse_demote_steps, size_text};
 use super::{failback_text, parse_failback, parse_log_level, parse_rate};
 
 tables! {
-    top "" (); {
+    top "" (); [] {
         /// Version of the file format.
         CONFIG_VERSION "config-version": u32 = Described(Integer(0, u32::MAX), || json!({ "const": 1 }))
             => 1_u32;
     }
 
-    cluster "cluster" (config: &Config); {
+    cluster "cluster" (config: &Config); [struct Config {
+        /// Name of the cluster.
+        cluster: String,
+        /// The data nodes in the order of their names, then the arbitrator if there is one: a node's
+        /// index is its [`NodeId`].
+        nodes: Vec<NodeConfig>,
+        /// `[quorum]`
+        quorum: QuorumConfig,
+        /// `[net]`
+        net: NetConfig,
+        /// `[resync]`
+        resync: ResyncConfig,
+        /// `[verify]`
+        verify: VerifyConfig,
+        /// `[nbd]`
+        nbd: NbdConfig,
+        /// `[metrics]`
+        metrics: MetricsConfig,
+        /// `[log]`
+        log: LogConfig,
+        /// In the order of their names.
+        resources: Vec<ResourceConfig>,
+        /// `[backup]`, if it is written. Each resource inherits its keys.
+        backup: Option<BackupConfig>,
+        notify: NotifyConfig,
+        disk: DiskConfig,
+    }] {
         /// Unique among an arbitrator's clusters.
         NAME "name": String = Described(STRING, || reference("name")), required("\"lab\"")
             => config.cluster.clone();
         /// Multiplies the timeouts of commands and tasks, for slow hosts. Failover keeps its times.
-        TIMEOUT_SCALE "timeout-scale": u32 = Integer(1, 10), default(|| 1), live(), since(0, 5);
+        TIMEOUT_SCALE "timeout-scale" in timeout_scale: u32 = Integer(1, 10), default(|| 1), live();
     }
 
-    node "node" (node: &NodeConfig); {
+    node "node" (node: &NodeConfig); [] {
         /// An arbitrator votes, but holds no data.
         ROLE "role": NodeRole = Words(&[("data", NodeRole::Data), ("arbitrator", NodeRole::Arbitrator)]),
             default(|| NodeRole::Data) => node.role;
@@ -88,22 +133,25 @@ tables! {
             => node.guest_memory_bytes.filter(|_| node.role == NodeRole::Data);
     }
 
-    quorum "quorum" (quorum: &QuorumConfig); {
+    quorum "quorum" (quorum: &QuorumConfig); [struct QuorumConfig {
+        /// Addresses that guests need: both data nodes ping them and compare how many they reach.
+        ping: Vec<IpAddr>,
+    }] {
         /// A takeover takes about 0.7 s, 3 s or 10 s.
-        TIMING "timing": TimingProfile =
+        TIMING "timing" in timing: TimingProfile =
             Words(&[
                 ("fast", TimingProfile::Fast),
                 ("default", TimingProfile::Default),
                 ("relaxed", TimingProfile::Relaxed),
-            ]), default(TimingProfile::default) => quorum.timing;
+            ]), default(TimingProfile::default);
         /// Without quorum guests wait, or get errors.
-        ON_NO_QUORUM "on-no-quorum": OnNoQuorum =
+        ON_NO_QUORUM "on-no-quorum" in on_no_quorum: OnNoQuorum =
             Words(&[("suspend-io", OnNoQuorum::SuspendIo), ("io-error", OnNoQuorum::IoError)]),
-            default(OnNoQuorum::default) => quorum.on_no_quorum;
+            default(OnNoQuorum::default);
         /// Resets this host if it hangs while guests run. auto: only with a hardware watchdog and timing = "relaxed".
-        WATCHDOG "watchdog": WatchdogMode =
+        WATCHDOG "watchdog" in watchdog: WatchdogMode =
             Words(&[("auto", WatchdogMode::Auto), ("off", WatchdogMode::Off), ("required", WatchdogMode::Required)]),
-            default(WatchdogMode::default) => quorum.watchdog;
+            default(WatchdogMode::default);
         /// Addresses that guests need, such as their gateway. Guests leave a host if only it loses one.
         PING "ping": Vec<String> =
             Described(List::Any, || {
@@ -111,48 +159,45 @@ tables! {
             }) => list(&quorum.ping);
     }
 
-    net "net" (net: &NetConfig); {
-        PROTOCOL "protocol": ReplicationProtocol = PROTOCOLS, implied(|| ReplicationProtocol::C), live()
-            => net.protocol;
+    net "net" (); [#[derive(Copy)] struct NetConfig {}] {
+        PROTOCOL "protocol" in protocol: ReplicationProtocol = PROTOCOLS, implied(|| ReplicationProtocol::C), live();
         /// What is encrypted and authenticated between the nodes.
-        TLS "tls": Tls =
+        TLS "tls" in tls: Tls =
             Words(&[("required", Tls::Required), ("control-only", Tls::ControlOnly), ("off", Tls::Off)]),
-            default(Tls::default) => net.tls;
+            default(Tls::default);
         /// Allow clear text beyond loopback.
-        INSECURE "insecure": bool = Flag, default(|| false) => net.insecure;
+        INSECURE "insecure" in insecure: bool = Flag, default(|| false);
         /// Timeout of a silent replication connection.
-        TIMEOUT "timeout": Duration = time("a time such as \"3s\"", parse_net_timeout),
-            default(|| Duration::from_secs(3)) => net.timeout;
+        TIMEOUT "timeout" in timeout: Duration = time("a time such as \"3s\"", parse_net_timeout),
+            default(|| Duration::from_secs(3));
         /// Compress resyncs and large writes while they wait for a slow link. Their lengths show through TLS.
-        COMPRESSION "compression": Compression =
+        COMPRESSION "compression" in compression: Compression =
             Words(&[("off", Compression::Off), ("lz4", Compression::Lz4)]),
-            default(Compression::default), live(), since(0, 4);
+            default(Compression::default), live();
     }
 
-    resync "resync" (resync: &ResyncConfig), is_live: true; {
+    resync "resync" (), is_live: true; [#[derive(Copy)] struct ResyncConfig {}] {
         /// auto: as fast as possible without disturbing guests; unlimited; or a rate such as 250MiB/s.
-        MAX_RATE "max-rate": Rate = Quantity("a rate such as \"250MiB/s\"", parse_rate, rate_text),
-            default(|| Rate::Auto) => resync.max_rate;
+        MAX_RATE "max-rate" in max_rate: Rate = Quantity("a rate such as \"250MiB/s\"", parse_rate, rate_text),
+            default(|| Rate::Auto);
         /// Resync and verify slow down when the 99th percentile of guest write latency exceeds this.
-        GUEST_LATENCY_TARGET "guest-latency-target": Duration = TIME, default(|| Duration::from_millis(10))
-            => resync.guest_latency_target;
+        GUEST_LATENCY_TARGET "guest-latency-target" in guest_latency_target: Duration = TIME, default(|| Duration::from_millis(10));
         /// How many resyncs to one node run at a time.
-        PARALLEL "parallel": u32 = Integer(1, 64), default(|| 1) => resync.parallel;
+        PARALLEL "parallel" in parallel: u32 = Integer(1, 64), default(|| 1);
         /// Compare blocks by digest, and send only those that differ. For slow links.
-        CHECKSUM_FIRST "checksum-first": bool = Flag, default(|| false) => resync.checksum_first;
+        CHECKSUM_FIRST "checksum-first" in checksum_first: bool = Flag, default(|| false);
     }
 
-    verify "verify" (verify: &VerifyConfig), is_live: true; {
+    verify "verify" (), is_live: true; [#[derive(Copy)] struct VerifyConfig {}] {
         /// auto: each resource every four weeks; or a schedule such as Sun 03:00, in UTC unless a time zone follows; empty: never, not even after a crash.
-        SCHEDULE "schedule": VerifySchedule
+        SCHEDULE "schedule" in schedule: VerifySchedule
             = Text(VerifySchedule::WANTED, VerifySchedule::parse, VerifySchedule::text),
-            default(|| VerifySchedule::Auto) => verify.schedule;
+            default(|| VerifySchedule::Auto);
         /// Whether a scheduled verify overwrites differing blocks with the Primary's.
-        REPAIR "repair": bool = Words(&[("report", false), ("from-primary", true)]), default(|| false)
-            => verify.repair_from_primary;
+        REPAIR "repair" in repair_from_primary: bool = Words(&[("report", false), ("from-primary", true)]), default(|| false);
     }
 
-    nbd "nbd" (config: &Config); {
+    nbd "nbd" (config: &Config); [] {
         /// Most NBD clients of one resource.
         MAX_CONNECTIONS "max-connections": u32 = Integer(1, 65_536), default(|| 1024)
             => config.nbd.max_connections;
@@ -166,90 +211,108 @@ tables! {
             => config.nbd.socket_dir.clone().unwrap_or_default();
     }
 
-    metrics "metrics" (config: &Config); {
+    metrics "metrics" (config: &Config); [] {
         /// IP:PORT, for all nodes or for each; empty: off.
         LISTEN "listen": Value = ByNode, default(|| text(LISTEN_DEFAULT)) => config.metrics_listen_value();
     }
 
-    log "log" (log: &LogConfig); {
+    log "log" (); [struct LogConfig {}] {
         /// Log filter, such as info or info,twinblk=debug.
-        LEVEL "level": String =
+        LEVEL "level" in level: String =
             string("a level such as \"info\", or \"info,replicator=debug\"", parse_log_level),
-            default(|| "info".to_owned()), live() => log.level.clone();
+            default(|| "info".to_owned()), live();
         /// auto: the journal under systemd, else stderr.
-        TARGET "target": LogTarget =
+        TARGET "target" in target: LogTarget =
             Words(&[("auto", LogTarget::Auto), ("journald", LogTarget::Journald), ("stderr", LogTarget::Stderr)]),
-            default(LogTarget::default) => log.target;
+            default(LogTarget::default);
     }
 
-    backup "backup" (), since: Some((0, 3)), is_live: true, is_inherited: true,
-        listed_first: &["directory", "mount-point", "scratch-dir", "schedule", "max-rate"]; {
+    backup "backup" (), omits_defaults: true, is_live: true, is_inherited: true; [struct BackupConfig {}] {
         /// The backups of a resource go to DIRECTORY/RES. It must exist on both hosts.
-        DIRECTORY "directory": PathBuf = Text("a path", parse_path, path_text);
+        DIRECTORY "directory" maybe directory: PathBuf = Text("a path", parse_path, path_text);
         /// No backup is made unless a filesystem is mounted here; absent: the directory itself.
-        MOUNT_POINT "mount-point": PathBuf = Text("a path", parse_path, path_text);
+        MOUNT_POINT "mount-point" maybe mount_point: PathBuf = Text("a path", parse_path, path_text);
         /// A schedule such as hourly or 01:00 Europe/Berlin, in UTC unless it names a time zone; empty: never.
-        SCHEDULE "schedule": Option<Schedule> = SCHEDULES;
+        SCHEDULE "schedule" maybe schedule: Option<Schedule> = SCHEDULES;
         /// Keep this many newest backups. If every keep key is absent or 0, all are kept.
-        KEEP_LAST "keep-last": u32 = KEPT;
+        KEEP_LAST "keep-last" maybe keep_last: u32 = KEPT;
         /// Then keep the last backup of this many hours.
-        KEEP_HOURLY "keep-hourly": u32 = KEPT;
+        KEEP_HOURLY "keep-hourly" maybe keep_hourly: u32 = KEPT;
         /// Then of this many days, in the time zone of the schedule.
-        KEEP_DAILY "keep-daily": u32 = KEPT;
+        KEEP_DAILY "keep-daily" maybe keep_daily: u32 = KEPT;
         /// Then of this many weeks.
-        KEEP_WEEKLY "keep-weekly": u32 = KEPT;
+        KEEP_WEEKLY "keep-weekly" maybe keep_weekly: u32 = KEPT;
         /// Then of this many months.
-        KEEP_MONTHLY "keep-monthly": u32 = KEPT;
+        KEEP_MONTHLY "keep-monthly" maybe keep_monthly: u32 = KEPT;
         /// How often a backup first verifies the existing ones; 0s: only for pruning.
-        VERIFY_EVERY "verify-every": Duration = TIME, printed_default(|| BackupPlan::VERIFY_EVERY);
+        VERIFY_EVERY "verify-every" maybe verify_every: Duration = TIME, printed_default(|| BackupPlan::VERIFY_EVERY);
         /// Limit for reading, such as 100MiB/s.
-        MAX_RATE "max-rate": Rate = Quantity("a rate such as \"100MiB/s\"", parse_limit, rate_text),
+        MAX_RATE "max-rate" maybe max_rate: Rate = Quantity("a rate such as \"100MiB/s\"", parse_limit, rate_text),
             printed_default(|| Rate::Unlimited);
         /// Room of each thick LVM snapshot; absent: a fifth of the volume.
-        SNAPSHOT_SIZE "snapshot-size": u64 = BYTE_COUNT;
+        SNAPSHOT_SIZE "snapshot-size" maybe snapshot_size: u64 = BYTE_COUNT;
         /// On disks without snapshots: where the data go that the guest overwrites during a backup.
-        SCRATCH_DIR "scratch-dir": PathBuf = Text("a path", parse_path, path_text);
+        SCRATCH_DIR "scratch-dir" maybe scratch_dir: PathBuf = Text("a path", parse_path, path_text);
         /// Have the guest's agent freeze its filesystems.
-        FREEZE "freeze": bool = Flag, printed_default(|| true);
+        FREEZE "freeze" maybe freeze: bool = Flag, printed_default(|| true);
         /// Include the guest's definition, UEFI variables and TPM state.
-        GUEST_STATE "guest-state": bool = Flag, printed_default(|| true);
+        GUEST_STATE "guest-state" maybe guest_state: bool = Flag, printed_default(|| true);
     }
 
-    notify "notify" (), since: Some((0, 3)), is_live: true, listed_first: &["from", "delay"]; {
+    notify "notify" (), omits_defaults: true, is_live: true; [struct NotifyConfig {}] {
         /// Addresses to notify.
-        MAIL "mail": Vec<String> = List::Receivers(parse_address), implied(Vec::new);
+        MAIL "mail" in mail: Vec<String> = List::Receivers(parse_address), implied(Vec::new);
         /// The sender; absent: sendmail chooses.
-        FROM "from": String = string("a mail address", parse_address);
+        FROM "from" maybe from: String = string("a mail address", parse_address);
         /// Names of files in /etc/twinblk/webhooks, each with a URL and a format.
-        WEBHOOKS "webhooks": Vec<String> = List::Receivers(parse_webhook), implied(Vec::new);
+        WEBHOOKS "webhooks" in webhooks: Vec<String> = List::Receivers(parse_webhook), implied(Vec::new);
         /// How long a problem must last, or be gone.
-        DELAY "delay": Duration = time("a time such as \"30s\"", parse_delay),
+        DELAY "delay" in delay: Duration = time("a time such as \"30s\"", parse_delay),
             default(|| Duration::from_secs(30));
         /// How long planned work stays unreported.
-        DOWNTIME "downtime": Duration = TIME, default(|| Duration::from_secs(15 * 60));
+        DOWNTIME "downtime" in downtime: Duration = TIME, default(|| Duration::from_secs(15 * 60));
     }
 
-    disk "disk" (), since: Some((0, 5)), is_live: true; {
+    disk "disk" (), omits_defaults: true, is_live: true; [#[derive(Copy)] struct DiskConfig {}] {
         /// Let a write with FUA replace a write and a flush, on storage that is known to honour it.
-        FUA "fua": bool = Flag, default(|| true);
+        FUA "fua" in fua: bool = Flag, default(|| true);
         /// Test the disks with a read every few seconds. If false, no disk is tested, not even the system disk.
-        PROBE "probe": bool = Flag, default(|| true);
+        PROBE "probe" in probe: bool = Flag, default(|| true);
     }
 
-    resource "resource" (config: &Config, resource: &ResourceConfig); {
+    resource "resource" (config: &Config, resource: &ResourceConfig); [struct ResourceConfig {
+        /// Name of the resource, unique in the cluster.
+        name: String,
+        /// Preferred Primary.
+        prefer: Option<NodeId>,
+        /// When a write is acknowledged; `None`: as `[net]` says.
+        protocol: Option<ReplicationProtocol>,
+        /// How far guests may be ahead of the peer under protocol A.
+        ahead: AheadTerms,
+        /// Its segments, unless its volumes simply lie end to end. See [`Self::row`].
+        layout: Option<VolumeRow>,
+        /// The clients that may open it over TCP; `None`: any with a certificate of the authority, and clients without
+        /// TLS.
+        nbd_allow: Option<NbdAllow>,
+        /// In the order of their numbers; never empty.
+        volumes: Vec<VolumeConfig>,
+        /// The guest that uses it, if it is started and stopped here.
+        guest: Option<GuestConfig>,
+        /// Its own `[backup]`, if that is written: see [`Config::backup_of`].
+        backup: Option<BackupConfig>,
+    }] {
         /// The node that serves it when both can.
         PREFER "prefer": String = STRING, live()
             => resource.prefer.map(|node| config.node_name(node).to_owned());
         /// never, when-synced, or a window such as Sat 02:00, in UTC unless a time zone follows.
-        FAILBACK "failback": Failback =
+        FAILBACK "failback" in failback: Failback =
             Text("\"never\", \"when-synced\" or a time such as \"Sat 02:00\"", parse_failback, |when| {
                 failback_text(*when)
-            }), default(Failback::default), live() => resource.failback;
+            }), default(Failback::default), live();
         /// How long the preferred node must be in sync before a failback.
-        HOLD_DOWN "hold-down": Duration = TIME, default(|| Duration::from_secs(600)), live()
-            => resource.hold_down;
+        HOLD_DOWN "hold-down" in hold_down: Duration = TIME, default(|| Duration::from_secs(600)), live();
         /// The lowest number resyncs, fails back and starts first.
-        PRIORITY "priority": u32 = Integer(0, 1_000_000), default(|| 10), live() => resource.priority;
+        PRIORITY "priority" in priority: u32 = Integer(0, 1_000_000), default(|| 10), live();
         /// Overrides net.protocol.
         PROTOCOL "protocol": ReplicationProtocol = PROTOCOLS, live() => resource.protocol;
         /// Where the volumes lie. Only `resize` and `volume del` may write it.
@@ -258,21 +321,21 @@ tables! {
         FLUSH_SYNC "flush-sync": bool = Flag, default(|| true), live() => resource.ahead.flush_sync;
         /// auto; manual: an operator decides who serves; bounded: automatic under protocol A, too, which may lose the
         /// last writes.
-        FAILOVER "failover": Failover =
+        FAILOVER "failover" in failover: Failover =
             Words(&[("auto", Failover::Auto), ("bounded", Failover::Bounded), ("manual", Failover::Manual)]),
-            default(|| Failover::Auto), live() => resource.failover;
+            default(|| Failover::Auto), live();
         /// The Secondary forwards NBD clients to the Primary.
-        FORWARD "forward": bool = Flag, default(|| false) => resource.forward;
+        FORWARD "forward" in forward: bool = Flag, default(|| false);
         /// Also export the data read-only, as RES/ro.
-        READ_ONLY_EXPORT "read-only-export": bool = Flag, default(|| false) => resource.read_only_export;
+        READ_ONLY_EXPORT "read-only-export" in read_only_export: bool = Flag, default(|| false);
         /// Several guests of one host may write to it: a cluster filesystem.
-        SHAREABLE "shareable": bool = Flag, default(|| false) => resource.shareable;
+        SHAREABLE "shareable" in shareable: bool = Flag, default(|| false);
         /// Lets QEMU's group open the vhost-user sockets even if access to the NBD socket is restricted.
-        VHOST_USER "vhost-user": bool = Flag, default(|| false), live() => resource.vhost_user;
+        VHOST_USER "vhost-user" in vhost_user: bool = Flag, default(|| false), live();
         /// lvm: snapshot the logical volumes before each resync.
-        RESYNC_SNAPSHOT "resync-snapshot": ResyncSnapshot =
+        RESYNC_SNAPSHOT "resync-snapshot" in resync_snapshot: ResyncSnapshot =
             Words(&[("none", ResyncSnapshot::None), ("lvm", ResyncSnapshot::Lvm)]),
-            default(ResyncSnapshot::default), live() => resource.resync_snapshot;
+            default(ResyncSnapshot::default), live();
         /// Complete subjects of the TLS clients that may read and write; without this and nbd-allow-read: any client
         /// with a certificate of the CA.
         NBD_ALLOW "nbd-allow": Vec<String> = List::Any, live()
@@ -281,12 +344,12 @@ tables! {
         NBD_ALLOW_READ "nbd-allow-read": Vec<String> = List::Any, live()
             => resource.nbd_allow.as_ref().and_then(|allow| list(&allow.read));
         /// Test its disks with a read every few seconds. If false, they can spin down.
-        PROBE "probe": bool = Flag, default(|| true), live(), since(0, 5);
+        PROBE "probe" in probe: bool = Flag, default(|| true), live();
         /// Guests that do not fail over are meant to use it, so status does not report them.
-        UNMANAGED "unmanaged": bool = Flag, default(|| false), live(), since(0, 5);
+        UNMANAGED "unmanaged" in unmanaged: bool = Flag, default(|| false), live();
     }
 
-    congestion "resource.congestion" (terms: &AheadTerms), is_live: true; {
+    congestion "resource.congestion" (terms: &AheadTerms), is_live: true; [] {
         /// Slow the guests, let the peer fall behind and resync it, or disconnect it.
         POLICY "policy": CongestionPolicy =
             Words(&[
@@ -300,7 +363,7 @@ tables! {
         AGE "age": Duration = TIME, default(|| AheadTerms::default().age) => terms.age;
     }
 
-    volume "resource.volume" (config: &Config, volume: &VolumeConfig), is_repeated: true; {
+    volume "resource.volume" (config: &Config, volume: &VolumeConfig), is_repeated: true; [] {
         /// Number of the volume.
         ID "id": u32 = Integer(0, 65_535), required("0") => u32::from(volume.id.0);
         /// Such as 40GiB; absent: as large as the smaller disk.
@@ -330,20 +393,32 @@ tables! {
             => config.path_value(volume, |paths| paths.meta.as_deref().unwrap_or(INTERNAL.as_ref()));
     }
 
-    guest "resource.guest" (guest: &GuestConfig), is_live: true; {
+    guest "resource.guest" (guest: &GuestConfig), is_live: true; [struct GuestConfig {
+        /// Name of the libvirt domain.
+        domain: String,
+        /// How it is started and reached without libvirt; `None`: libvirt does both.
+        qemu: Option<QemuConfig>,
+        /// It is no virtual machine but `[resource.NAME.service]`, and its domain is the name of the resource.
+        service: Option<ServiceConfig>,
+        /// How it is migrated live when its resource is moved; `None`: it is stopped, and started on the other host.
+        migration: Option<MigrationConfig>,
+        /// Domains of the guests that are started before it.
+        after: Vec<String>,
+        /// Domains of the guests that run on the other host while both hosts are healthy.
+        apart_from: Vec<String>,
+    }] {
         /// Its name in libvirt.
         DOMAIN "domain": String = STRING, required("\"NAME\"") => guest.domain.clone();
         /// The disk's name in the domain, such as vda.
-        TARGET "target": String = STRING => guest.target.clone();
+        TARGET "target" maybe target: String = STRING;
         /// A guest without libvirt: the program that starts its QEMU.
         QEMU "qemu": String = STRING => guest.qemu.as_ref().map(|qemu| path_text(&qemu.program));
         /// The socket on which that QEMU speaks QMP.
         QMP "qmp": String = STRING => guest.qemu.as_ref().map(|qemu| path_text(&qemu.monitor));
         /// leave: the guest is stopped and fenced, but never started.
-        ON_FAILOVER "on-failover": bool = Words(&[("start", true), ("leave", false)]), default(|| true)
-            => guest.start_on_failover;
+        ON_FAILOVER "on-failover" in start_on_failover: bool = Words(&[("start", true), ("leave", false)]), default(|| true);
         /// Steps that stop the guest before a planned role change.
-        ON_DEMOTE "on-demote": Vec<DemoteStep> = GUEST_STEPS, implied(guest_steps) => guest.on_demote.clone();
+        ON_DEMOTE "on-demote" in on_demote: Vec<DemoteStep> = GUEST_STEPS, implied(guest_steps);
         /// Migrate it live when it is moved: peer (through the cluster's TLS), or the URI of the target's libvirt, with
         /// {node} or {address}.
         MIGRATE_TO "migrate-to": String = string("\"peer\" or a URI of libvirt", parse_target)
@@ -357,19 +432,19 @@ tables! {
         /// Domains of the guests that run on the other host while both hosts are healthy.
         APART_FROM "apart-from": Vec<String> = List::Any, implied(Vec::new) => list(&guest.apart_from);
         /// Copy its definition, UEFI variables and TPM state to the Secondary.
-        REPLICATE_STATE "replicate-state": bool = Flag, default(|| false) => guest.replicate_state;
+        REPLICATE_STATE "replicate-state" in replicate_state: bool = Flag, default(|| false);
         /// Paths of its unreplicated disks and directories that both hosts share, or whose data it may lose. With any
         /// other, it runs only on the host that has the data.
-        ALLOW_UNREPLICATED "allow-unreplicated": Vec<String> = List::Any, default(Vec::new), since(0, 6);
+        ALLOW_UNREPLICATED "allow-unreplicated" in allow_unreplicated: Vec<String> = List::Any, default(Vec::new);
         /// always: it is also started again after a shutdown from within or by virsh, and after a preserved panic.
-        RESTART "restart": RestartPolicy =
+        RESTART "restart" in restart: RestartPolicy =
             Words(&[("on-failure", RestartPolicy::OnFailure), ("always", RestartPolicy::Always)]),
-            default(RestartPolicy::default), since(0, 4);
+            default(RestartPolicy::default);
         /// How long it stays frozen without a lease before it is killed; 0s: it is killed at once.
-        FREEZE_LIMIT "freeze-limit": Duration = TIME, default(|| Duration::from_secs(30 * 86_400)), since(0, 5);
+        FREEZE_LIMIT "freeze-limit" in freeze_limit: Duration = TIME, default(|| Duration::from_secs(30 * 86_400));
     }
 
-    service "resource.service" (service: &ServiceDefinition, guest: &GuestConfig), is_live: true; {
+    service "resource.service" (service: &ServiceDefinition, guest: &GuestConfig), is_live: true; [] {
         /// systemd service units, started in this order and stopped in reverse.
         UNITS "units": Vec<String> = List::Any => list(&service.units);
         /// Guests (by domain) and services (by resource) that are started before it.
@@ -380,7 +455,7 @@ tables! {
         ON_DEMOTE "on-demote": Vec<DemoteStep> = SERVICE_STEPS, implied(service_steps) => guest.on_demote.clone();
     }
 
-    mount "resource.service.mount" (mount: &Mount), is_repeated: true; {
+    mount "resource.service.mount" (mount: &Mount), is_repeated: true; [] {
         /// Number of the volume with the filesystem.
         VOLUME "volume": u32 = Integer(0, 65_535), printed_default(|| 0) => u32::from(mount.volume);
         /// The mount point; created if missing.
@@ -393,7 +468,7 @@ tables! {
         OPTIONS "options": String = string("options of mount", parse_mount_options) => mount.options.clone();
     }
 
-    floating_address "resource.service.address" (address: &Address), is_repeated: true; {
+    floating_address "resource.service.address" (address: &Address), is_repeated: true; [] {
         /// IPv4 or IPv6 address with its prefix length, such as 192.168.1.50/24.
         IP "ip": (IpAddr, u8) =
             Text("an address with its prefix", parse_ip, |(ip, len)| format!("{ip}/{len}")),
@@ -461,7 +536,11 @@ fn rate_text(rate: &Rate) -> String {
 
 /// See [`TableKeys::path`].
 pub(super) fn table_at(path: &str) -> Option<&'static TableKeys> {
-    TABLES.iter().copied().find(|table| table.path == path)
+    let is_at = |table: &&TableKeys| {
+        table.path == path
+            || table.is_inherited && path.strip_prefix("resource.") == Some(table.path)
+    };
+    TABLES.iter().copied().find(is_at)
 }
 
 /// Whether a change of the key `name` in the table at `path` takes effect without a restart.

@@ -6,7 +6,7 @@ use std::fs;
 
 use clap::CommandFactory;
 use clap::error::{ContextKind, ErrorKind};
-use twinblk_api::{Code, Problem, Severity, command_spans};
+use twinblk_api::{Code, Severity, command_spans};
 
 use super::statuses;
 use crate::cli::CommandLine;

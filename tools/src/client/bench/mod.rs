@@ -5,7 +5,7 @@ pub(crate) mod load;
 
 use replicator::types::Compression;
 use twinblk_api::{ErrorReport, Verb, VolumeStatus};
-use twinblk_host::config::{Extensions, read_sources};
+use twinblk_host::config::{Scope, load};
 use twinblk_host::rpc;
 
 use super::Conversation;
@@ -32,8 +32,8 @@ pub(crate) fn reserve(
 }
 
 pub(crate) fn is_compression_on(context: &Context) -> bool {
-    let files = read_sources(&context.config_dir).unwrap_or_default();
-    !files.is_empty() && Extensions::of(&files).compression() != Compression::Off
+    let loaded = load(&context.config_dir, Scope::Cluster);
+    loaded.is_ok_and(|checked| checked.config.net.compression != Compression::Off)
 }
 
 /// The part that explains a rate, with its share. Each part comes with the rate as a share of what it achieves alone.

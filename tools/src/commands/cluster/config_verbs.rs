@@ -5,9 +5,7 @@ use std::time::Duration;
 use serde_json::Value as Json;
 use toml_edit::DocumentMut;
 use twinblk_api::{Code, exit};
-use twinblk_host::config::{
-    Config, Configuration, Diagnostic, Scope, load, load_file, read_sources, size_text,
-};
+use twinblk_host::config::{Config, Diagnostic, Scope, load, load_file, size_text};
 use twinblk_host::rpc;
 
 use crate::cli::{self, DumpFormat};
@@ -79,15 +77,14 @@ fn sizes_that_differ(context: &Context, config: &Config) -> Vec<Diagnostic> {
 pub(crate) fn dump(context: &Context, arguments: &cli::Dump) -> Result<u8, Failure> {
     // A dump may be kept in place of the files, so it is complete or fails.
     let loaded = load(&context.config_dir, Scope::All);
-    let loaded = loaded.and_then(|_| Configuration::parse(&read_sources(&context.config_dir)?));
-    let config = loaded.map_err(|found| context.refuse(&found))?;
+    let config = loaded.map_err(|found| context.refuse(&found))?.config;
     put_config(context, &config, arguments)
 }
 
 /// Prints `config` in the format that `arguments` ask for.
 pub(crate) fn put_config(
     context: &Context,
-    config: &Configuration,
+    config: &Config,
     arguments: &cli::Dump,
 ) -> Result<u8, Failure> {
     let text = config.to_toml(arguments.show_defaults);

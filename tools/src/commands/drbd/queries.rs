@@ -130,11 +130,8 @@ fn put_words(context: &Context, words: &[String], separator: &str) -> Result<u8,
 pub(crate) fn dump(context: &Context, arguments: &cli::Dump) -> Result<u8, Failure> {
     let all = context.load_config()?.config;
     let replicas = local::replicas(&all, &arguments.resources)?;
-    let whole = context
-        .load_usable()
-        .and_then(|it| twinblk_host::config::Configuration::parse(&it.files));
-    let mut config = whole.map_err(|found| context.refuse(&found))?;
-    config.base.resources = replicas.iter().map(|it| it.resource.clone()).collect();
+    let mut config = all.clone();
+    config.resources = replicas.iter().map(|it| it.resource.clone()).collect();
     put_config(context, &config, arguments)
 }
 

@@ -27,7 +27,7 @@ pub(crate) fn schema(context: &Context, arguments: &SchemaArgs) -> Result<u8, Fa
 #[cfg(test)]
 mod tests {
     use serde_json::Value;
-    use twinblk_host::config::{Configuration, FileKind, SourceFile, parse};
+    use twinblk_host::config::{Config, FileKind, SourceFile, parse};
 
     use super::*;
 
@@ -55,7 +55,7 @@ mod tests {
     const RESOURCE: &str = include_str!("../../../../docs/examples/resources.d/vm-web.toml");
     const SERVICE: &str = include_str!("../../../../docs/examples/service/files.toml");
 
-    fn example() -> Configuration {
+    fn example() -> Config {
         let file = |kind, path: &str, text: &str| SourceFile {
             kind,
             path: path.to_owned(),
@@ -66,7 +66,9 @@ mod tests {
             file(FileKind::Resources, "b", RESOURCE),
             file(FileKind::Resources, "c", SERVICE),
         ];
-        Configuration::parse(&files).expect("the examples are valid")
+        twinblk_host::config::parse(&files)
+            .expect("the examples are valid")
+            .config
     }
 
     #[test]

@@ -9,7 +9,7 @@ use twinblk_api::text::quoted;
 use twinblk_api::{
     BackupEvent, BackupPlan, Code, ErrorReport, OperationKind, Reply, Status, Verb, exit,
 };
-use twinblk_host::config::{Configuration, parse_zone};
+use twinblk_host::config::parse_zone;
 use twinblk_host::rpc::{self};
 use twinblk_host::system_error;
 use twinblk_host::wait::Deadline;
@@ -96,11 +96,11 @@ pub(super) fn hold_configured_mounts(
     let (name, to) = (&arguments.resource, &arguments.to);
     let configuration = context
         .load_usable()
-        .and_then(|usable| Configuration::parse(&usable.files))
+        .map(|usable| usable.checked.config)
         .ok();
     let is_known = configuration
         .as_ref()
-        .is_some_and(|known| known.base.resource(name).is_some());
+        .is_some_and(|known| known.resource(name).is_some());
     if !is_known && !context.yes {
         let what = format!("no backup is written to {}", to.display());
         let why = format!(

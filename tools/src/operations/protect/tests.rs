@@ -557,6 +557,7 @@ fn table() -> GuestConfig {
         replicate_state: true,
         after: Vec::new(),
         apart_from: Vec::new(),
+        ..GuestConfig::default()
     }
 }
 

@@ -8,8 +8,7 @@ mod definition;
 use serde_json::json;
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, OperationKind, ResourceStatus, exit};
-use twinblk_host::config::canonical::Value;
-use twinblk_host::config::{Configuration, ResourceConfig, is_no_domain_name};
+use twinblk_host::config::{ResourceConfig, is_no_domain_name};
 use twinblk_host::libvirt::Xml;
 use twinblk_policy::guests::definition::{VhostUse, is_same_definition};
 
@@ -290,17 +289,12 @@ impl Switch<'_> {
     /// Without snapshots a backup reads through QEMU, which does not see vhost-user disks.
     fn check_backups(&self) -> Result<(), Failure> {
         let (context, name) = (self.hosts.context, self.resource.name.as_str());
-        let files = context
-            .load_usable()
-            .and_then(|it| Configuration::parse(&it.files));
-        let tables = files.map_err(|found| context.refuse(&found))?.tables();
-        // The resource's table comes last.
-        let backup = tables
-            .iter()
-            .filter(|it| it.path == ["backup"] || it.path == ["resource", name, "backup"]);
-        let schedule = backup
-            .flat_map(|it| &it.entries)
-            .rfind(|it| it.key == "schedule");
+        let is_scheduled = context
+            .load_config()?
+            .config
+            .backup_of(name)
+            .plan(name)
+            .is_some();
         let what = format!(
             "with vhost-user, {} cannot be backed up while it runs",
             self.domain
@@ -312,7 +306,7 @@ impl Switch<'_> {
         .next(
             "to keep such backups, move its disks to LVM, XFS or Btrfs: twinadm help replace-disk",
         );
-        if schedule.is_some_and(|it| it.value != Value::Text(String::new())) {
+        if is_scheduled {
             return Err(report
                 .next(format!(
                     "or end its scheduled backups first: twinadm set {name}.backup.schedule="

@@ -405,6 +405,7 @@ mod advice {
             replicate_state: false,
             after: Vec::new(),
             apart_from: Vec::new(),
+            ..GuestConfig::default()
         };
         let qemu = QemuConfig {
             program: "/etc/twinblk/guests/db".into(),

@@ -109,7 +109,7 @@ impl GuestRiskMonitor {
             && resource.guest.iter().any(|table| !table.start_on_failover);
         let intent = if resource.failover == Failover::Manual || is_left_off {
             FailoverIntent::Manual
-        } else if node.settings.extensions().is_unmanaged(&resource.name) {
+        } else if resource.unmanaged {
             FailoverIntent::Unmanaged
         } else {
             FailoverIntent::Automatic

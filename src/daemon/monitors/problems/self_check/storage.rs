@@ -81,11 +81,10 @@ impl StorageCheck {
         }
         let (storage, now) = (Storage::in_use(settings, board), clock::now());
         if self.running.is_none() && (storage != self.inspected || Some(now) >= self.due) {
-            let extensions = settings.extensions();
             let asks_lvm = storage
                 .disks
                 .iter()
-                .all(|(name, _)| extensions.allows_probes(Some(name)))
+                .all(|(name, _)| settings.allows_probes(Some(name)))
                 || storage != self.inspected
                 || !self.found.is_empty()
                 || now >= self.lvm_due;

@@ -13,7 +13,7 @@ use std::path::Path;
 
 use twinblk_api::{ApplyReport, Code, ErrorReport, FileChange, OperationKind};
 use twinblk_host::config::{
-    Config, Diagnostic, Extensions, FileKind, SourceFile, parse, read_source, read_sources,
+    Config, Diagnostic, FileKind, SourceFile, parse, read_source, read_sources,
 };
 use twinblk_host::config_editor::ConfigEditor;
 
@@ -43,10 +43,6 @@ struct Plan {
     after: Config,
     /// Those that the edits cause.
     warnings: Vec<Diagnostic>,
-    /// The `[backup]` tables with the edits.
-    tables: Extensions,
-    /// Those without them.
-    earlier_tables: Extensions,
 }
 
 /// Edits the files, and applies them.
@@ -59,7 +55,7 @@ pub(crate) fn set(context: &Context, arguments: &Set) -> Result<u8, Failure> {
     tell_catch_up(context, &planned);
     let mut resources = planned.after.resources.iter();
     if assignments.iter().any(|(key, _)| key.contains("backup."))
-        && let Some(resource) = resources.find(|it| keeps_one_a_day(&planned.tables, &it.name))
+        && let Some(resource) = resources.find(|it| keeps_one_a_day(&planned.after, &it.name))
     {
         context.tell(&format!(
             "{} is backed up several times a day, but only the last backup of a day is kept; to keep more, set \
@@ -201,7 +197,6 @@ fn plan(context: &Context, assignments: &[Assignment<'_>]) -> Result<Plan, Failu
             })
         })?;
     }
-    let earlier_tables = Extensions::of(&sources);
     let (mut edits, mut edited) = (Vec::new(), Vec::new());
     for (nr, mut source) in sources.into_iter().enumerate() {
         if let Some(text) = files.edited(nr) {
@@ -248,8 +243,6 @@ fn plan(context: &Context, assignments: &[Assignment<'_>]) -> Result<Plan, Failu
         before: before.map(|it| it.config),
         after: after.config,
         warnings,
-        tables: Extensions::of(&edited),
-        earlier_tables,
     })
 }
 

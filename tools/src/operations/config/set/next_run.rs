@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use replicator::types::{Failback, Zone};
 use twinblk_host::config::{
-    Extensions, host_zone, last_due, local_time_text, next_due, parse_failback, parse_schedule,
+    Config, host_zone, last_due, local_time_text, next_due, parse_failback, parse_schedule,
     shortest_interval, zone_of,
 };
 
@@ -36,7 +36,8 @@ pub(super) fn tell_next_runs(context: &Context, assignments: &[Assignment<'_>]) 
 
 /// Warns that a backup may begin before its next run: to the daemons, a changed schedule has missed its last time.
 pub(super) fn tell_catch_up(context: &Context, plan: &Plan) {
-    let (tables, now) = ([&plan.earlier_tables, &plan.tables], unix_millis() / 1000);
+    let Some(before) = &plan.before else { return };
+    let (tables, now) = ([before, &plan.after], unix_millis() / 1000);
     let mut resources = plan.after.resources.iter();
     if let Some(due) = resources.find_map(|it| missed_due(tables, &it.name, now)) {
         context.tell(&format!(
@@ -48,8 +49,8 @@ pub(super) fn tell_catch_up(context: &Context, plan: &Plan) {
 }
 
 /// The last due time under the new tables, if it is later than that under the old ones.
-fn missed_due(tables: [&Extensions; 2], resource: &str, now: u64) -> Option<u64> {
-    let [old, new] = tables.map(|it| last_due(it.backup_of(Some(resource)).plan(resource)?.0, now));
+fn missed_due(tables: [&Config; 2], resource: &str, now: u64) -> Option<u64> {
+    let [old, new] = tables.map(|it| last_due(it.backup_of(resource).plan(resource)?.0, now));
     new.filter(|new| old.is_some_and(|old| old < *new))
 }
 
@@ -79,8 +80,8 @@ fn is_utc_all_year(zone: Zone, now: u64) -> bool {
 }
 
 /// Whether `resource` is backed up several times a day, but each backup replaces the one before it.
-pub(super) fn keeps_one_a_day(tables: &Extensions, resource: &str) -> bool {
-    let plan = tables.backup_of(Some(resource)).plan(resource);
+pub(super) fn keeps_one_a_day(tables: &Config, resource: &str) -> bool {
+    let plan = tables.backup_of(resource).plan(resource);
     plan.is_some_and(|(schedule, plan)| {
         let by_calendar = plan.keep_daily.or(plan.keep_weekly).or(plan.keep_monthly);
         shortest_interval(schedule) < DAY
@@ -128,13 +129,15 @@ mod tests {
         assert_eq!(["Etc/UTC", "Europe/London"].map(is_utc), [true, false]);
     }
 
-    fn tables(keys: &str) -> Extensions {
+    fn tables(keys: &str) -> Config {
         let text = format!(
             "cluster.name = 'lab'\nnode.a.address = ['10.0.0.1:1']\nnode.b.address = ['10.0.0.2:1']\n\
              backup = {{ directory = '/b', {keys} }}\n"
         );
         let (kind, path) = (FileKind::Cluster, "lab.toml".to_owned());
-        Extensions::of(&[SourceFile { kind, path, text }])
+        twinblk_host::config::parse(&[SourceFile { kind, path, text }])
+            .unwrap()
+            .config
     }
 
     #[test]
