@@ -1,38 +1,25 @@
 //! Converts points in time to text, and back. The clock is read elsewhere.
 
-use time::{Date, Month, UtcDateTime};
+use jiff::Timestamp;
+
+fn timestamp(unix_millis: u64) -> Timestamp {
+    Timestamp::from_millisecond(unix_millis.try_into().unwrap_or(i64::MAX))
+        .unwrap_or(Timestamp::MAX)
+}
 
 /// `2026-11-21T20:04:11Z` from milliseconds since 1970-01-01 UTC. The form ends with the year 9999.
-#[must_use]
 pub fn rfc3339_seconds(unix_millis: u64) -> String {
-    let time = i64::try_from(unix_millis / 1000)
-        .ok()
-        .and_then(|seconds| UtcDateTime::from_unix_timestamp(seconds).ok())
-        .unwrap_or(UtcDateTime::MAX);
-    let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
-    let (hour, minute, second) = time.as_hms();
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
+    format!("{:.0}", timestamp(unix_millis))
 }
 
 /// `2026-11-21T20:04:11.402Z` from milliseconds since 1970-01-01 UTC.
-#[must_use]
 pub fn rfc3339_millis(unix_millis: u64) -> String {
-    let mut text = rfc3339_seconds(unix_millis);
-    text.pop();
-    text + &format!(".{:03}Z", unix_millis % 1000)
+    format!("{:.3}", timestamp(unix_millis))
 }
 
 /// Seconds since 1970-01-01 UTC of a time as [`rfc3339_seconds`] writes it; `None` for anything else.
-#[must_use]
 pub fn unix_seconds(text: &str) -> Option<u64> {
-    let pair = |at: usize| text.get(at..at + 2)?.parse::<u8>().ok();
-    let (year, month) = (
-        text.get(..4)?.parse().ok()?,
-        Month::try_from(pair(5)?).ok()?,
-    );
-    let date = Date::from_calendar_date(year, month, pair(8)?).ok()?;
-    let time = date.with_hms(pair(11)?, pair(14)?, pair(17)?).ok()?;
-    let seconds = u64::try_from(time.as_utc().unix_timestamp()).ok()?;
+    let seconds = u64::try_from(text.parse::<Timestamp>().ok()?.as_second()).ok()?;
     (rfc3339_seconds(seconds * 1000) == text).then_some(seconds)
 }
 

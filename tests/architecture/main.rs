@@ -257,7 +257,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
     ),
     (
         "src/api/Cargo.toml",
-        &["replicator", "serde", "schemars", "time"],
+        &["textwrap", "replicator", "serde", "schemars", "jiff"],
         &[],
     ),
     (
@@ -268,6 +268,8 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
     (
         "src/daemon/Cargo.toml",
         &[
+            "hex",
+            "percent-encoding",
             "twinblk-api",
             "twinblk-quorum",
             "twinblk-policy",
@@ -373,6 +375,10 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
     (
         "src/host/Cargo.toml",
         &[
+            "encoding_rs",
+            "hex",
+            "strsim",
+            "toml_parser",
             "twinblk-api",
             "twinblk-policy",
             "twinblk-quorum",
@@ -409,6 +415,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "tracing",
             "zerocopy",
             "schemars",
+            "getrandom",
             "io-uring",
             "nix",
         ],
@@ -430,6 +437,9 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
     (
         "tools/Cargo.toml",
         &[
+            "getrandom",
+            "pulldown-cmark",
+            "textwrap",
             "twinblk-api",
             "twinblk-policy",
             "twinblk-quorum",

@@ -1,7 +1,7 @@
 //! Where time and randomness come from. Nothing else reads them.
 
 use std::fs;
-use std::io::{self, Read};
+use std::io::{self};
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
@@ -107,17 +107,11 @@ fn parse_uuid(text: &str) -> Option<u128> {
 /// A random number, never 0 (0 means "none" in every id).
 ///
 /// # Errors
-/// When `/dev/urandom` cannot be read.
+/// If the kernel gives no random bytes.
 pub fn random_id() -> io::Result<u128> {
-    let mut source = fs::File::open("/dev/urandom")?;
-    loop {
-        let mut bytes = [0; 16];
-        source.read_exact(&mut bytes)?;
-        match u128::from_le_bytes(bytes) {
-            0 => {}
-            id => return Ok(id),
-        }
-    }
+    let mut bytes = [0; 16];
+    getrandom::getrandom(&mut bytes)?;
+    Ok(u128::from_le_bytes(bytes).max(1))
 }
 
 #[cfg(test)]

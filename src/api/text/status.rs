@@ -363,15 +363,15 @@ fn push_out_of_sync(volume: &PeerVolumeStatus, numbers: bool, words: &mut Vec<St
 /// `head` and `text` on as many lines as needed; further lines are indented by the length of `head`.
 #[must_use]
 pub fn wrapped(head: &str, text: &str) -> Vec<String> {
-    let mut lines = vec![head.to_owned()];
-    for word in text.split_whitespace() {
-        let last = lines.last_mut().expect("there is a first line");
-        if last.chars().count() + 1 + word.chars().count() <= WIDTH {
-            last.push(' ');
-            last.push_str(word);
-        } else {
-            lines.push(format!("{} {word}", " ".repeat(head.len())));
-        }
-    }
-    lines
+    let (first, further) = (format!("{head} "), " ".repeat(head.len() + 1));
+    let options = textwrap::Options::new(WIDTH)
+        .initial_indent(&first)
+        .subsequent_indent(&further)
+        .word_splitter(textwrap::WordSplitter::NoHyphenation)
+        .break_words(false);
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    textwrap::wrap(&text, options)
+        .into_iter()
+        .map(String::from)
+        .collect()
 }

@@ -37,8 +37,7 @@ pub(crate) fn digest(text: Option<&str>) -> String {
         return ABSENT.to_owned();
     };
     let digest = ring::digest::digest(&SHA256, text.as_bytes());
-    let bytes = digest.as_ref().iter().take(16);
-    bytes.map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&digest.as_ref()[..16])
 }
 
 /// Which way a file has to go between two nodes.

@@ -20,16 +20,10 @@ pub(super) fn is_too_complex(text: &str) -> bool {
     })
 }
 
-/// The first of the ascending `offsets` that is not within a comment.
-pub(super) fn first_outside_comments(text: &str, offsets: &[usize]) -> Option<usize> {
-    let comments = tokens(text).filter(|token| text[token.start..].starts_with('#'));
-    let mut comments = comments.peekable();
-    offsets.iter().copied().find(|offset| {
-        while comments.next_if(|comment| comment.end <= *offset).is_some() {}
-        comments
-            .peek()
-            .is_none_or(|comment| *offset < comment.start)
-    })
+/// The offset of the first `wanted` that is not within a comment.
+pub(super) fn first_outside_comments(text: &str, wanted: char) -> Option<usize> {
+    let mut code = tokens(text).filter(|token| !text[token.start..].starts_with('#'));
+    code.find_map(|token| Some(token.start + text[token].find(wanted)?))
 }
 
 /// Names a character in the line of offset `at` that only looks like one of TOML, as in text from a web page.
@@ -51,40 +45,8 @@ pub(super) fn look_alike_hint(text: &str, at: usize) -> Option<&'static str> {
 
 /// Cuts any text into comments, strings, words, blanks, and single characters of punctuation.
 fn tokens(text: &str) -> impl Iterator<Item = Range<usize>> {
-    let mut start = 0;
-    std::iter::from_fn(move || {
-        let token = start..start + token_len(&text.as_bytes()[start..])?;
-        start = token.end;
-        Some(token)
-    })
-}
-
-fn token_len(rest: &[u8]) -> Option<usize> {
-    let run = |belongs: fn(&u8) -> bool| rest.iter().take_while(|it| belongs(it)).count();
-    Some(match rest.first()? {
-        b'#' => run(|it| *it != b'\n'),
-        b' ' | b'\t' => run(|it| b" \t".contains(it)),
-        quote @ (b'"' | b'\'') => string_len(rest, *quote),
-        _ => run(|it| !b"#\"' \t\r\n.,=[]{}".contains(it)).max(1),
-    })
-}
-
-/// A string that is not closed ends with its line, or with the text if it may have several lines.
-fn string_len(rest: &[u8], quote: u8) -> usize {
-    let is_long = rest.starts_with(&[quote; 3]);
-    let delimiter = &rest[..if is_long { 3 } else { 1 }];
-    let mut at = delimiter.len();
-    while let Some(byte) = rest.get(at) {
-        match *byte {
-            b'\n' if !is_long => return at,
-            b'\\' if quote == b'"' && rest.get(at + 1) != Some(&b'\n') => at += 2,
-            _ if *byte == quote && rest[at..].starts_with(delimiter) => {
-                return at + delimiter.len();
-            }
-            _ => at += 1,
-        }
-    }
-    rest.len()
+    let tokens = toml_parser::Source::new(text).lex();
+    tokens.map(|token| token.span().start()..token.span().end())
 }
 
 #[cfg(test)]

@@ -269,15 +269,17 @@ fn ignored_warning(path: &str) -> Diagnostic {
     Diagnostic::nowhere(Code::FileIgnored, message)
 }
 
-/// Reads one file without checking it. Its comments may be in Latin-1.
+/// Reads one file without checking it. Its comments may be in any encoding.
 ///
 /// # Errors
 /// If it cannot be read, or is no text.
 pub fn read_source(kind: FileKind, path: &Path) -> Result<SourceFile, Box<Diagnostic>> {
     let read = input_file::read_text(path, FILE_LEN_MAX);
-    let Text { text, latin1 } = read.map_err(|error| unreadable(kind, &error))?;
+    let Text { text, is_lossy } = read.map_err(|error| unreadable(kind, &error))?;
     let path = path.display().to_string();
-    if let Some(at) = lexical::first_outside_comments(&text, &latin1) {
+    if is_lossy
+        && let Some(at) = lexical::first_outside_comments(&text, char::REPLACEMENT_CHARACTER)
+    {
         let line = text[..at].matches('\n').count() + 1;
         let message = format!("{path}: line {line} is not UTF-8 text");
         return Err(Box::new(Diagnostic {

@@ -84,9 +84,10 @@ pub fn did_you_mean<'a>(
     }
     let close = candidates
         .into_iter()
+        .filter(|candidate| candidate.len() <= NAME_LEN_MAX)
         .map(|candidate| {
             (
-                distance(&word.to_lowercase(), &candidate.to_lowercase()),
+                strsim::osa_distance(&word.to_lowercase(), &candidate.to_lowercase()),
                 candidate,
             )
         })
@@ -103,30 +104,6 @@ pub(super) fn is_same_host(one: &str, other: &str) -> bool {
         first_label.is_some_and(|label| label.eq_ignore_ascii_case(short))
     };
     one.eq_ignore_ascii_case(other) || is_short_of(one, other) || is_short_of(other, one)
-}
-
-/// Edits (insert, delete, replace, swap of neighbours) from `a` to `b`; words over 64 characters
-/// are far from everything, so that a hostile file costs no time.
-fn distance(a: &str, b: &str) -> usize {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
-    if a.len().max(b.len()) > NAME_LEN_MAX {
-        return usize::MAX;
-    }
-    let mut before_last: Vec<usize> = Vec::new();
-    let mut last: Vec<usize> = (0..=b.len()).collect();
-    for i in 1..=a.len() {
-        let mut row = vec![i];
-        for j in 1..=b.len() {
-            let replace = last[j - 1] + usize::from(a[i - 1] != b[j - 1]);
-            let mut best = replace.min(last[j] + 1).min(row[j - 1] + 1);
-            if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                best = best.min(before_last[j - 2] + 1);
-            }
-            row.push(best);
-        }
-        before_last = std::mem::replace(&mut last, row);
-    }
-    last[b.len()]
 }
 
 /// Reads the steps of `on-demote`: any number of `shutdown:TIME`, then perhaps `destroy` or `kill-at-host-shutdown`.

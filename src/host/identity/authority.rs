@@ -139,7 +139,7 @@ pub fn name_of(cluster_id: u128, node: &str) -> String {
     text.extend_from_slice(node.as_bytes());
     let hash = digest(&SHA256, &text);
     let (head, _) = hash.as_ref().split_at(16);
-    format!("{}.node.twinblk", hex(head))
+    format!("{}.node.twinblk", hex::encode(head))
 }
 
 /// SHA-256 of a certificate.
@@ -156,15 +156,6 @@ pub(super) fn is_key_of(key: &[u8], certificate: &CertificateDer<'_>) -> bool {
     KeyPair::try_from(key).is_ok_and(|pair| {
         let public = pair.public_key_raw();
         certificate.windows(public.len()).any(|it| it == public)
-    })
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    use core::fmt::Write;
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        // Into memory: it cannot fail.
-        _ = write!(text, "{byte:02x}");
-        text
     })
 }
 

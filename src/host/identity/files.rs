@@ -25,7 +25,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use thiserror::Error;
 
 use super::SECRET_LEN;
-use super::authority::{Authority, fingerprint, hex, is_key_of};
+use super::authority::{Authority, fingerprint, is_key_of};
 use crate::lock::{LockError, PrivilegedLock};
 
 /// Name of the directory of keys in a state directory.
@@ -229,7 +229,7 @@ impl NodeKeys {
         let cluster = format!(
             "{FORMAT}\n{:032x}\n{}\n{}\n{}\n",
             self.cluster_id,
-            hex(&self.secret),
+            hex::encode(self.secret),
             self.node,
             self.cluster
         );
@@ -310,7 +310,7 @@ pub fn has_next_authority(state_dir: &Path) -> bool {
 /// If that cannot be read.
 pub fn was_replaced(state_dir: &Path, authority: &[u8; 32]) -> Result<bool, KeysError> {
     let replaced = read_replaced(state_dir)?;
-    Ok(replaced.lines().any(|line| line == hex(authority)))
+    Ok(replaced.lines().any(|line| line == hex::encode(authority)))
 }
 
 /// The authorities before the one in use.
@@ -325,7 +325,7 @@ fn read_replaced(state_dir: &Path) -> Result<String, KeysError> {
 /// The authorities before the next one.
 fn replaced_by_next(state_dir: &Path) -> Result<String, KeysError> {
     let present = read(&state_dir.join(KEYS_DIR).join(AUTHORITY))?;
-    let present = hex(&fingerprint(&CertificateDer::from(present)));
+    let present = hex::encode(fingerprint(&CertificateDer::from(present)));
     Ok(format!("{}{present}\n", read_replaced(state_dir)?))
 }
 
@@ -569,16 +569,10 @@ fn parse_cluster(text: &str) -> Option<(u128, [u8; SECRET_LEN], String, String)>
         return None;
     };
     let id = u128::from_str_radix(id, 16).ok()?;
-    Some((id, unhex(secret)?, node.to_owned(), cluster.to_owned()))
-}
-
-pub(super) fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let mut bytes = [0; N];
-    if text.len() != 2 * N || !text.is_ascii() {
-        return None;
-    }
-    for (index, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).ok()?;
-    }
-    Some(bytes)
+    Some((
+        id,
+        hex::FromHex::from_hex(secret).ok()?,
+        node.to_owned(),
+        cluster.to_owned(),
+    ))
 }

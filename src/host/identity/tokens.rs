@@ -12,8 +12,8 @@ use std::time::Duration;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
 
-use super::authority::{fingerprint, hex};
-use super::files::{KeysError, NodeKeys, exists, lock, newest_dir, read, replace_file, unhex};
+use super::authority::fingerprint;
+use super::files::{KeysError, NodeKeys, exists, lock, newest_dir, read, replace_file};
 use super::token::{ADDRESSES_MAX, TOKEN_SECRET_LEN, Token};
 
 /// How long a token may be used.
@@ -163,7 +163,7 @@ fn save(dir: &Path, entries: &[Entry]) -> Result<(), KeysError> {
             format!(
                 "{:016x} {} {} {} {}\n",
                 it.id,
-                hex(&it.hash),
+                hex::encode(it.hash),
                 it.expires,
                 it.wrong,
                 it.node
@@ -180,7 +180,7 @@ fn parse(line: &str) -> Option<Entry> {
     };
     Some(Entry {
         id: u64::from_str_radix(id, 16).ok()?,
-        hash: unhex(hash)?,
+        hash: hex::FromHex::from_hex(hash).ok()?,
         expires: expires.parse().ok()?,
         wrong: wrong.parse().ok()?,
         node: node.to_owned(),

@@ -327,23 +327,13 @@ fn entry(name: &str, about: &str) -> String {
 
 /// Puts `words` behind `head`, wrapped from the column `indent` on.
 fn wrapped(head: &str, indent: usize, words: &str) -> String {
-    let mut text = format!("{head:<indent$}");
-    let mut column = indent;
-    for word in words.split_whitespace() {
-        let length = word.chars().count();
-        if column > indent {
-            if column + 1 + length > WIDTH {
-                _ = write!(text, "\n{:indent$}", "");
-                column = indent;
-            } else {
-                text.push(' ');
-                column += 1;
-            }
-        }
-        text += word;
-        column += length;
-    }
-    text
+    let (first, further) = (format!("{head:<indent$}"), " ".repeat(indent));
+    let options = textwrap::Options::new(WIDTH)
+        .initial_indent(&first)
+        .subsequent_indent(&further)
+        .word_splitter(textwrap::WordSplitter::NoHyphenation)
+        .break_words(false);
+    textwrap::fill(words, options)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Creates the keys of this node, and explains failures with them.
 
-use std::io::{self, Read};
+use std::io::{self};
 
 use twinblk_api::{Code, ErrorReport};
 use twinblk_host::identity::authority::{Authority, IssueError, NodeKey};
@@ -37,9 +37,7 @@ pub(crate) fn no_randomness(why: &str) -> ErrorReport {
 
 pub(crate) fn random_bytes<const N: usize>() -> Result<[u8; N], ErrorReport> {
     let mut bytes = [0; N];
-    let source = std::fs::File::open("/dev/urandom");
-    let read = source.and_then(|mut source| source.read_exact(&mut bytes));
-    read.map_err(|error| no_randomness(&error.to_string()))?;
+    getrandom::getrandom(&mut bytes).map_err(|error| no_randomness(&error.to_string()))?;
     Ok(bytes)
 }
 

@@ -40,9 +40,7 @@ fn digest_of(config: &Config, is_data: bool) -> ConfigDigest {
                 context.update(format!("{:?} {said:?}\n", table.path).as_bytes());
             }
         }
-        let digest = context.finish();
-        let bytes = digest.as_ref().iter().take(8);
-        bytes.map(|byte| format!("{byte:02x}")).collect::<String>()
+        hex::encode(&context.finish().as_ref()[..8])
     };
     ConfigDigest {
         cluster: of(&|table| matches!(table, "cluster" | "node")),

@@ -1,40 +1,82 @@
 //! Turns a document of `docs/` into a manual page, so that both say the same. Pure.
-//!
-//! Supports what these documents use: headings, paragraphs, lists, tables, code, and marks within a line.
 
-use std::fmt::Write as _;
+// SPDX-License-Identifier: MIT OR Apache-2.0
+
+use std::fmt::Write;
+
+use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag, TagEnd};
 
 /// The body of a page: everything below the document's title.
 pub(super) fn roff(markdown: &str) -> String {
-    let mut out = String::new();
-    let mut lines = markdown.lines().peekable();
-    while let Some(line) = lines.next() {
-        if line.starts_with("# ") || line.trim().is_empty() {
-            continue;
-        }
-        if let Some(title) = line.strip_prefix("## ") {
-            _ = writeln!(out, ".SH {}", text(&title.to_uppercase()));
-        } else if let Some(title) = line.strip_prefix("### ") {
-            _ = writeln!(out, ".SS {}", text(title));
-        } else if line.starts_with("```") {
-            let code = lines.by_ref().take_while(|line| !line.starts_with("```"));
-            push_code(&mut out, code);
-        } else if line.starts_with('|') {
-            let mut rows = vec![line];
-            while let Some(row) = lines.next_if(|line| line.starts_with('|')) {
-                rows.push(row);
+    let (mut out, mut line) = (String::new(), String::new());
+    let (mut number, mut cells) = (None, Vec::new());
+    let (mut is_in_item, mut is_in_code, mut is_in_section) = (false, false, false);
+    for event in Parser::new_ext(markdown, Options::ENABLE_TABLES) {
+        match event {
+            Event::Start(Tag::Heading { level, .. }) => is_in_section = level == HeadingLevel::H2,
+            Event::Text(title) if is_in_section => line += &escaped(&title.to_uppercase()),
+            Event::End(TagEnd::Heading(level)) => {
+                match level {
+                    HeadingLevel::H1 => {}
+                    HeadingLevel::H2 => _ = writeln!(out, ".SH {line}"),
+                    _ => _ = writeln!(out, ".SS {line}"),
+                }
+                (line, is_in_section) = (String::new(), false);
             }
-            push_table(&mut out, &rows);
-        } else {
-            let mut whole = line.trim().to_owned();
-            while let Some(more) = lines.next_if(|line| goes_on(line)) {
-                whole += " ";
-                whole += more.trim();
+            Event::Start(Tag::Paragraph) if !is_in_item => out += ".PP\n",
+            Event::Start(Tag::List(first)) => {
+                push_line(&mut out, &mut line);
+                number = first;
             }
-            push_paragraph(&mut out, &whole);
+            Event::Start(Tag::Item) => {
+                match &mut number {
+                    Some(number) => {
+                        _ = writeln!(out, ".IP {}. 4", std::mem::replace(number, *number + 1))
+                    }
+                    None => out += ".IP \\(bu 2\n",
+                }
+                is_in_item = true;
+            }
+            Event::End(TagEnd::Paragraph | TagEnd::Item) => {
+                push_line(&mut out, &mut line);
+                is_in_item = false;
+            }
+            Event::Start(Tag::CodeBlock(_)) => {
+                push_line(&mut out, &mut line);
+                is_in_code = true;
+            }
+            Event::Text(code) if is_in_code => line += &code,
+            Event::End(TagEnd::CodeBlock) => {
+                push_code(&mut out, std::mem::take(&mut line).lines());
+                is_in_code = false;
+            }
+            Event::Start(Tag::Table(columns)) => {
+                let [bold, plain] = ["lbx", "lx"].map(|style| vec![style; columns.len()].join(" "));
+                // Justified text in narrow columns would have large gaps.
+                _ = writeln!(out, ".PP\n.na\n.TS\ntab(\u{7});\n{bold}\n{plain}.");
+            }
+            Event::End(TagEnd::TableCell) => cells.push(std::mem::take(&mut line)),
+            Event::End(TagEnd::TableHead) => {
+                _ = writeln!(out, "{}", std::mem::take(&mut cells).join("\u{7}"))
+            }
+            Event::End(TagEnd::TableRow) => {
+                let blocks = cells
+                    .drain(..)
+                    .map(|cell| format!("T{{\n{}\nT}}", guarded(&cell)));
+                _ = writeln!(out, "{}", Vec::from_iter(blocks).join("\u{7}"));
+            }
+            Event::End(TagEnd::Table) => out += ".TE\n.ad\n",
+            event => line += &inline(&event),
         }
     }
     out
+}
+
+/// Moves `line` to the end of `out`.
+fn push_line(out: &mut String, line: &mut String) {
+    if !line.is_empty() {
+        _ = writeln!(out, "{}", guarded(&std::mem::take(line)));
+    }
 }
 
 /// Adds lines of code, unchanged.
@@ -46,117 +88,22 @@ pub(super) fn push_code<'a>(out: &mut String, lines: impl Iterator<Item = &'a st
     out.push_str(".fi\n.RE\n");
 }
 
-/// Whether a line continues the paragraph or list item before it.
-fn goes_on(line: &str) -> bool {
-    let begins = ["#", "```", "|", "- ", "* "];
-    let trimmed = line.trim_start();
-    !trimmed.is_empty()
-        && point(trimmed).is_none()
-        && !begins.iter().any(|it| trimmed.starts_with(it))
-}
-
-/// Number and text of a list item: `3` and `so` of `3. so`.
-fn point(line: &str) -> Option<(&str, &str)> {
-    let (number, rest) = line.split_once(". ")?;
-    let is_number = !number.is_empty() && number.bytes().all(|it| it.is_ascii_digit());
-    is_number.then_some((number, rest))
-}
-
-fn push_paragraph(out: &mut String, whole: &str) {
-    let bullet = whole.strip_prefix("- ").or(whole.strip_prefix("* "));
-    let head = match (bullet, point(whole)) {
-        (Some(rest), _) => {
-            out.push_str(".IP \\(bu 2\n");
-            rest
-        }
-        (None, Some((number, rest))) => {
-            _ = writeln!(out, ".IP {number}. 4");
-            rest
-        }
-        (None, None) => {
-            out.push_str(".PP\n");
-            whole
-        }
-    };
-    _ = writeln!(out, "{}", guarded(&text(head)));
-}
-
-/// Adds a table. Its second row only says how the columns are aligned, and is left out.
-fn push_table(out: &mut String, rows: &[&str]) {
-    let cells = |row: &str| -> Vec<String> {
-        let row = row.trim().trim_start_matches('|').trim_end_matches('|');
-        // Within code, a bar is written as `\|`.
-        let row = row.replace("\\|", "\u{1}");
-        let cells = row.split('|');
-        cells
-            .map(|it| text(&it.trim().replace('\u{1}', "|")))
-            .collect()
-    };
-    let Some(head) = rows.first().map(|row| cells(row)) else {
-        return;
-    };
-    let columns = head.len();
-    // Justified text in narrow columns would have large gaps.
-    out.push_str(".PP\n.na\n.TS\ntab(\u{7});\n");
-    let (bold, plain) = (vec!["lbx"; columns], vec!["lx"; columns]);
-    _ = writeln!(out, "{}\n{}.", bold.join(" "), plain.join(" "));
-    _ = writeln!(out, "{}", head.join("\u{7}"));
-    for row in rows.iter().skip(2) {
-        let cells = cells(row);
-        let blocks = cells.iter().map(|it| format!("T{{\n{}\nT}}", guarded(it)));
-        _ = writeln!(out, "{}", blocks.collect::<Vec<_>>().join("\u{7}"));
-    }
-    out.push_str(".TE\n.ad\n");
-}
-
-/// Converts the marks within a line: code and emphasis become bold, links become their text.
+/// Converts the marks within a line.
 pub(super) fn text(line: &str) -> String {
-    let mut out = String::new();
-    for (nr, part) in line.split('`').enumerate() {
-        if nr % 2 == 1 {
-            _ = write!(out, "\\fB{}\\fR", escaped(part));
-            continue;
-        }
-        let mut rest = part;
-        while let Some((before, after)) = rest.split_once('[') {
-            let Some((words, (target, after))) = after
-                .split_once("](")
-                .and_then(|(words, after)| Some((words, after.split_once(')')?)))
-            else {
-                break;
-            };
-            out += &emphasised(before);
-            out += &emphasised(words);
-            if target.starts_with("http") {
-                _ = write!(out, " ({})", escaped(target));
-            }
-            rest = after;
-        }
-        out += &emphasised(rest);
-    }
-    out
+    Parser::new(line).map(|event| inline(&event)).collect()
 }
 
-fn emphasised(part: &str) -> String {
-    let parts = part.split("**").enumerate();
-    let parts = parts.map(|(nr, it)| match nr % 2 {
-        0 => slanted(it),
-        _ => format!("\\fB{}\\fR", escaped(it)),
-    });
-    parts.collect()
-}
-
-/// Converts text between single stars; if their number is odd, they stay as they are.
-fn slanted(part: &str) -> String {
-    let parts: Vec<&str> = part.split('*').collect();
-    if parts.len().is_multiple_of(2) {
-        return escaped(part);
+/// Code becomes bold, and a link becomes its text.
+fn inline(event: &Event<'_>) -> String {
+    match event {
+        Event::Text(text) | Event::InlineHtml(text) => escaped(text),
+        Event::Code(code) => format!("\\fB{}\\fR", escaped(code)),
+        Event::SoftBreak => " ".to_owned(),
+        Event::Start(Tag::Strong) => "\\fB".to_owned(),
+        Event::Start(Tag::Emphasis) => "\\fI".to_owned(),
+        Event::End(TagEnd::Strong | TagEnd::Emphasis) => "\\fR".to_owned(),
+        _ => String::new(),
     }
-    let parts = parts.iter().enumerate().map(|(nr, it)| match nr % 2 {
-        0 => escaped(it),
-        _ => format!("\\fI{}\\fR", escaped(it)),
-    });
-    parts.collect()
 }
 
 /// Escapes backslashes and hyphens, which would otherwise be lost.

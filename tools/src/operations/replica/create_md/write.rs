@@ -139,6 +139,6 @@ fn write_pages(file: &MetaArea, plan: &FormatPlan) -> io::Result<()> {
 /// A random id, never 0.
 fn random_replica() -> io::Result<ReplicaId> {
     let mut bytes = [0; 16];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    getrandom::getrandom(&mut bytes)?;
     Ok(ReplicaId(u128::from_le_bytes(bytes).max(1)))
 }
