@@ -140,7 +140,6 @@ enum State {
 impl Client {
     /// A client that will attach to the export called `name` (empty for the default one), with
     /// structured replies or extended headers if `style` says so and the server agrees.
-    #[must_use]
     pub fn new(name: &str, style: ReplyStyle) -> Self {
         Self {
             state: State::Handshake(Handshake::new(name, style)),
@@ -161,7 +160,6 @@ impl Client {
     }
 
     /// Whether the server has selected `base:allocation`.
-    #[must_use]
     pub const fn has_allocation(&self) -> bool {
         self.allocation.is_some()
     }
@@ -195,7 +193,6 @@ impl Client {
     }
 
     /// The export, once attached.
-    #[must_use]
     pub const fn export(&self) -> Option<&ExportInfo> {
         match &self.state {
             State::Attached(info, _) => Some(info),
@@ -265,14 +262,6 @@ impl Client {
         }
     }
 
-    /// Requests submitted and not answered.
-    #[must_use]
-    pub fn outstanding_count(&self) -> usize {
-        match &self.state {
-            State::Attached(_, replies) => replies.outstanding_count(),
-            State::Handshake(_) | State::Done => 0,
-        }
-    }
 
     /// Ends the connection: the server closes it. Await outstanding replies first.
     pub fn disconnect(&mut self) {

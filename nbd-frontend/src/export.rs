@@ -28,7 +28,6 @@ pub enum Refusal {
 
 impl Refusal {
     /// The text for the client.
-    #[must_use]
     pub fn text(&self) -> &str {
         let (Self::NotNow(text) | Self::NotAllowed(text)) = self;
         text
@@ -54,7 +53,6 @@ pub struct Export {
 
 impl Export {
     /// A writable export of `size` bytes, without aliases and description.
-    #[must_use]
     pub fn new(name: impl Into<String>, size: u64) -> Self {
         Self {
             name: name.into(),
@@ -67,7 +65,6 @@ impl Export {
     }
 
     /// An export of the same bytes that is read-only and has its own names.
-    #[must_use]
     pub fn read_only(&self, name: impl Into<String>, aliases: Vec<String>) -> Self {
         Self {
             name: name.into(),
@@ -83,7 +80,6 @@ impl Export {
     }
 
     /// Transmission flags as sent in the handshake.
-    #[must_use]
     pub fn transmission_flags(&self, style: ReplyStyle) -> u16 {
         let base = flag::HAS_FLAGS
             | flag::SEND_FLUSH
@@ -196,7 +192,6 @@ impl ExportList {
     }
 
     /// An empty list, for a client that may not ask for any export yet.
-    #[must_use]
     pub fn empty() -> Self {
         Self {
             exports: Arc::default(),
@@ -214,7 +209,6 @@ impl ExportList {
     }
 
     /// This list with some exports refused. An export that was refused before keeps its reason.
-    #[must_use]
     pub(crate) fn refusing(&self, refusals: Vec<(ExportIndex, Refusal)>) -> Self {
         let mut exports = self.exports.to_vec();
         for (index, refusal) in refusals {
@@ -229,7 +223,6 @@ impl ExportList {
     }
 
     /// Finds an export by name, alias, or the empty name.
-    #[must_use]
     pub fn find(&self, name: &str) -> Option<ExportIndex> {
         if name.is_empty() {
             return (self.has_default && !self.exports.is_empty()).then_some(ExportIndex(0));
@@ -241,7 +234,6 @@ impl ExportList {
     }
 
     /// The export at `index`, if there is one.
-    #[must_use]
     pub fn get(&self, index: ExportIndex) -> Option<&Export> {
         self.exports.get(index.0)
     }

@@ -186,13 +186,11 @@ pub struct DirectReceive<B> {
 impl<B> DirectReceive<B> {
     /// The buffer and how many bytes at its front are filled, for a kernel that takes buffers by
     /// value.
-    #[must_use]
     pub fn into_parts(self) -> (B, usize) {
         (self.data, self.filled)
     }
 
     /// Puts together again what [`Self::into_parts`] returned.
-    #[must_use]
     pub const fn from_parts(data: B, filled: usize) -> Self {
         Self { data, filled }
     }
@@ -309,14 +307,12 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
     }
 
     /// Whether this export is refused.
-    #[must_use]
     pub fn refuses(&self, export: ExportIndex) -> bool {
         let export = self.exports.get(export);
         export.is_some_and(|it| it.refusal.is_some())
     }
 
     /// An export as it was offered to this client, also once it is attached; `None` if there is no such export.
-    #[must_use]
     pub fn export(&self, export: ExportIndex) -> Option<&Export> {
         self.exports.get(export)
     }
@@ -462,7 +458,6 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
     }
 
     /// Whether the caller should receive from the client now.
-    #[must_use]
     pub const fn can_receive(&self) -> bool {
         let open = match &self.state {
             State::Negotiating(_) => true,
@@ -473,13 +468,11 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
     }
 
     /// Why no bytes are taken now, as of the last call that took bytes.
-    #[must_use]
     pub const fn pause(&self) -> Option<Pause> {
         self.pause
     }
 
     /// Phase of the connection.
-    #[must_use]
     pub const fn phase(&self) -> Phase {
         match &self.state {
             State::Negotiating(_) => Phase::Handshake,
@@ -494,7 +487,6 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
     }
 
     /// Number of requests admitted and not completed, including the write that is being received.
-    #[must_use]
     pub const fn in_flight_count(&self) -> usize {
         match &self.state {
             State::Transmitting(transmission) => transmission.in_flight_count(),
@@ -503,7 +495,6 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
     }
 
     /// Length of the buffer that waits for the rest of its payload, if there is one.
-    #[must_use]
     pub const fn awaited_len(&self) -> usize {
         match &self.state {
             State::Transmitting(transmission) => transmission.awaited_len(),
@@ -512,7 +503,6 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
     }
 
     /// Bytes emitted and not reported as sent.
-    #[must_use]
     pub const fn unsent_bytes(&self) -> usize {
         self.unsent
     }

@@ -22,14 +22,12 @@ mod choosing {
     }
 
     /// Ends what [`begin`] began, and returns the names of the ways that were taken.
-    #[must_use]
     pub fn end() -> Vec<&'static str> {
         KEYS.set(None);
         CHOSEN.take()
     }
 
     /// Whether to take the way `name` now: each is taken in half of the runs, and there one time in eight.
-    #[must_use]
     pub fn chooses(name: &'static str) -> bool {
         let Some([run, moment]) = KEYS.get() else {
             return false;

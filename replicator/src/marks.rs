@@ -38,7 +38,6 @@ mod seen {
     }
 
     /// Names of the marks that this process has taken.
-    #[must_use]
     pub fn seen() -> BTreeSet<&'static str> {
         SEEN.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -39,7 +39,6 @@ pub enum Access {
 
 impl Access {
     /// Whether `caller` may make such a request.
-    #[must_use]
     pub fn admits(self, caller: Caller) -> bool {
         match self {
             Self::Read => true,

@@ -40,7 +40,6 @@ pub enum BackupEvent {
 
 impl BackupEvent {
     /// The failure of a scheduled backup on `node`.
-    #[must_use]
     pub fn failed(node: &str, report: &ErrorReport) -> Self {
         let short = |text: &str| text.chars().take(ERROR_LEN_MAX).collect();
         Self::Failed {
@@ -79,7 +78,6 @@ impl BackupPlan {
     pub const VERIFY_EVERY: Duration = Duration::from_secs(7 * 24 * 3600);
 
     /// The arguments of `twinadm` that make such a backup now.
-    #[must_use]
     pub fn words(&self) -> Vec<String> {
         let count = |it: Option<NonZeroUsize>| it.map(|it| it.to_string());
         let options = [

@@ -20,7 +20,6 @@ pub struct CompressionStatus {
 
 impl CompressionStatus {
     /// Puts the fields together.
-    #[must_use]
     pub fn new(resource: String, state: CompressionState, saved: Savings) -> Self {
         Self {
             resource,
@@ -30,7 +29,6 @@ impl CompressionStatus {
     }
 
     /// One line about all these resources; `None` if compression is off.
-    #[must_use]
     pub fn summary(all: &[Self]) -> Option<String> {
         let has = |state| all.iter().any(|it| it.state == state);
         let state = if all.iter().all(|it| it.state == CompressionState::Off) {

@@ -131,14 +131,12 @@ pub struct ResourceIdentity {
 
 impl ResourceIdentity {
     /// Whether both are of one cluster.
-    #[must_use]
     pub fn is_same_cluster(&self, other: &Self) -> bool {
         self.lineage == other.lineage || shares_id(&self.voters, &other.voters)
     }
 
     /// Whether both are one resource, at different times. Disks that were copied into another cluster keep the ids of
     /// their replicas, but get a new lineage there.
-    #[must_use]
     pub fn is_same_resource(&self, other: &Self) -> bool {
         self.lineage == other.lineage
             || self.is_same_cluster(other) && shares_id(&self.replicas, &other.replicas)
@@ -180,13 +178,11 @@ pub struct Generations(BTreeMap<u16, u64>);
 
 impl Generations {
     /// 0 if no volume with this number was removed.
-    #[must_use]
     pub fn of(&self, volume: u16) -> u64 {
         self.0.get(&volume).copied().unwrap_or(0)
     }
 
     /// The greatest of all numbers.
-    #[must_use]
     pub fn newest(&self) -> u64 {
         self.0.values().copied().max().unwrap_or(0)
     }

@@ -18,7 +18,6 @@ pub struct DurabilityStatus {
 
 impl DurabilityStatus {
     /// A disk that uses FUA, unless there is a `flush_reason`.
-    #[must_use]
     pub fn new(resource: String, volume: Option<u32>, flush_reason: Option<String>) -> Self {
         Self {
             resource,
@@ -30,7 +29,6 @@ impl DurabilityStatus {
     }
 
     /// Its line in `status --verbose`.
-    #[must_use]
     pub fn line(&self) -> String {
         let disk = match self.volume {
             Some(volume) => format!("{}/{volume}", self.resource),

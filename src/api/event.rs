@@ -26,7 +26,6 @@ pub enum EventKind {
 
 impl EventKind {
     /// The word in the stream.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Exists => "exists",
@@ -84,7 +83,6 @@ type Objects = BTreeMap<ObjectKey, Object>;
 
 impl Event {
     /// The event `exists -`, which ends the snapshot: all later events are changes.
-    #[must_use]
     pub fn end_of_snapshot(unix_millis: u64) -> Self {
         Self {
             unix_millis,
@@ -96,7 +94,6 @@ impl Event {
     }
 
     /// All objects of a snapshot, without the end mark. Resources that are not up have none.
-    #[must_use]
     pub fn snapshot(status: &Status, unix_millis: u64) -> Vec<Self> {
         objects(status)
             .iter()
@@ -106,7 +103,6 @@ impl Event {
 
     /// The changes between two snapshots: first what is gone (parts before their resource), then what has changed
     /// or is new.
-    #[must_use]
     pub fn changes(old: &Status, new: &Status, unix_millis: u64) -> Vec<Self> {
         let (old, new) = (objects(old), objects(new));
         let nothing = Object::default();

@@ -111,7 +111,6 @@ impl StatePart {
     pub const ALL: [Self; 2] = [Self::Nvram, Self::Tpm];
 
     /// Its name on the command line.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Nvram => "nvram",
@@ -144,7 +143,6 @@ pub struct StateLayout {
 
 impl StateLayout {
     /// `None` if the guest has no such file.
-    #[must_use]
     pub fn path(&self, part: StatePart) -> Option<&str> {
         match part {
             StatePart::Nvram => self.nvram.as_deref(),

@@ -22,7 +22,6 @@ pub struct HostReport {
     /// Release of the kernel.
     pub kernel: Option<String>,
     /// The kernel's clock source, such as `tsc`.
-    #[serde(default)]
     pub clock_source: Option<String>,
     /// `kernel.io_uring_disabled`, if the kernel has it; it should be 0.
     pub io_uring_disabled: Option<u32>,
@@ -36,7 +35,6 @@ pub struct HostReport {
     /// as durable.
     pub unflushed_disks: Vec<String>,
     /// Where the voter store is kept; `None` if the kernel does not say.
-    #[serde(default)]
     pub store: Option<StoreReport>,
     /// Disks of replicas in thin pools that a full resync may fill: it has to write zeroes there, and the pool has less
     /// room than all its volumes need. Empty if resyncs compare first.
@@ -46,10 +44,8 @@ pub struct HostReport {
     #[serde(default)]
     pub findings: Vec<ErrorReport>,
     /// How fast the node records votes. `None` until its first test, a minute after the daemon has started.
-    #[serde(default)]
     pub votes: Option<VotesReport>,
     /// Id of the machine's boot: the same for all daemons on one machine.
-    #[serde(default)]
     pub boot_id: Option<String>,
     /// Hardware addresses of the machine's network interfaces, also of those that it has for its guests.
     #[serde(default)]
@@ -58,13 +54,10 @@ pub struct HostReport {
     #[serde(default)]
     pub refused: Vec<String>,
     /// State of the watchdog, if the machine has guests and a watchdog is configured.
-    #[serde(default)]
     pub watchdog: Option<WatchdogStatus>,
     /// Size of the machine's memory.
-    #[serde(default)]
     pub memory_bytes: Option<u64>,
     /// How much of it guests may have together (`guest-memory`).
-    #[serde(default)]
     pub guest_memory_bytes: Option<u64>,
     /// Guests that it would start, as its libvirt defines them.
     #[serde(default)]

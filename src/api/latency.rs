@@ -22,7 +22,6 @@ pub struct LatencyStatus {
 
 impl LatencyStatus {
     /// Converts counts to the form of the status.
-    #[must_use]
     pub fn of(counts: &LatencyCounts) -> Self {
         let buckets: Vec<_> = counts
             .buckets()
@@ -36,7 +35,6 @@ impl LatencyStatus {
     }
 
     /// The latencies measured since `earlier`, or all of them if the daemon was restarted in between.
-    #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         if earlier.count > self.count {
             return self.clone();
@@ -57,7 +55,6 @@ impl LatencyStatus {
     }
 
     /// The latency that `per_mille` of 1000 measurements stay below; `None` if nothing was measured.
-    #[must_use]
     pub fn per_mille(&self, per_mille: u64) -> Option<Duration> {
         // Another node may say any numbers. Their sum has more digits than each of them.
         let counts = self.buckets.iter().map(|(_, count)| u128::from(*count));

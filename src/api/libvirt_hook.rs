@@ -40,7 +40,6 @@ pub struct LibvirtAction {
 
 impl LibvirtAction {
     /// A call with these fields.
-    #[must_use]
     pub fn new(operation: LibvirtOperation, domain: String, sockets: Vec<String>) -> Self {
         Self {
             operation,

@@ -28,7 +28,6 @@ pub struct PathProbe {
 
 impl PathProbe {
     /// The result for address number `path` of the node `to`.
-    #[must_use]
     pub fn new(to: &str, path: usize, passage: Passage) -> Self {
         let to = to.to_owned();
         Self { to, path, passage }
@@ -60,7 +59,6 @@ pub struct VoteTimes {
 
 impl VoteTimes {
     /// A result with these fields.
-    #[must_use]
     pub fn new(seconds: Vec<f64>, seconds_max: f64, slower_timings: Vec<(String, f64)>) -> Self {
         Self {
             seconds,

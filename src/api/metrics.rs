@@ -14,7 +14,6 @@ pub enum MetricKind {
 
 impl MetricKind {
     /// The word for it in the text format.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Gauge => "gauge",
@@ -189,7 +188,6 @@ metrics! {
 
 impl Metric {
     /// The metric of that name.
-    #[must_use]
     pub fn named(name: &str) -> Option<&'static Self> {
         METRICS.iter().find(|metric| metric.name == name)
     }

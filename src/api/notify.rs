@@ -56,7 +56,6 @@ pub struct NotifyDigest {
     pub reported: Vec<Topic>,
     /// The topics whose message it still tries to deliver. `None`: it is an older version, whose `reported` includes
     /// these.
-    #[serde(default)]
     pub queued: Option<Vec<Topic>>,
 }
 
@@ -76,7 +75,6 @@ pub struct TestDelivery {
 
 impl TestDelivery {
     /// A result with these fields.
-    #[must_use]
     pub fn new(node: &str, receiver: Option<String>, error: Option<String>) -> Self {
         Self {
             node: node.to_owned(),

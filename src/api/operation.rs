@@ -297,7 +297,6 @@ pub struct OperationList {
 
 impl OperationKind {
     /// The word in JSON and for people.
-    #[must_use]
     pub fn word(&self) -> &str {
         match self {
             Self::Create => "create",
@@ -328,13 +327,11 @@ impl OperationKind {
     }
 
     /// Whether it is resumed on the present Primary, wherever it began.
-    #[must_use]
     pub fn follows_primary(&self) -> bool {
         self.replaces_content() || *self == Self::VolumeAdd
     }
 
     /// Whether it overwrites volumes.
-    #[must_use]
     pub fn replaces_content(&self) -> bool {
         matches!(self, Self::Rollback | Self::Restore)
     }
@@ -342,7 +339,6 @@ impl OperationKind {
 
 impl OperationState {
     /// The state of an operation that has ended with this error, and has left no state to resume from.
-    #[must_use]
     pub fn after(error: &super::ErrorReport) -> Self {
         match error.is_undecided() {
             true => Self::Undecided,
@@ -351,7 +347,6 @@ impl OperationState {
     }
 
     /// The word in JSON and for people.
-    #[must_use]
     pub fn word(&self) -> &str {
         match self {
             Self::Running => "running",
@@ -368,7 +363,6 @@ impl OperationState {
 
 impl Operation {
     /// A running operation that has no id and no node yet.
-    #[must_use]
     pub fn new(kind: OperationKind, resource: &str) -> Self {
         Self {
             id: String::new(),
@@ -398,50 +392,42 @@ impl Operation {
     }
 
     /// The command that resumes it, for a shell.
-    #[must_use]
     pub fn command_line(&self) -> String {
         let words = self.command.iter();
         words.fold("twinadm".to_owned(), |line, it| line + " " + &quoted(it))
     }
 
     /// Whether it is about `resource`. An empty name means all resources.
-    #[must_use]
     pub fn concerns(&self, resource: &str) -> bool {
         self.resource == resource || self.resource.is_empty() || resource.is_empty()
     }
 
     /// Whether its process lives.
-    #[must_use]
     pub fn is_running(&self) -> bool {
         self.state == OperationState::Running
     }
 
     /// Whether it runs, but makes no progress.
-    #[must_use]
     pub fn is_stalled(&self) -> bool {
         self.is_running() && self.stalled_since_unix_millis.is_some()
     }
 
     /// Whether it waits to be resumed.
-    #[must_use]
     pub fn is_interrupted(&self) -> bool {
         self.state == OperationState::Interrupted
     }
 
     /// Whether it leaves volumes locked, or a guest paused or frozen.
-    #[must_use]
     pub fn needs_recovery(&self) -> bool {
         !self.incomplete.is_empty() || !self.undo.is_empty()
     }
 
     /// Whether it is more than history.
-    #[must_use]
     pub fn is_unfinished(&self) -> bool {
         self.is_running() || self.is_interrupted() || self.needs_recovery()
     }
 
     /// Whether it continues, reverses or overwrites the work of `earlier`.
-    #[must_use]
     pub fn resumes(&self, earlier: &Self) -> bool {
         use OperationKind::{Protect, Release, Restore, Rollback};
         let is_same_work = match (&self.kind, &earlier.kind) {
@@ -455,7 +441,6 @@ impl Operation {
 
 impl Undo {
     /// An action and its target.
-    #[must_use]
     pub fn new(action: UndoAction, target: &str) -> Self {
         Self {
             action,

@@ -236,7 +236,6 @@ pub struct RoomReport {
     /// Present length of the metadata area.
     pub meta_bytes: u64,
     /// Length that the metadata area needs for the requested size, if one was given.
-    #[serde(default)]
     pub meta_needed_bytes: Option<u64>,
     /// A number that is equal on nodes whose configured volumes start at the same places; 0: the daemon is too old
     /// to report it.
@@ -299,7 +298,6 @@ pub struct VersionInfo {
     #[serde(default)]
     pub started: f64,
     /// Digests of the configuration that it runs with: equal on nodes with the same files.
-    #[serde(default)]
     pub config: Option<ConfigDigest>,
 }
 
@@ -315,7 +313,6 @@ pub struct ConfigDigest {
 impl ConfigDigest {
     /// Whether a node that reports `theirs` runs with other files. With an arbitrator only the cluster and its
     /// nodes are compared.
-    #[must_use]
     pub fn differs(&self, theirs: &Self) -> bool {
         match (&self.all, &theirs.all) {
             (Some(own), Some(theirs)) => own != theirs,
@@ -326,7 +323,6 @@ impl ConfigDigest {
 
 impl Reply {
     /// Whether nothing follows it. `events2` never ends by itself unless `now` was asked for.
-    #[must_use]
     pub fn is_final(&self) -> bool {
         !matches!(self, Self::Progress { .. } | Self::Event(_))
     }

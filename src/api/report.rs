@@ -17,13 +17,13 @@ pub mod exit {
     /// A safety rule forbids it.
     pub const REFUSED: u8 = 4;
     /// No quorum, or no lease.
-    pub const QUORUM: u8 = 5;
+    pub(crate) const QUORUM: u8 = 5;
     /// Daemon or peer not reachable.
     pub const UNREACHABLE: u8 = 6;
     /// No such resource, node or guest.
     pub const NOT_FOUND: u8 = 7;
     /// Not permitted.
-    pub const PERMISSION: u8 = 8;
+    pub(crate) const PERMISSION: u8 = 8;
     /// Timed out waiting.
     pub const TIMEOUT: u8 = 9;
     /// `status --check`: degraded.
@@ -72,7 +72,6 @@ pub enum ErrorCause {
 
 impl ErrorReport {
     /// A report with the catalogue's next steps.
-    #[must_use]
     pub fn new(id: Code, what: impl Into<String>, why: impl Into<String>) -> Self {
         Self {
             id,
@@ -119,7 +118,6 @@ impl ErrorReport {
     }
 
     /// Whether the command has neither succeeded nor been refused: it may have taken effect, or may still do so.
-    #[must_use]
     pub fn is_undecided(&self) -> bool {
         matches!(
             self.id,

@@ -58,7 +58,6 @@ pub const DRILL_DELAY: Duration = Duration::from_millis(300);
 
 /// Whether a node may be cut off for this long. In a shorter time possibly no beacon is missed, and nobody waits
 /// for longer.
-#[must_use]
 pub fn drill_time_is_sane(time: Duration) -> bool {
     (Duration::from_millis(100)..=Duration::from_secs(60)).contains(&time)
 }
@@ -77,7 +76,6 @@ pub enum MaxRate {
 
 impl MaxRate {
     /// The limit in bytes a second, if it is one.
-    #[must_use]
     pub fn limit(self) -> Option<u64> {
         match self {
             Self::Auto | Self::Unlimited => None,

@@ -9,7 +9,6 @@ use std::time::Duration;
 pub const SNAPSHOT_NAME_LEN_MAX: usize = 48;
 
 /// Whether `name` can be part of the names of files and logical volumes. LVM reserves several words with `_`.
-#[must_use]
 pub fn is_snapshot_name(name: &str) -> bool {
     name.len() <= SNAPSHOT_NAME_LEN_MAX
         && name.starts_with(|it: char| it.is_ascii_alphanumeric())
@@ -18,14 +17,12 @@ pub fn is_snapshot_name(name: &str) -> bool {
 
 /// The id of a resource's `number`th snapshot. Older versions keep no other field for the number, and pass an id on as
 /// it is.
-#[must_use]
 pub fn snapshot_id(number: u32, random: u128) -> String {
     format!("{number:08x}{random:032x}")
 }
 
 /// Orders the snapshots of a resource, oldest first. The time decides only among those of older versions, whose number
 /// is 0: a clock may have been wrong.
-#[must_use]
 pub fn snapshot_order(info: &SnapshotInfo) -> (u32, u64) {
     let digits = info.id.get(..8).filter(|_| info.id.len() == 8 + 32);
     let number = digits.and_then(|it| u32::from_str_radix(it, 16).ok());
@@ -228,7 +225,6 @@ pub enum Consistency {
 
 impl Consistency {
     /// The word for people.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Filesystem => "filesystem-consistent",
@@ -253,13 +249,11 @@ pub enum SnapshotState {
 
 impl SnapshotState {
     /// Whether it can be read.
-    #[must_use]
     pub fn is_usable(self) -> bool {
         self <= Self::Filling
     }
 
     /// The word for people.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Ready => "ready",

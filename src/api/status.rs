@@ -76,7 +76,6 @@ pub struct Status {
 
 impl Status {
     /// The status for people: each guest has its state from `workloads`, or `stopped`.
-    #[must_use]
     pub fn for_display(&self) -> Self {
         let mut status = self.clone();
         for resource in &mut status.resources {
@@ -119,18 +118,14 @@ pub struct ClusterStatus {
     #[serde(default)]
     pub self_check: Vec<Problem>,
     /// Number of resources configured on this node, including those that are not shown.
-    #[serde(default)]
     pub resources: Option<u32>,
     /// The arbitrator, if one is configured.
-    #[serde(default)]
     pub arbitrator: Option<ArbitratorStatus>,
     /// Why this node cannot record its votes; it then has no vote until its disk works again. `None` while it
     /// can record them.
-    #[serde(default)]
     pub store_error: Option<String>,
     /// Why this node cannot record votes on resources that are new to it; it then has no vote on them. `None`
     /// while it can. It tries again automatically.
-    #[serde(default)]
     pub store_full: Option<String>,
     /// The other voters that are heard, but say that the disk of their store is unwell; and this one if its disk hangs.
     #[serde(default)]
@@ -152,22 +147,18 @@ pub struct ClusterStatus {
     #[serde(default)]
     pub insecure: bool,
     /// `[net] tls`: `required`, `control-only` or `off`.
-    #[serde(default)]
     pub tls: Option<String>,
     /// Another node recently sent messages that this node ignores, because its keys or its `[net] tls` differ.
     /// Anybody on the network could cause this, so nothing else depends on it.
-    #[serde(default)]
     pub tls_mismatch: Option<String>,
     /// Another node recently sent messages that this node does not understand, because the two versions have no
     /// protocol in common. Anybody on the network could cause this, so nothing else depends on it.
-    #[serde(default)]
     pub version_mismatch: Option<String>,
     /// While the keys of the cluster are replaced: nodes that this node has not heard with the new ones. Until it has
     /// heard all of them, it accepts the old keys, too.
     #[serde(default)]
     pub without_new_keys: Vec<String>,
     /// The other data node, if its daemon runs with a different `[quorum] timing`.
-    #[serde(default)]
     pub other_timing: Option<String>,
     /// Whether a drill cuts this node off from the other nodes at the moment.
     #[serde(default)]
@@ -190,13 +181,10 @@ pub struct ClusterStatus {
     pub unused_files: Vec<UnusedFile>,
     /// The watchdog that resets this host if it hangs while it runs guests. `None`: there is none, or `watchdog =
     /// "off"`.
-    #[serde(default)]
     pub watchdog: Option<WatchdogStatus>,
     /// How close the leases of this node came to their end. `None` if it never served with a peer in sync.
-    #[serde(default)]
     pub leases: Option<LeasesStatus>,
     /// The certificate for NBD over TCP. `None` if clients do not need one.
-    #[serde(default)]
     pub nbd_certificate: Option<CertificateStatus>,
 }
 
@@ -260,7 +248,6 @@ pub struct ResourceStatus {
     #[serde(default)]
     pub removed: bool,
     /// The node that the newest known view names Primary.
-    #[serde(default)]
     pub view_primary: Option<String>,
     /// The nodes that the newest known view names in sync.
     pub in_sync: Vec<String>,
@@ -269,7 +256,6 @@ pub struct ResourceStatus {
     pub held: bool,
     /// While no node serves: the node whose disk the other one waits for, because that disk may have kept acknowledged
     /// writes that the other one lost.
-    #[serde(default)]
     pub awaited_disk: Option<String>,
     /// While the hook `pre-promote` keeps this node from taking over: what it said.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -278,13 +264,11 @@ pub struct ResourceStatus {
     #[serde(default)]
     pub sync_paused: bool,
     /// The configured or ordered rate limit of resyncs. `None`: no limit, or not up.
-    #[serde(default)]
     pub resync_limit_bytes_per_second: Option<u64>,
     /// Whether resyncs run at full speed even if guests become slow, as configured or ordered.
     #[serde(default)]
     pub resync_unlimited: bool,
     /// The snapshot that this node keeps of its replica from before a resync.
-    #[serde(default)]
     pub resync_snapshot: Option<ResyncSnapshotStatus>,
     /// Whether the view was activated over data that may lack acknowledged writes.
     #[serde(default)]
@@ -295,16 +279,13 @@ pub struct ResourceStatus {
     pub forced: bool,
     /// Id of the data's lineage in the newest known view, as in `show-gi`. A replica of another lineage is never
     /// overwritten without an operator's command.
-    #[serde(default)]
     pub data_generation: Option<String>,
     /// Id of this node's replica in the newest known view, as in `show-gi`.
-    #[serde(default)]
     pub replica: Option<String>,
     /// The preferred node, as configured.
     pub prefer: Option<String>,
     /// Whether the resource is on its preferred node, or why it does not go back. `None` without a preferred
     /// node.
-    #[serde(default)]
     pub placement: Option<PlacementStatus>,
     /// Whether `primary` on this node would succeed, as far as this node knows.
     pub may_promote: bool,
@@ -313,10 +294,8 @@ pub struct ResourceStatus {
     pub suspended: Option<String>,
     /// How long this Primary may still answer guests without hearing from its peer. `None` if it needs no lease,
     /// or does not serve.
-    #[serde(default)]
     pub lease_remaining_seconds: Option<f64>,
     /// How long guests' requests took, and what they waited for, since the resource came up. `None` unless up.
-    #[serde(default)]
     pub waits: Option<WaitsStatus>,
     /// How often this node became Primary in place of the other one, since its daemon started.
     #[serde(default)]
@@ -372,7 +351,6 @@ pub struct PlacementStatus {
     pub left_seconds: Option<f64>,
     /// `failback` in this node's files, or `manual` if an operator decides. The node that serves compares it with
     /// its own.
-    #[serde(default)]
     pub failback: Option<String>,
 }
 
@@ -393,7 +371,6 @@ pub struct GuestStatus {
     /// `running`, `paused-io`, `off` and others. `unknown` if this node cannot see it.
     pub state: String,
     /// The reason for the state, if the state alone does not explain it.
-    #[serde(default)]
     pub why: Option<String>,
     /// The kind of that reason, if it has a remedy of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -403,26 +380,19 @@ pub struct GuestStatus {
     pub unmirrored_disk: Option<String>,
     /// How this node freezes the guest if it loses its lease: `cgroup2`, `cgroup1`, or `signal` for SIGSTOP alone. `None`
     /// unless the guest runs here.
-    #[serde(default)]
     pub freezer: Option<String>,
     /// Id of the guest's process. `None` unless it has one on this node.
-    #[serde(default)]
     pub pid: Option<i32>,
     /// Whether this node could start the guest: libvirt answers here and knows the domain, and there is room for it.
-    #[serde(default)]
     pub can_start: Option<bool>,
     /// How much of this node's `guest-memory` is missing to start it here. `None` if it fits.
-    #[serde(default)]
     pub lacks_memory_bytes: Option<u64>,
     /// Why the last attempt to start the guest on this node failed. `None` once it has run here again.
-    #[serde(default)]
     pub failed: Option<String>,
     /// On a node that does not serve: whether it takes the resource back if the guest does not start on the other
     /// node.
-    #[serde(default)]
     pub takes_back: Option<bool>,
     /// On the node that serves, after it failed to start the guest: whether the resource goes back automatically.
-    #[serde(default)]
     pub goes_back: Option<bool>,
     /// It ran on this node before a shutdown, and has not come back yet.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
@@ -447,7 +417,6 @@ pub struct VolumeStatus {
     /// State of this node's replica. `None` unless up.
     pub disk: Option<DiskState>,
     /// Why the backing device could not be attached, or why it failed.
-    #[serde(default)]
     pub disk_error: Option<String>,
     /// The kind of that error, if it has a remedy of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -459,10 +428,8 @@ pub struct VolumeStatus {
     /// URI for NBD clients on this host. `None` unless up.
     pub export: Option<String>,
     /// URI for NBD clients that only read. `None` unless up and configured.
-    #[serde(default)]
     pub export_read_only: Option<String>,
     /// URI for NBD clients on other machines. `None` unless up and served over TCP.
-    #[serde(default)]
     pub export_tcp: Option<String>,
     /// Path of the vhost-user socket. Absent unless up, and before 0.5.0 unless configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -477,10 +444,8 @@ pub struct VolumeStatus {
     pub nbd_clients: u32,
     /// Requests of guests without an answer yet. If there are several volumes, the first one has the number for
     /// all.
-    #[serde(default)]
     pub inflight_requests: Option<u64>,
     /// Counters since the resource came up. `None` unless attached.
-    #[serde(default)]
     pub statistics: Option<VolumeStatistics>,
 }
 
@@ -524,19 +489,15 @@ pub struct PeerStatus {
     pub role: Role,
     /// The rule by which the two nodes decided how to synchronise, such as `bitmap-base-matches`, or refused each
     /// other, such as `diverged`. `None` if none applied.
-    #[serde(default)]
     pub rule: Option<String>,
     /// What they decided by that rule: `mirror`, `resync`, `forward` (the Primary uses the peer's disk), `idle` or
     /// `refuse`.
-    #[serde(default)]
     pub verdict: Option<String>,
     /// Round-trip time of the last ping.
     pub rtt_seconds: Option<f64>,
     /// Time since the peer was last heard. `None` while connected, or if it was never heard.
-    #[serde(default)]
     pub last_seen_seconds: Option<f64>,
     /// Time since the connection ended. `None` while connected, or if there never was a connection.
-    #[serde(default)]
     pub disconnected_seconds: Option<f64>,
     /// Time since both replicas were last connected and up to date, or since the resource came up. `None` while they
     /// are.
@@ -552,10 +513,8 @@ pub struct PeerStatus {
     #[serde(default)]
     pub sync_paused: bool,
     /// Why the connection was refused, if it is StandAlone for that reason.
-    #[serde(default)]
     pub refused: Option<String>,
     /// What to do so that the connection is accepted again.
-    #[serde(default)]
     pub refused_until: Option<String>,
     /// Whether it was refused because the peer's data has a different history: one of the two copies must be
     /// given up.
@@ -565,11 +524,9 @@ pub struct PeerStatus {
     #[serde(default)]
     pub reconnects: u64,
     /// What the peer's beacons say is wrong with the disk of its replica.
-    #[serde(default)]
     pub disk_ailment: Option<Ailment>,
     /// How much longer the connection must last before the peer counts as in sync again: it lacks nothing, but was
     /// lost several times within minutes. Only the Primary knows this.
-    #[serde(default)]
     pub hold_off_seconds: Option<f64>,
     /// Whether connections to the peer are made, but keep failing before their data get through.
     #[serde(default)]
@@ -601,7 +558,6 @@ pub struct PathStatus {
     #[serde(default)]
     pub invalid_frames: u64,
     /// Why the data use a later path although beacons arrive by this one.
-    #[serde(default)]
     pub fault: Option<replicator::types::PathFault>,
 }
 
@@ -631,13 +587,10 @@ pub struct PeerVolumeStatus {
     /// The running resync.
     pub resync: Option<ResyncStatus>,
     /// The verify that this Primary is running.
-    #[serde(default)]
     pub verify: Option<VerifyStatus>,
     /// The last verify that ended on this node, since the daemon started.
-    #[serde(default)]
     pub last_verify: Option<LastVerify>,
     /// What both nodes know of the resource's verifies, also from before a restart. Only with its first volume.
-    #[serde(default)]
     pub verification: Option<Verification>,
 }
 
@@ -712,7 +665,6 @@ pub struct ByteSpan {
 
 impl LastVerify {
     /// Bytes that differ or could not be read, and were not repaired.
-    #[must_use]
     pub fn unrepaired_bytes(&self) -> u64 {
         let found = self.differing_bytes.saturating_add(self.unreadable_bytes);
         found.saturating_sub(self.repaired_bytes)
@@ -750,7 +702,6 @@ pub struct ResyncStatus {
     /// Time until the resync ends. `None` while it is not known.
     pub eta_seconds: Option<u64>,
     /// The rate limit. `None`: no limit.
-    #[serde(default)]
     pub limit_bytes_per_second: Option<u64>,
     /// Why the resync does not run at full speed: `paused:user`, `paused:waiting-for vm-db`,
     /// `throttled:guest-latency 14ms`, `stalled 95s` or `unreadable:byte 4096`.
@@ -765,7 +716,6 @@ fn is_throttled(held: &str) -> bool {
 impl ResyncStatus {
     /// A resync that has done `done` of `total` bytes at `rate` bytes a second. The ratio stays within 0 to 1,
     /// whatever the counters say; without a rate there is no ETA.
-    #[must_use]
     pub fn new(done: u64, total: u64, rate: Option<u64>, held: Option<String>) -> Self {
         let done = done.min(total);
         #[allow(clippy::cast_precision_loss, reason = "a ratio for people")]
@@ -797,27 +747,23 @@ impl ResyncStatus {
     }
 
     /// Whether an operator holds the resync.
-    #[must_use]
     pub fn is_paused(&self) -> bool {
         self.held.as_deref() == Some(PAUSED_BY_USER)
     }
 
     /// Whether it waits for the resync of another resource.
-    #[must_use]
     pub fn is_queued(&self) -> bool {
         let held = self.held.as_deref();
         held.is_some_and(|why| why.starts_with("paused:waiting"))
     }
 
     /// The word for why it stands still, such as `paused`. A throttled resync does not.
-    #[must_use]
     pub fn standstill(&self) -> Option<&str> {
         let held = self.held.as_deref().filter(|why| !is_throttled(why))?;
         held.split([':', ' ']).next()
     }
 
     /// Offset in the volume of the byte that cannot be read, if the resync waits for that.
-    #[must_use]
     pub fn unreadable_byte(&self) -> Option<&str> {
         self.held.as_deref()?.strip_prefix(UNREADABLE_BYTE)
     }
@@ -826,7 +772,6 @@ impl ResyncStatus {
 impl VolumeStatus {
     /// State of the replica for people. One whose attach has failed and is retried has no disk meanwhile, and its
     /// peer calls it Diskless, too.
-    #[must_use]
     pub fn shown_disk(&self) -> Option<DiskState> {
         match self.disk {
             Some(DiskState::Attaching) if self.disk_error.is_some() => Some(DiskState::Diskless),
@@ -837,7 +782,6 @@ impl VolumeStatus {
 
 impl PeerStatus {
     /// The path that the data take, if it is not the preferred one.
-    #[must_use]
     pub fn detour(&self) -> Option<&PathStatus> {
         self.paths.iter().skip(1).find(|path| path.used)
     }
@@ -845,7 +789,6 @@ impl PeerStatus {
 
 impl ResourceStatus {
     /// The first volume that is in the configuration, and waits for `volume add`.
-    #[must_use]
     pub fn waiting_volume(&self) -> Option<u16> {
         let find = |disk| self.volumes.iter().find(|it| it.disk == Some(disk));
         // The volumes of a replica attach together.
@@ -854,7 +797,6 @@ impl ResourceStatus {
     }
 
     /// Disk state of volume `volume`; `None` unless up.
-    #[must_use]
     pub fn disk(&self, volume: u16) -> Option<DiskState> {
         self.volumes.iter().find(|v| v.volume == volume)?.disk
     }

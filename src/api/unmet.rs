@@ -39,7 +39,6 @@ pub enum Unmet<'a> {
 
 impl Unmet<'_> {
     /// The refusal of `node` about the resource `name`.
-    #[must_use]
     pub fn report(self, name: &str, node: &str, peer: &str) -> ErrorReport {
         let (id, why) = self.cause(node, peer);
         let report = ErrorReport::new(id, self.what(name, node, peer), why);
@@ -107,7 +106,6 @@ impl Unmet<'_> {
     }
 
     /// What meets the precondition.
-    #[must_use]
     pub fn advice(self, name: &str, peer: &str) -> Vec<String> {
         match self {
             Self::NotUp => vec![format!("twinadm up {name}")],

@@ -16,13 +16,11 @@ pub fn set_commit(commit: Option<&str>) {
 }
 
 /// The release, with the commit as build metadata if that is known: `0.3.0+f4bc128ea7b2`.
-#[must_use]
 pub fn full() -> &'static str {
     WITH_COMMIT.get().map_or(RELEASE, String::as_str)
 }
 
 /// The commit; `None` unless the build had it in `TWINBLK_COMMIT`, which `cargo xtask` sets.
-#[must_use]
 pub fn commit() -> Option<&'static str> {
     full().split_once('+').map(|(_, commit)| commit)
 }

@@ -40,7 +40,6 @@ pub struct FateReport {
     /// Why no node would serve it, or why its guests would wait; empty if neither.
     pub why: Vec<String>,
     /// Why its guest would not be started where the resource moves to; `None` if it would, or if there is none.
-    #[serde(default)]
     pub guest_stays_off: Option<String>,
     /// What to do first; empty if nothing.
     pub help: Vec<String>,

@@ -74,10 +74,8 @@ pub struct WhyReport {
     /// How many bytes of that are known; more than these may be lost.
     pub force_loses_bytes: Option<u64>,
     /// How the resource stands to its preferred node; `None` without one.
-    #[serde(default)]
     pub placement: Option<PlacementStatus>,
     /// The guest of the resource, if one is bound.
-    #[serde(default)]
     pub guest: Option<GuestStatus>,
     /// The newest decisions that the node has noted, oldest first.
     pub history: Vec<HistoryEntry>,

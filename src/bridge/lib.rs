@@ -127,7 +127,6 @@ pub fn sparse<B: AsRef<[u8]>>(mut kind: RequestKind<B>) -> RequestKind<B> {
 }
 
 /// Translates the engine's answer to an NBD request.
-#[must_use]
 pub fn completion(result: Result<GuestReply, GuestError>) -> Completion<Payload> {
     match result {
         Ok(GuestReply::Done) => Completion::Done,

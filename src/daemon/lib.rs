@@ -78,7 +78,6 @@ pub enum Program {
 
 impl Program {
     /// Name of the executable.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Daemon => "twinblkd",
@@ -95,13 +94,11 @@ impl Program {
 }
 
 /// The `main` of `twinblkd`.
-#[must_use]
 pub fn data_node_main() -> ExitCode {
     main(Program::Daemon, data_node_task, start::run)
 }
 
 /// The `main` of `twinblk-arbitrator`. It names nothing that serves a volume, so the linker leaves all that out.
-#[must_use]
 pub fn arbitrator_main() -> ExitCode {
     main(Program::Arbitrator, |_| None, arbitrator::run)
 }

@@ -88,7 +88,6 @@ pub struct ShardSetup {
 
 impl ShardSetup {
     /// The setup of a further shard: only the first one gets the listening sockets.
-    #[must_use]
     pub(crate) fn without_sockets(&self) -> Self {
         Self {
             node: self.node,

@@ -102,7 +102,6 @@ pub struct Surroundings {
 
 impl Surroundings {
     /// The real backend, clock and devices of this host.
-    #[must_use]
     pub fn real() -> Self {
         Self {
             backend: Box::new(open_backend),

@@ -90,7 +90,6 @@ impl SaveWatch {
 
     /// To be called before each write to the replica. Only the first write after a save waits for the state directory.
     /// Returns `false` if the write must not take place, since the record would outlast it.
-    #[must_use]
     pub(crate) fn admit_write(&self) -> bool {
         if !self.is_armed.load(Ordering::Acquire) {
             return true;

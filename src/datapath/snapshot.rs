@@ -38,7 +38,6 @@ pub struct StoredMarks {
 
 impl StoredMarks {
     /// The marks in the `record` that `node` has of a resource.
-    #[must_use]
     pub fn of(node: NodeId, record: &VoterRecord) -> Self {
         Self {
             failed: record.replica_failed,
@@ -115,7 +114,6 @@ impl NbdClient {
 
     /// Whether this node should stay Primary for it. The peer's clients find the resource there, and a backup does not
     /// hold up a change of roles.
-    #[must_use]
     pub fn needs_this_node(&self) -> bool {
         !self.forwarded && !self.only_reads
     }

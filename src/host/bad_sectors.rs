@@ -23,7 +23,7 @@ pub fn read(file: &impl FileExt, buffer: &mut [u8], offset: u64) -> io::Result<(
 ///
 /// # Errors
 /// Any error of `read`, unless a single page cannot be read.
-pub fn read_by(
+pub(crate) fn read_by(
     buffer: &mut [u8],
     offset: u64,
     mut read: impl FnMut(&mut [u8], u64) -> io::Result<()>,

@@ -45,7 +45,6 @@ pub enum Layer {
 }
 
 /// The unflushed caches below the block device that sysfs describes at `device`.
-#[must_use]
 pub fn unflushed_below(device: &Path) -> BTreeSet<UnflushedCache> {
     let mut found = BTreeSet::new();
     descend(device, Vec::new(), 0, &mut found);
@@ -53,7 +52,6 @@ pub fn unflushed_below(device: &Path) -> BTreeSet<UnflushedCache> {
 }
 
 /// Whether the driver of the disk at `place` knows of a cache, whatever the block layer is set to assume.
-#[must_use]
 pub fn driver_has_cache(place: &Path) -> bool {
     let scsi = entries(&place.join("device/scsi_disk"));
     let mut places = scsi.iter().map(PathBuf::as_path).chain([place]);
@@ -66,28 +64,24 @@ pub fn driver_has_cache(place: &Path) -> bool {
 }
 
 /// The mount option among `options` with which `fsync` does not flush the disk.
-#[must_use]
 pub fn option_without_flushes(options: &[String]) -> Option<&str> {
     let mut options = options.iter().map(String::as_str);
     options.find(|it| UNFLUSHED.contains(it))
 }
 
 /// Whether a filesystem of this type on these disks loses its data at a reboot.
-#[must_use]
 pub fn is_in_memory(filesystem: &str, disks: &[String]) -> bool {
     let is_ram = |disk: &String| disk.starts_with("ram") || disk.starts_with("zram");
     ["tmpfs", "ramfs"].contains(&filesystem) || disks.iter().any(is_ram)
 }
 
 /// Where the kernel describes the device with this number.
-#[must_use]
 pub fn place_of(device: u64) -> PathBuf {
     let place = format!("dev/block/{}:{}", major(device), minor(device));
     Path::new(SYS).join(place)
 }
 
 /// Where the kernel describes the device `path`, or that below the filesystem of a file.
-#[must_use]
 pub fn place_below(path: &Path) -> Option<PathBuf> {
     let found = fs::metadata(path).ok()?;
     Some(place_of(match found.file_type().is_block_device() {
@@ -97,7 +91,6 @@ pub fn place_below(path: &Path) -> Option<PathBuf> {
 }
 
 /// The disks below a device, or below the filesystem of a file.
-#[must_use]
 pub fn disks_of(path: &Path) -> Vec<String> {
     let mut disks = Vec::new();
     if let Some(place) = place_below(path) {
@@ -128,7 +121,6 @@ pub(crate) fn push_disks(place: &Path, disks: &mut Vec<String>, depth: usize) {
 }
 
 /// Whether there are disks, and all have platters: then a sync cannot be faster than they turn.
-#[must_use]
 pub fn all_rotate(disks: &[String]) -> bool {
     !disks.is_empty() && disks.iter().all(|it| rotates(Path::new(SYS), it))
 }

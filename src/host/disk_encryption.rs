@@ -23,13 +23,11 @@ const DEPTH_MAX: usize = 16;
 const UNENCRYPTED_KINDS: [&str; 3] = ["INTEGRITY", "SUBDEV", "VERITY"];
 
 /// Whether a block device or a file is encrypted. `None` if it is missing, or its filesystem names no device.
-#[must_use]
 pub fn of_disk(path: &Path) -> Option<bool> {
     of_path(path, 0)
 }
 
 /// Like [`of_disk`], but also for a file or logical volume that is yet to be created.
-#[must_use]
 pub fn of_place(path: &Path) -> Option<bool> {
     if path.exists() {
         return of_disk(path);

@@ -12,7 +12,6 @@ use twinblk_policy::guests::risk::OnDisconnect;
 
 /// The connection and behaviour of each disk of `definition` that uses a volume of `resource`; `None` if it is no XML.
 /// The target of a block job does not count, since its errors end only the job.
-#[must_use]
 pub fn in_definition(definition: &str, resource: &str) -> Option<Vec<(Connection, OnDisconnect)>> {
     let all = connections(definition).ok()?.into_iter();
     let disks = all.filter(|connection| !connection.is_mirror);
@@ -21,7 +20,6 @@ pub fn in_definition(definition: &str, resource: &str) -> Option<Vec<(Connection
 }
 
 /// What the guest would see at the end of `connection`; `None` if that leads to no volume of `resource`.
-#[must_use]
 pub fn behaviour(connection: &Connection, resource: &str) -> Option<OnDisconnect> {
     let socket = connection.socket.as_ref()?;
     match connection.kind {
@@ -38,7 +36,6 @@ pub fn behaviour(connection: &Connection, resource: &str) -> Option<OnDisconnect
 }
 
 /// The behaviour of each such disk in QEMU's `arguments`. A block node counts as stopping on errors only if all hard disks do.
-#[must_use]
 pub fn in_arguments(arguments: &[String], resource: &str) -> Vec<OnDisconnect> {
     // JSON and `key=value` become alike.
     let plain = |value: &str| value.replace("\":", "=").replace(['"', ' '], "");

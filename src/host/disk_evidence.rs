@@ -17,7 +17,6 @@ use crate::disk_identity;
 use crate::disk_owner::is_blank;
 
 /// The samples that the metadata at `meta` record. A page that cannot be read counts as damaged.
-#[must_use]
 pub fn recorded(superblock: &Superblock, meta: &MetaPlace) -> Evidence {
     Evidence::new(superblock, |offset| {
         read_page(&meta.path, meta.origin.0 + offset.0).ok()
@@ -34,7 +33,6 @@ pub struct OfferedDisk<'p> {
 
 impl<'p> OfferedDisk<'p> {
     /// The disk with the `configured` path, which is read through `opened`.
-    #[must_use]
     pub fn new(configured: &'p Path, opened: PathBuf, identity: DeviceIdentity) -> Self {
         Self {
             configured,
@@ -44,7 +42,6 @@ impl<'p> OfferedDisk<'p> {
     }
 
     /// The disk at `other`, as if the configured path led to it. Nothing else is opened, since opening a FIFO blocks.
-    #[must_use]
     pub fn in_place_of(&self, other: &Path) -> Option<Self> {
         let kind = fs::metadata(other).ok()?.file_type();
         (kind.is_file() || kind.is_block_device())

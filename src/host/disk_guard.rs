@@ -53,7 +53,6 @@ pub fn users_of(libvirt: &Libvirt, disks: &[PathBuf]) -> Result<Vec<DiskUse>, Li
 }
 
 /// A user of `disks` that the kernel knows of.
-#[must_use]
 pub fn opener_of(disks: &[PathBuf]) -> Option<DiskUse> {
     let (disk, opener) = machine_or_loop(disks)?;
     let user = DiskUser::Opener(opener);
@@ -77,7 +76,6 @@ pub fn check_unused(
 }
 
 /// The refusal for a libvirt that has not listed its guests.
-#[must_use]
 pub fn unknown_users(what: &str, error: &LibvirtError) -> ErrorReport {
     let why = format!("it is not known whether a guest needs the data: {error}");
     ErrorReport::new(Code::LibvirtFailed, what, why)
@@ -86,7 +84,6 @@ pub fn unknown_users(what: &str, error: &LibvirtError) -> ErrorReport {
 
 impl DiskUse {
     /// `what` says what is not done because of this user.
-    #[must_use]
     pub fn refusal(&self, what: &str) -> ErrorReport {
         let disk = self.disk.display();
         let report = match &self.user {

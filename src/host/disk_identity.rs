@@ -54,7 +54,6 @@ pub fn of_all<'f, F: AsFd + 'f>(files: impl Iterator<Item = &'f F>) -> Identifie
 }
 
 /// Identifies an open file or block device. May block, like every access to it.
-#[must_use]
 pub fn of(file: &impl AsFd) -> DeviceIdentity {
     at(&path_of(file))
 }
@@ -65,7 +64,6 @@ pub fn path_of(file: &impl AsFd) -> PathBuf {
 }
 
 /// Identifies the file or block device that a path leads to.
-#[must_use]
 pub fn at(path: &Path) -> DeviceIdentity {
     match fs::metadata(path) {
         Ok(found) if found.file_type().is_block_device() => of_device(found.rdev()),
@@ -76,7 +74,6 @@ pub fn at(path: &Path) -> DeviceIdentity {
 
 /// A checksum of the place where the block device at `path` is plugged in; never 0. Unlike an identity it says nothing
 /// about the disk, but it stays when a boot exchanges the names of two disks.
-#[must_use]
 pub fn location(path: &Path) -> Option<u32> {
     let found = fs::metadata(path).ok()?;
     let device = found.file_type().is_block_device().then(|| found.rdev())?;
@@ -137,7 +134,6 @@ fn major_and_minor(number: u64) -> String {
 }
 
 /// Directory of a block device in sysfs.
-#[must_use]
 pub fn sysfs(number: u64) -> PathBuf {
     Path::new("/sys/dev/block").join(major_and_minor(number))
 }
@@ -153,7 +149,6 @@ fn is_merging(device: &Path) -> bool {
 }
 
 /// Whether this volume or one beneath it has a snapshot that LVM could merge into it. `device`: its directory in sysfs.
-#[must_use]
 pub fn has_snapshot(device: &Path) -> bool {
     let data = dm_uuid(device) + DATA;
     beneath(device).any(|it| dm_uuid(&it) == data || has_snapshot(&it))

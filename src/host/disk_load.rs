@@ -27,7 +27,6 @@ pub enum Backing {
 
 impl Backing {
     /// Looks it up; `pvmove` may change the result.
-    #[must_use]
     pub fn of(device: u64) -> Self {
         let all = || Self::Among(disks_below(entries(Path::new("/sys/block"))));
         let disks = disks_below([place_of(device)]);
@@ -54,7 +53,6 @@ impl Backing {
     }
 
     /// The units of work that the disks have completed since the boot.
-    #[must_use]
     pub fn work(&self) -> u64 {
         let (Self::Disks(disks) | Self::Among(disks)) = self else {
             return 0;

@@ -123,7 +123,6 @@ pub fn replace_with(
 }
 
 /// `path` with `suffix` appended to its name.
-#[must_use]
 pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
@@ -210,7 +209,6 @@ pub fn check_not_wider(file: &File, mode: u32) -> io::Result<()> {
 }
 
 /// The path itself, or the nearest one above it that exists.
-#[must_use]
 pub fn nearest_existing(path: &Path) -> &Path {
     let mut paths = path.ancestors();
     paths
@@ -227,7 +225,6 @@ pub fn free_bytes(directory: &Path) -> io::Result<u64> {
 }
 
 /// Whether no file in `directory` can have `len` bytes, however sparse it is.
-#[must_use]
 pub fn is_too_large(directory: &Path, len: u64) -> bool {
     let tried = unnamed(directory).and_then(|it| it.set_len(len));
     tried.is_err_and(|it| it.kind() == io::ErrorKind::FileTooLarge)

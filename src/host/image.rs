@@ -58,7 +58,6 @@ impl RawImage {
     }
 
     /// Ascending ranges, outside of which everything reads as zeroes.
-    #[must_use]
     pub fn extents(&self) -> Vec<Range<u64>> {
         let known = match ThinVolume::of(&self.path) {
             Some(thin) => thin.data_ranges(self.size).ok().map(coalesce),
@@ -84,13 +83,11 @@ impl RawImage {
 }
 
 /// Length of the chunk at `offset` of a volume of `size` bytes.
-#[must_use]
 pub fn chunk_len(offset: u64, size: u64) -> usize {
     usize::try_from(size.saturating_sub(offset)).map_or(CHUNK_LEN, |it| it.min(CHUNK_LEN))
 }
 
 /// The digest by which hosts compare a chunk.
-#[must_use]
 pub fn digest(chunk: &[u8]) -> String {
     blake3::hash(chunk).to_hex().to_string()
 }

@@ -97,7 +97,6 @@ impl From<ReadError> for io::Error {
 
 impl Cause {
     /// The error of the file at `path`.
-    #[must_use]
     pub fn at(self, path: &Path) -> ReadError {
         ReadError {
             path: path.to_owned(),
@@ -183,7 +182,7 @@ fn read_fifo(path: &Path, limit: u64) -> Result<Vec<u8>, Cause> {
 ///
 /// # Errors
 /// If that is more than `limit` bytes, or reading fails.
-pub fn read_stream(from: impl Read, limit: u64) -> Result<Vec<u8>, Cause> {
+pub(crate) fn read_stream(from: impl Read, limit: u64) -> Result<Vec<u8>, Cause> {
     let mut bytes = Vec::new();
     let mut limited = from.take(limit.saturating_add(1));
     limited.read_to_end(&mut bytes)?;

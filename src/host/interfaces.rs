@@ -14,7 +14,6 @@ use crate::wait::Timeout;
 const DEPTH_MAX: usize = 16;
 
 /// The name of the interface that has `address`, as it is in `/sys/class/net`.
-#[must_use]
 pub fn interface_with(address: IpAddr) -> Option<String> {
     let found = getifaddrs().ok()?.find(|interface| {
         let own = interface.address.as_ref();
@@ -32,7 +31,6 @@ pub fn interface_with(address: IpAddr) -> Option<String> {
 
 /// The network cards at or below the interface that sysfs describes at `place`. A bridge reports the speed of its
 /// fastest port, which may be a guest's, so only real cards count.
-#[must_use]
 pub fn cards(place: &Path) -> Vec<PathBuf> {
     cards_below(place, 0)
 }
@@ -51,7 +49,6 @@ fn cards_below(place: &Path, depth: usize) -> Vec<PathBuf> {
 }
 
 /// The negotiated speed of one of the [`cards`] in Mbit/s; `None` without a carrier, and for virtio.
-#[must_use]
 pub fn card_speed(card: &Path) -> Option<u32> {
     fs::read_to_string(card.join("speed"))
         .ok()?
@@ -62,7 +59,6 @@ pub fn card_speed(card: &Path) -> Option<u32> {
 
 /// The most that one connection can send through an interface: the speed of its fastest card, or a lower limit that was
 /// set with `tc`. `None` if neither is known.
-#[must_use]
 pub fn megabits_per_second(interface: &str) -> Option<u32> {
     let cards = cards(&Path::new("/sys/class/net").join(interface));
     let speed = cards.iter().filter_map(|card| card_speed(card)).max();

@@ -16,7 +16,6 @@ use crate::config::Config;
 use crate::wait::Timeout;
 
 /// Another node whose daemon runs with keys of this cluster. A machine that has none of `node`'s addresses asks nobody.
-#[must_use]
 pub fn living_node(config: &Config, node: NodeId) -> Option<NodeId> {
     let mut config = config.clone();
     config.resolve_interfaces(node, |name| if_nametoindex(name).ok());
@@ -50,7 +49,6 @@ fn answer(address: &SocketAddr, preamble: &SecurePreamble) -> Option<PreambleSta
 }
 
 /// How the node `name` gets its keys in a cluster that lives.
-#[must_use]
 pub fn steps_to_join(name: &str) -> [String; 2] {
     [
         format!("if this machine was reinstalled, or replaces another, on a remaining host: twinadm node replace {name}"),

@@ -23,21 +23,18 @@ enum Handle {
 
 impl MetaArea {
     /// The area that begins at `origin` of `file`.
-    #[must_use]
     pub fn new(file: File, origin: ByteOffset) -> Self {
         let file = Handle::Plain(file);
         Self { file, origin }
     }
 
     /// Like [`Self::new`]. The lock is held as long as the area is open.
-    #[must_use]
     pub fn locked(file: Flock<File>, origin: ByteOffset) -> Self {
         let file = Handle::Locked(file);
         Self { file, origin }
     }
 
     /// The whole file or device.
-    #[must_use]
     pub fn file(&self) -> &File {
         match &self.file {
             Handle::Plain(file) => file,
@@ -46,7 +43,6 @@ impl MetaArea {
     }
 
     /// Where the area begins in [`Self::file`].
-    #[must_use]
     pub fn origin(&self) -> ByteOffset {
         self.origin
     }

@@ -68,19 +68,16 @@ pub fn read_of(pid: i32) -> io::Result<Vec<MountEntry>> {
 }
 
 /// Parses a mount table, and skips malformed lines.
-#[must_use]
 pub fn parse(table: &[u8]) -> Vec<MountEntry> {
     lines(table).filter_map(parse_mount).collect()
 }
 
 /// The last of the mounts that are stacked on `mount_point`, which hides the others.
-#[must_use]
 pub fn topmost_at<'a>(table: &'a [MountEntry], mount_point: &Path) -> Option<&'a MountEntry> {
     table.iter().rfind(|mount| mount.mount_point == mount_point)
 }
 
 /// The mount that has `path`. Unlike the rest of this module, it opens that path.
-#[must_use]
 pub fn holding(path: &Path) -> Option<MountEntry> {
     let opened = fs::File::open(path).ok()?;
     let said = fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())).ok()?;
@@ -98,7 +95,6 @@ pub fn read_fstab() -> io::Result<Vec<FstabEntry>> {
 }
 
 /// Parses the format of `/etc/fstab`, and skips comments and lines without a mount point.
-#[must_use]
 pub fn parse_fstab(table: &[u8]) -> Vec<FstabEntry> {
     lines(table).filter_map(parse_fstab_entry).collect()
 }

@@ -18,19 +18,17 @@ const HEAD_LEN: u64 = 4096;
 const DATA_FILE_EXTENSION: usize = 0x4441_5441;
 
 /// Whether `file` is a snapshot on top of `disk`, or of a snapshot of it.
-#[must_use]
 pub fn lies_on(file: &Path, disk: &Path) -> bool {
     chain_beneath(file).any(|image| is_same(&image, disk))
 }
 
 /// The backing file of `file`, that of the backing file, and so on.
-pub fn chain_beneath(file: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+pub(crate) fn chain_beneath(file: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     std::iter::successors(beneath(file), |image| beneath(image)).take(DEPTH_MAX)
 }
 
 /// The external file that holds the data of a qcow2 image. A relative name is taken to lie beside the image.
-#[must_use]
-pub fn data_file(file: &Path) -> Option<PathBuf> {
+pub(crate) fn data_file(file: &Path) -> Option<PathBuf> {
     let mut head = Vec::new();
     (open_image(file)?.take(HEAD_LEN).read_to_end(&mut head)).ok()?;
     let number = |at: usize| {
@@ -47,14 +45,12 @@ pub fn data_file(file: &Path) -> Option<PathBuf> {
 }
 
 /// Opens a disk for reading. A definition may also name a FIFO or a serial port, which would block.
-#[must_use]
 pub fn open_image(path: &Path) -> Option<File> {
     let kind = path.metadata().ok()?.file_type();
     (kind.is_file() || kind.is_block_device()).then(|| File::open(path).ok())?
 }
 
 /// The local backing file of a qcow2 image; `None` for any other file.
-#[must_use]
 pub fn beneath(file: &Path) -> Option<PathBuf> {
     let name = backing_name(file)?;
     // QEMU takes what precedes a colon for a protocol, unless it has a slash.
@@ -77,7 +73,6 @@ fn file_in(options: &serde_json::Value) -> Option<PathBuf> {
 }
 
 /// What a qcow2 image names as its backing file, which may also be the address of a server.
-#[must_use]
 pub fn backing_name(file: &Path) -> Option<String> {
     let image = open_image(file)?;
     let mut header = [0; 20];

@@ -52,7 +52,6 @@ pub struct Export {
 
 impl Export {
     /// The number of its volume in `resource`, whose first volume is `first`. `None` if it is not of that resource.
-    #[must_use]
     pub fn volume_in(&self, resource: &str, first: u16) -> Option<u16> {
         if self.name.is_empty() {
             let (_, file) = self.socket.rsplit_once('/')?;
@@ -134,7 +133,6 @@ pub fn read_node(monitor: &impl QemuMonitor, node: &str) -> Result<(), Fault> {
 }
 
 /// The exports that a libvirt domain with this live `definition` uses without a reconnect delay.
-#[must_use]
 pub fn exports_without_delay(definition: &str) -> Vec<Export> {
     let export = |connection: Connection| match connection.kind {
         ConnectionKind::Nbd { delay_secs, .. } if delay_secs <= Some(0) => Some(Export {
@@ -148,7 +146,6 @@ pub fn exports_without_delay(definition: &str) -> Vec<Export> {
 }
 
 /// Whether one of the arguments in QEMU's `command_line`, as `/proc` has it, names `socket` without a reconnect delay.
-#[must_use]
 pub fn names_without_delay(command_line: &str, socket: &str) -> bool {
     let has_delay = |argument: &str| {
         let value = argument.split_once("reconnect-delay").map(|(_, rest)| rest);

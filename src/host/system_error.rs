@@ -6,7 +6,6 @@ use nix::errno::Errno;
 use twinblk_api::{Code, ErrorReport};
 
 /// What to do about `errno` if no device is to blame for it; `None` if one may be.
-#[must_use]
 pub fn remedy(errno: Errno) -> Option<&'static str> {
     Some(match errno {
         Errno::ENOSPC => "free some space there: df -h, df -i, or lvs for a thin pool",
@@ -38,7 +37,6 @@ pub fn remedy(errno: Errno) -> Option<&'static str> {
 }
 
 /// The error of an operation on a disk or file. It blames the device only if `error` allows that.
-#[must_use]
 pub fn report(what: impl Into<String>, error: &io::Error) -> ErrorReport {
     match error.raw_os_error().map(Errno::from_raw).and_then(remedy) {
         Some(_) => without_device(what, error),
@@ -47,7 +45,6 @@ pub fn report(what: impl Into<String>, error: &io::Error) -> ErrorReport {
 }
 
 /// The error of an operation that concerns no device, such as starting a thread.
-#[must_use]
 pub fn without_device(what: impl Into<String>, error: &io::Error) -> ErrorReport {
     let report = ErrorReport::new(Code::SystemRefused, what, error.to_string());
     let remedy = error.raw_os_error().map(Errno::from_raw).and_then(remedy);
@@ -55,7 +52,6 @@ pub fn without_device(what: impl Into<String>, error: &io::Error) -> ErrorReport
 }
 
 /// The error of writing into a directory that the user or the configuration has named.
-#[must_use]
 pub fn unwritable(what: impl Into<String>, error: &io::Error) -> ErrorReport {
     let id = match error.kind() {
         io::ErrorKind::PermissionDenied => Code::Permission,
@@ -82,7 +78,6 @@ const NOT_PERMISSIONS: [Errno; 9] = [
 
 /// Corrects a report that blames a file, a daemon or another program for a limit of the system. Each report passes
 /// here before it is printed. By then its cause is text, since it may come from another process or node.
-#[must_use]
 pub fn attribute(mut report: ErrorReport) -> ErrorReport {
     let is_named = |errno: &Errno| quotes(&report, *errno);
     let blames_directory = report.id == Code::DirectoryUnusable;

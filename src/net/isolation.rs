@@ -54,7 +54,6 @@ impl Span {
 
 impl Isolation {
     /// Whether the whole node is cut off at `now`.
-    #[must_use]
     pub fn holds(&self, now: Instant) -> bool {
         self.node.holds(now)
     }

@@ -91,14 +91,12 @@ impl Security {
     }
 
     /// Whether data links are within TLS too.
-    #[must_use]
     pub fn covers_links(&self) -> bool {
         self.mode == Tls::Required
     }
 
     /// The keys for a new TLS connection with `other`. That node is shown the next certificate once it has the next
     /// keys, since it may have deleted the old ones.
-    #[must_use]
     pub fn peers(&self, other: NodeId) -> Arc<PeerTls> {
         let keys = self.in_force.lock();
         match &keys.next_peers {
@@ -108,7 +106,6 @@ impl Security {
     }
 
     /// The keys that seal datagrams.
-    #[must_use]
     pub fn datagrams(&self) -> Arc<Seals> {
         Arc::clone(&self.in_force.lock().datagrams)
     }

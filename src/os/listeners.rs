@@ -105,7 +105,6 @@ pub struct InheritedSockets {
 
 impl InheritedSockets {
     /// Takes the descriptors that the environment names, and closes those that are not listening sockets.
-    #[must_use]
     pub fn take() -> Self {
         let mut sockets = Self::default();
         let own = std::env::var(VARIABLE).unwrap_or_default();
@@ -165,7 +164,6 @@ impl InheritedSockets {
     }
 
     /// Whether the service manager has returned sockets that it was given to keep.
-    #[must_use]
     pub fn were_kept_by_manager(&self) -> bool {
         self.kept_by_manager
     }
@@ -211,7 +209,6 @@ impl InheritedSockets {
     }
 
     /// The socket that listens at `path`. It stays in the list.
-    #[must_use]
     pub fn at_path(&self, path: &Path) -> Option<&Inherited> {
         let mut all = self.sockets.iter();
         let found = all.find(|(address, _)| match address {
@@ -369,7 +366,6 @@ struct Kept {
 impl KeptListeners {
     /// Holds no socket yet. Sockets are also sent to the service manager, if there is one. `kept_some`: the manager
     /// has returned kept sockets at this start.
-    #[must_use]
     pub fn of_this_process(kept_some: bool) -> Self {
         let places = std::env::var(MANAGER_STORE).unwrap_or_default();
         Self {
@@ -442,7 +438,6 @@ impl KeptListeners {
     }
 
     /// Whether the next run will receive the sockets from the service manager.
-    #[must_use]
     pub fn manager_has_some(&self) -> bool {
         self.manager_keeps && self.kept.lock().sent
     }
@@ -453,7 +448,6 @@ impl KeptListeners {
     }
 
     /// Takes all sockets that are kept, with their names.
-    #[must_use]
     pub fn take(&self) -> Vec<(String, OwnedFd)> {
         std::mem::take(&mut self.kept.lock().sockets)
             .into_values()
@@ -463,7 +457,6 @@ impl KeptListeners {
 
 /// Replaces this process with `program`, which gets the same arguments and the sockets. If that fails, reports the
 /// error to `complain` and starts the present program again. Returns only if both fail.
-#[must_use]
 pub fn become_again(
     program: &Path,
     sockets: &[(String, OwnedFd)],

@@ -67,7 +67,6 @@ impl<T> Mailbox<T> {
     }
 
     /// Whether no item waits.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.queue.lock().is_empty()
     }

@@ -122,7 +122,6 @@ pub struct Fencing {
 impl Contact {
     /// Whether the peer was silent for the whole `time` that a call of the hook took. Otherwise the call's success does
     /// not count, since the peer may have started guests again in between.
-    #[must_use]
     pub fn was_silent_for(self, time: Duration) -> bool {
         self.silent_for.is_none_or(|ago| ago >= time)
     }
@@ -130,7 +129,6 @@ impl Contact {
 
 impl PeerProcess {
     /// The process that sent a datagram.
-    #[must_use]
     pub fn of(header: &Header) -> Self {
         Self {
             boot_id: header.boot_id,
@@ -201,7 +199,6 @@ impl Fencing {
     }
 
     /// What to do now, while guests wait.
-    #[must_use]
     pub fn next(&self, contact: Contact, now: Instant) -> Step {
         let (method, attempts) = match contact.is_seen {
             true => (Method::Query, self.queries),
@@ -232,7 +229,6 @@ impl Fencing {
     }
 
     /// Whether the last call of the hook has failed.
-    #[must_use]
     pub fn has_hook_failed(&self) -> bool {
         self.calls.failures > 0
     }

@@ -18,7 +18,6 @@ use super::evidence::Fact;
 
 /// Whether a new replica's disk without a known signature counts as holding data, as plain dm-crypt or a raw database
 /// does. Its metadata may say that its content is protected, or that it is expendable.
-#[must_use]
 pub fn may_hold_data(is_protected: bool, is_expendable: bool, is_blank: Fact) -> bool {
     is_protected || (!is_expendable && is_blank != Fact::Yes)
 }

@@ -42,7 +42,6 @@ pub enum Step {
 }
 
 /// The next step for a guest.
-#[must_use]
 pub fn next_step(facts: Facts) -> Step {
     let Some(allowed_for) = facts.allowed_for else {
         return Step::Leave;

@@ -31,7 +31,6 @@ pub enum NewestData {
 }
 
 /// Where the newest data are according to `report`; `None` if it proves nothing, and the note stays unchanged.
-#[must_use]
 pub fn locate(report: GuestReport) -> Option<NewestData> {
     let is_on_volume = matches!(report.phase, GuestPhase::Running | GuestPhase::Unguarded);
     if report.phase == GuestPhase::Unmirrored {

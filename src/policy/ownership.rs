@@ -59,7 +59,6 @@ pub enum Sharing {
 
 impl Sharing {
     /// Whether the process must be the only guest of its volume.
-    #[must_use]
     pub fn excludes_others(self, process: Process) -> bool {
         self == Self::Exclusive && process.program == Program::Guest
     }
@@ -89,7 +88,6 @@ pub enum ClaimState {
 
 impl ClaimState {
     /// Why the process must not get the volume back; `None` if it may.
-    #[must_use]
     pub fn staleness(self) -> Option<Staleness> {
         match self {
             Self::Stale(staleness) => Some(staleness),
@@ -135,7 +133,6 @@ pub struct Ownership {
 impl Ownership {
     /// The state after a restart of the daemon, from the claims, [`Self::served_since`] and [`Self::generation`] that
     /// its predecessor has stored.
-    #[must_use]
     pub fn restored(
         mut claims: Vec<Claim>,
         served_since: ViewNumber,
@@ -157,7 +154,6 @@ impl Ownership {
     }
 
     /// Places of the volumes on which a device has a claim.
-    #[must_use]
     pub fn mapped(&self) -> &[usize] {
         &self.mapped
     }
@@ -172,7 +168,6 @@ impl Ownership {
 
     /// A running process whose claim keeps a device from being mapped to the volume at `place`. It counts whether or
     /// not it is connected, and even if the resource is shareable.
-    #[must_use]
     pub fn writer(&self, place: usize, host: &impl Processes) -> Option<Process> {
         let claims = self.claims.iter().filter(|claim| !claim.is_stale());
         let own = claims.filter(|claim| [place, Claim::SOME_VOLUME].contains(&claim.place));
@@ -181,26 +176,22 @@ impl Ownership {
     }
 
     /// All claims, the oldest first. Some of their processes may have ended.
-    #[must_use]
     pub fn claims(&self) -> &[Claim] {
         &self.claims
     }
 
     /// The view by which this node last began to serve.
-    #[must_use]
     pub fn served_since(&self) -> ViewNumber {
         self.served_since
     }
 
     /// Data generation of that view.
-    #[must_use]
     pub fn generation(&self) -> Option<DataGeneration> {
         self.generation
     }
 
     /// The guest that keeps `newcomer` from writing to the volume at `place`, if any. A stale guest blocks others only
     /// while it is still connected.
-    #[must_use]
     pub fn holder(
         &self,
         place: usize,
@@ -223,7 +214,6 @@ impl Ownership {
     }
 
     /// Why the process must not attach to any volume of the resource; `None` if it may.
-    #[must_use]
     pub fn staleness(&self, pid: i32, host: &impl Processes) -> Option<Staleness> {
         let mut own = self.claims.iter().filter(|claim| claim.process.pid == pid);
         let stale = own.find(|claim| claim.is_stale() && host.is_running(claim.process))?;

@@ -8,13 +8,11 @@ use replicator::types::{ConnectionState, DiskState, ReplicationState, Role};
 use twinblk_api::{PairWork, Unmet};
 
 /// If the command names a peer, that must be this node's `peer`.
-#[must_use]
 pub fn known_peer<'a>(named: Option<&'a str>, peer: &str) -> Option<Unmet<'a>> {
     named.filter(|name| *name != peer).map(Unmet::NoSuchPeer)
 }
 
 /// If the command names a volume, that must be one of the configured `volumes`.
-#[must_use]
 pub fn known_volume(
     named: Option<u16>,
     mut volumes: impl Iterator<Item = u16>,
@@ -26,7 +24,6 @@ pub fn known_volume(
 
 /// `work` that involves both replicas needs this node to be Primary, connected, and in sync with its peer. `disks` are
 /// the states of this node's disk and of the peer's.
-#[must_use]
 pub fn mirrored(
     work: PairWork,
     role: Role,
@@ -48,20 +45,17 @@ pub fn mirrored(
 }
 
 /// A repair copies from the Primary. So if the command names a node whose data to `keep`, that must be the Primary.
-#[must_use]
 pub fn repair<'a>(keep: Option<&'a str>, primary: &str) -> Option<Unmet<'a>> {
     keep.filter(|node| *node != primary)
         .map(Unmet::OverwritesKept)
 }
 
 /// The Primary's replica cannot be invalidated, since guests use it.
-#[must_use]
 pub fn invalidate(role: Role) -> Option<Unmet<'static>> {
     (role == Role::Primary).then_some(Unmet::InvalidatesPrimary)
 }
 
 /// Why writes cannot be suspended on a Secondary: they are served by the peer, or by no node.
-#[must_use]
 pub fn suspend_on_secondary(is_peer_primary: bool) -> Unmet<'static> {
     match is_peer_primary {
         true => Unmet::WritesOnPeer,

@@ -123,7 +123,6 @@ struct Outage {
 
 impl Reattach {
     /// Whether the replica stays out because it keeps failing.
-    #[must_use]
     pub fn is_left_out(&self) -> bool {
         self.outage.is_some_and(|outage| outage.is_left_out)
     }

@@ -52,7 +52,6 @@ pub enum Attempt {
 
 impl Attempt {
     /// Number of the path.
-    #[must_use]
     pub fn path(self) -> usize {
         let (Self::Connect(path) | Self::Probe(path)) = self;
         path
@@ -97,7 +96,6 @@ struct Suspect {
 
 impl Dialer {
     /// For a peer that is reached by `count` paths.
-    #[must_use]
     pub fn new(count: usize, now: Instant) -> Self {
         let path = Path {
             silent: false,
@@ -118,13 +116,11 @@ impl Dialer {
     }
 
     /// The path of the present connection.
-    #[must_use]
     pub fn path(&self) -> Option<usize> {
         self.connected.map(|(path, _)| path)
     }
 
     /// The next attempt and its time; `None` while connected by the best path that is not silent.
-    #[must_use]
     pub fn next_attempt(&self) -> Option<(Instant, Attempt)> {
         let paths = self.paths.iter().enumerate();
         let Some(current) = self.path() else {
@@ -149,7 +145,6 @@ impl Dialer {
     }
 
     /// How long the next attempt may wait for its TCP connection.
-    #[must_use]
     pub fn connect_timeout(&self) -> Duration {
         let untried = self.paths.iter().filter(|path| !path.tried).count();
         match self.connected.is_none() && untried > 1 {
@@ -159,7 +154,6 @@ impl Dialer {
     }
 
     /// Why the data do not use path `nr`, if it is preferred to the present one.
-    #[must_use]
     pub fn fault(&self, index: usize, now: Instant) -> Option<PathFault> {
         let (_, since) = self.connected.filter(|(current, _)| index < *current)?;
         let path = self.paths.get(index).filter(|path| !path.silent)?;
@@ -296,7 +290,6 @@ pub fn note_grades(dialer: &mut Dialer, grades: &[Grade], now: Instant) {
 }
 
 /// Whether the present connection uses a path that loses packets.
-#[must_use]
 pub fn is_on_bad_path(dialer: &Dialer) -> bool {
     let path = dialer.path().and_then(|index| dialer.paths.get(index));
     path.is_some_and(|path| path.grade == Grade::Bad)

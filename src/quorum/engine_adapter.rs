@@ -14,7 +14,6 @@ use replicator::types::{Instant, StoreError};
 use crate::controller::{EngineCommand, EngineReport};
 
 /// The report to the controller for an event of the engine; `None` if the controller need not know.
-#[must_use]
 pub fn report_of(event: &Event) -> Option<EngineReport> {
     Some(match *event {
         Event::Replica(facts) => EngineReport::Replica(facts),
@@ -70,7 +69,6 @@ pub fn report_of(event: &Event) -> Option<EngineReport> {
 ///
 /// Only the newest value counts, so the lease bypasses the queue of the other commands and may overtake them. An engine
 /// is therefore given its lease again when it is activated (made Primary).
-#[must_use]
 pub fn lease_of(command: &EngineCommand) -> Option<Instant> {
     match command {
         EngineCommand::Lease { until } => Some(*until),
@@ -81,7 +79,6 @@ pub fn lease_of(command: &EngineCommand) -> Option<Instant> {
 }
 
 /// The input of the engine for a command of the controller; `None` if only the lease changes.
-#[must_use]
 pub fn input_of(command: EngineCommand) -> Option<Input> {
     Some(match command {
         EngineCommand::Lease { .. } => return None,

@@ -40,7 +40,6 @@ use crate::render::message::error_json;
 use crate::render::words;
 
 /// Runs `twinadm` with these arguments, of which the first is the program's name; returns the exit code.
-#[must_use]
 pub fn main(arguments: Vec<OsString>) -> u8 {
     let arguments = guest_names::resolved(arguments, |globals, matters| {
         resources_with_guests(&Context::new(globals), matters)

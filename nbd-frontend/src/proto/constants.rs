@@ -14,13 +14,13 @@ pub const OPTION_REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
 /// Head of a compact request.
 pub const REQUEST_MAGIC: u32 = 0x2560_9513;
 /// Head of an extended request.
-pub const EXTENDED_REQUEST_MAGIC: u32 = 0x21e4_1c71;
+pub(crate) const EXTENDED_REQUEST_MAGIC: u32 = 0x21e4_1c71;
 /// Head of a simple reply.
-pub const SIMPLE_REPLY_MAGIC: u32 = 0x6744_6698;
+pub(crate) const SIMPLE_REPLY_MAGIC: u32 = 0x6744_6698;
 /// Head of a structured reply chunk.
-pub const STRUCTURED_REPLY_MAGIC: u32 = 0x668e_33ef;
+pub(crate) const STRUCTURED_REPLY_MAGIC: u32 = 0x668e_33ef;
 /// Head of an extended reply chunk.
-pub const EXTENDED_REPLY_MAGIC: u32 = 0x6e8a_278c;
+pub(crate) const EXTENDED_REPLY_MAGIC: u32 = 0x6e8a_278c;
 
 /// Length of the server's greeting in bytes.
 pub const GREETING_LEN: usize = 18;
@@ -31,24 +31,24 @@ pub const OPTION_HEADER_LEN: usize = 16;
 /// Length of an option reply header in bytes: magic, option, reply type, payload length.
 pub const OPTION_REPLY_HEADER_LEN: usize = 20;
 /// Length of a compact request header in bytes.
-pub const REQUEST_HEADER_LEN: usize = 28;
+pub(crate) const REQUEST_HEADER_LEN: usize = 28;
 /// Length of an extended request header in bytes.
-pub const EXTENDED_REQUEST_HEADER_LEN: usize = 32;
+pub(crate) const EXTENDED_REQUEST_HEADER_LEN: usize = 32;
 /// Length of a simple reply header in bytes.
-pub const SIMPLE_REPLY_HEADER_LEN: usize = 16;
+pub(crate) const SIMPLE_REPLY_HEADER_LEN: usize = 16;
 /// Length of a structured reply chunk header in bytes.
-pub const STRUCTURED_REPLY_HEADER_LEN: usize = 20;
+pub(crate) const STRUCTURED_REPLY_HEADER_LEN: usize = 20;
 /// Length of an extended reply chunk header in bytes.
-pub const EXTENDED_REPLY_HEADER_LEN: usize = 32;
+pub(crate) const EXTENDED_REPLY_HEADER_LEN: usize = 32;
 /// Zeroes after the answer to EXPORT_NAME unless both sides agreed on NO_ZEROES.
-pub const EXPORT_NAME_PADDING_LEN: usize = 124;
+pub(crate) const EXPORT_NAME_PADDING_LEN: usize = 124;
 /// Longest string of the protocol in bytes (proto.md "Strings": MUST NOT exceed 4096).
-pub const STRING_LEN_MAX: usize = 4096;
+pub(crate) const STRING_LEN_MAX: usize = 4096;
 
 /// Handshake flags (server) and client flags share bit numbers: fixed newstyle.
-pub const FLAG_FIXED_NEWSTYLE: u16 = 1 << 0;
+pub(crate) const FLAG_FIXED_NEWSTYLE: u16 = 1 << 0;
 /// Handshake flag: no 124 zeroes after EXPORT_NAME.
-pub const FLAG_NO_ZEROES: u16 = 1 << 1;
+pub(crate) const FLAG_NO_ZEROES: u16 = 1 << 1;
 
 /// Transmission flags of an export, sixteen bits.
 pub mod transmission_flag {
@@ -59,19 +59,19 @@ pub mod transmission_flag {
     /// FLUSH is understood.
     pub const SEND_FLUSH: u16 = 1 << 2;
     /// FUA is understood on every command.
-    pub const SEND_FUA: u16 = 1 << 3;
+    pub(crate) const SEND_FUA: u16 = 1 << 3;
     /// TRIM is understood.
-    pub const SEND_TRIM: u16 = 1 << 5;
+    pub(crate) const SEND_TRIM: u16 = 1 << 5;
     /// WRITE_ZEROES and NO_HOLE are understood.
     pub const SEND_WRITE_ZEROES: u16 = 1 << 6;
     /// DF is understood; set exactly when structured replies or extended headers were negotiated.
-    pub const SEND_DF: u16 = 1 << 7;
+    pub(crate) const SEND_DF: u16 = 1 << 7;
     /// FLUSH and FUA on one connection cover all connections.
-    pub const CAN_MULTI_CONN: u16 = 1 << 8;
+    pub(crate) const CAN_MULTI_CONN: u16 = 1 << 8;
     /// CACHE is understood.
-    pub const SEND_CACHE: u16 = 1 << 10;
+    pub(crate) const SEND_CACHE: u16 = 1 << 10;
     /// FAST_ZERO is understood.
-    pub const SEND_FAST_ZERO: u16 = 1 << 11;
+    pub(crate) const SEND_FAST_ZERO: u16 = 1 << 11;
 }
 
 /// Option numbers (`NBD_OPT_*`).
@@ -183,30 +183,28 @@ pub mod chunk {
     /// Bit that marks an error.
     pub const ERROR_BIT: u16 = 1 << 15;
     /// Flag: last chunk of the reply.
-    pub const FLAG_DONE: u16 = 1 << 0;
+    pub(crate) const FLAG_DONE: u16 = 1 << 0;
     /// No content.
     pub const NONE: u16 = 0;
     /// Offset and data.
-    pub const OFFSET_DATA: u16 = 1;
+    pub(crate) const OFFSET_DATA: u16 = 1;
     /// Offset and length of zeroes.
-    pub const OFFSET_HOLE: u16 = 2;
+    pub(crate) const OFFSET_HOLE: u16 = 2;
     /// Extents of one metadata context.
     pub const BLOCK_STATUS: u16 = 5;
     /// Extents with 64-bit lengths; extended headers have only this form.
-    pub const BLOCK_STATUS_EXT: u16 = 6;
+    pub(crate) const BLOCK_STATUS_EXT: u16 = 6;
     /// Error and text.
     pub const ERROR: u16 = ERROR_BIT | 1;
-    /// Error, text and offset.
-    pub const ERROR_OFFSET: u16 = ERROR_BIT | 2;
 }
 
 /// The metadata context that the protocol defines: what is allocated, what reads as zeroes.
-pub const BASE_ALLOCATION: &str = "base:allocation";
+pub(crate) const BASE_ALLOCATION: &str = "base:allocation";
 /// A metadata context of this server: what another copy of the volume may lack. The protocol keeps the prefix
 /// `x-` for namespaces that are not registered.
-pub const TWINBLK_DIRTY: &str = "x-twinblk:dirty";
+pub(crate) const TWINBLK_DIRTY: &str = "x-twinblk:dirty";
 /// Shorter name of [`TWINBLK_DIRTY`], for clients that ask for that.
-pub const TWINBLK_DIRTY_SHORT: &str = "twinblk:dirty";
+pub(crate) const TWINBLK_DIRTY_SHORT: &str = "twinblk:dirty";
 
 /// Status flags of an extent.
 pub mod status {
@@ -219,13 +217,13 @@ pub mod status {
 }
 
 /// Smallest request in bytes: any alignment is served.
-pub const BLOCK_SIZE_MIN: u32 = 1;
+pub(crate) const BLOCK_SIZE_MIN: u32 = 1;
 /// Size in bytes from which requests are cheap.
-pub const BLOCK_SIZE_PREFERRED: u32 = 4096;
+pub(crate) const BLOCK_SIZE_PREFERRED: u32 = 4096;
 /// Largest request in bytes that clients are told of (proto.md: the portable maximum).
-pub const BLOCK_SIZE_MAX: u32 = 32 << 20;
+pub(crate) const BLOCK_SIZE_MAX: u32 = 32 << 20;
 /// Largest payload in bytes that is accepted with compact headers: some clients send 64 MiB although less is
 /// advertised.
-pub const PAYLOAD_LEN_MAX: u32 = 64 << 20;
+pub(crate) const PAYLOAD_LEN_MAX: u32 = 64 << 20;
 /// Longest data in one chunk of a reply in bytes (proto.md: the portable maximum).
-pub const CHUNK_LEN_MAX: u32 = 32 << 20;
+pub(crate) const CHUNK_LEN_MAX: u32 = 32 << 20;

@@ -6,10 +6,9 @@ use std::borrow::Cow;
 
 /// Longest text of an error in bytes, in the handshake and in chunks (proto.md "Conventions": strings SHOULD be no
 /// longer). QEMU treats texts above 1000 bytes as a broken server.
-pub const ERROR_TEXT_LEN_MAX: usize = 256;
+pub(crate) const ERROR_TEXT_LEN_MAX: usize = 256;
 
 /// Makes a text fit for an error: without NUL, and with dots in place of what is beyond [`ERROR_TEXT_LEN_MAX`].
-#[must_use]
 pub fn error_text(text: &str) -> Cow<'_, str> {
     const DOTS: &str = "...";
     if text.len() <= ERROR_TEXT_LEN_MAX && !text.contains('\0') {
@@ -54,7 +53,6 @@ pub enum NbdError {
 
 impl NbdError {
     /// The value on the wire.
-    #[must_use]
     pub const fn code(self) -> u32 {
         match self {
             Self::NotPermitted => 1,
@@ -69,7 +67,6 @@ impl NbdError {
     }
 
     /// Words for the text of a structured error; also what `Display` writes.
-    #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
             Self::NotPermitted => "operation not permitted",
@@ -85,7 +82,6 @@ impl NbdError {
 
     /// The error for a value from the wire. Unknown values count as [`Self::Invalid`], as proto.md
     /// tells clients to treat them; zero is no error.
-    #[must_use]
     pub const fn from_code(code: u32) -> Option<Self> {
         match code {
             0 => None,

@@ -13,7 +13,6 @@ use super::error::error_text;
 use super::wire::{ByteReader, WireBytes};
 
 /// The server's first 18 bytes.
-#[must_use]
 pub fn greeting() -> WireBytes {
     WireBytes::from_parts(&[
         &INIT_MAGIC.to_be_bytes(),
@@ -59,7 +58,6 @@ pub struct OptionHeader {
 
 impl OptionHeader {
     /// Parses 16 bytes; `None` when they are too few or the magic is wrong.
-    #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let mut reader = ByteReader::new(bytes);
         if reader.u64()? != OPTION_MAGIC {
@@ -88,7 +86,6 @@ pub enum MalformedOption {
 
 impl MalformedOption {
     /// Type of the option reply for this error.
-    #[must_use]
     pub const fn reply_type(self) -> u32 {
         match self {
             Self::Lengths | Self::NotText | Self::StringTooLong => option_reply::ERR_INVALID,
@@ -100,7 +97,7 @@ impl MalformedOption {
 ///
 /// # Errors
 /// If the string breaks one of these rules.
-pub fn parse_string(bytes: &[u8]) -> Result<&str, MalformedOption> {
+pub(crate) fn parse_string(bytes: &[u8]) -> Result<&str, MalformedOption> {
     if bytes.len() > STRING_LEN_MAX {
         return Err(MalformedOption::StringTooLong);
     }
@@ -153,7 +150,6 @@ impl<'a> InfoRequest<'a> {
     }
 
     /// Encodes the data of INFO or GO as a client sends it.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let wanted = [
             (self.wants_name, info::NAME),
@@ -221,7 +217,6 @@ impl<'a> MetaContextRequest<'a> {
 ///
 /// # Panics
 /// When `payload` is 4 GiB or longer; callers send at most a name and a few words.
-#[must_use]
 pub fn encode_option(option: u32, payload: &[u8]) -> Vec<u8> {
     let len = u32::try_from(payload.len()).expect("option data is shorter than 4 GiB");
     [
@@ -237,7 +232,6 @@ pub fn encode_option(option: u32, payload: &[u8]) -> Vec<u8> {
 ///
 /// # Panics
 /// When `payload` is 4 GiB or longer; every payload here is a few strings of at most 4096 bytes.
-#[must_use]
 pub fn option_reply(option: u32, reply_type: u32, payload: &[u8]) -> WireBytes {
     let len = u32::try_from(payload.len()).expect("option replies are short");
     WireBytes::from_parts(&[
@@ -250,13 +244,11 @@ pub fn option_reply(option: u32, reply_type: u32, payload: &[u8]) -> WireBytes {
 }
 
 /// An error reply to an option with a text for people, see [`error_text`].
-#[must_use]
-pub fn option_error(option: u32, reply_type: u32, text: &str) -> WireBytes {
+pub(crate) fn option_error(option: u32, reply_type: u32, text: &str) -> WireBytes {
     option_reply(option, reply_type, error_text(text).as_bytes())
 }
 
 /// Makes a client's string fit for an error text: escaped, and clipped to about 64 bytes.
-#[must_use]
 pub fn quoted(name: &str) -> String {
     const LEN_MAX: usize = 64;
     let mut text = String::new();
@@ -271,13 +263,11 @@ pub fn quoted(name: &str) -> String {
 }
 
 /// Payload of a SERVER reply: one export of a list.
-#[must_use]
-pub fn server_entry(name: &str, description: &str) -> Vec<u8> {
+pub(crate) fn server_entry(name: &str, description: &str) -> Vec<u8> {
     [counted(name.as_bytes()).as_slice(), description.as_bytes()].concat()
 }
 
 /// Payload of INFO_EXPORT; `size` is in bytes.
-#[must_use]
 pub fn info_export(size: u64, transmission_flags: u16) -> Vec<u8> {
     [
         info::EXPORT.to_be_bytes().as_slice(),
@@ -288,14 +278,12 @@ pub fn info_export(size: u64, transmission_flags: u16) -> Vec<u8> {
 }
 
 /// Payload of INFO_NAME or INFO_DESCRIPTION.
-#[must_use]
-pub fn info_text(kind: u16, text: &str) -> Vec<u8> {
+pub(crate) fn info_text(kind: u16, text: &str) -> Vec<u8> {
     [kind.to_be_bytes().as_slice(), text.as_bytes()].concat()
 }
 
 /// Payload of INFO_BLOCK_SIZE: the block sizes in [`super::constants`].
-#[must_use]
-pub fn info_block_size() -> Vec<u8> {
+pub(crate) fn info_block_size() -> Vec<u8> {
     [
         info::BLOCK_SIZE.to_be_bytes().as_slice(),
         &BLOCK_SIZE_MIN.to_be_bytes(),
@@ -306,14 +294,12 @@ pub fn info_block_size() -> Vec<u8> {
 }
 
 /// Payload of a META_CONTEXT reply.
-#[must_use]
-pub fn meta_context(id: u32, name: &str) -> Vec<u8> {
+pub(crate) fn meta_context(id: u32, name: &str) -> Vec<u8> {
     [id.to_be_bytes().as_slice(), name.as_bytes()].concat()
 }
 
 /// The answer to EXPORT_NAME, which has no reply header; `size` is in bytes.
-#[must_use]
-pub fn export_name_answer(size: u64, transmission_flags: u16, no_zeroes: bool) -> WireBytes {
+pub(crate) fn export_name_answer(size: u64, transmission_flags: u16, no_zeroes: bool) -> WireBytes {
     let padding_len = if no_zeroes {
         0
     } else {

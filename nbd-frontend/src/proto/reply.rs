@@ -59,7 +59,6 @@ pub struct StatusExtent {
 
 impl ReplyStyle {
     /// Format of the requests on a connection with this style of replies.
-    #[must_use]
     pub const fn request_format(self) -> HeaderFormat {
         match self {
             Self::Simple | Self::Structured => HeaderFormat::Compact,
@@ -68,7 +67,6 @@ impl ReplyStyle {
     }
 
     /// Reply to a request that succeeded and returns no data.
-    #[must_use]
     pub fn done(self, to: ReplyTo) -> WireBytes {
         match self {
             Self::Simple => WireBytes::from_parts(&[&simple_head(to, 0)]),
@@ -80,7 +78,6 @@ impl ReplyStyle {
 
     /// Header of one chunk in the reply to a read; its data follows, unless it is a hole. In a simple reply,
     /// one header stands before all the data.
-    #[must_use]
     pub fn content(self, to: ReplyTo, content: Content) -> WireBytes {
         let Content {
             offset,
@@ -102,7 +99,6 @@ impl ReplyStyle {
 
     /// Reply to a request that failed. `text` is for people and only chunks carry it; at most 40
     /// bytes of it cost no allocation.
-    #[must_use]
     pub fn error(self, to: ReplyTo, error: NbdError, text: &'static str) -> WireBytes {
         match self {
             Self::Simple => WireBytes::from_parts(&[&simple_head(to, error.code())]),
@@ -121,7 +117,6 @@ impl ReplyStyle {
     ///
     /// # Panics
     /// If the extents need 4 GiB or more. Callers give at most [`crate::session::limits::STATUS_EXTENT_COUNT_MAX`].
-    #[must_use]
     pub fn block_status(
         self,
         to: ReplyTo,
@@ -244,7 +239,6 @@ pub enum ReplyHeader {
 
 impl ReplyHeader {
     /// Length of the header that begins with `magic`, in bytes; `None` if no reply begins so.
-    #[must_use]
     pub const fn len_of(magic: u32) -> Option<usize> {
         match magic {
             SIMPLE_REPLY_MAGIC => Some(SIMPLE_REPLY_HEADER_LEN),
@@ -255,7 +249,6 @@ impl ReplyHeader {
     }
 
     /// Parses a header; `None` if bytes are missing, or no reply begins with this magic.
-    #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let mut reader = ByteReader::new(bytes);
         match reader.u32()? {

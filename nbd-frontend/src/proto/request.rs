@@ -19,7 +19,6 @@ pub enum HeaderFormat {
 
 impl HeaderFormat {
     /// Length of a header in bytes.
-    #[must_use]
     pub const fn header_len(self) -> usize {
         match self {
             Self::Compact => REQUEST_HEADER_LEN,
@@ -29,7 +28,6 @@ impl HeaderFormat {
 
     /// Longest payload of a request in bytes. With extended headers, a server should disconnect whoever sends more
     /// than it has advertised.
-    #[must_use]
     pub const fn payload_len_max(self) -> u32 {
         match self {
             Self::Compact => PAYLOAD_LEN_MAX,
@@ -90,7 +88,6 @@ impl RequestHeader {
     ///
     /// A client must set PAYLOAD_LEN on an extended WRITE, but QEMU (as of 10.0) does not, and sends its
     /// payload all the same. A server that relied on the flag would lose step with the stream.
-    #[must_use]
     pub const fn payload_len(&self, format: HeaderFormat) -> u64 {
         let is_flagged = match format {
             HeaderFormat::Compact => false,
@@ -104,7 +101,6 @@ impl RequestHeader {
     }
 
     /// Encodes a compact request; `None` when `length` needs more than 32 bits.
-    #[must_use]
     pub fn encode_compact(&self) -> Option<[u8; REQUEST_HEADER_LEN]> {
         let mut bytes = [0; REQUEST_HEADER_LEN];
         bytes[0..24].copy_from_slice(&self.encode_front(REQUEST_MAGIC));
@@ -113,7 +109,6 @@ impl RequestHeader {
     }
 
     /// Encodes an extended request.
-    #[must_use]
     pub fn encode_extended(&self) -> [u8; EXTENDED_REQUEST_HEADER_LEN] {
         let mut bytes = [0; EXTENDED_REQUEST_HEADER_LEN];
         bytes[0..24].copy_from_slice(&self.encode_front(EXTENDED_REQUEST_MAGIC));

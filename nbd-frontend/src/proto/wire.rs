@@ -18,10 +18,9 @@ enum Repr {
 impl WireBytes {
     /// Bytes that fit without an allocation: every reply header and every error chunk whose text
     /// is at most 40 bytes.
-    pub const INLINE_LEN_MAX: usize = 78;
+    pub(crate) const INLINE_LEN_MAX: usize = 78;
 
     /// Joins `parts`; allocates only when they are longer than [`Self::INLINE_LEN_MAX`].
-    #[must_use]
     pub fn from_parts(parts: &[&[u8]]) -> Self {
         let len: usize = parts.iter().map(|part| part.len()).sum();
         match u8::try_from(len) {
@@ -40,13 +39,11 @@ impl WireBytes {
     }
 
     /// Length in bytes.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.as_ref().len()
     }
 
     /// Whether there are no bytes.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.as_ref().is_empty()
     }
@@ -79,7 +76,6 @@ pub struct ByteReader<'a>(&'a [u8]);
 
 impl<'a> ByteReader<'a> {
     /// Starts at the front of `bytes`.
-    #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
@@ -117,13 +113,11 @@ impl<'a> ByteReader<'a> {
     }
 
     /// Whether everything was taken.
-    #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The bytes that were not taken yet.
-    #[must_use]
     pub const fn rest(&self) -> &'a [u8] {
         self.0
     }

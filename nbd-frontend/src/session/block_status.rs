@@ -22,13 +22,11 @@ pub struct Contexts {
 
 impl Contexts {
     /// Whether no context is selected.
-    #[must_use]
     pub const fn is_empty(self) -> bool {
         !self.allocation && !self.wants_dirty()
     }
 
     /// Whether `x-twinblk:dirty` is selected under either name.
-    #[must_use]
     pub const fn wants_dirty(self) -> bool {
         self.dirty || self.dirty_short
     }

@@ -18,20 +18,17 @@ pub struct RequestHandle {
 
 impl RequestHandle {
     /// The handle as one number, for callers that carry it through another table.
-    #[must_use]
     pub fn to_u64(self) -> u64 {
         (u64::from(self.generation) << 32) | u64::from(self.slot)
     }
 
     /// Number of the slot that the request has in its session. It is below [`REQUEST_COUNT_MAX`], and no other
     /// request in flight has the same.
-    #[must_use]
     pub const fn slot(self) -> u32 {
         self.slot
     }
 
     /// The handle for which [`Self::to_u64`] returned `number`.
-    #[must_use]
     pub const fn from_u64(number: u64) -> Self {
         let [g0, g1, g2, g3, s0, s1, s2, s3] = number.to_be_bytes();
         Self {

@@ -29,7 +29,7 @@ pub const REQUEST_BYTES_MAX: u64 = 96 << 20;
 pub const STATUS_EXTENT_COUNT_MAX: usize = 1024;
 
 /// Room in bytes that is reserved for the reply to a block status: the chunks of all three contexts fit.
-pub const STATUS_REPLY_LEN_MAX: usize = 3 * (16 * STATUS_EXTENT_COUNT_MAX + 64);
+pub(crate) const STATUS_REPLY_LEN_MAX: usize = 3 * (16 * STATUS_EXTENT_COUNT_MAX + 64);
 
 /// No further request is taken while more bytes than this are emitted and not yet reported as sent, so that a
 /// client that does not read its replies stalls only itself. Large enough to keep a fast socket busy while the
@@ -38,11 +38,11 @@ pub const UNSENT_BYTES_MAX: usize = 8 << 20;
 
 /// Nor while they are this many more than the room that is reserved for them: replies without data take memory, too.
 /// Those to a full queue of writes fit four times.
-pub const UNRESERVED_BYTES_MAX: usize = 16 << 10;
+pub(crate) const UNRESERVED_BYTES_MAX: usize = 16 << 10;
 
 /// Shortest write payload in bytes worth receiving straight into its buffer; shorter ones arrive
 /// together with their neighbours in one receive.
-pub const DIRECT_RECEIVE_LEN_MIN: usize = 64 << 10;
+pub(crate) const DIRECT_RECEIVE_LEN_MIN: usize = 64 << 10;
 
 /// Shortest missing part of a payload, in bytes, that is worth a receive of its own.
-pub const DIRECT_RECEIVE_TAIL_MIN: usize = 4 << 10;
+pub(crate) const DIRECT_RECEIVE_TAIL_MIN: usize = 4 << 10;

@@ -84,7 +84,6 @@ pub enum RequestKind<B> {
 impl<B> RequestKind<B> {
     /// Bytes that were reserved for its reply by [`BufferPool::reserve_read`](super::BufferPool::reserve_read); 0 if
     /// that has no data.
-    #[must_use]
     pub const fn reply_room(&self) -> usize {
         match self {
             Self::Read { len, .. } => *len as usize,
@@ -117,7 +116,6 @@ pub struct Outbox<B, R>(Vec<Output<B, R>>);
 
 impl<B, R> Outbox<B, R> {
     /// An empty queue.
-    #[must_use]
     pub const fn new() -> Self {
         Self(Vec::new())
     }
@@ -128,7 +126,6 @@ impl<B, R> Outbox<B, R> {
     }
 
     /// Whether there is nothing to do.
-    #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

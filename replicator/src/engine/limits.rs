@@ -30,21 +30,21 @@ impl Engine {
     pub const SLOW_DISK_TIMEOUTS: u32 = 4;
 
     /// A trim that makes progress, and what waits behind it, may take this many times as long as a flush.
-    pub const TRIM_TIMEOUTS: u32 = 10;
+    pub(crate) const TRIM_TIMEOUTS: u32 = 10;
 
     /// If this disk answers nothing for the disk timeout divided by this, it is in doubt, and the peer is not removed
     /// from the view any more: it may have to serve. A flush that alone lasts raises no doubt before the whole timeout.
-    pub const DISK_DOUBT_PARTS: u32 = 5;
+    pub(crate) const DISK_DOUBT_PARTS: u32 = 5;
 
     /// After a SIGSTOP the answers to finished operations may still be unread: overdue ones get this much longer
     /// before they count as hung.
-    pub const LATE_GRACE: Duration = Duration::from_millis(100);
+    pub(crate) const LATE_GRACE: Duration = Duration::from_millis(100);
 
     /// Unretired writes that make a batch. A flush round begins once there is a batch, and a second's worth of writes.
     pub const UNRETIRED_MAX: usize = 4096;
 
     /// Blocks of unretired writes that make a batch, too: 128 MiB, about a second of what a slow disk writes.
-    pub const UNRETIRED_BLOCKS_MAX: u64 = 1 << 15;
+    pub(crate) const UNRETIRED_BLOCKS_MAX: u64 = 1 << 15;
 
     /// Batches at which new writes wait, however fast they came. This bounds the marks after a lost session to less than
     /// 2 GiB, and the list of the writes to 1 MiB, with room for those that are admitted already.
@@ -56,7 +56,7 @@ impl Engine {
 
     /// A round closes the last epoch after this much idle time, so that the activity log is not pinned for ever
     /// (interleavings F19).
-    pub const IDLE_ROUND_AFTER: Duration = Duration::from_secs(1);
+    pub(crate) const IDLE_ROUND_AFTER: Duration = Duration::from_secs(1);
 
     /// The activity log outlasts this much idle time: longer than the pauses between a guest's writebacks.
     pub(crate) const LOG_WARM_FOR: Duration = Duration::from_secs(60);
@@ -65,7 +65,7 @@ impl Engine {
     pub const PEER_WORK_MAX: usize = 2 * Self::WRITES_MAX + 64;
 
     /// Barriers from the peer that are not acknowledged. It has only one under way at a time.
-    pub const PEER_EPOCHS_MAX: usize = 16;
+    pub(crate) const PEER_EPOCHS_MAX: usize = 16;
 
     /// Messages kept while a record is made durable: a window of writes, and some for control.
     pub const DEFERRED_MAX: usize = 2 * Self::WRITES_MAX + 64;
@@ -76,7 +76,7 @@ impl Engine {
 
     /// A target requests blocks that the source could not read again after this time: short enough that a passing
     /// fault does not show, long enough not to hammer a bad sector.
-    pub const RESYNC_RETRY_AFTER: Duration = Duration::from_secs(1);
+    pub(crate) const RESYNC_RETRY_AFTER: Duration = Duration::from_secs(1);
 
     /// Resync requests a target keeps under way: 8 MiB in flight.
     pub const RESYNC_WINDOW: usize = 16;
@@ -87,13 +87,13 @@ impl Engine {
     /// A source writes the cleared marks of a resync to disk after this many blocks, 1 GiB, or after
     /// [`Self::SETTLE_EVERY`]. The target does so with the next round only, so an interruption costs the copying of
     /// two such steps.
-    pub const SETTLE_EVERY_BLOCKS: u64 = 1 << 18;
+    pub(crate) const SETTLE_EVERY_BLOCKS: u64 = 1 << 18;
 
     /// Time after which a resync writes its cleared marks to disk; see [`Self::SETTLE_EVERY_BLOCKS`].
-    pub const SETTLE_EVERY: Duration = Duration::from_secs(5);
+    pub(crate) const SETTLE_EVERY: Duration = Duration::from_secs(5);
 
     /// Pages in one metadata request: 1 MiB.
-    pub const META_PAGES_MAX: usize = 256;
+    pub(crate) const META_PAGES_MAX: usize = 256;
 
     /// Pages of the map in memory: 32 MiB, for 31.5 GiB of volume. Beyond them there are only those that operations
     /// under way use.
@@ -101,30 +101,30 @@ impl Engine {
 
     /// A page is closed when it has not changed for this long, or for twice as long. The next write to one of its
     /// blocks then waits for the metadata.
-    pub const MAP_REST: Duration = Duration::from_secs(5);
+    pub(crate) const MAP_REST: Duration = Duration::from_secs(5);
 
     /// Blocks of zeroes under way: 32 MiB. A disk may have to write them out, and a FLUSH and a takeover wait for that
     /// (R13). This is half of `AHEAD_BYTES_MAX`: a peer whose disk is slow with them holds up no other writes.
-    pub const ZERO_BLOCKS_MAX: u64 = 1 << 13;
+    pub(crate) const ZERO_BLOCKS_MAX: u64 = 1 << 13;
 
     /// Blocks zeroed in one piece; one piece is under way at a time. Long enough for sequential disks, short enough
     /// that guests do not wait long behind it.
-    pub const GROW_PIECE_BLOCKS: u64 = 4096;
+    pub(crate) const GROW_PIECE_BLOCKS: u64 = 4096;
 
     /// While guests write, a resync requests nothing more with this many blocks under way: 1.5 MiB, one full request each
     /// to be read, sent and written.
-    pub const RESYNC_BLOCKS_BESIDE_GUESTS: u64 = 3 * Self::RESYNC_REQUEST_BLOCKS;
+    pub(crate) const RESYNC_BLOCKS_BESIDE_GUESTS: u64 = 3 * Self::RESYNC_REQUEST_BLOCKS;
 
     /// For how long after a write guests count as writing. Those with longer pauses lose next to nothing anyway.
-    pub const GUESTS_BUSY_FOR: Duration = Duration::from_millis(20);
+    pub(crate) const GUESTS_BUSY_FOR: Duration = Duration::from_millis(20);
 
     /// How often guests' latencies are judged while something is copied: long enough for a pace to take effect,
     /// but much shorter than what a person would call slow.
-    pub const THROTTLE_WINDOW: Duration = Duration::from_millis(250);
+    pub(crate) const THROTTLE_WINDOW: Duration = Duration::from_millis(250);
 
     /// Blocks in one pass: 512 KiB, read in one piece, and digested in less time than a guest
     /// notices.
-    pub const VERIFY_BLOCKS_MAX: u64 = 128;
+    pub(crate) const VERIFY_BLOCKS_MAX: u64 = 128;
 
     /// Number of ranges with differences that a report lists; further differences are only counted.
     pub const VERIFY_RANGES_MAX: usize = 16;

@@ -188,7 +188,6 @@ pub struct Engine {
 
 impl Engine {
     /// An engine with no disk, no session and no role.
-    #[must_use]
     pub fn new(config: EngineConfig) -> Self {
         Self {
             now: Instant::ZERO,
@@ -265,7 +264,6 @@ impl Engine {
     }
 
     /// When `Input::Tick` is needed, if no other input comes before.
-    #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         self.first_due()
     }

@@ -11,7 +11,6 @@ use crate::types::{
 
 impl Engine {
     /// Role of this node: Primary only while it serves guests. Cheap, unlike a whole snapshot.
-    #[must_use]
     pub fn role(&self) -> Role {
         match self.authority.is_serving() {
             true => Role::Primary,
@@ -20,13 +19,11 @@ impl Engine {
     }
 
     /// The newest view that this node has heard of. Cheap, unlike a whole snapshot.
-    #[must_use]
     pub fn view_number(&self) -> ViewNumber {
         self.authority.view_number()
     }
 
     /// The whole state, for status and metrics.
-    #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         let peer = self.peer.hello();
         Snapshot {
@@ -86,7 +83,6 @@ impl Engine {
 
     /// Number of requests, writes and reads in memory, for guests here and for the peer. It is 0 once all have ended:
     /// one that stayed would never be freed.
-    #[must_use]
     pub fn under_way(&self) -> usize {
         self.guests.under_way()
             + self.resync.under_way()
@@ -95,7 +91,6 @@ impl Engine {
     }
 
     /// What the controller must know of the local replica; `None` while none is attached.
-    #[must_use]
     pub fn replica_facts(&self) -> Option<ReplicaFacts> {
         if !self.disk.is_attached() {
             return None;
@@ -140,7 +135,6 @@ impl Engine {
     }
 
     /// Whether guests read the local replica, so that it can be asked what the volume holds.
-    #[must_use]
     pub fn reads_are_local(&self) -> bool {
         self.authority.is_active() && self.local_usable()
     }
@@ -148,7 +142,6 @@ impl Engine {
     /// Splits `range` into alternating runs of marked and unmarked blocks, at most `count_max`. Marked: the peer
     /// may lack them. `None` without a local replica, which keeps the marks. Writes on their way to the peer are
     /// not marked.
-    #[must_use]
     pub fn marks(&self, range: BlockRange, count_max: usize) -> Option<Vec<MarkRun>> {
         // While everything is copied to this disk, it is not the peer that lacks something.
         let replica = self
@@ -176,7 +169,6 @@ impl Engine {
 
     /// Number of marked blocks in `range`, which the peer may lack, or which have yet to be copied to this Primary's
     /// own disk; 0 without a local replica.
-    #[must_use]
     pub fn marked_blocks(&self, range: BlockRange) -> BlockCount {
         let replica = self.disk.replica();
         let marked = replica.map_or(0, |replica| replica.bitmap.count_in(range).0);
@@ -184,7 +176,6 @@ impl Engine {
     }
 
     /// Size of all volumes together: as the view says, but never more than the replica has.
-    #[must_use]
     pub fn volume_blocks(&self) -> BlockCount {
         let own = self.disk.replica().map(|_| self.disk.replica_blocks().0);
         let agreed = self
@@ -200,7 +191,6 @@ impl Engine {
     }
 
     /// State of the local replica. Cheap, unlike a whole snapshot.
-    #[must_use]
     pub fn disk_state(&self) -> DiskState {
         match self.disk.state() {
             AttachState::Diskless => DiskState::Diskless,
@@ -300,26 +290,22 @@ impl Engine {
     }
 
     /// Whether reads of the attached replica are checked against a map.
-    #[must_use]
     pub fn checks_integrity(&self) -> bool {
         self.disk.has_integrity_map()
     }
 
     /// Bytes of write payloads that a suspension holds, also of those behind zeroes that pause.
-    #[must_use]
     pub fn suspended_bytes(&self) -> usize {
         self.guests.suspended_bytes()
     }
 
     /// Whether the peer's disk of the volume at `place` frees space that is unmapped, as the peer last reported. Any
     /// other disk may have to write zeroes out.
-    #[must_use]
     pub fn peer_unmaps(&self, place: usize) -> bool {
         self.guests.peer_unmaps().has(place)
     }
 
     /// Counts what is in memory now.
-    #[must_use]
     pub fn memory(&self) -> Memory {
         let session = self.peer.session();
         let mut memory = Memory {

@@ -111,7 +111,6 @@ impl Memory {
 
 impl BufferPool {
     /// An empty pool; it grows with use.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
@@ -120,7 +119,6 @@ impl BufferPool {
     ///
     /// # Panics
     /// When the machine is out of memory.
-    #[must_use]
     pub fn take(&self, len: usize) -> AlignedBuf {
         let bytes = Self::footprint(len);
         let mut memory = self.shared.hand_out(bytes).unwrap_or_else(|| {
@@ -135,7 +133,6 @@ impl BufferPool {
     }
 
     /// Bytes that a buffer of `len` takes.
-    #[must_use]
     pub fn footprint(len: usize) -> usize {
         let class = CLASS_LENS.iter().find(|&&class_len| len <= class_len);
         class.map_or_else(
@@ -145,13 +142,11 @@ impl BufferPool {
     }
 
     /// Bytes handed out and not yet returned. The admission of more work depends on this.
-    #[must_use]
     pub fn out_bytes(&self) -> usize {
         self.shared.out_bytes.load(Ordering::Relaxed)
     }
 
     /// A copy of `bytes` in an aligned buffer.
-    #[must_use]
     pub fn copy_of(&self, bytes: &[u8]) -> Payload {
         let mut buffer = self.take(bytes.len());
         buffer.as_mut().copy_from_slice(bytes);
@@ -216,13 +211,11 @@ pub struct AlignedBuf {
 
 impl AlignedBuf {
     /// Usable length in bytes.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
     /// Whether it has no byte.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }

@@ -12,7 +12,6 @@ use crate::types::Instant;
 ///
 /// # Panics
 /// If the kernel does not know the clock (before Linux 2.6.28).
-#[must_use]
 pub fn now() -> Instant {
     let elapsed = read(ClockId::CLOCK_MONOTONIC_RAW).as_nanos();
     #[cfg(all(feature = "marks", debug_assertions))]
@@ -29,13 +28,11 @@ static TEST_RATE: std::sync::LazyLock<u128> = std::sync::LazyLock::new(|| {
 });
 
 /// Milliseconds since 1970-01-01 UTC, for people only: this clock may jump.
-#[must_use]
 pub fn unix_millis() -> u64 {
     u64::try_from(read(ClockId::CLOCK_REALTIME).as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Time since this machine booted, including suspensions. The kernel gives the start times of processes on this clock.
-#[must_use]
 pub fn since_boot() -> Duration {
     read(ClockId::CLOCK_BOOTTIME)
 }
@@ -43,14 +40,13 @@ pub fn since_boot() -> Duration {
 /// Time that this machine has spent suspended since it booted. If it has grown between two readings, the
 /// machine slept in between: `now()` did not count that time, and every lease and grant is void. The value may
 /// be too low by the time between reading two clocks, but never too high.
-#[must_use]
 pub fn suspended() -> Duration {
     let since_boot = read(ClockId::CLOCK_BOOTTIME);
     since_boot.saturating_sub(read(ClockId::CLOCK_MONOTONIC))
 }
 
 /// If [`suspended`] grows by this much, the machine slept; less may be the time between reading two clocks.
-pub const SUSPENSION_MIN: Duration = Duration::from_millis(20);
+pub(crate) const SUSPENSION_MIN: Duration = Duration::from_millis(20);
 
 /// Notices that the machine slept. A reading that was interrupted between its two clocks is too low, and the
 /// next one is right again, so the greatest value ever read is what counts.

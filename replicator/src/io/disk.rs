@@ -151,13 +151,11 @@ pub enum OpenError {
 
 impl OpenError {
     /// Whether a later attempt may succeed without anybody changing anything.
-    #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::InUse { .. } | Self::WrittenTo { .. })
     }
 
     /// Whether only people can say what the disk is, so that trying again does not help.
-    #[must_use]
     pub fn is_for_people(&self) -> bool {
         matches!(self, Self::OfOther { .. } | Self::Exchanged { .. })
     }
@@ -195,14 +193,12 @@ pub enum DiskNumber {
 
 impl DiskNumber {
     /// The block device itself, or the device of the file's filesystem.
-    #[must_use]
     pub fn device(self) -> u64 {
         let (Self::BlockDevice(device) | Self::File { device, .. }) = self;
         device
     }
 
     /// Number of the file or device with this metadata.
-    #[must_use]
     pub fn of(found: &std::fs::Metadata) -> Self {
         match found.file_type().is_block_device() {
             true => Self::BlockDevice(found.rdev()),
@@ -315,13 +311,11 @@ impl Disk {
     }
 
     /// Where it begins in its [file](Self::file).
-    #[must_use]
     pub fn origin(&self) -> ByteOffset {
         self.origin
     }
 
     /// Length in bytes when it was opened.
-    #[must_use]
     pub fn len(&self) -> ByteLen {
         self.len
     }
@@ -425,25 +419,21 @@ impl Disk {
     }
 
     /// Whether its length is 0.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len.0 == 0
     }
 
     /// Number by which the kernel knows the device.
-    #[must_use]
     pub fn number(&self) -> DiskNumber {
         self.number
     }
 
     /// Kind of the device.
-    #[must_use]
     pub fn kind(&self) -> DiskKind {
         self.kind
     }
 
     /// Whether the device frees unmapped space, as last determined.
-    #[must_use]
     pub fn unmapping(&self) -> Unmapping {
         self.unmapping
     }
@@ -456,27 +446,17 @@ impl Disk {
         }
     }
 
-    /// Determines again whether the device frees unmapped space: a logical volume does not while it has a
-    /// snapshot, or after a move to other disks.
-    pub fn look_at_unmapping(&mut self) -> Unmapping {
-        if let DiskNumber::BlockDevice(number) = self.number {
-            self.unmapping = unmapping::of_device(number);
-        }
-        self.unmapping
-    }
 
     pub(super) fn set_unmapping(&mut self, unmapping: Unmapping) {
         self.unmapping = unmapping;
     }
 
     /// The handle for operations on the device.
-    #[must_use]
     pub fn file(&self) -> &IoFile {
         &self.file
     }
 
     /// The mechanism that carries out its operations if the event loop uses `of_loop`.
-    #[must_use]
     pub fn backend(&self, of_loop: BackendKind) -> BackendKind {
         of_loop.for_route(self.file.route)
     }
@@ -573,7 +553,6 @@ pub fn proves_zero(path: &Path) -> io::Result<bool> {
 }
 
 /// The error that the engine gets for an errno.
-#[must_use]
 pub fn disk_error(errno: Errno) -> DiskError {
     match errno {
         // After a timeout of the kernel's, the operation has ended as with any other error; after the engine's

@@ -165,7 +165,6 @@ impl DiskQueue {
     ///
     /// # Panics
     /// If there are not as many devices as volumes.
-    #[must_use]
     pub fn new(row: VolumeRow, disks: Vec<Disk>, pool: BufferPool, base: Token) -> Self {
         assert_eq!(
             row.disk_places().count(),
@@ -205,7 +204,6 @@ impl DiskQueue {
 
     /// Whether [`Self::join`] may close the devices that `row` has released: no operation can still land there. `false`,
     /// too, if `row` needs a device that is closed.
-    #[must_use]
     pub fn may_release_for(&self, row: &VolumeRow) -> bool {
         let mut places = 0..self.devices.len().min(row.count());
         places.all(|place| match row.disk_index(place) {
@@ -252,13 +250,11 @@ impl DiskQueue {
     }
 
     /// The device of the volume in that place.
-    #[must_use]
     pub fn disk(&self, place: usize) -> Option<&Disk> {
         self.device(place).map(|device| &device.disk)
     }
 
     /// Places of the devices on which trims free space.
-    #[must_use]
     pub fn unmaps(&self) -> Places {
         let those = self.placed().filter(|(place, device)| {
             let all = self.row.ranges(*place, BlockCount(u64::MAX / BLOCK_LEN));
@@ -278,15 +274,9 @@ impl DiskQueue {
         core::mem::take(&mut self.unmapping_refused)
     }
 
-    /// Whether a block device frees no space now but may do so later, for example once an LVM snapshot of it is
-    /// removed.
-    #[must_use]
-    pub fn may_unmap_later(&self) -> bool {
-        self.devices.iter().flatten().any(Device::may_unmap_later)
-    }
 
-    /// Device numbers of the devices of [`Self::may_unmap_later`].
-    #[must_use]
+    /// Numbers of the block devices that free no space now but may do so later, for example once an LVM snapshot of
+/// them is removed.
     pub fn not_unmapping(&self) -> Vec<u64> {
         let number = |device: &Device| match device.disk.number() {
             DiskNumber::BlockDevice(number) if device.may_unmap_later() => Some(number),
@@ -308,15 +298,8 @@ impl DiskQueue {
         }
     }
 
-    /// Checks the devices of [`Self::may_unmap_later`] again. May block.
-    pub fn look_at_unmapping(&mut self) {
-        for number in self.not_unmapping() {
-            self.note_unmapping(number, unmapping::of_device(number));
-        }
-    }
 
     /// Whether none of the devices had a volatile cache when they were last checked.
-    #[must_use]
     pub fn is_write_through(&self) -> bool {
         self.placed().all(|(_, it)| it.disk.is_write_through)
     }
@@ -340,13 +323,11 @@ impl DiskQueue {
 
     /// Place of the device that caused the newest failure of a command; `None`: no command has failed. If
     /// several pieces of the command failed, it is the device of the first one.
-    #[must_use]
     pub fn failed(&self) -> Option<usize> {
         self.failed
     }
 
     /// Place of the device with the oldest operation in flight.
-    #[must_use]
     pub fn slowest(&self) -> Option<usize> {
         let commands = self.commands.iter().flatten();
         let oldest = commands.min_by_key(|command| command.begun);
@@ -356,7 +337,6 @@ impl DiskQueue {
     /// Whether zeroing a range of the volume at `place` is certainly faster than writing as many bytes: the
     /// filesystem makes the zeroes, and has never refused to. Always `false` for a block device: it may take
     /// longer over zeroes that stay allocated, and shows whether it can unmap only when asked.
-    #[must_use]
     pub fn zeroes_are_fast(&self, place: usize, may_unmap: bool) -> bool {
         let Some(Device { disk, zeroing, .. }) = self.device(place) else {
             return false;
@@ -370,7 +350,6 @@ impl DiskQueue {
 
     /// Which of `len` bytes from `offset` on are known to be zeroes, on the block device at `place`: those that
     /// were zeroed since it was opened, and those that a survey has found. Returns at most `count_max` extents.
-    #[must_use]
     pub fn known_extents(
         &self,
         place: usize,
@@ -383,7 +362,6 @@ impl DiskQueue {
     }
 
     /// How far the survey of the device at `place` is; `None` if that is no thin volume.
-    #[must_use]
     pub fn survey(&self, place: usize) -> Option<Survey> {
         let device = self.device(place)?;
         matches!(device.disk.unmapping(), Unmapping::Thin { .. }).then_some(device.survey)
@@ -409,7 +387,6 @@ impl DiskQueue {
     }
 
     /// Commands begun and not ended: operations that may still land (R14).
-    #[must_use]
     pub fn in_flight(&self) -> usize {
         self.commands.len() - self.free.len()
     }

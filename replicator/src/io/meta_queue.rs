@@ -47,7 +47,6 @@ enum Stage {
 
 impl MetaQueue {
     /// A queue for the area that begins at `origin` of the device.
-    #[must_use]
     pub fn new(disk: Disk, origin: ByteOffset, pool: BufferPool, base: Token) -> Self {
         Self {
             disk,
@@ -60,13 +59,11 @@ impl MetaQueue {
     }
 
     /// The device.
-    #[must_use]
     pub fn disk(&self) -> &Disk {
         &self.disk
     }
 
     /// Requests begun or waiting.
-    #[must_use]
     pub fn in_flight(&self) -> usize {
         self.waiting.len() + usize::from(self.current.is_some())
     }

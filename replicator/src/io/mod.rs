@@ -68,7 +68,6 @@ pub enum BackendKind {
 
 impl BackendKind {
     /// The word in `status`.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::IoUring => "io_uring",
@@ -78,7 +77,7 @@ impl BackendKind {
 
     /// The mechanism that carries out operations on a file of this route.
     #[must_use]
-    pub fn for_route(self, route: FileRoute) -> Self {
+    pub(crate) fn for_route(self, route: FileRoute) -> Self {
         match route {
             FileRoute::Ring => self,
             FileRoute::Threads | FileRoute::Inline => Self::Portable,
@@ -105,7 +104,6 @@ impl Wait {
     }
 
     /// Waits at most this long, for any completion.
-    #[must_use]
     pub fn at_most(timeout: Duration) -> Self {
         Self {
             timeout: Some(timeout),

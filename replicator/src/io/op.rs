@@ -58,7 +58,6 @@ pub(super) struct OpenFile {
 
 impl IoFile {
     /// Takes an open descriptor.
-    #[must_use]
     pub fn new(fd: OwnedFd, route: FileRoute) -> Self {
         Self::with_nowait(fd, route, Nowait::trusted())
     }
@@ -75,7 +74,6 @@ impl IoFile {
     }
 
     /// Whether its durable writes may rely on FUA.
-    #[must_use]
     pub fn fua(&self) -> &FuaSupport {
         &self.open.fua
     }
@@ -124,28 +122,24 @@ impl Socket {
 
     /// Whether the other end has stopped sending. Over TCP, an end that is gone looks just like this. Reads
     /// nothing and does not wait.
-    #[must_use]
     pub fn has_ended(&self) -> bool {
         self.is_any(PollFlags::from_bits_retain(nix::libc::POLLRDHUP))
     }
 
     /// Whether the other end of a Unix socket is closed, and has not only stopped sending. Over TCP, true only
     /// once both ends are closed.
-    #[must_use]
     pub fn has_hung_up(&self) -> bool {
         self.is_any(PollFlags::empty())
     }
 
     /// Bytes sent by TCP that the other host has not acknowledged; it never acknowledges any for a closed
     /// socket. `u64::MAX` if the kernel does not say.
-    #[must_use]
     pub fn unacknowledged_len(&self) -> u64 {
         sys::unacknowledged_len(self).unwrap_or(u64::MAX)
     }
 
     /// About how many bytes wait on this host for the link, in TCP and in the network device; 0 if the kernel does not
     /// say. Bytes on their way do not count, since a long link has many although it is not full.
-    #[must_use]
     pub fn backlog_len(&self) -> usize {
         sys::unsent_len(self).unwrap_or(0) + sys::queued_packets_len(self).unwrap_or(0)
     }

@@ -30,14 +30,12 @@ impl PidFd {
     }
 
     /// Waits at most `timeout` for the process to end; returns whether it has ended.
-    #[must_use]
     pub fn wait(&self, timeout: PollTimeout) -> bool {
         let mut fds = [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)];
         poll(&mut fds, timeout).is_ok_and(|ready| ready > 0)
     }
 
     /// Whether the process has ended.
-    #[must_use]
     pub fn has_ended(&self) -> bool {
         self.wait(PollTimeout::ZERO)
     }

@@ -62,7 +62,6 @@ pub struct DiskProbe {
 
 impl DiskProbe {
     /// For a disk that is open.
-    #[must_use]
     pub fn of(disk: &Disk) -> Self {
         let open = &disk.file().open;
         Self {
@@ -73,7 +72,6 @@ impl DiskProbe {
     }
 
     /// For a file that each probe opens; `None` if it does not exist.
-    #[must_use]
     pub fn at(path: PathBuf) -> Option<Self> {
         let number = DiskNumber::of(&fs::metadata(&path).ok()?);
         Some(Self {
@@ -99,13 +97,11 @@ impl DiskProbe {
     }
 
     /// Whether a probe waits for the disk.
-    #[must_use]
     pub fn is_running(&self) -> bool {
         self.shared.probing.try_lock().is_err()
     }
 
     /// The requests since the last call.
-    #[must_use]
     pub fn take_window(&self, now: Instant) -> Window {
         lock(&self.shared.meter).take(now)
     }

@@ -38,7 +38,6 @@ pub(super) fn announce_writer(file: &impl AsFd) -> Result<(), Errno> {
 }
 
 /// Whether QEMU, or an attached replica, has announced that it writes to `file` through another open file.
-#[must_use]
 pub fn has_other_writer(file: &impl AsFd) -> bool {
     let mut lock = byte_lock(libc::F_WRLCK, USED.start + WRITE);
     // A lock of the whole file is another program's, and says nothing about writes.

@@ -6,10 +6,10 @@ use std::io::IoSlice;
 use crate::types::Payload;
 
 /// Most pieces in one batch: the kernel's IOV_MAX.
-pub const BATCH_PIECES_MAX: usize = 1024;
+pub(crate) const BATCH_PIECES_MAX: usize = 1024;
 /// A batch takes nothing more once it is this long: a larger one would only keep the first replies
 /// in it waiting. One payload may exceed it (a read reply of 32 MiB is one piece).
-pub const BATCH_BYTES_MAX: usize = 1 << 20;
+pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Payloads up to this length are copied into the batch: cheaper than a piece of their own.
 const COPY_LEN_MAX: usize = 512;
 /// Capacity kept of a used batch for the next one.
@@ -40,13 +40,11 @@ enum Piece {
 
 impl SendBatch {
     /// Length in bytes.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
     /// Whether there is nothing to send.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -113,19 +111,16 @@ pub struct SendQueue {
 
 impl SendQueue {
     /// Bytes queued, without those in flight.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
     /// Whether nothing is queued and nothing in flight.
-    #[must_use]
     pub fn is_idle(&self) -> bool {
         self.len == 0 && !self.in_flight
     }
 
     /// Whether nothing is queued.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }

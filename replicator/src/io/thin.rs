@@ -47,7 +47,6 @@ pub struct ThinVolume {
 
 impl ThinVolume {
     /// `None` if the device with this number is no such volume.
-    #[must_use]
     pub fn with_number(number: u64) -> Option<Self> {
         let control = File::options().read(true).write(true).open(CONTROL).ok()?;
         let table = |number| sys::device_mapper_table(&control, number).ok();

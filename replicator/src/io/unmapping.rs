@@ -34,8 +34,7 @@ pub enum Unmapping {
 impl Unmapping {
     /// Whether trims free space on the device if its volume begins at `start` in the resource's row. Engines cut trims
     /// at the ends of extents, so chunks that cross these would never be freed, but written to.
-    #[must_use]
-    pub fn frees(self, start: ByteOffset) -> bool {
+    pub(crate) fn frees(self, start: ByteOffset) -> bool {
         match self {
             Self::Punch => true,
             Self::Thin { chunk_len } => {
@@ -74,7 +73,6 @@ pub(super) fn of_file(file: &impl AsFd, len: u64) -> Unmapping {
 }
 
 /// What the block device with this number can do to free space.
-#[must_use]
 pub fn of_device(number: u64) -> Unmapping {
     let sysfs = format!("/sys/dev/block/{}:{}", major(number), minor(number));
     let limit = |name: &str| {

@@ -16,7 +16,6 @@ pub(super) const PLAIN_LEVELS: [&str; 4] = ["linear", "raid0", "raid1", "raid10"
 
 /// Whether a flush of the block device with this number has nothing to do. That never holds for a thin volume, whose
 /// flushes commit allocations. May block.
-#[must_use]
 pub fn is_write_through(number: u64) -> bool {
     let sysfs = format!("/sys/dev/block/{}:{}", major(number), minor(number));
     lacks_cache(Path::new(&sysfs), 0)

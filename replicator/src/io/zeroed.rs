@@ -42,7 +42,6 @@ pub struct Holes(BitSet);
 
 impl Holes {
     /// A volume of `len` bytes of which nothing is mapped.
-    #[must_use]
     pub fn all(len: u64) -> Self {
         let mut chunks = BitSet::default();
         chunks.insert(0..len / CHUNK_LEN);
@@ -56,7 +55,6 @@ impl Holes {
     }
 
     /// Whether the byte at `offset` is in a hole.
-    #[must_use]
     pub fn has(&self, offset: u64) -> bool {
         let chunk = offset / CHUNK_LEN;
         self.0.count_in(chunk..chunk + 1) == 1

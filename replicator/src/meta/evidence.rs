@@ -188,7 +188,6 @@ pub struct Evidence {
 
 impl Evidence {
     /// Starts from the replica's metadata. `read` returns a page of them, or `None` if that fails.
-    #[must_use]
     pub fn new(superblock: &Superblock, read: impl Fn(ByteOffset) -> Option<PageBytes>) -> Self {
         let mut slots = match superblock.sampling() {
             Sampling::Kept | Sampling::Stale | Sampling::Pending => {

@@ -44,7 +44,6 @@ impl Checksum {
     pub const OF_ZEROES: Self = Self(0x98f9_4189);
 
     /// Of these bytes. A crc32c of 0 counts as 1, since 0 is taken.
-    #[must_use]
     pub fn of(block: &[u8]) -> Self {
         Self(crc32c::crc32c(block).max(1))
     }
@@ -54,7 +53,6 @@ impl Checksum {
 pub type Checksums = [Checksum; SUMS];
 
 /// Checksums of which none is known.
-#[must_use]
 pub fn unknown() -> Box<Checksums> {
     Box::new([Checksum::UNKNOWN; SUMS])
 }
@@ -68,13 +66,11 @@ impl MapPageNr {
     ///
     /// # Panics
     /// If no volume has such a block.
-    #[must_use]
     pub fn of(block: BlockIndex) -> Self {
         Self(u32::try_from(block.0 / SUMS_PER_PAGE).expect("the layout's size limit"))
     }
 
     /// Its blocks, not cut at the volume's end.
-    #[must_use]
     pub fn blocks(self) -> BlockRange {
         let first = BlockIndex(u64::from(self.0) * SUMS_PER_PAGE);
         BlockRange::new(first, BlockCount(SUMS_PER_PAGE))
@@ -96,7 +92,6 @@ pub(crate) fn has_magic(page: &PageBytes) -> bool {
 }
 
 /// The bytes of page `nr`.
-#[must_use]
 pub fn encode(nr: MapPageNr, owner: MapOwner, sums: &Checksums) -> PageBytes {
     let mut bytes = ZERO_PAGE;
     bytes[..HEADER_LEN].copy_from_slice(header(nr, owner).as_bytes());
@@ -109,7 +104,6 @@ pub fn encode(nr: MapPageNr, owner: MapOwner, sums: &Checksums) -> PageBytes {
 }
 
 /// The checksums in `bytes`; `None` unless they are page `nr` of this owner, and whole.
-#[must_use]
 pub fn decode(bytes: &PageBytes, nr: MapPageNr, owner: MapOwner) -> Option<Box<Checksums>> {
     let (mut found, rest) = RawMapHeader::read_from_prefix(bytes).ok()?;
     (found.crc, found.reserved) = (0.into(), [0; 16]);

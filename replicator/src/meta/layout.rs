@@ -59,7 +59,6 @@ pub struct Layout {
 impl Layout {
     /// The layout for a volume of `size` blocks. `None` if the volume is empty or larger than [`VOLUME_BLOCKS_MAX`], or
     /// there are more slots than [`SLOTS_MAX`].
-    #[must_use]
     pub fn for_volume(size: BlockCount, options: MetaOptions) -> Option<Self> {
         if size.0 == 0 || size > VOLUME_BLOCKS_MAX || options.al_slots > SLOTS_MAX {
             return None;
@@ -74,8 +73,7 @@ impl Layout {
     }
 
     /// The largest volume whose metadata fits into an area of this length.
-    #[must_use]
-    pub fn largest_volume(area: ByteLen, options: MetaOptions) -> BlockCount {
+    pub(crate) fn largest_volume(area: ByteLen, options: MetaOptions) -> BlockCount {
         let fits = |size| Self::for_volume(size, options).is_some_and(|it| it.total() <= area);
         let bits = (0..=VOLUME_BLOCKS_MAX.0.ilog2()).rev();
         bits.fold(BlockCount(0), |size, bit| {
@@ -85,38 +83,32 @@ impl Layout {
     }
 
     /// The options that it is for.
-    #[must_use]
     pub fn options(&self) -> MetaOptions {
         self.options
     }
 
     /// Size of the volume.
-    #[must_use]
     pub fn size(&self) -> BlockCount {
         self.size
     }
 
     /// Transactions in the activity-log ring.
-    #[must_use]
     pub fn ring_pages(&self) -> u32 {
         self.ring_pages
     }
 
     /// Length of the activity-log ring.
-    #[must_use]
     pub fn activity_log_len(&self) -> ByteLen {
         ByteLen(u64::from(self.ring_pages) * PAGE)
     }
 
     /// Place of the ring page that transaction `sequence` is written to.
-    #[must_use]
-    pub fn activity_log_page(&self, sequence: u64) -> ByteOffset {
+    pub(crate) fn activity_log_page(&self, sequence: u64) -> ByteOffset {
         let position = sequence % u64::from(self.ring_pages);
         ByteOffset(ACTIVITY_LOG_OFFSET.0 + position * PAGE)
     }
 
     /// Pages in the bitmap.
-    #[must_use]
     pub fn bitmap_pages(&self) -> u32 {
         self.bitmap_pages
     }
@@ -125,27 +117,23 @@ impl Layout {
     ///
     /// # Panics
     /// If no volume has such a block.
-    #[must_use]
-    pub fn bitmap_page_of(&self, block: BlockIndex) -> BitmapPageNr {
+    pub(crate) fn bitmap_page_of(&self, block: BlockIndex) -> BitmapPageNr {
         let nr = block.0 / self.blocks_per_bitmap_page().0;
         BitmapPageNr(u32::try_from(nr).expect("the size limit"))
     }
 
     /// Blocks that a bitmap page stands for.
-    #[must_use]
     pub fn blocks_per_bitmap_page(&self) -> BlockCount {
         BlockCount(BITS_PER_PAGE << self.options.granularity.shift())
     }
 
     /// The blocks of the volume that a bitmap page stands for.
-    #[must_use]
     pub fn blocks_of(&self, page: BitmapPageNr) -> BlockRange {
         let edge = |nr: u64| BlockIndex((nr * self.blocks_per_bitmap_page().0).min(self.size.0));
         BlockRange::between(edge(page.0.into()), edge(u64::from(page.0) + 1))
     }
 
     /// Place of one bitmap page.
-    #[must_use]
     pub fn bitmap_page(&self, page: BitmapPageNr) -> ByteOffset {
         match self.options.integrity {
             true => in_stripe(page.0 / STRIPE_BITMAP_PAGES, page.0 % STRIPE_BITMAP_PAGES),
@@ -154,8 +142,7 @@ impl Layout {
     }
 
     /// How many bitmap pages lie one behind the other, from `page` on.
-    #[must_use]
-    pub fn bitmap_run(&self, page: BitmapPageNr) -> u32 {
+    pub(crate) fn bitmap_run(&self, page: BitmapPageNr) -> u32 {
         let rest = self.bitmap_pages.saturating_sub(page.0);
         match self.options.integrity {
             true => rest.min(STRIPE_BITMAP_PAGES - page.0 % STRIPE_BITMAP_PAGES),
@@ -164,8 +151,7 @@ impl Layout {
     }
 
     /// Pages in the integrity map; 0 without one.
-    #[must_use]
-    pub fn map_pages(&self) -> u32 {
+    pub(crate) fn map_pages(&self) -> u32 {
         match self.options.integrity {
             true => MapPageNr::of(BlockIndex(self.size.0 - 1)).0 + 1,
             false => 0,
@@ -173,14 +159,12 @@ impl Layout {
     }
 
     /// Place of one page of the integrity map, if there is one.
-    #[must_use]
     pub fn map_page(&self, page: MapPageNr) -> ByteOffset {
         let place = STRIPE_BITMAP_PAGES + page.0 % STRIPE_MAP_PAGES;
         in_stripe(page.0 / STRIPE_MAP_PAGES, place)
     }
 
     /// Bytes the whole area needs.
-    #[must_use]
     pub fn total(&self) -> ByteLen {
         let last = match self.map_pages().checked_sub(1) {
             Some(last) => self.map_page(MapPageNr(last)),

@@ -21,7 +21,6 @@ pub struct MetaOptions {
 
 impl MetaOptions {
     /// A bit for each block, no checksums, and an activity log of this size.
-    #[must_use]
     pub const fn with_slots(al_slots: u16) -> Self {
         Self {
             al_slots,
@@ -79,32 +78,27 @@ impl Granularity {
     pub const MAX: Self = Self { shift: 8 };
 
     /// A bit for 2^`shift` blocks; `None` if that is too many.
-    #[must_use]
     pub fn from_shift(shift: u8) -> Option<Self> {
         (shift <= Self::MAX.shift).then_some(Self { shift })
     }
 
     /// A bit for `len` bytes; `None` if there is no such granularity.
-    #[must_use]
     pub fn of(len: ByteLen) -> Option<Self> {
         let mut all = (0..=Self::MAX.shift).map(|shift| Self { shift });
         all.find(|it| it.bytes() == len)
     }
 
     /// Logarithm of [`Self::blocks`] to the base 2.
-    #[must_use]
     pub fn shift(self) -> u8 {
         self.shift
     }
 
     /// Blocks of a bit.
-    #[must_use]
     pub fn blocks(self) -> BlockCount {
         BlockCount(1 << self.shift)
     }
 
     /// Bytes of a bit.
-    #[must_use]
     pub fn bytes(self) -> ByteLen {
         ByteLen(BLOCK_LEN << self.shift)
     }
@@ -130,7 +124,6 @@ pub struct Conversion {
 
 impl Conversion {
     /// The change of `found` to the options `to`, which need an area of [`Self::needs`] bytes. `None`: it has them.
-    #[must_use]
     pub fn of(found: &Recovered, to: MetaOptions) -> Option<Self> {
         let superblock = found.superblock.current();
         let layout = Layout::for_volume(superblock.size, to)?;
@@ -143,13 +136,12 @@ impl Conversion {
     }
 
     /// Length of the area with the new options.
-    #[must_use]
     pub fn needs(&self) -> ByteLen {
         self.layout.total()
     }
 
     /// The next page to make durable, before anything else is written. `None`: [`Self::finish`] is next.
-    pub fn next_page(&mut self, found: &mut Recovered) -> Option<MetaPage> {
+    pub(crate) fn next_page(&mut self, found: &mut Recovered) -> Option<MetaPage> {
         self.copies_left = self.copies_left.checked_sub(1)?;
         let page = found.superblock.next_write(|it| it.full_sync_needed = true);
         // If the page does not become durable, the caller goes no further.

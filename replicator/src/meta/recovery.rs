@@ -15,7 +15,7 @@ use super::superblock::{
 use crate::types::{BlockIndex, ByteLen, ByteOffset, ByteRange, CacheLoss, ExtentNr, ReplicaId};
 
 /// Greatest length of one read while loading: it bounds the buffer, and a device answers it as one request.
-pub const READ_LEN_MAX: u64 = 1 << 20;
+pub(crate) const READ_LEN_MAX: u64 = 1 << 20;
 
 const PAGE: u64 = PAGE_LEN as u64;
 
@@ -108,7 +108,6 @@ pub(crate) fn note_lost_cache(superblock: &mut Superblock, loss: CacheLoss) {
 }
 
 /// Whether a superblock copy is not whole, so that a newer one may be lost.
-#[must_use]
 pub fn is_one_lost(first: &PageBytes, second: &PageBytes) -> bool {
     [first, second]
         .map(Superblock::decode)
@@ -253,7 +252,6 @@ struct Opening {
 
 impl Loader {
     /// A loader for an area of this length.
-    #[must_use]
     pub fn new(area: ByteLen) -> Self {
         let needed = BITMAP_OFFSET.0;
         let stage = if area.0 < needed {
@@ -274,14 +272,13 @@ impl Loader {
 
     /// Notes that the disk of this replica lost its cache, which its metadata may have been unable to record.
     #[must_use]
-    pub fn with_lost_cache(mut self, lost: Option<(ReplicaId, CacheLoss)>) -> Self {
+    pub(crate) fn with_lost_cache(mut self, lost: Option<(ReplicaId, CacheLoss)>) -> Self {
         self.lost_cache = lost;
         self
     }
 
     /// What to read next, at most [`READ_LEN_MAX`] bytes; `None` when [`Loader::finish`] has the
     /// answer.
-    #[must_use]
     pub fn next_read(&self) -> Option<ByteRange> {
         let whole = self.next_range()?;
         match &self.pieces {
@@ -335,7 +332,7 @@ impl Loader {
     ///
     /// # Panics
     /// If nothing was asked for.
-    pub fn feed_unreadable(&mut self) {
+    pub(crate) fn feed_unreadable(&mut self) {
         assert!(self.next_read().is_some(), "nothing was asked for");
         if self.pieces.is_none() {
             self.pieces = Some(Vec::new());

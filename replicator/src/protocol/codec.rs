@@ -55,7 +55,6 @@ pub enum Decoded {
 ///
 /// # Panics
 /// If a payload is larger than [`Message::MAX_PAYLOAD`]: the engine makes no such message.
-#[must_use]
 pub fn encode(session: SessionId, view: ViewNumber, message: &Message) -> Encoded {
     let (fields, payload) = parts_of(message);
     let bytes: &[u8] = payload.as_deref().unwrap_or_default();

@@ -182,25 +182,21 @@ impl Header {
     }
 
     /// The session the frame belongs to.
-    #[must_use]
     pub fn session(&self) -> SessionId {
         self.session
     }
 
     /// The sender's view.
-    #[must_use]
     pub fn view(&self) -> ViewNumber {
         self.view
     }
 
     /// The message's kind.
-    #[must_use]
     pub fn kind(&self) -> MessageKind {
         self.kind
     }
 
     /// Bytes that follow the header; at most [`Message::MAX_PAYLOAD`].
-    #[must_use]
     pub fn payload_len(&self) -> usize {
         usize::try_from(self.payload_len).expect("bounded when parsed")
     }
@@ -211,7 +207,6 @@ impl Header {
     }
 
     /// Encodes the header.
-    #[must_use]
     pub fn encode(&self) -> [u8; HEADER_LEN] {
         let raw = RawHeader {
             magic: MAGIC.into(),

@@ -469,7 +469,6 @@ pub enum MessageKind {
 
 impl Message {
     /// The kind of this message.
-    #[must_use]
     pub fn kind(&self) -> MessageKind {
         match self {
             Self::Hello(_) => MessageKind::Hello,

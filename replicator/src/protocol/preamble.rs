@@ -43,7 +43,6 @@ impl VersionRange {
     };
 
     /// The newest version both sides speak.
-    #[must_use]
     pub fn newest_common(self, other: Self) -> Option<u16> {
         let newest = self.max.min(other.max);
         (newest >= self.min.max(other.min)).then_some(newest)
@@ -140,7 +139,6 @@ const CRC_AT: usize = core::mem::offset_of!(RawPreamble, crc);
 
 impl Preamble {
     /// Encodes the preamble.
-    #[must_use]
     pub fn encode(&self) -> [u8; PREAMBLE_LEN] {
         let raw = RawPreamble {
             magic: MAGIC,
@@ -199,7 +197,6 @@ pub const STATUSES: [(u8, PreambleStatus); 7] = [
 
 impl PreambleReply {
     /// Encodes the answer.
-    #[must_use]
     pub fn encode(&self) -> [u8; PREAMBLE_REPLY_LEN] {
         let status = STATUSES
             .iter()

@@ -193,7 +193,6 @@ impl VersionRange {
 
 impl RelayPreamble {
     /// Encodes the preamble.
-    #[must_use]
     pub fn encode(&self) -> [u8; PREAMBLE_LEN] {
         let call = Call {
             versions: self.versions,
@@ -226,7 +225,6 @@ impl RelayPreamble {
 
 impl ForwardPreamble {
     /// Encodes the preamble.
-    #[must_use]
     pub fn encode(&self) -> [u8; PREAMBLE_LEN] {
         let call = Call {
             versions: self.versions,
@@ -257,7 +255,6 @@ impl ForwardPreamble {
 
 impl SecurePreamble {
     /// Encodes the preamble.
-    #[must_use]
     pub fn encode(&self) -> [u8; PREAMBLE_LEN] {
         let call = Call {
             versions: self.versions,

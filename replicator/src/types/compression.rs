@@ -49,7 +49,6 @@ impl CompressionState {
     ];
 
     /// Its name in metrics and JSON.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Off => "off",

@@ -22,7 +22,6 @@ impl DeviceIdentity {
 
     /// The identity `id` of a device of this `kind` (one word); unknown if `id` is blank. If it is too long, a
     /// hash of the whole replaces its end.
-    #[must_use]
     pub fn new(kind: &str, id: &str) -> Self {
         let id: Vec<_> = id
             .split(|it: char| it.is_whitespace() || it.is_control())
@@ -49,7 +48,6 @@ impl DeviceIdentity {
     }
 
     /// Reads what [`Self::as_text`] returned; unknown if it is too long.
-    #[must_use]
     pub fn from_text(text: &str) -> Self {
         match text.len() <= Self::LEN_MAX {
             true => Self(text.to_owned()),
@@ -58,13 +56,11 @@ impl DeviceIdentity {
     }
 
     /// The identity as one line; empty if it is unknown.
-    #[must_use]
     pub fn as_text(&self) -> &str {
         &self.0
     }
 
     /// Whether the identity is known.
-    #[must_use]
     pub fn is_known(&self) -> bool {
         !self.0.is_empty()
     }
@@ -77,7 +73,6 @@ impl DeviceIdentity {
 
     /// Whether this is certainly another device than `other`. After a kernel update, a disk may be identified
     /// by another one of its ids; two ids of different schemes therefore prove nothing.
-    #[must_use]
     pub fn is_other_than(&self, other: &Self) -> bool {
         let scheme = |it: &Self| {
             let id = it.0.strip_prefix(DISK)?.trim_start();

@@ -34,7 +34,6 @@ impl RequestKind {
     pub const ALL: [Self; 4] = [Self::Probe, Self::Read, Self::Write, Self::Flush];
 
     /// Its name in JSON and in labels of metrics.
-    #[must_use]
     pub fn word(self) -> &'static str {
         ["probe", "read", "write", "flush"][self as usize]
     }
@@ -92,7 +91,7 @@ impl DiskMeter {
     }
 
     /// A range was zeroed or freed. Its own time says nothing, but other requests have waited for it.
-    pub fn note_zeroes(&mut self, now: Instant, len: u64) {
+    pub(crate) fn note_zeroes(&mut self, now: Instant, len: u64) {
         let work = ZEROES_WORK_MIN + len / UNIT_LEN;
         self.unflushed += work;
         self.advance(now, work);
@@ -139,7 +138,6 @@ pub struct Window {
 impl Window {
     /// `None` if no such request has completed. `foreign_rate`: the units per second that the same hardware has
     /// completed for other volumes and programs.
-    #[must_use]
     pub fn speed(&self, kind: RequestKind, foreign_rate: f64) -> Option<Speed> {
         let sums = self.sums[kind as usize];
         let time = Duration::from_nanos(sums.nanos);
@@ -151,13 +149,11 @@ impl Window {
     }
 
     /// Whether a probe is in flight, and nothing has completed.
-    #[must_use]
     pub fn is_silent(&self) -> bool {
         self.work == 0 && self.sums[RequestKind::Probe as usize].in_flight > 0
     }
 
     /// The highest mean latency of a kind other than probes, with the requests that are still in flight.
-    #[must_use]
     pub fn latency_max(&self) -> Duration {
         let means = self.sums[1..]
             .iter()

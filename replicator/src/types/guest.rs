@@ -66,20 +66,17 @@ const WORDS: [(GuestPhase, &str); 18] = [
 
 impl GuestPhase {
     /// Its word in `status` and in JSON.
-    #[must_use]
     pub fn word(self) -> &'static str {
         WORDS[self as usize].1
     }
 
     /// The phase with this word.
-    #[must_use]
     pub fn of_word(word: &str) -> Self {
         let found = WORDS.iter().find(|(_, known)| *known == word);
         found.map_or(Self::Unknown, |(phase, _)| *phase)
     }
 
     /// Whether the guest's processors run.
-    #[must_use]
     pub fn is_running(self) -> bool {
         matches!(
             self,

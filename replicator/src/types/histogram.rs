@@ -26,14 +26,12 @@ impl Histogram {
     }
 
     /// Number of latencies counted.
-    #[must_use]
     pub fn total(&self) -> u64 {
         self.0.len()
     }
 
     /// The latency in nanoseconds that `per_mille` of 1000 latencies do not exceed (990 for the 99th
     /// percentile); 0 if none was counted.
-    #[must_use]
     pub fn per_mille(&self, per_mille: u64) -> u64 {
         self.0
             .median_equivalent(self.0.value_at_quantile(per_mille as f64 / 1000.0))

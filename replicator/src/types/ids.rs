@@ -20,25 +20,21 @@ impl NodeId {
     pub const ALL: [Self; 3] = [Self::A, Self::B, Self::ARBITRATOR];
 
     /// From a number on the wire or on disk; `None` unless 0, 1 or 2.
-    #[must_use]
     pub fn from_raw(raw: u8) -> Option<Self> {
         (raw < 3).then_some(Self(raw))
     }
 
     /// The number on the wire and on disk.
-    #[must_use]
     pub fn raw(self) -> u8 {
         self.0
     }
 
     /// As an index into arrays of three.
-    #[must_use]
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
 
     /// Whether it holds data (A or B).
-    #[must_use]
     pub fn is_data(self) -> bool {
         self.0 < 2
     }
@@ -119,7 +115,6 @@ id!(
 
 impl ResourceId {
     /// The id of the resource called `name`.
-    #[must_use]
     pub fn of_name(name: &str) -> Self {
         let mut hash = 0xcbf2_9ce4_8422_2325_u64;
         for byte in name.bytes() {
@@ -143,7 +138,6 @@ impl ViewNumber {
     pub const MAX: Self = Self(1 << 63);
 
     /// Takes a number from the network or a disk; `None` if it is beyond [`Self::MAX`].
-    #[must_use]
     pub fn from_raw(raw: u64) -> Option<Self> {
         Some(Self(raw)).filter(|number| *number <= Self::MAX)
     }
@@ -154,7 +148,6 @@ impl ViewNumber {
 
     /// The era of this number. Of two views, the one of the later era is newer, even if its ballot is lower: it
     /// was decided by a node alone, without the voters that agreed on the other one.
-    #[must_use]
     pub fn era(self) -> u64 {
         self.0 / Self::ERA_LEN
     }

@@ -7,11 +7,10 @@ use core::fmt;
 use core::time::Duration;
 
 /// Number of buckets. They reach 16 s; the last also counts everything longer.
-pub const LATENCY_BUCKETS: usize = 96;
+pub(crate) const LATENCY_BUCKETS: usize = 96;
 
 /// The index of the bucket that counts `latency`.
-#[must_use]
-pub fn latency_bucket(latency: Duration) -> usize {
+pub(crate) fn latency_bucket(latency: Duration) -> usize {
     let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
     let micros = micros.clamp(1, 1 << 40);
     let octave = micros.ilog2();
@@ -21,8 +20,7 @@ pub fn latency_bucket(latency: Duration) -> usize {
 }
 
 /// Upper bound of a bucket: every latency in it is shorter, except in the last bucket, which has no bound.
-#[must_use]
-pub fn latency_bound(bucket: usize) -> Duration {
+pub(crate) fn latency_bound(bucket: usize) -> Duration {
     let (octave, quarter) = (bucket / 4, bucket as u64 % 4);
     Duration::from_micros(((1 << octave) * (5 + quarter)).div_ceil(4))
 }
@@ -52,7 +50,6 @@ impl LatencyCounts {
     }
 
     /// Sum of all latencies.
-    #[must_use]
     pub fn sum(&self) -> Duration {
         Duration::from_nanos(self.sum_nanos)
     }

@@ -36,14 +36,12 @@ impl Payload {
     ///
     /// # Panics
     /// If `len` is 4 GiB or more: requests and frames are far shorter.
-    #[must_use]
     pub fn lent(loan: Arc<dyn Loan>, len: usize) -> Self {
         let (start, end) = (0, position(len));
         Self(Memory::Lent { loan, start, end })
     }
 
     /// Length in bytes.
-    #[must_use]
     pub fn len(&self) -> usize {
         match &self.0 {
             Memory::Plain(bytes) => bytes.len(),
@@ -52,7 +50,6 @@ impl Payload {
     }
 
     /// Whether there is no byte.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -61,7 +58,6 @@ impl Payload {
     ///
     /// # Panics
     /// If the range is not inside the payload: callers know its length.
-    #[must_use]
     pub fn slice(&self, start: usize, end: usize) -> Self {
         let len = self.len();
         assert!(start <= end && end <= len, "{start}..{end} of {len} bytes");

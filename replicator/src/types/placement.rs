@@ -46,7 +46,6 @@ impl Window {
 
     /// Makes a window that opens on `days` (bits, bit 0 is Monday), `begin` minutes after midnight, for
     /// `minutes`. `None` if it would never open, or if `begin` or `minutes` do not fit into a day.
-    #[must_use]
     pub fn new(days: u8, begin: u16, minutes: u16) -> Option<Self> {
         let days_known = days != 0 && days & !Self::DAILY == 0;
         let fits = begin < Self::DAY_MINUTES && (1..=Self::DAY_MINUTES).contains(&minutes);
@@ -65,31 +64,26 @@ impl Window {
     }
 
     /// The zone of its days and hours.
-    #[must_use]
     pub fn zone(&self) -> Zone {
         self.zone
     }
 
     /// The days on which it opens, as bits: bit 0 is Monday.
-    #[must_use]
     pub fn days(&self) -> u8 {
         self.days
     }
 
     /// When it begins, in minutes after midnight.
-    #[must_use]
     pub fn begin(&self) -> u16 {
         self.begin
     }
 
     /// How long it is open, in minutes.
-    #[must_use]
     pub fn minutes(&self) -> u16 {
         self.minutes
     }
 
     /// When the window last opened, if it is open at `unix_seconds`. Both times are in seconds after 1970-01-01 UTC.
-    #[must_use]
     pub fn opened_at(&self, unix_seconds: u64) -> Option<u64> {
         let open = self.spans_around(unix_seconds);
         let open = open.filter(|span| span.contains(&unix_seconds));
@@ -97,7 +91,6 @@ impl Window {
     }
 
     /// Time from `unix_seconds` (after 1970-01-01 UTC) until the window opens; zero while it is open.
-    #[must_use]
     pub fn opens_in(&self, unix_seconds: u64) -> Duration {
         let mut spans = self.spans_around(unix_seconds);
         let next = spans.find(|span| span.end > unix_seconds);

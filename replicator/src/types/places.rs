@@ -11,19 +11,16 @@ impl Places {
     pub const ALL: Self = Self(u64::MAX);
 
     /// Makes the set from what [`Self::bits`] returned.
-    #[must_use]
     pub const fn from_bits(bits: u64) -> Self {
         Self(bits)
     }
 
     /// A bit for each place, the lowest for the first.
-    #[must_use]
     pub fn bits(self) -> u64 {
         self.0
     }
 
     /// Whether the set contains `place`.
-    #[must_use]
     pub fn has(self, place: usize) -> bool {
         u32::try_from(place).is_ok_and(|place| self.0.checked_shr(place).unwrap_or(0) & 1 == 1)
     }

@@ -64,7 +64,6 @@ pub struct ReplicaFacts {
 impl ReplicaFacts {
     /// Whether the replica was never served or resynced, so that a new resource can start from it. A disk failure does
     /// not change that, unless the disk is also not the one that the metadata name: then its content is unknown.
-    #[must_use]
     pub fn is_new(&self) -> bool {
         self.blank || (self.failed_new && !self.other_device)
     }

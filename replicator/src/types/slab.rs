@@ -14,13 +14,11 @@ pub struct Key {
 
 impl Key {
     /// The key as one number, for messages and for the kernel. It is never 0 for a value in a slab.
-    #[must_use]
     pub fn to_u64(self) -> u64 {
         u64::from(self.generation) << 32 | u64::from(self.index)
     }
 
     /// The key that [`Self::to_u64`] made this number of.
-    #[must_use]
     pub fn from_u64(number: u64) -> Self {
         let [g0, g1, g2, g3, i0, i1, i2, i3] = number.to_be_bytes();
         Self {
@@ -77,7 +75,6 @@ impl<T> Slab<T> {
     }
 
     /// The value of `key`; `None` after it was removed.
-    #[must_use]
     pub fn get(&self, key: Key) -> Option<&T> {
         let slot = self.slots.get(key.index as usize)?;
         slot.value
@@ -110,13 +107,11 @@ impl<T> Slab<T> {
     }
 
     /// Number of values.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }
 
     /// Whether there is no value.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -131,13 +126,11 @@ impl<T> Slab<T> {
     }
 
     /// Keys of all values, in the order of their places.
-    #[must_use]
     pub fn keys(&self) -> Vec<Key> {
         self.keys_where(|_| true)
     }
 
     /// Keys of the values for which `is_wanted` is true. They are collected, so that the slab can then be changed.
-    #[must_use]
     pub fn keys_where(&self, is_wanted: impl Fn(&T) -> bool) -> Vec<Key> {
         self.iter()
             .filter(|(_, value)| is_wanted(value))
@@ -146,7 +139,6 @@ impl<T> Slab<T> {
     }
 
     /// Key of the value that has the place `index` now, if any.
-    #[must_use]
     pub fn key_at(&self, index: u32) -> Option<Key> {
         let slot = self.slots.get(index as usize)?;
         slot.value.as_ref().map(|_| Key {

@@ -10,13 +10,11 @@ impl SplitMix64 {
     pub const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
     /// The stream of this seed.
-    #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(seed)
     }
 
     /// The function that makes a number of a state.
-    #[must_use]
     #[inline]
     pub const fn mix(mut word: u64) -> u64 {
         word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -25,7 +23,6 @@ impl SplitMix64 {
     }
 
     /// The first number of a seed's stream.
-    #[must_use]
     #[inline]
     pub const fn first(seed: u64) -> u64 {
         Self::new(seed).next_u64()

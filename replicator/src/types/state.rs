@@ -17,7 +17,6 @@ macro_rules! state {
             pub const ALL: &'static [Self] = &[$(Self::$variant),+];
 
             /// The word users see in every output.
-            #[must_use]
             pub fn word(self) -> &'static str {
                 match self { $(Self::$variant => stringify!($variant)),+ }
             }
@@ -153,7 +152,6 @@ pub enum ResyncRate {
 
 impl ResyncRate {
     /// The limit, if there is one.
-    #[must_use]
     pub fn limit(self) -> Option<NonZeroU64> {
         match self {
             Self::Auto | Self::Unlimited => None,
@@ -165,7 +163,7 @@ impl ResyncRate {
 impl ReplicationProtocol {
     /// The protocol that promises more: C before B before A.
     #[must_use]
-    pub fn stricter(self, other: Self) -> Self {
+    pub(crate) fn stricter(self, other: Self) -> Self {
         match (self, other) {
             (Self::C, _) | (_, Self::C) => Self::C,
             (Self::B, _) | (_, Self::B) => Self::B,

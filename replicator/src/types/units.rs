@@ -30,43 +30,36 @@ pub struct ByteRange {
 
 impl ByteRange {
     /// The range of `len` bytes at `offset`, or `None` if its end is beyond 2^64 - 1.
-    #[must_use]
     pub fn new(offset: ByteOffset, len: ByteLen) -> Option<Self> {
         offset.0.checked_add(len.0).map(|_| Self { offset, len })
     }
 
     /// First byte.
-    #[must_use]
     pub fn offset(self) -> ByteOffset {
         self.offset
     }
 
     /// Number of bytes.
-    #[must_use]
     pub fn len(self) -> ByteLen {
         self.len
     }
 
     /// Whether the range covers no byte.
-    #[must_use]
     pub fn is_empty(self) -> bool {
         self.len.0 == 0
     }
 
     /// One past the last byte.
-    #[must_use]
     pub fn end(self) -> ByteOffset {
         ByteOffset(self.offset.0 + self.len.0)
     }
 
     /// Whether both edges lie on block boundaries.
-    #[must_use]
-    pub fn is_block_aligned(self) -> bool {
+    pub(crate) fn is_block_aligned(self) -> bool {
         self.offset.0.is_multiple_of(BLOCK_LEN) && self.len.0.is_multiple_of(BLOCK_LEN)
     }
 
     /// The smallest range of whole blocks that covers this one.
-    #[must_use]
     pub fn blocks_outward(self) -> BlockRange {
         let first = self.offset.0 / BLOCK_LEN;
         let end = self.end().0.div_ceil(BLOCK_LEN);
@@ -89,13 +82,11 @@ impl ByteLen {
 
 impl BlockCount {
     /// Length in bytes (saturating: no volume is 2^64 bytes).
-    #[must_use]
     pub fn bytes(self) -> ByteLen {
         ByteLen(self.0.saturating_mul(BLOCK_LEN))
     }
 
     /// Whole blocks in `len` bytes, rounded down: a trailing part block is never used.
-    #[must_use]
     pub fn whole_blocks_in(len: ByteLen) -> Self {
         Self(len.0 / BLOCK_LEN)
     }
@@ -110,7 +101,6 @@ pub struct BlockRange {
 
 impl BlockRange {
     /// The run of `count` blocks from `start`; the count is cut so that the end fits in 64 bits.
-    #[must_use]
     pub fn new(start: BlockIndex, count: BlockCount) -> Self {
         Self {
             start,
@@ -119,7 +109,6 @@ impl BlockRange {
     }
 
     /// The run from `start` up to, not including, `end`; empty if `end <= start`.
-    #[must_use]
     pub fn between(start: BlockIndex, end: BlockIndex) -> Self {
         Self {
             start,
@@ -128,31 +117,26 @@ impl BlockRange {
     }
 
     /// First block.
-    #[must_use]
     pub fn start(self) -> BlockIndex {
         self.start
     }
 
     /// Number of blocks.
-    #[must_use]
     pub fn count(self) -> BlockCount {
         self.count
     }
 
     /// One past the last block.
-    #[must_use]
     pub fn end(self) -> BlockIndex {
         BlockIndex(self.start.0 + self.count.0)
     }
 
     /// Whether it covers no block.
-    #[must_use]
     pub fn is_empty(self) -> bool {
         self.count.0 == 0
     }
 
     /// Whether the two runs share a block.
-    #[must_use]
     pub fn overlaps(self, other: Self) -> bool {
         self.start < other.end()
             && other.start < self.end()
@@ -161,19 +145,16 @@ impl BlockRange {
     }
 
     /// Whether `other` lies inside this run.
-    #[must_use]
     pub fn contains(self, other: Self) -> bool {
         self.start <= other.start && other.end() <= self.end()
     }
 
     /// Position of the first byte (saturating).
-    #[must_use]
     pub fn offset(self) -> ByteOffset {
         ByteOffset(self.start.0.saturating_mul(BLOCK_LEN))
     }
 
     /// Length in bytes.
-    #[must_use]
     pub fn len(self) -> ByteLen {
         self.count.bytes()
     }
@@ -207,7 +188,6 @@ pub struct ExtentNr(pub u32);
 
 impl ExtentNr {
     /// The blocks of this extent, cut at `volume` blocks.
-    #[must_use]
     pub fn blocks(self, volume: BlockCount) -> BlockRange {
         let start = u64::from(self.0) * EXTENT_BLOCKS;
         BlockRange::between(

@@ -27,7 +27,6 @@ impl InSync {
     ///
     /// # Panics
     /// For the arbitrator, which holds no data.
-    #[must_use]
     pub fn only(node: NodeId) -> Self {
         assert!(node.is_data(), "the arbitrator holds no data");
         Self {
@@ -37,13 +36,11 @@ impl InSync {
     }
 
     /// Whether `node` is in it.
-    #[must_use]
     pub fn contains(self, node: NodeId) -> bool {
         (node == NodeId::A && self.a) || (node == NodeId::B && self.b)
     }
 
     /// Whether no replica is in it.
-    #[must_use]
     pub fn is_empty(self) -> bool {
         !self.a && !self.b
     }
@@ -112,7 +109,6 @@ pub struct View {
 
 impl View {
     /// Whether this view removed the resource. Its replicas then belong to no resource.
-    #[must_use]
     pub fn is_end(&self) -> bool {
         self.cause == ViewCause::Ended
     }
@@ -131,14 +127,12 @@ impl VoterSet {
 
     /// Votes needed to decide: [`Self::MAJORITY`], or 1 if only one voter is recorded. That happens only after
     /// a node that was left alone was promoted by force; it then decides alone until it meets another voter.
-    #[must_use]
     pub fn needed(&self) -> usize {
         let recorded = self.0.iter().flatten().count();
         if recorded == 1 { 1 } else { Self::MAJORITY }
     }
 
     /// Whether `voter` is the recorded identity of `node`.
-    #[must_use]
     pub fn recognises(&self, node: NodeId, voter: VoterId) -> bool {
         self.0[node.index()] == Some(voter)
     }
@@ -182,7 +176,6 @@ pub struct CommittedView {
 impl CommittedView {
     /// Counts the majority itself: `None` if fewer recorded voters accepted than are
     /// [needed](VoterSet::needed).
-    #[must_use]
     pub fn prove(view: View, evidence: QuorumEvidence) -> Option<Self> {
         let votes = NodeId::ALL
             .into_iter()
@@ -195,13 +188,11 @@ impl CommittedView {
     }
 
     /// The view.
-    #[must_use]
     pub fn view(&self) -> &View {
         &self.view
     }
 
     /// The acceptances that prove it.
-    #[must_use]
     pub fn evidence(&self) -> &QuorumEvidence {
         &self.evidence
     }
@@ -218,7 +209,6 @@ pub struct Activation {
 impl Activation {
     /// The activation of `node` by `committed`; `None` unless the view names it Primary, is not
     /// held, and was proposed by it.
-    #[must_use]
     pub fn of(committed: CommittedView, node: NodeId) -> Option<Self> {
         let own_ballot = committed.evidence.ballot.node == node.raw();
         (committed.view.primary == node && !committed.view.held && own_ballot)
@@ -226,13 +216,11 @@ impl Activation {
     }
 
     /// The committed view that grants this right.
-    #[must_use]
     pub fn view(&self) -> &View {
         self.committed.view()
     }
 
     /// The node that may serve.
-    #[must_use]
     pub fn node(&self) -> NodeId {
         self.node
     }

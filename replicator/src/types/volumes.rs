@@ -77,7 +77,6 @@ impl VolumeRow {
     pub const TOMBSTONE: BlockCount = BlockCount(1024);
 
     /// The row of a resource with one volume.
-    #[must_use]
     pub fn only(volume: VolumeId) -> Self {
         let mut row = Self::empty();
         row.push(Segment {
@@ -139,7 +138,6 @@ impl VolumeRow {
     }
 
     /// Makes a row from its table, with a disk for each volume. `None` if that is not a valid row.
-    #[must_use]
     pub fn from_segments(segments: impl IntoIterator<Item = Segment>) -> Option<Self> {
         let row = segments.into_iter().try_fold(Self::empty(), Self::then)?;
         (row.count() > 0).then_some(row)
@@ -165,7 +163,6 @@ impl VolumeRow {
     /// Makes a row from volumes in the order of their numbers, each with its size. The size of the last one is
     /// ignored. `None` if there are no volumes or too many, if they are not in order, or if one before the last
     /// is empty.
-    #[must_use]
     pub fn new(sizes: &[(VolumeId, BlockCount)]) -> Option<Self> {
         if sizes.is_empty() || sizes.len() > Self::VOLUMES_MAX {
             return None;
@@ -185,7 +182,6 @@ impl VolumeRow {
     }
 
     /// Makes a row of volumes with one segment each, from numbers and starts. `None` if they are not a valid row.
-    #[must_use]
     pub fn from_starts(volumes: Vec<(VolumeId, BlockIndex)>) -> Option<Self> {
         let segments = volumes.into_iter().map(|(volume, start)| Segment {
             volume,
@@ -196,7 +192,6 @@ impl VolumeRow {
     }
 
     /// Number and first block of each volume, in order.
-    #[must_use]
     pub fn starts(&self) -> &[(VolumeId, BlockIndex)] {
         &self.volumes
     }
@@ -207,7 +202,6 @@ impl VolumeRow {
     }
 
     /// Whether each volume is one segment, and none is removed. Earlier versions know only such rows.
-    #[must_use]
     pub fn is_plain(&self) -> bool {
         self.segments.len() == self.volumes.len()
     }
@@ -216,7 +210,6 @@ impl VolumeRow {
     ///
     /// Whether a volume that is removed by then still has its disk makes no difference to the result. The missing disk
     /// of any other volume does: such a row equals none that metadata record or that a peer serves.
-    #[must_use]
     pub fn up_to(&self, total: BlockCount) -> Self {
         let count = self
             .segments
@@ -233,7 +226,6 @@ impl VolumeRow {
     }
 
     /// Whether each volume that a view of `total` blocks has not removed has its disk.
-    #[must_use]
     pub fn has_disks_for(&self, total: BlockCount) -> bool {
         self.up_to(total).released == Places::default()
     }
@@ -245,7 +237,6 @@ impl VolumeRow {
 
     /// Whether the first segment that waits to join starts exactly at `total` blocks; true if none waits. If
     /// not, the configuration gives the volume before it a larger size than it has.
-    #[must_use]
     pub fn goes_on_at(&self, total: BlockCount) -> bool {
         self.waiting(total)
             .next()
@@ -259,19 +250,16 @@ impl VolumeRow {
     }
 
     /// Number of volumes, including removed ones.
-    #[must_use]
     pub fn count(&self) -> usize {
         self.volumes.len()
     }
 
     /// Whether there is more than one volume.
-    #[must_use]
     pub fn is_several(&self) -> bool {
         self.volumes.len() > 1
     }
 
     /// Number of the first volume.
-    #[must_use]
     pub fn first(&self) -> VolumeId {
         self.volumes[0].0
     }
@@ -282,7 +270,6 @@ impl VolumeRow {
     }
 
     /// Place of a volume.
-    #[must_use]
     pub fn place(&self, volume: VolumeId) -> Option<usize> {
         self.ids().position(|it| it == volume)
     }
@@ -298,31 +285,26 @@ impl VolumeRow {
     }
 
     /// Index of the volume at `place` among [those with disks](Self::disk_places).
-    #[must_use]
     pub fn disk_index(&self, place: usize) -> Option<usize> {
         self.disk_places().position(|it| it == place)
     }
 
     /// The disk of a volume; `None` if it has none.
-    #[must_use]
     pub fn index_of(&self, volume: VolumeId) -> Option<DiskIndex> {
         self.disk_ids().position(|id| id == volume).map(DiskIndex)
     }
 
     /// The disk of the volume at `place`; `None` if it has none.
-    #[must_use]
     pub fn index_at(&self, place: VolumePlace) -> Option<DiskIndex> {
         self.disk_index(place.0).map(DiskIndex)
     }
 
     /// The place of a disk's volume.
-    #[must_use]
     pub fn place_at(&self, index: DiskIndex) -> Option<VolumePlace> {
         self.disk_places().nth(index.0).map(VolumePlace)
     }
 
     /// Turns a list with an item for each disk into one with an item for each place.
-    #[must_use]
     pub fn by_place<T: Default>(&self, of_disks: Vec<T>) -> Vec<T> {
         let mut all = Vec::new();
         for (place, item) in self.disk_places().zip(of_disks) {
@@ -333,7 +315,6 @@ impl VolumeRow {
     }
 
     /// The first block of the tombstone of the volume at `place`.
-    #[must_use]
     pub fn tombstone(&self, place: usize) -> Option<BlockIndex> {
         let mut own = self.segments.iter().filter(|it| it.place == place);
         own.find(|it| it.segment.is_tombstone)
@@ -355,13 +336,11 @@ impl VolumeRow {
     }
 
     /// The first block of the last segment.
-    #[must_use]
     pub fn last_start(&self) -> BlockIndex {
         self.last().segment.start
     }
 
     /// Place of the volume that grows with the row: that of the last segment, unless that is a tombstone.
-    #[must_use]
     pub fn growing(&self) -> Option<usize> {
         Some(self.last())
             .filter(|it| !it.segment.is_tombstone)
@@ -369,13 +348,11 @@ impl VolumeRow {
     }
 
     /// Blocks before the last segment that do not belong to [the volume that grows](Self::growing).
-    #[must_use]
     pub fn beside_growing(&self) -> BlockCount {
         BlockCount(self.last_start().0 - self.last().offset)
     }
 
     /// How far the row reaches if the volume that grows has `own` blocks; at least to the start of the last segment.
-    #[must_use]
     pub fn end_with(&self, own: BlockCount) -> BlockCount {
         let last = self.last();
         let more = match last.segment.is_tombstone {
@@ -386,7 +363,6 @@ impl VolumeRow {
     }
 
     /// Blocks that are on no disk.
-    #[must_use]
     pub fn hole_blocks(&self) -> BlockCount {
         let all = BlockRange::new(BlockIndex(0), self.end_with(BlockCount(0)));
         let holes = self.locate(all).filter(|it| it.on_disk.is_none());
@@ -394,7 +370,6 @@ impl VolumeRow {
     }
 
     /// Place (index) of the last volume.
-    #[must_use]
     pub fn last_place(&self) -> usize {
         self.volumes.len() - 1
     }
@@ -403,7 +378,6 @@ impl VolumeRow {
     ///
     /// # Panics
     /// If there is no such place.
-    #[must_use]
     pub fn start(&self, place: usize) -> BlockIndex {
         self.volumes[place].1
     }
@@ -412,7 +386,6 @@ impl VolumeRow {
     ///
     /// # Panics
     /// If there is no such place.
-    #[must_use]
     pub fn offset(&self, place: usize) -> ByteOffset {
         ByteOffset(BlockCount(self.start(place).0).bytes().0)
     }
@@ -422,7 +395,6 @@ impl VolumeRow {
     ///
     /// # Panics
     /// If there is no such place.
-    #[must_use]
     pub fn blocks(&self, place: usize, total: BlockCount) -> BlockRange {
         let none = BlockRange::new(self.start(place), BlockCount(0));
         self.ranges(place, total).next().unwrap_or(none)
@@ -444,13 +416,11 @@ impl VolumeRow {
     }
 
     /// Blocks that the volume at `place` has among the first `total`, even if it is removed.
-    #[must_use]
     pub fn mapped_blocks(&self, place: usize, total: BlockCount) -> BlockCount {
         BlockCount(self.ranges(place, total).map(|it| it.count().0).sum())
     }
 
     /// Size of the volume at `place` in a view of `total` blocks; 0 if it has not joined, or is removed.
-    #[must_use]
     pub fn size_of(&self, place: usize, total: BlockCount) -> BlockCount {
         match self.tombstone(place).is_some_and(|it| it.0 < total.0) {
             true => BlockCount(0),
@@ -466,13 +436,11 @@ impl VolumeRow {
     }
 
     /// Place of the volume whose segment contains `block`.
-    #[must_use]
     pub fn place_of(&self, block: BlockIndex) -> usize {
         self.segments[self.segment_at(block)].place
     }
 
     /// Whether `block` is on no disk.
-    #[must_use]
     pub fn is_hole(&self, block: BlockIndex) -> bool {
         let it = self.segments[self.segment_at(block)];
         it.segment.is_tombstone || self.released.has(it.place)
@@ -513,7 +481,6 @@ impl VolumeRow {
     /// The id by which replicas with these volumes know the resource, on disk and between nodes. With one
     /// volume it is the resource's own id. Otherwise it also depends on the table: a replica made for another one
     /// counts as another resource's, so its blocks are never mistaken for these.
-    #[must_use]
     pub fn identity(&self, resource: ResourceId) -> ResourceId {
         if !self.is_several() {
             return resource;
@@ -538,7 +505,6 @@ impl VolumeRow {
     }
 
     /// A checksum by which two nodes see whether they mean the same volumes; never 0.
-    #[must_use]
     pub fn check(&self, resource: ResourceId) -> u32 {
         let [a, b, c, d, ..] = self.identity(resource).0.to_le_bytes();
         u32::from_le_bytes([a, b, c, d]).max(1)

@@ -29,19 +29,16 @@ impl Zone {
     pub const UTC: Self = Self(None);
 
     /// The zone with these rules.
-    #[must_use]
     pub fn new(rules: &'static dyn ZoneRules) -> Self {
         Self(Some(rules))
     }
 
     /// See [`ZoneRules::name`].
-    #[must_use]
     pub fn name(self) -> &'static str {
         self.0.map_or("UTC", ZoneRules::name)
     }
 
     /// See [`ZoneRules::local_seconds`]. Absurdly late instants are clamped, so that days can be added to the result.
-    #[must_use]
     pub fn local_seconds(self, unix_seconds: u64) -> i64 {
         let unix_seconds = unix_seconds.min(u64::MAX >> 2).cast_signed();
         self.0
@@ -49,7 +46,6 @@ impl Zone {
     }
 
     /// See [`ZoneRules::unix_seconds`]. It is negative before 1970.
-    #[must_use]
     pub fn unix_seconds(self, local_seconds: i64) -> i64 {
         self.0
             .map_or(local_seconds, |rules| rules.unix_seconds(local_seconds))

@@ -15,7 +15,6 @@ const PROGRAMS: [&str; 5] = [
 const PROSE: [&str; 6] = [" on ", " says ", " shows ", " goes ", " lists ", " gives "];
 
 /// Where the commands are in printed advice. One begins with a usual program, or with one of `other_starts`.
-#[must_use]
 pub fn command_spans(text: &str, other_starts: &[&str]) -> Vec<Range<usize>> {
     let mut spans: Vec<Range<usize>> = Vec::new();
     for (at, _) in text.char_indices() {

@@ -36,7 +36,6 @@ pub enum Severity {
 
 impl Severity {
     /// The usual severity of an id.
-    #[must_use]
     pub fn of(id: Code) -> Self {
         match id.exit() {
             exit::OK => Self::Note,
@@ -46,7 +45,6 @@ impl Severity {
     }
 
     /// Exit code of `status --check` and `doctor`.
-    #[must_use]
     pub fn exit(self) -> u8 {
         match self {
             Self::Note => exit::OK,
@@ -56,7 +54,6 @@ impl Severity {
     }
 
     /// Exit code of a Nagios plugin, and the value of `twinblk_health`.
-    #[must_use]
     pub fn level(self) -> u8 {
         match self {
             Self::Note => 0,
@@ -66,7 +63,6 @@ impl Severity {
     }
 
     /// Its name in JSON and in labels of metrics.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Note => "note",
@@ -98,7 +94,6 @@ pub struct Problem {
 
 impl Problem {
     /// A problem with the usual severity and the general next steps of its id.
-    #[must_use]
     pub fn new(id: Code, what: impl Into<String>) -> Self {
         Self {
             id,
@@ -133,7 +128,7 @@ impl Problem {
 
     /// Replaces the usual severity.
     #[must_use]
-    pub fn with_severity(self, severity: Severity) -> Self {
+    pub(crate) fn with_severity(self, severity: Severity) -> Self {
         Self { severity, ..self }
     }
 
@@ -155,13 +150,11 @@ impl Problem {
     }
 
     /// Whether it has this id.
-    #[must_use]
     pub fn is(&self, id: Code) -> bool {
         self.id == id
     }
 
     /// Whether it is more than a note.
-    #[must_use]
     pub fn is_alarm(&self) -> bool {
         self.severity > Severity::Note
     }

@@ -5,19 +5,16 @@ use replicator::types::GuestPhase;
 
 impl GuestStatus {
     /// What messages call it.
-    #[must_use]
     pub fn noun(&self) -> &'static str {
         if self.service { "service" } else { "guest" }
     }
 
     /// Its [`state`](Self::state).
-    #[must_use]
     pub fn phase(&self) -> GuestPhase {
         GuestPhase::of_word(&self.state)
     }
 
     /// Whether the node says that it does not know the phase. A word of a later version is not that.
-    #[must_use]
     pub fn is_unknown(&self) -> bool {
         self.state == GuestPhase::Unknown.word()
     }

@@ -148,7 +148,6 @@ pub struct CertificateStatus {
 
 impl CertificateStatus {
     /// A certificate that is `valid` at these seconds since 1970-01-01 UTC, as seen at `unix_millis`.
-    #[must_use]
     pub fn new(valid: &Range<u64>, unix_millis: u64) -> Self {
         Self {
             expires: rfc3339_seconds(valid.end.saturating_mul(1000)),

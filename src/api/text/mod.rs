@@ -8,7 +8,7 @@ mod shell;
 mod size;
 mod status;
 
-pub use resync::{resync_line, verify_line};
+pub use resync::resync_line;
 pub use shell::quoted;
-pub use size::{duration, part_of, size, size_word};
+pub use size::{duration, size, size_word};
 pub use status::{Detail, resource_line, status_text, wrapped};

@@ -9,7 +9,6 @@ use super::size::{duration, part_of, size};
 const BAR_LEN: usize = 20;
 
 /// The line of a resync, without indent and line break.
-#[must_use]
 pub fn resync_line(resync: &ResyncStatus) -> String {
     let ratio = if resync.done_ratio.is_finite() {
         resync.done_ratio.clamp(0.0, 1.0)
@@ -39,8 +38,7 @@ pub fn resync_line(resync: &ResyncStatus) -> String {
 }
 
 /// The line of a verify, with what it has found so far.
-#[must_use]
-pub fn verify_line(verify: &VerifyStatus) -> String {
+pub(crate) fn verify_line(verify: &VerifyStatus) -> String {
     let line = resync_line(&verify.progress);
     match verify.differing_bytes {
         0 => format!("{line}  verify"),

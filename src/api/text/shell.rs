@@ -4,7 +4,6 @@ use std::borrow::Cow;
 
 /// `word` as one argument of a POSIX shell: unchanged if no character of it is special there, otherwise in single
 /// quotes.
-#[must_use]
 pub fn quoted(word: &str) -> Cow<'_, str> {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "_-./:@%+=,".contains(it);
     // zsh expands a leading `=` to the path of a command.

@@ -3,21 +3,18 @@
 const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 
 /// A size with its unit: `40.0 GiB`, `212 MiB`, `512 B`.
-#[must_use]
 pub fn size(bytes: u64) -> String {
     let (number, unit) = scaled(bytes, unit_of(bytes));
     format!("{number} {unit}")
 }
 
 /// Like [`size`], but as one word: `40.0GiB`.
-#[must_use]
 pub fn size_word(bytes: u64) -> String {
     size(bytes).replace(' ', "")
 }
 
 /// Done and total, both in the unit of the total: `14.9/40.0 GiB`.
-#[must_use]
-pub fn part_of(done: u64, total: u64) -> String {
+pub(crate) fn part_of(done: u64, total: u64) -> String {
     let unit = unit_of(total);
     let decimals = usize::from(unit > 0);
     format!(
@@ -29,7 +26,6 @@ pub fn part_of(done: u64, total: u64) -> String {
 }
 
 /// A duration in at most two units: `2m01s`, `41s`, `3h07m`, `2d04h`.
-#[must_use]
 pub fn duration(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds}s"),

@@ -23,7 +23,6 @@ pub struct Detail {
 }
 
 /// The whole status, with a line break at the end of each line.
-#[must_use]
 pub fn status_text(status: &Status, detail: Detail) -> String {
     let mut lines = vec![header(status)];
     for resource in &status.resources {
@@ -62,7 +61,6 @@ fn push_problem(problem: &Problem, lines: &mut Vec<String>) {
 }
 
 /// A resource on one line, without numbers that change all the time: there is one line for each real change.
-#[must_use]
 pub fn resource_line(resource: &ResourceStatus) -> String {
     let mut words = vec![own_words(resource, Detail::default())];
     // One that is down knows nothing of its peers.
@@ -361,7 +359,6 @@ fn push_out_of_sync(volume: &PeerVolumeStatus, numbers: bool, words: &mut Vec<St
 }
 
 /// `head` and `text` on as many lines as needed; further lines are indented by the length of `head`.
-#[must_use]
 pub fn wrapped(head: &str, text: &str) -> Vec<String> {
     let (first, further) = (format!("{head} "), " ".repeat(head.len() + 1));
     let options = textwrap::Options::new(WIDTH)

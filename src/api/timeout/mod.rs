@@ -41,7 +41,6 @@ pub enum Timeout {
 
 impl Timeout {
     /// The time of this class on this host.
-    #[must_use]
     pub fn get(self) -> Duration {
         scaled(Duration::from_secs(match self {
             Self::Brief => 2,
@@ -85,7 +84,6 @@ pub fn set_scale(factor: u32) {
 }
 
 /// Applies [`SCALE_KEY`] to a time that no class describes, such as the documented default of a flag.
-#[must_use]
 pub fn scaled(time: Duration) -> Duration {
     time.saturating_mul(SCALE.load(Ordering::Relaxed))
 }

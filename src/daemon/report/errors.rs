@@ -197,7 +197,6 @@ pub(crate) fn waits_for_demotion(resource: &ResourceConfig) -> String {
 }
 
 /// Why a disk could not be attached, in words.
-#[must_use]
 pub(crate) fn attach_failure_words(failure: &AttachFailure) -> String {
     match failure {
         AttachFailure::Open(error) => error.to_string(),
@@ -636,7 +635,6 @@ pub(crate) fn service_overdue(state: &State) -> Option<String> {
 }
 
 /// Formats a report for stderr: what, why, and what to do next.
-#[must_use]
 pub(crate) fn render(report: &ErrorReport) -> String {
     let report = twinblk_host::system_error::attribute(report.clone());
     let mut text = format!("error[{}]: {}\n", report.id, report.what);

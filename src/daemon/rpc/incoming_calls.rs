@@ -128,7 +128,6 @@ pub(crate) struct IncomingCalls {
 
 impl IncomingCalls {
     /// Calls from these sources, without any connection yet.
-    #[must_use]
     pub(crate) fn new(from_shard: Arc<Mailbox<IncomingCall>>, policy: CallPolicy) -> Self {
         Self {
             from_shard,

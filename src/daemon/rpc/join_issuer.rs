@@ -49,7 +49,6 @@ pub(crate) struct Issuer {
 
 impl Issuer {
     /// An issuer with the keys of this state directory.
-    #[must_use]
     pub(crate) fn new(state_dir: PathBuf) -> Self {
         Self {
             state_dir,

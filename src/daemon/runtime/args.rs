@@ -70,7 +70,6 @@ pub(crate) fn parse(
 }
 
 /// The text of `--help`.
-#[must_use]
 pub(crate) fn help(program: &str, what: &str) -> String {
     let text = include_str!("help.txt");
     text.replace("{what}", what).replace("{program}", program)

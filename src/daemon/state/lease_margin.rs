@@ -91,7 +91,6 @@ impl LeaseMargin {
     }
 
     /// The statistics for `status`; `None` before a lease was first extended.
-    #[must_use]
     pub(crate) fn shown(&self, profile: TimingProfile) -> Option<LeasesStatus> {
         let timing = timing(profile);
         let least = self.least.iter().map(|(_, least)| *least).min();

@@ -37,7 +37,6 @@ pub(crate) struct Kept {
 
 impl Kept {
     /// Whether the replica can go back to it.
-    #[must_use]
     pub(crate) fn is_way_back(&self) -> bool {
         self.taken.is_some() && self.why.is_none()
     }

@@ -17,7 +17,6 @@ pub const SHARDS_MAX: usize = 8;
 /// Number of shards on a host with this many cores. The other half of the cores is for what else a write needs: the
 /// guest, and the kernel's threads for disks and network. Two cores get two all the same: on a single
 /// shard, a quiet guest waits behind every turn of a stream.
-#[must_use]
 pub fn shards_for(cores: usize) -> usize {
     (cores / 2).clamp(cores.clamp(1, 2), SHARDS_MAX)
 }

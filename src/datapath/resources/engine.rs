@@ -174,7 +174,6 @@ impl ReplicationEngine for Engine {
 }
 
 /// The factory of real engines; tests use others.
-#[must_use]
 pub(crate) fn engines() -> EngineFactory {
     Box::new(|shard, resource| Box::new(Engine::new(config(shard, resource))))
 }

@@ -58,7 +58,6 @@ pub struct Table {
 
 impl Config {
     /// All tables in canonical order.
-    #[must_use]
     pub fn tables(&self) -> Vec<Table> {
         let mut tables = vec![
             keys::top::print(None),
@@ -101,7 +100,6 @@ impl Config {
     }
 
     /// The whole configuration as one TOML file, which reads back as the same configuration.
-    #[must_use]
     pub fn to_toml(&self, show_defaults: bool) -> String {
         toml_of(self.tables(), show_defaults)
     }
@@ -211,7 +209,6 @@ fn toml_of(tables: Vec<Table>, show_defaults: bool) -> String {
 
 impl Table {
     /// Whether the table has a meaning even without keys.
-    #[must_use]
     pub fn is_named(&self) -> bool {
         self.path.len() > 1 && self.path.last().is_none_or(|name| name != CONGESTION)
     }
@@ -226,7 +223,6 @@ fn listen_text(listen: Option<SocketAddr>) -> Value {
 }
 
 /// The value as TOML.
-#[must_use]
 pub fn toml_text(value: &Value) -> String {
     match value {
         Value::Text(text) => quoted(text),
@@ -252,7 +248,6 @@ pub fn toml_text(value: &Value) -> String {
 }
 
 /// A key as TOML, in quotes only where it needs them.
-#[must_use]
 pub fn key_text(key: &str) -> String {
     let bare = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     if !key.is_empty() && key.bytes().all(bare) {

@@ -36,7 +36,6 @@ pub struct Diagnostic {
 
 impl Diagnostic {
     /// A diagnostic without a place.
-    #[must_use]
     pub fn nowhere(id: Code, message: impl Into<String>) -> Self {
         Self {
             id,
@@ -48,7 +47,6 @@ impl Diagnostic {
     }
 
     /// The text that users see: several lines, each with its end.
-    #[must_use]
     pub fn render(&self) -> String {
         let word = if self.id.is_warning() {
             "warning"

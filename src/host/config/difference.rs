@@ -32,7 +32,6 @@ pub enum Difference {
 
 impl Difference {
     /// The resource that the difference is about; `None`: the cluster.
-    #[must_use]
     pub fn resource(&self) -> Option<&str> {
         match self {
             Self::Added(name) | Self::Removed(name) => Some(name),
@@ -43,7 +42,6 @@ impl Difference {
 
 impl Config {
     /// How `new` differs from this configuration: added resources, removed ones, then keys by name.
-    #[must_use]
     pub fn differences(&self, new: &Self) -> Vec<Difference> {
         let mut found: Vec<_> = new
             .resources
@@ -116,7 +114,6 @@ fn place_of(table: &Table, nr: usize) -> (Option<String>, String) {
 }
 
 /// Whether a key of the cluster (see [`Difference::Key`]) may change while the daemon runs.
-#[must_use]
 pub fn is_live_cluster_key(key: &str) -> bool {
     match key.split_once('.').zip(key.rsplit_once('.')) {
         Some((("resource", _), _)) | None => false,
@@ -128,7 +125,6 @@ impl ResourceConfig {
     /// This configuration with those values of `new` that may change while the resource is up.
     ///
     /// `None` if everything that differs may change: take `new` as it is then.
-    #[must_use]
     pub fn with_live_values_of(&self, new: &Self) -> Option<Self> {
         let mut mixed = self.clone();
         mixed.protocol = new.protocol;
@@ -155,7 +151,6 @@ impl ResourceConfig {
 
     /// This configuration with the paths that `new` has for the disks of `node`. Those of the peer are only names on
     /// this node, so they may change at any time.
-    #[must_use]
     pub fn with_paths_of(&self, new: &Self, node: NodeId) -> Self {
         let mut mixed = self.clone();
         for (volume, known) in mixed.volumes.iter_mut().zip(&new.volumes) {
@@ -176,7 +171,6 @@ impl ResourceConfig {
     /// This configuration with the live values of `new` and its further volumes. `None` unless `new` has the same
     /// volumes and others behind them. Only the `size` of the present last one may differ: the view knows where it
     /// ends. Not so if internal metadata lie behind it.
-    #[must_use]
     pub fn with_further_volumes_of(&self, new: &Self) -> Option<Self> {
         let (known, further) = new.volumes.split_at_checked(self.volumes.len())?;
         let last = self.volumes.len().checked_sub(1)?;
@@ -200,7 +194,6 @@ impl ResourceConfig {
 
     /// This configuration with the live values of `new` and without the last volumes, which `new` lacks. `None` if
     /// the volumes differ in anything else. Whether volumes may be dropped depends on the view.
-    #[must_use]
     pub fn without_last_volumes_of(&self, new: &Self) -> Option<Self> {
         // Seen from `new`, the volumes to drop are further ones.
         new.with_further_volumes_of(self)?;
@@ -211,7 +204,6 @@ impl ResourceConfig {
 
     /// Splits the full name of a volume's key (see [`Difference::Key`]) into the volume's index, from 0, and the key
     /// itself.
-    #[must_use]
     pub fn volume_key<'k>(&self, key: &'k str) -> Option<(usize, &'k str)> {
         let own = key.strip_prefix(&self.name)?.strip_prefix(".volume[")?;
         let (nr, key) = own.split_once("].")?;
@@ -219,7 +211,6 @@ impl ResourceConfig {
     }
 
     /// The device or file on `node` that a key (see [`Difference::Key`]) is about.
-    #[must_use]
     pub fn device(&self, key: &str, node: NodeId) -> Option<&Path> {
         let (nr, own) = self.volume_key(key)?;
         let paths = self.volumes.get(nr)?.replica(node);
@@ -231,7 +222,6 @@ impl ResourceConfig {
     }
 
     /// Whether a key (see [`Difference::Key`]) may change while the resource is up.
-    #[must_use]
     pub fn is_live(&self, key: &str) -> bool {
         let own = key
             .strip_prefix(&self.name)
@@ -245,7 +235,6 @@ impl ResourceConfig {
 
     /// Whether a key decides which volumes there are, or where one of them starts. That is fixed when the metadata
     /// are created.
-    #[must_use]
     pub fn is_fixed(&self, new: &Self, key: &str) -> bool {
         let Some((nr, key)) = self.volume_key(key) else {
             return key.strip_prefix(&self.name) == Some(".layout");
@@ -260,7 +249,6 @@ impl ResourceConfig {
     }
 
     /// Whether a key is the `size` of a volume, which counts when the metadata are created: a change resizes nothing.
-    #[must_use]
     pub fn is_size(&self, key: &str) -> bool {
         let own = key.strip_prefix(&self.name);
         own.is_some_and(|own| own.starts_with(".volume[") && own.ends_with("].size"))
@@ -285,7 +273,6 @@ pub struct UsedTwice {
 
 /// Finds a device that is used twice on `node`. Each configuration is checked for that when it is parsed, but
 /// `adjust` mixes the resources of two.
-#[must_use]
 pub fn device_used_twice(resources: &[ResourceConfig], node: NodeId) -> Option<UsedTwice> {
     let mut seen = BTreeMap::new();
     if !node.is_data() {

@@ -105,7 +105,6 @@ pub(super) fn parse_clock(text: &str) -> Result<u16, String> {
 }
 
 /// The shortest text that reads back as `failback`.
-#[must_use]
 pub fn failback_text(failback: Failback) -> String {
     match failback {
         Failback::Never => NEVER.to_owned(),

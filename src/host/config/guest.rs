@@ -46,13 +46,11 @@ impl MigrationConfig {
     pub const PEER: &str = "peer";
 
     /// Whether the guest migrates through that tunnel.
-    #[must_use]
     pub fn is_tunnelled(&self) -> bool {
         self.to == Self::PEER
     }
 
     /// The URI and then the options, for the target `node` at `address`.
-    #[must_use]
     pub fn arguments(&self, node: &str, address: IpAddr) -> Vec<String> {
         let address = match address {
             IpAddr::V4(address) => address.to_string(),
@@ -74,7 +72,6 @@ pub fn migration_address(addresses: &[std::net::SocketAddr]) -> IpAddr {
 
 /// Whether virsh(1) would not take `name` for the name of a domain. It looks a domain up by id, then by UUID, then by
 /// name.
-#[must_use]
 pub fn is_no_domain_name(name: &str) -> bool {
     let digits = name.bytes().all(|byte| byte.is_ascii_digit());
     let hex = |byte: u8| byte.is_ascii_hexdigit() || byte == b'-';

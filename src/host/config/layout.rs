@@ -14,7 +14,6 @@ use super::types::VolumeConfig;
 use super::units::size_text;
 
 /// The value of `layout` for this row.
-#[must_use]
 pub fn layout_text(row: &VolumeRow) -> String {
     let words = row.segments().map(|it| {
         let sign = if it.is_tombstone { "-" } else { "" };

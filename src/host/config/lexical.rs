@@ -56,8 +56,7 @@ mod tests {
     #[test]
     fn a_hash_within_a_string_begins_no_comment() {
         let outside = |text: &str| {
-            let offsets: Vec<_> = text.match_indices('ü').map(|(at, _)| at).collect();
-            first_outside_comments(text, &offsets)
+            first_outside_comments(text, 'ü')
         };
         assert_eq!(outside("# ü\na = \"x\" # ü \" ü\n"), None);
         assert_eq!(outside("# ü\na = \"#ü\""), Some(11));

@@ -58,13 +58,11 @@ impl FurtherCluster {
     }
 
     /// The directory of its configuration; `first` is that of the first cluster.
-    #[must_use]
     pub fn config_dir(&self, first: &Path) -> PathBuf {
         first.join(Self::CONFIG_DIR).join(&self.name)
     }
 
     /// Its state directory or its run directory; `first` is that of the first cluster.
-    #[must_use]
     pub fn dir(&self, first: &Path) -> PathBuf {
         first.join("clusters").join(&self.name)
     }

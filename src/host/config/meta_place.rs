@@ -22,7 +22,6 @@ pub struct MetaPlace {
 
 impl MetaPlace {
     /// A file or device of its own.
-    #[must_use]
     pub fn external(path: impl Into<PathBuf>) -> Self {
         Self {
             path: path.into(),
@@ -31,13 +30,11 @@ impl MetaPlace {
     }
 
     /// Whether it is the end of a volume's disk.
-    #[must_use]
     pub fn is_internal(&self) -> bool {
         self.origin.0 > 0
     }
 
     /// How much of `disk` is not metadata, at most.
-    #[must_use]
     pub fn before(&self, disk: &Path) -> ByteLen {
         match self.is_internal() && self.path == disk {
             true => ByteLen(self.origin.0),
@@ -60,7 +57,6 @@ impl fmt::Display for MetaPlace {
 
 impl ResourceConfig {
     /// The metadata area on a data node.
-    #[must_use]
     pub fn meta(&self, node: NodeId) -> MetaPlace {
         let Some(first) = self.volumes.first() else {
             return MetaPlace::default();
@@ -81,7 +77,6 @@ impl ResourceConfig {
     }
 
     /// Whether the metadata of either node are internal. Then the `size` of volume 0 says where they are.
-    #[must_use]
     pub fn has_internal_meta(&self) -> bool {
         let mut replicas = self.volumes.iter().take(1).flat_map(|it| &it.replicas);
         replicas.any(|it| it.meta.is_none())

@@ -65,7 +65,6 @@ fn read(text: &Located<&str>, nodes: &[NodeConfig], found: &mut Findings) -> Met
 
 impl Config {
     /// Where `node` serves its metrics.
-    #[must_use]
     pub fn metrics_of(&self, node: NodeId) -> MetricsConfig {
         let own = self.node(node).and_then(|it| it.metrics);
         own.unwrap_or(self.metrics)

@@ -154,7 +154,6 @@ fn parse_toml<'a>(index: usize, file: &'a SourceFile, found: &mut Findings) -> O
 
 impl Config {
     /// Whether everything travels between machines in clear text.
-    #[must_use]
     pub fn is_insecure(&self) -> bool {
         self.net.tls == Tls::Off && self.net.insecure && !self.is_loopback()
     }

@@ -185,7 +185,6 @@ fn refuse_clear_text(listen: &[Option<Located<SocketAddr>>; 2], span: Span, foun
 
 impl NbdConfig {
     /// The TCP address on which `node` serves NBD, if any. The arbitrator has none.
-    #[must_use]
     pub fn listen_of(&self, node: NodeId) -> Option<SocketAddr> {
         self.listen.get(node.index()).copied().flatten()
     }
@@ -196,7 +195,6 @@ impl NbdConfig {
 ///
 /// libvirt opens the destination of a copy with the settings of its source, which are fixed while the guest runs. Without
 /// `discard` and `detect_zeroes` among them, QEMU would allocate the whole volume.
-#[must_use]
 pub fn sparse_marker(socket: &str, pid: i32) -> String {
     format!("{socket}.sparse-{pid}")
 }

@@ -40,7 +40,6 @@ pub struct Schedule {
 
 impl Schedule {
     /// Due on these days of the week (bit 0: Monday), `begin` minutes after midnight UTC.
-    #[must_use]
     pub fn new(week: u8, begin: u16) -> Option<Self> {
         Window::new(week, begin, Window::USUAL_MINUTES)?;
         let mut minutes = Minutes::default();
@@ -54,7 +53,6 @@ impl Schedule {
     }
 
     /// When it was last due, if that was less than an hour ago. Both times are seconds since 1970-01-01 UTC.
-    #[must_use]
     pub fn due_at(&self, unix_seconds: u64) -> Option<u64> {
         self.last_due(unix_seconds, 1)
             .filter(|due| unix_seconds - due < HOUR_SECONDS)

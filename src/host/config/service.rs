@@ -272,7 +272,6 @@ pub fn service_of(resource: &ResourceConfig) -> Option<&ServiceDefinition> {
 
 impl ServiceDefinition {
     /// The content of `config`.
-    #[must_use]
     pub fn of(config: &ServiceConfig) -> &Self {
         &config.0
     }

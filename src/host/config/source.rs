@@ -68,7 +68,6 @@ pub struct SourceSpan {
 impl SourceSpan {
     /// The first line of `start..end` in `file`. Any numbers are allowed: they are limited to the text, so that a
     /// wrong span cannot panic.
-    #[must_use]
     pub fn of(file: &SourceFile, start: usize, end: usize) -> Self {
         let text = file.text.as_str();
         let start = floor_char_boundary(text, start);
@@ -87,7 +86,6 @@ impl SourceSpan {
     }
 
     /// The place with at most `chars_max` characters of its line, those around it. Its column counts within them.
-    #[must_use]
     pub fn part(&self, chars_max: usize) -> Self {
         let beyond = self.text.chars().count().saturating_sub(chars_max);
         if beyond == 0 && self.column <= chars_max + 1 {

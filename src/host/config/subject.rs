@@ -58,7 +58,6 @@ pub struct CertificateSubject(Vec<(AttributeKind, String)>);
 impl CertificateSubject {
     /// A subject with these attributes. `None` if there are none, or if a value is empty or has control characters,
     /// which nobody could write or tell apart on a screen.
-    #[must_use]
     pub fn new(mut attributes: Vec<(AttributeKind, String)>) -> Option<Self> {
         let proper = |value: &str| !value.is_empty() && !value.chars().any(char::is_control);
         let all_proper = attributes.iter().all(|(_, value)| proper(value));

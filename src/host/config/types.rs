@@ -57,7 +57,6 @@ pub enum TimingProfile {
 
 impl TimingProfile {
     /// The word for it in the configuration.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Fast => "fast",
@@ -102,7 +101,6 @@ pub enum Tls {
 
 impl Tls {
     /// The word for it in the configuration.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Required => "required",
@@ -126,7 +124,6 @@ pub enum Rate {
 
 impl Rate {
     /// The limit as the engine takes it.
-    #[must_use]
     pub fn resync_rate(self) -> ResyncRate {
         match self {
             Self::Auto => ResyncRate::Auto,
@@ -213,7 +210,6 @@ pub struct ReplicaPaths {
 
 impl GuestConfig {
     /// What messages call it.
-    #[must_use]
     pub fn noun(&self) -> &'static str {
         match self.service {
             Some(_) => "service",
@@ -222,7 +218,6 @@ impl GuestConfig {
     }
 
     /// The command that starts it by hand.
-    #[must_use]
     pub fn start_command(&self) -> String {
         format!("twinadm start {}", quoted(&self.domain))
     }
@@ -266,7 +261,6 @@ impl Config {
     }
 
     /// The id of the node called `name`.
-    #[must_use]
     pub fn node_id(&self, name: &str) -> Option<NodeId> {
         NodeId::ALL
             .into_iter()
@@ -274,26 +268,22 @@ impl Config {
     }
 
     /// The node whose name differs from `host_name` only in capitals or a domain.
-    #[must_use]
     pub fn node_like(&self, host_name: &str) -> Option<&str> {
         let mut names = self.nodes.iter().map(|node| node.name.as_str());
         names.find(|name| super::units::is_same_host(name, host_name))
     }
 
     /// A node; `None` for the arbitrator when there is none.
-    #[must_use]
     pub fn node(&self, id: NodeId) -> Option<&NodeConfig> {
         self.nodes.get(id.index())
     }
 
     /// Name of a node, for people; `arbitrator` when there is none.
-    #[must_use]
     pub fn node_name(&self, id: NodeId) -> &str {
         self.node(id).map_or("arbitrator", |node| &node.name)
     }
 
     /// Directory of the NBD sockets of `node`, whose run directory is `run_dir`.
-    #[must_use]
     pub fn nbd_directory(&self, node: NodeId, run_dir: &Path) -> PathBuf {
         match &self.nbd.socket_dir {
             Some(dir) => dir.replace(NODE_IN_PATH, self.node_name(node)).into(),
@@ -302,26 +292,22 @@ impl Config {
     }
 
     /// Path of a resource's NBD socket on `node`, whose run directory is `run_dir`.
-    #[must_use]
     pub fn nbd_socket(&self, node: NodeId, run_dir: &Path, resource: &str) -> PathBuf {
         let directory = self.nbd_directory(node, run_dir);
         directory.join(format!("{resource}.sock"))
     }
 
     /// The arbitrator, if there is one.
-    #[must_use]
     pub fn arbitrator(&self) -> Option<&NodeConfig> {
         self.node(NodeId::ARBITRATOR)
     }
 
     /// When a write to `resource` is acknowledged.
-    #[must_use]
     pub fn protocol_of(&self, resource: &ResourceConfig) -> ReplicationProtocol {
         resource.protocol.unwrap_or(self.net.protocol)
     }
 
     /// The resource called `name`.
-    #[must_use]
     pub fn resource(&self, name: &str) -> Option<&ResourceConfig> {
         match self
             .resources
@@ -334,7 +320,6 @@ impl Config {
     }
 
     /// Whether every address is a loopback address: all nodes are on one machine.
-    #[must_use]
     pub fn is_loopback(&self) -> bool {
         self.nodes
             .iter()
@@ -345,13 +330,11 @@ impl Config {
 
 impl ResourceConfig {
     /// Its id on the wire and on disk; unique in a checked configuration.
-    #[must_use]
     pub fn id(&self) -> ResourceId {
         ResourceId::of_name(&self.name)
     }
 
     /// Where the blocks of its volumes are in its row.
-    #[must_use]
     pub fn row(&self) -> VolumeRow {
         if let Some(layout) = &self.layout {
             // For a checked configuration this never fails.
@@ -370,13 +353,11 @@ impl ResourceConfig {
     }
 
     /// The id by which its replicas know it: its own, unless it has several volumes.
-    #[must_use]
     pub fn replica_id(&self) -> ResourceId {
         self.row().identity(self.id())
     }
 
     /// All ids by which its replicas may know it, since its last volumes may still wait to join.
-    #[must_use]
     pub fn replica_ids(&self) -> Vec<ResourceId> {
         let row = self.row();
         row.beginnings().map(|it| it.identity(self.id())).collect()
@@ -388,7 +369,6 @@ impl VolumeConfig {
     ///
     /// # Panics
     /// For the arbitrator, which holds no data.
-    #[must_use]
     pub fn replica(&self, node: NodeId) -> &ReplicaPaths {
         assert!(node.is_data(), "the arbitrator holds no data");
         &self.replicas[node.index()]

@@ -28,7 +28,6 @@ const TIMES: [(&str, u64); 6] = [
 pub const NAME_LEN_MAX: usize = 64;
 
 /// A size as short as it can be written exactly: `40GiB`.
-#[must_use]
 pub fn size_text(bytes: u64) -> String {
     let fits = |(_, factor): &&(&str, u64)| bytes.is_multiple_of(*factor) && bytes >= *factor;
     let (unit, factor) = SIZES
@@ -40,7 +39,6 @@ pub fn size_text(bytes: u64) -> String {
 }
 
 /// A duration as short as it can be written exactly: `6s`.
-#[must_use]
 pub fn duration_text(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     let fits = |(_, factor): &&(&str, u64)| {
@@ -55,7 +53,6 @@ pub fn duration_text(duration: Duration) -> String {
 }
 
 /// Why `name` cannot name a cluster, node or resource; `None` if it can.
-#[must_use]
 pub fn name_fault(name: &str) -> Option<&'static str> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if name.is_empty() {
@@ -74,7 +71,6 @@ pub fn name_fault(name: &str) -> Option<&'static str> {
 }
 
 /// The candidate that `word` most likely was meant to be: at most a third of its letters differ.
-#[must_use]
 pub fn did_you_mean<'a>(
     word: &str,
     candidates: impl IntoIterator<Item = &'a str>,

@@ -42,13 +42,11 @@ pub struct RefusedFile {
 
 impl RefusedFile {
     /// The id of its first error.
-    #[must_use]
     pub fn id(&self) -> Code {
         self.errors.first().map_or(Code::ConfigSyntax, |it| it.id)
     }
 
     /// Its first error in one line, without the file's own path.
-    #[must_use]
     pub fn reason(&self) -> String {
         let Some(first) = self.errors.first() else {
             return String::new();
@@ -66,7 +64,6 @@ impl RefusedFile {
 
 impl Usable {
     /// The refused file that seems to define `resource`.
-    #[must_use]
     pub fn refusal_of(&self, resource: &str) -> Option<&RefusedFile> {
         let mut refused = self.refused.iter();
         refused.find(|file| file.resources.iter().any(|name| name == resource))

@@ -9,22 +9,10 @@ use super::ResourceConfig;
 
 impl ResourceConfig {
     /// Path of the vhost-user socket of its first volume; `None` without `vhost-user`.
-    #[must_use]
     pub fn vhost_socket(&self, run_dir: &Path) -> Option<PathBuf> {
         self.vhost_user.then(|| vhost_path(self, run_dir))
     }
 
-    /// Paths of the vhost-user sockets of all its volumes; empty without `vhost-user`.
-    #[must_use]
-    pub fn vhost_sockets(&self, run_dir: &Path) -> Vec<PathBuf> {
-        let row = self.row();
-        let all = |first: PathBuf| {
-            row.disk_ids()
-                .map(|it| vhost_socket_of(&first, &row, it))
-                .collect()
-        };
-        self.vhost_socket(run_dir).map(all).unwrap_or_default()
-    }
 }
 
 /// Path of the vhost-user socket that the daemon opens for a volume, with or without `vhost-user`. `None` if the path

@@ -106,13 +106,11 @@ pub(super) fn with_zone(text: String, zone: Zone) -> String {
 }
 
 /// The zone of this host, if a schedule can name it.
-#[must_use]
 pub fn host_zone() -> Option<Zone> {
     parse_zone(TimeZone::system().iana_name()?).ok()
 }
 
 /// An instant on this host's clock, such as `Sat 2026-11-21 03:00 CET`.
-#[must_use]
 pub fn local_time_text(unix_seconds: u64) -> String {
     let instant = Timestamp::from_second(unix_seconds.cast_signed()).unwrap_or(Timestamp::MAX);
     let local = instant.to_zoned_datetime(TimeZone::system());

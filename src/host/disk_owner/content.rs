@@ -146,7 +146,6 @@ pub fn likeness_of(disk: &Path, end: ByteLen) -> io::Result<u32> {
 ///
 /// Of a device only some places are read. Of a file, everything is read that the filesystem calls data. That alone
 /// does not prove a write: space that `fallocate` has reserved becomes data, too, when somebody reads it.
-#[must_use]
 pub fn is_still_zero(disk: &Path, end: ByteLen) -> Option<bool> {
     if !disk.is_file() {
         return Some(content_before(disk, end).ok()? == Content::Nothing);

@@ -59,7 +59,6 @@ pub enum Ownership {
 
 impl Facts {
     /// Decides to whom the disk belongs.
-    #[must_use]
     pub fn ownership(self) -> Ownership {
         let owner = self.writer.map(Owner::Writer);
         let owner = owner.or(self.resource.map(Owner::Resource));

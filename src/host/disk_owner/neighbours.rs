@@ -46,7 +46,6 @@ pub fn neighbours<'c>(
 }
 
 /// Name of the neighbour whose metadata know `device`, which was found at `path`. May block, like any read.
-#[must_use]
 pub fn owner_among<'n>(
     neighbours: &'n [Neighbour],
     path: &Path,
@@ -83,7 +82,6 @@ fn holds(superblock: &Superblock, disks: usize, device: &DeviceIdentity) -> bool
 
 /// All ids by which the replica whose metadata are in `meta` may know `resource`: those of the configured volumes,
 /// and the one in the metadata if these also name volumes that never joined and are not configured any more.
-#[must_use]
 pub fn replica_ids_in(resource: &ResourceConfig, meta: &MetaPlace) -> Vec<ResourceId> {
     let superblock = superblock_in(meta);
     let longer = superblock.filter(|it| is_longer(it, resource.id(), &resource.row()));
@@ -104,7 +102,6 @@ fn is_longer(superblock: &Superblock, resource: ResourceId, row: &VolumeRow) -> 
 }
 
 /// Reads the superblock of a metadata area. `None` if it cannot be read: another process may be writing it.
-#[must_use]
 pub fn superblock_in(meta: &MetaPlace) -> Option<Superblock> {
     let kind = std::fs::metadata(&meta.path).ok()?.file_type();
     // To open a FIFO would wait for a writer, perhaps for ever.

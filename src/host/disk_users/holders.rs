@@ -31,7 +31,6 @@ pub struct Holders {
 
 impl Holders {
     /// The holders of `disk`; none for a file.
-    #[must_use]
     pub fn of(disk: &Path) -> Self {
         sysfs_dir(disk).map_or_else(Self::default, |dir| Self::below(&dir))
     }
@@ -56,13 +55,11 @@ impl Holders {
     }
 
     /// Whether this host has activated a volume group on the disk.
-    #[must_use]
     pub fn has_volume_group(&self) -> bool {
         !self.groups.is_empty()
     }
 
     /// What holds `disk`, and what helps; `None` if nothing does.
-    #[must_use]
     pub fn explain(&self, disk: &Path) -> Option<(String, Vec<String>)> {
         let devices = Vec::from_iter(self.devices.iter().cloned()).join(", ");
         if !self.has_volume_group() {
@@ -100,14 +97,12 @@ impl Group {
 }
 
 /// Whether `disk` is a block device that LVM may scan: by default it does not look into logical volumes.
-#[must_use]
 pub fn may_be_scanned_by_lvm(disk: &Path) -> bool {
     let is_volume = |dir: &Path| attribute(dir, "dm/uuid").is_some_and(|it| it.starts_with("LVM-"));
     sysfs_dir(disk).is_some_and(|dir| !is_volume(&dir))
 }
 
 /// Whether the block device `part` is a partition of `whole`.
-#[must_use]
 pub fn is_partition_of(part: &Path, whole: &Path) -> bool {
     let both = sysfs_dir(part).zip(sysfs_dir(whole));
     both.is_some_and(|(part, whole)| part.parent() == Some(&whole))

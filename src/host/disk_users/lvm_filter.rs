@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 const LASTING_NAMES: [&str; 3] = ["disk/by-id", "disk/by-partuuid", "disk/by-path"];
 
 /// The step that hides `disk` and its partitions from the host's LVM.
-#[must_use]
 pub fn lvm_filter_step(disk: &Path) -> String {
     step_below(Path::new("/dev"), disk)
 }

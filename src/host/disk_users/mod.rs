@@ -21,7 +21,6 @@ const WRITES: u32 = 0o3;
 
 /// A disk that another process or a loop device has open for writing, and its user. This process and `daemon` do not
 /// count.
-#[must_use]
 pub fn writer(disks: &[PathBuf], daemon: Option<i32>) -> Option<(PathBuf, String)> {
     user(disks, daemon, true, |_| true).or_else(|| loop_device(disks, true))
 }
@@ -29,7 +28,6 @@ pub fn writer(disks: &[PathBuf], daemon: Option<i32>) -> Option<(PathBuf, String
 /// A disk that a virtual machine or a loop device has open for writing, and its user. Other processes do not count: an
 /// administrator who examines a disk is no reason to do without a replica. Through a loop device, this host mounts the
 /// filesystem in it.
-#[must_use]
 pub fn guest_or_loop(disks: &[PathBuf]) -> Option<(PathBuf, String)> {
     user(disks, None, true, is_machine).or_else(|| loop_device(disks, true))
 }
@@ -44,26 +42,22 @@ fn is_machine(process: &str) -> bool {
 }
 
 /// A disk that another process has open in any way, and the process. This process and `daemon` do not count.
-#[must_use]
 pub fn reader(disks: &[PathBuf], daemon: Option<i32>) -> Option<(PathBuf, String)> {
     user(disks, daemon, false, |_| true)
 }
 
 /// Whether `path` can only mean a device. /dev/shm holds files, like any tmpfs.
-#[must_use]
 pub fn is_device(path: &Path) -> bool {
     path.starts_with("/dev") && !path.starts_with("/dev/shm")
 }
 
 /// Whether both paths lead to the same file or device.
-#[must_use]
 pub fn is_same(a: &Path, b: &Path) -> bool {
     let identity = |path| fs::metadata(path).map(|it| identity(&it));
     matches!((identity(a), identity(b)), (Ok(a), Ok(b)) if a == b)
 }
 
 /// What makes a user that was found here let go of its disk.
-#[must_use]
 pub fn how_to_end(user: &str) -> String {
     match user.starts_with("/dev/loop") {
         true => format!("umount {user}, if it is mounted; then: losetup -d {user}"),
@@ -72,7 +66,6 @@ pub fn how_to_end(user: &str) -> String {
 }
 
 /// Why a disk could not be opened or locked, as far as that is known, and what helps.
-#[must_use]
 pub fn why_taken(disk: &Path) -> (String, Vec<String>) {
     let if_resource = "if a resource uses it: twinadm down RES".to_owned();
     let found = fs::metadata(disk).ok();

@@ -70,13 +70,11 @@ impl Authority {
     }
 
     /// The certificate that all nodes trust.
-    #[must_use]
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
     }
 
     /// Its private key, PKCS #8.
-    #[must_use]
     pub fn key(&self) -> &[u8] {
         &self.key
     }
@@ -117,14 +115,12 @@ impl NodeKey {
     ///
     /// # Panics
     /// Never: all keys made here are of P-256.
-    #[must_use]
     pub fn public(&self) -> [u8; PUBLIC_KEY_LEN] {
         let bytes = self.0.public_key_raw().try_into();
         bytes.expect("a public key of P-256 has 65 bytes")
     }
 
     /// The private key, PKCS #8.
-    #[must_use]
     pub fn private(&self) -> &[u8] {
         self.0.serialized_der()
     }
@@ -132,7 +128,6 @@ impl NodeKey {
 
 /// The DNS name in a node's certificate, which TLS checks. It is a hash, since a node's name need not be a valid DNS
 /// name; the certificate's subject has the name for people.
-#[must_use]
 pub fn name_of(cluster_id: u128, node: &str) -> String {
     let mut text = b"twinblk node\0".to_vec();
     text.extend_from_slice(&cluster_id.to_le_bytes());
@@ -143,7 +138,6 @@ pub fn name_of(cluster_id: u128, node: &str) -> String {
 }
 
 /// SHA-256 of a certificate.
-#[must_use]
 pub fn fingerprint(certificate: &CertificateDer<'_>) -> [u8; 32] {
     let hash = digest(&SHA256, certificate);
     let mut bytes = [0; 32];

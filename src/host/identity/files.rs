@@ -42,7 +42,7 @@ const KEYS_NEXT: &str = "keys.next";
 /// Name of a directory of keys while it is being removed.
 const KEYS_LEFT: &str = "keys.left";
 /// File in the state directory that a daemon keeps locked while it runs.
-pub const DAEMONS_LOCK: &str = "lock";
+pub(crate) const DAEMONS_LOCK: &str = "lock";
 const FORMAT: &str = "twinblk keys 1";
 
 /// Longest file in the directory of keys, in bytes.
@@ -264,8 +264,7 @@ impl NodeKeys {
     }
 
     /// The private key as TLS needs it.
-    #[must_use]
-    pub fn private_key(&self) -> PrivateKeyDer<'static> {
+    pub(crate) fn private_key(&self) -> PrivateKeyDer<'static> {
         PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.key.clone()))
     }
 
@@ -291,14 +290,12 @@ impl NodeKeys {
 }
 
 /// Whether the key of an authority is in a state directory.
-#[must_use]
 pub fn has_authority(state_dir: &Path) -> bool {
     let mut dirs = [KEYS_DIR, KEYS_NEXT].into_iter();
     dirs.any(|name| state_dir.join(name).join(AUTHORITY_KEY).exists())
 }
 
 /// Whether this node has begun to replace all keys of the cluster, so that the next authority is here.
-#[must_use]
 pub fn has_next_authority(state_dir: &Path) -> bool {
     state_dir.join(KEYS_NEXT).join(AUTHORITY_KEY).exists()
 }
@@ -352,7 +349,6 @@ pub struct KeysStamp {
 
 impl KeysStamp {
     /// What is in a state directory now.
-    #[must_use]
     pub fn of(state_dir: &Path) -> Self {
         let stamp = |name| {
             let key = fs::metadata(state_dir.join(name).join(KEY)).ok()?;

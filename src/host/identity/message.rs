@@ -14,7 +14,7 @@ use super::token::{NAME_LEN_MAX, TOKEN_SECRET_LEN};
 /// Longest message: two certificates of below 1 KiB each.
 pub const MESSAGE_LEN_MAX: usize = 8 << 10;
 /// Bytes of a P-256 public key, uncompressed.
-pub const PUBLIC_KEY_LEN: usize = 65;
+pub(crate) const PUBLIC_KEY_LEN: usize = 65;
 
 const REQUEST_VERSION: u8 = 1;
 
@@ -90,7 +90,6 @@ impl JoinRequest {
     ///
     /// # Panics
     /// If the name is longer than [`NAME_LEN_MAX`].
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![REQUEST_VERSION];
         bytes.extend_from_slice(&self.token.to_le_bytes());
@@ -101,7 +100,6 @@ impl JoinRequest {
     }
 
     /// Parses a request; `None` if it is not valid.
-    #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let mut fields = Fields::new(bytes);
         if fields.array()? != [REQUEST_VERSION] {
@@ -126,7 +124,6 @@ impl JoinRequest {
 ///
 /// # Panics
 /// If the name is longer than [`NAME_LEN_MAX`] or a certificate longer than a message.
-#[must_use]
 pub fn encode_answer(answer: &JoinAnswer) -> Vec<u8> {
     let admission = match answer {
         Ok(admission) => admission,
@@ -145,7 +142,6 @@ pub fn encode_answer(answer: &JoinAnswer) -> Vec<u8> {
 }
 
 /// Parses an answer; `None` if it is not valid.
-#[must_use]
 pub fn parse_answer(bytes: &[u8]) -> Option<JoinAnswer> {
     let mut fields = Fields::new(bytes);
     let [kind] = fields.array()?;

@@ -129,7 +129,6 @@ impl PeerTls {
 
     /// Whether `certificate` is that of the node with this index. That it is of the authority has been checked by
     /// TLS.
-    #[must_use]
     pub fn is_of(&self, certificate: Option<&CertificateDer<'_>>, node: usize) -> bool {
         certificate.is_some_and(|it| is_for(it, &self.names[node]))
     }
@@ -220,7 +219,7 @@ pub fn join_server(keys: &NodeKeys) -> Result<ServerConnection, PeerTlsError> {
 ///
 /// # Errors
 /// If the token does not name a valid issuer.
-pub fn join_client(token: &Token) -> Result<ClientConnection, PeerTlsError> {
+pub(crate) fn join_client(token: &Token) -> Result<ClientConnection, PeerTlsError> {
     let provider = ring::default_provider();
     let pinned = Pinned {
         authority: token.authority,
@@ -241,7 +240,7 @@ pub fn join_client(token: &Token) -> Result<ClientConnection, PeerTlsError> {
 ///
 /// # Errors
 /// If it is not.
-pub fn check_admission(
+pub(crate) fn check_admission(
     token: &Token,
     node: &str,
     certificate: &CertificateDer<'static>,

@@ -36,7 +36,6 @@ impl core::fmt::Debug for DatagramKeys {
 
 impl DatagramKeys {
     /// Derives the keys of `node`.
-    #[must_use]
     pub fn new(secret: &[u8; SECRET_LEN], cluster_id: u128, node: NodeId) -> Self {
         let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, &cluster_id.to_le_bytes());
         let prk = salt.extract(secret);
@@ -55,7 +54,6 @@ impl DatagramKeys {
     }
 
     /// The datagram without its seal; `None` unless a node of the cluster made it, for this one.
-    #[must_use]
     pub fn open<'b>(&self, bytes: &'b [u8]) -> Option<&'b [u8]> {
         let (datagram, tag) = split(bytes)?;
         let node = |at: usize| NodeId::from_raw(*datagram.get(at)?);
@@ -86,7 +84,6 @@ pub struct Seals {
 
 impl Seals {
     /// The keys in use, and those that will replace them.
-    #[must_use]
     pub fn new(present: DatagramKeys, next: Option<DatagramKeys>) -> Self {
         Self {
             present,
@@ -97,7 +94,6 @@ impl Seals {
 
     /// Seals a datagram for the node `to`: twice while it is not known which keys that node has. It recognises the
     /// second one as a duplicate.
-    #[must_use]
     pub fn seal(&self, to: NodeId, mut datagram: Vec<u8>, now: Instant) -> [Option<Vec<u8>>; 2] {
         let Some(next) = &self.next else {
             self.present.seal(to, &mut datagram);
@@ -114,7 +110,6 @@ impl Seals {
 
     /// The datagram without its seal, or `None`, as from [`DatagramKeys::open`]; and the keys that fit, or else those
     /// in use.
-    #[must_use]
     pub fn open<'b>(&self, bytes: &'b [u8], now: Instant) -> (&DatagramKeys, Option<&'b [u8]>) {
         if let Some(next) = &self.next
             && let Some(datagram) = next.open(bytes)
@@ -128,7 +123,6 @@ impl Seals {
     }
 
     /// Whether a node has used the next keys lately.
-    #[must_use]
     pub fn has_next(&self, node: NodeId, now: Instant) -> bool {
         let heard = self.next_heard[node.index()].load(Ordering::Relaxed);
         heard != 0 && now.since(Instant(heard)) < NEXT_HEARD_FOR
@@ -136,20 +130,17 @@ impl Seals {
 }
 
 /// The node that a datagram names as its sender, sealed or not. Only the right seal proves it.
-#[must_use]
 pub fn named_sender(datagram: &[u8]) -> Option<NodeId> {
     datagram.get(FROM_AT).copied().and_then(NodeId::from_raw)
 }
 
 /// The hash of the cluster that a datagram names, sealed or not. Only the right seal proves it.
-#[must_use]
 pub fn named_cluster(datagram: &[u8]) -> Option<u64> {
     let bytes = datagram.get(CLUSTER_AT..)?.first_chunk()?;
     Some(u64::from_le_bytes(*bytes))
 }
 
 /// Splits a sealed datagram into its content and the seal, which is not checked.
-#[must_use]
 pub fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let at = bytes.len().checked_sub(TAG_LEN)?;
     Some(bytes.split_at(at))

@@ -50,19 +50,16 @@ impl SecureStream {
     }
 
     /// The other end's certificate. Its signature and its authority have been checked.
-    #[must_use]
     pub fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
         self.connection.peer_certificates()?.first()
     }
 
     /// The socket, for its options and addresses.
-    #[must_use]
     pub fn socket(&self) -> &TcpStream {
         &self.socket
     }
 
     /// The parts, for a caller that continues without this type.
-    #[must_use]
     pub fn into_parts(self) -> (Connection, TcpStream) {
         (self.connection, self.socket)
     }
@@ -103,7 +100,7 @@ impl SecureStream {
     ///
     /// # Errors
     /// If the connection fails or the time is over.
-    pub fn read_whole(
+    pub(crate) fn read_whole(
         &mut self,
         bytes: &mut [u8],
         mut left: impl FnMut() -> Duration,

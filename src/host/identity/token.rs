@@ -23,7 +23,7 @@ pub const ADDRESSES_MAX: usize = 8;
 /// Longest name of a node that can issue or join.
 pub const NAME_LEN_MAX: usize = 128;
 /// Bytes of the secret in a token: nobody guesses 128 bits in 15 minutes.
-pub const TOKEN_SECRET_LEN: usize = 16;
+pub(crate) const TOKEN_SECRET_LEN: usize = 16;
 
 /// The content of a token.
 #[derive(Clone, PartialEq, Eq)]
@@ -72,7 +72,6 @@ impl Token {
     ///
     /// # Panics
     /// If the name or the number of addresses exceeds its limit, which the caller has to check.
-    #[must_use]
     pub fn encode(&self) -> String {
         assert!(self.issuer.len() <= NAME_LEN_MAX && self.addresses.len() <= ADDRESSES_MAX);
         let count = |len: usize| u8::try_from(len).expect("both bounds fit a byte");

@@ -19,7 +19,7 @@ use super::token::{ADDRESSES_MAX, TOKEN_SECRET_LEN, Token};
 /// How long a token may be used.
 pub const TOKEN_LIFE: Duration = Duration::from_secs(15 * 60);
 /// Most tokens at the same time; a further one replaces the oldest.
-pub const TOKENS_MAX: usize = 16;
+pub(crate) const TOKENS_MAX: usize = 16;
 /// A token is void after this many attempts with a wrong secret.
 const WRONG_MAX: u32 = 3;
 
@@ -88,21 +88,11 @@ pub fn add(
     Ok(token)
 }
 
-/// Uses up a token of `node`, durably.
+
+/// Checks a token of `node`, and with `uses_up` durably invalidates it. A wrong secret counts in any case.
 ///
 /// # Errors
 /// If that cannot be recorded: then no certificate may be issued for it.
-pub fn redeem(
-    state_dir: &Path,
-    id: u64,
-    secret: &[u8; TOKEN_SECRET_LEN],
-    node: &str,
-    now_unix: u64,
-) -> Result<Redeemed, KeysError> {
-    present(state_dir, id, secret, node, now_unix, true)
-}
-
-/// Like [`redeem`], but a valid token stays valid unless `uses_up`. A wrong secret counts in any case.
 pub fn present(
     state_dir: &Path,
     id: u64,

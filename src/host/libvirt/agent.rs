@@ -88,7 +88,6 @@ impl Domain {
     }
 
     /// Whether it is certain that the guest can never run again, so that nothing is left to thaw.
-    #[must_use]
     pub fn has_ended(&self) -> bool {
         use Condition::{Crashed, Exiting, Off};
         matches!(

@@ -170,7 +170,6 @@ impl Libvirt {
     }
 
     /// The active storage pool that lists `path` as a volume, as far as libvirt says.
-    #[must_use]
     pub fn pool_with(&self, path: &Path) -> Option<String> {
         let reply = self.query(&words("vol-pool", &[path.to_str()?])).ok()?;
         Some(reply.lines().next()?.to_owned()).filter(|pool| !pool.is_empty())

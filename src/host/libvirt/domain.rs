@@ -75,7 +75,6 @@ impl Xml {
 
 impl Libvirt {
     /// The domain with this name or UUID.
-    #[must_use]
     pub fn domain(&self, name: &str) -> Domain {
         Domain {
             libvirt: self.clone(),
@@ -86,13 +85,11 @@ impl Libvirt {
 
 impl Domain {
     /// The name or UUID by which it is looked up.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// The libvirt that has it.
-    #[must_use]
     pub fn libvirt(&self) -> &Libvirt {
         &self.libvirt
     }

@@ -67,7 +67,6 @@ impl Libvirt {
 
     /// Whether the installed libvirt knows the reconnect delay of NBD disks; `None` without `virsh`. Needs no libvirt
     /// daemon.
-    #[must_use]
     pub fn supports_reconnect(&self) -> Option<bool> {
         let program = Program::new("virsh").arg("--version");
         let output = program.run(self.limit(Timeout::Query)).ok()?;
@@ -194,7 +193,6 @@ impl Libvirt {
 }
 
 /// The first two numbers of a version.
-#[must_use]
 pub fn release(version: &str) -> Option<(u32, u32)> {
     let mut numbers = version.trim().split('.').map(str::parse);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))

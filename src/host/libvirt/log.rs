@@ -15,7 +15,6 @@ pub const LOG_DIR: &str = "/var/log/libvirt/qemu";
 
 impl Domain {
     /// How its last process has ended; `None` if the log does not say. libvirt's files are below `root`.
-    #[must_use]
     pub fn logged_end(&self, root: &Path) -> Option<Ended> {
         let dir = root.join(LOG_DIR.trim_start_matches('/'));
         let log = fs::read(dir.join(format!("{}.log", self.name()))).ok()?;

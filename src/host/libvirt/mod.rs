@@ -71,7 +71,6 @@ pub struct Libvirt {
 
 impl Libvirt {
     /// The libvirt at `uri`.
-    #[must_use]
     pub fn new(uri: &str) -> Self {
         Self {
             uri: uri.to_owned(),
@@ -81,13 +80,11 @@ impl Libvirt {
     }
 
     /// The libvirt of `node`, or else the system instance.
-    #[must_use]
     pub fn of(node: Option<&NodeConfig>) -> Self {
         Self::new(node.map_or(SYSTEM_URI, |node| &node.libvirt))
     }
 
     /// A read-only connection, which any user may open, for the many short queries that check a host.
-    #[must_use]
     pub fn for_checks(node: &NodeConfig) -> Self {
         Self {
             is_read_only: true,
@@ -96,7 +93,6 @@ impl Libvirt {
     }
 
     /// The same libvirt with another timeout for each query, for a caller that knows it to be busy.
-    #[must_use]
     pub fn with_timeout(&self, timeout: impl Into<Duration>) -> Self {
         Self {
             query_timeout: Some(timeout.into()),
@@ -105,19 +101,16 @@ impl Libvirt {
     }
 
     /// The same libvirt for long work, which a late answer would undo, and which itself keeps the host busy.
-    #[must_use]
     pub fn patient(&self) -> Self {
         self.with_timeout(Timeout::Change)
     }
 
     /// The same libvirt for a caller that can do without the answer, and must itself answer within [`Timeout::Peer`].
-    #[must_use]
     pub fn best_effort(&self) -> Self {
         self.with_timeout(Timeout::Peer.get() * 3 / 4)
     }
 
     /// Its connection URI.
-    #[must_use]
     pub fn uri(&self) -> &str {
         &self.uri
     }

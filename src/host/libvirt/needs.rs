@@ -136,14 +136,12 @@ impl Libvirt {
 }
 
 /// The user as whom guests run, according to [`Libvirt::capabilities`].
-#[must_use]
 pub fn qemu_uid_in(capabilities: &str) -> Option<u32> {
     let label = security_label(capabilities, "dac")?;
     label.split(':').next()?.parse().ok()
 }
 
 /// The command of `virsh` that carries a remedy out, and its object.
-#[must_use]
 pub fn remedy_words(remedy: &Remedy) -> Option<(&'static str, &str)> {
     Some(match remedy {
         Remedy::StartNetwork(name) => ("net-start", name),

@@ -25,7 +25,6 @@ pub fn groups() -> Result<Vec<String>, LvmError> {
 }
 
 /// The thin pools of this machine; none if LVM does not answer.
-#[must_use]
 pub fn thin_pools() -> Vec<Volume> {
     let rows = query("lvs", "vg_name,lv_name", &["-S", "segtype=thin-pool"]);
     let rows = rows.into_iter().flatten();
@@ -40,7 +39,6 @@ pub fn physical_volumes() -> Result<Vec<(PathBuf, String)>, LvmError> {
 }
 
 /// Whether LVM's configuration hides the device. LVM has no report for that, only these messages.
-#[must_use]
 pub fn is_filtered(device: &Path) -> bool {
     const HIDDEN: [&str; 2] = ["rejected by filter config", "not in devices file"];
     // Without a column of the group, pvs does not say why it skips a device.
@@ -49,7 +47,6 @@ pub fn is_filtered(device: &Path) -> bool {
 }
 
 /// Whether LVM may activate any volume group at boot, whichever lasting names its filter rejects.
-#[must_use]
 pub fn ignores_filter_at_boot() -> bool {
     let ask = |words: &[&str]| run("lvm", words, Duration::from_secs(10));
     ask(&["version"]).is_ok_and(|it| filters_by_kernel_name(&it))

@@ -116,7 +116,6 @@ impl ThinPool {
 
 impl ThinVolume {
     /// `None` for anything else, and for a volume with an external origin, whose unmapped chunks are not zero.
-    #[must_use]
     pub fn of(path: &Path) -> Option<Self> {
         let row = Volume::of(path)?.row("lv_attr,lv_dm_path").ok()?;
         let dmsetup = |words: &[&str]| run("dmsetup", words, Timeout::Storage.get()).ok();
@@ -143,7 +142,7 @@ impl ThinVolume {
     }
 
     /// The mapped ranges among its first `len` bytes, in order. Everything else reads as zeroes.
-    pub fn data_ranges(&self, len: u64) -> Result<Vec<Range<u64>>, LvmError> {
+    pub(crate) fn data_ranges(&self, len: u64) -> Result<Vec<Range<u64>>, LvmError> {
         let mut ranges: Vec<Range<u64>> = Vec::new();
         self.pool
             .mappings(Command::new("sh"), self.id, len, |range| {
@@ -158,7 +157,6 @@ impl ThinVolume {
     }
 
     /// Whether chunks that `newer` shares with this snapshot still hold what they held when it was taken.
-    #[must_use]
     pub fn is_base_for(&self, newer: &Self) -> bool {
         self.is_read_only && self.pool == newer.pool
     }

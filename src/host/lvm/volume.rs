@@ -61,14 +61,12 @@ impl Volume {
 
     /// The volume at `path`; `None` if that names none. A name that begins like an option is refused, since root runs
     /// LVM with it.
-    #[must_use]
     pub fn of(path: &Path) -> Option<Self> {
         let (group, name) = split_path(path.to_str()?)?;
         (is_name(&group) && is_name(&name)).then_some(Self { group, name })
     }
 
     /// The active volume to which `path` leads under any name, such as one in /dev/disk/by-id.
-    #[must_use]
     pub fn behind(path: &Path) -> Option<Self> {
         let device = path
             .metadata()
@@ -115,7 +113,6 @@ impl Volume {
     }
 
     /// The command of [`Self::create`] as an administrator would type it.
-    #[must_use]
     pub fn create_command(&self, size: u64, thin_pool: Option<&str>) -> String {
         let size = format!("{size}b");
         format!(
@@ -147,7 +144,6 @@ impl Volume {
     }
 
     /// The command of [`Self::extend`] as an administrator would type it.
-    #[must_use]
     pub fn extend_command(&self, size: u64) -> String {
         format!("lvextend -L {size}b {self}")
     }
@@ -239,7 +235,6 @@ fn free_in_pool(row: &Row) -> Result<u64, PoolDefect> {
 }
 
 /// Whether it is a valid name by lvm(8).
-#[must_use]
 pub fn is_name(text: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"+_.-".contains(&byte);
     !text.is_empty()
@@ -250,7 +245,6 @@ pub fn is_name(text: &str) -> bool {
 }
 
 /// Volume group and name of the logical volume at `path`, which is `/dev/VG/LV` or `/dev/mapper/VG-LV`.
-#[must_use]
 pub fn split_path(path: &str) -> Option<(String, String)> {
     const NO_GROUPS: [&str; 8] = [
         "disk", "md", "zvol", "block", "loop", "mapper", "drbd", "shm",

@@ -231,7 +231,6 @@ impl Output {
     }
 
     /// Its error message in one short line, or else how it ended.
-    #[must_use]
     pub fn message(&self) -> String {
         let mut outputs = [&self.stderr, &self.stdout].into_iter();
         let Some(bytes) = outputs.find(|it| !it.trim_ascii().is_empty()) else {
@@ -246,7 +245,6 @@ impl Output {
 }
 
 /// Whether `name` is on PATH.
-#[must_use]
 pub fn is_installed(name: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|dir| dir.join(name).is_file())

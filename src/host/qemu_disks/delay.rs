@@ -92,7 +92,6 @@ pub fn extend(
 }
 
 /// Whether [`extend`] has succeeded for this `connection` of the running process `pid`.
-#[must_use]
 pub fn is_extended(pid: i32, connection: &Connection) -> bool {
     marker_of(pid, connection).is_some_and(|marker| Path::new(&marker).exists())
 }

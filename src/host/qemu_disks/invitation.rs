@@ -19,7 +19,6 @@ pub struct Invitation(Vec<PathBuf>);
 impl Invitation {
     /// Invites the domain with this name or UUID to the volumes in the element `disk`. If that fails, QEMU reports the
     /// daemon's refusal; and the socket may be another server's.
-    #[must_use]
     pub fn new(domain: &str, disk: &str) -> Self {
         let all = connections(disk).unwrap_or_default().into_iter();
         let files = all.filter_map(|connection| Some(file_of(connection.socket?.as_ref(), domain)));
@@ -29,7 +28,6 @@ impl Invitation {
     }
 
     /// Whether root or this user has invited the domain with this name or UUID to the resource behind `socket`.
-    #[must_use]
     pub fn exists(domain: &str, socket: &Path) -> bool {
         let path = file_of(socket, domain);
         fs::symlink_metadata(&path).is_ok_and(|file| [0, geteuid().as_raw()].contains(&file.uid()))

@@ -60,7 +60,6 @@ impl<R> Rpc<R> {
     }
 
     /// How long the callee may work on it. The caller adds the way there.
-    #[must_use]
     pub fn time(&self) -> Duration {
         self.time
     }
@@ -78,7 +77,6 @@ impl<R> Rpc<R> {
     }
 
     /// The line for `node`, or for the node that gets it.
-    #[must_use]
     pub fn call(&self, node: Option<&str>) -> Request {
         let mut call = self.call.clone();
         call.node = node.map(str::to_owned);
@@ -109,7 +107,6 @@ impl RpcError {
     }
 
     /// The error as users see it.
-    #[must_use]
     pub fn report(&self) -> &ErrorReport {
         let (Self::Refused(report) | Self::Unknown(_, report)) = self;
         report

@@ -22,7 +22,6 @@ const POOL_FILLING_PERCENT: u8 = 70;
 const EXCEPTION_LEN: u64 = 16;
 
 /// Extends a snapshot if it is short of space, and returns the room that it has then.
-#[must_use]
 pub fn grow(request: &GrowthRequest) -> SnapshotRoom {
     let Some(snapshot) = Volume::of(&request.path) else {
         return SnapshotRoom::Unlimited;

@@ -9,13 +9,11 @@ pub const SECTOR_LEN: usize = 512;
 const TEXT: &[u8] = b"twinblk: this volume is half written by a rollback or a restore\n";
 
 /// The first sector of the first volume that is being replaced. No firmware boots from it.
-#[must_use]
 pub fn marker() -> [u8; SECTOR_LEN] {
     std::array::from_fn(|at| TEXT[at % TEXT.len()])
 }
 
 /// Whether `data`, the beginning of a volume, has the marker.
-#[must_use]
 pub fn has_marker(data: &[u8]) -> bool {
     data.starts_with(TEXT) && data.starts_with(&marker())
 }

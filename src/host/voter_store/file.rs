@@ -556,19 +556,16 @@ impl VoterStore {
     }
 
     /// The node's own record, with the present incarnation.
-    #[must_use]
     pub fn node(&self) -> &NodeRecord {
         self.entries.node()
     }
 
     /// Whether this start made the store.
-    #[must_use]
     pub fn was_created(&self) -> bool {
         self.created
     }
 
     /// Copies whose checksum was wrong, so that the other copy was used: the root disk should be checked.
-    #[must_use]
     pub fn damaged_copies(&self) -> usize {
         self.entries.damaged_copies
     }
@@ -579,7 +576,6 @@ impl VoterStore {
     }
 
     /// The record of one resource.
-    #[must_use]
     pub fn record(&self, resource: ResourceId) -> Option<&VoterRecord> {
         self.entries.record(resource)
     }

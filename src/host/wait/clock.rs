@@ -25,13 +25,11 @@ impl Deadline {
     }
 
     /// The deadline of the enclosing [`within`].
-    #[must_use]
     pub fn inherited() -> Self {
         DEADLINE.get()
     }
 
     /// The remaining time.
-    #[must_use]
     pub fn left(self) -> Duration {
         match self {
             Self::NEVER => Duration::MAX,
@@ -40,7 +38,6 @@ impl Deadline {
     }
 
     /// Whether no time remains.
-    #[must_use]
     pub fn is_over(self) -> bool {
         self.left().is_zero()
     }

@@ -139,14 +139,12 @@ impl Certificates {
     }
 
     /// Whether the last [`Self::reload`] has failed, and [`Self::retry`] may help.
-    #[must_use]
     pub fn must_retry(&self) -> bool {
         self.must_retry.load(Ordering::Acquire)
     }
 
     /// Reads the directory again if the last attempt has failed. Returns whether the new set is now in force. While an
     /// attempt hangs, there is no other one.
-    #[must_use]
     pub fn retry(&self) -> bool {
         self.must_retry.swap(false, Ordering::AcqRel) && self.reload().is_ok()
     }
@@ -170,14 +168,12 @@ impl Certificates {
     }
 
     /// The TLS configuration in force.
-    #[must_use]
     pub fn current(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.current.lock().config)
     }
 
     /// When the server's certificate is valid, and those between it and its authority, in seconds since 1970-01-01
     /// UTC. `None` if clients refuse it at any time.
-    #[must_use]
     pub fn valid(&self) -> Option<Range<u64>> {
         self.current.lock().valid.clone()
     }

@@ -68,7 +68,6 @@ pub struct Past([(Duration, u32); 4]);
 
 impl Past {
     /// At least the time of a probe: a hard disk's cache makes other requests fast only until it is full.
-    #[must_use]
     pub fn usual(&self, kind: RequestKind) -> Option<Duration> {
         let means = [kind, RequestKind::Probe].map(|kind| self.0[kind as usize]);
         means
@@ -131,7 +130,6 @@ impl DiskHealth {
     }
 
     /// Whether further probes have to confirm or refute a failure.
-    #[must_use]
     pub fn has_failed_probes(&self) -> bool {
         self.failing.level > 0
     }
@@ -204,19 +202,16 @@ impl DiskHealth {
     }
 
     /// Whether a probe has waited throughout the last window.
-    #[must_use]
     pub fn is_silent(&self) -> bool {
         self.silent_windows > 0
     }
 
     /// The last speed of such requests, unless that is stale.
-    #[must_use]
     pub fn recent(&self, kind: RequestKind) -> Option<Speed> {
         self.recent[kind as usize].map(|(speed, _)| speed)
     }
 
     /// `None` while the disk is well.
-    #[must_use]
     pub fn verdict(&self) -> Option<Verdict> {
         if self.failing.is_raised {
             Some(Verdict::Fails(self.errno))

@@ -109,7 +109,6 @@ pub enum Treatment {
 }
 
 /// What `action` does to a guest in `condition`.
-#[must_use]
 pub fn treatment(condition: Condition, action: Action) -> Treatment {
     use Action as A;
     use Transfer::{Live, Reboot};
@@ -180,13 +179,11 @@ impl Condition {
     ];
 
     /// The condition by libvirt's codes alone; see [`DomainStatus::of_codes`].
-    #[must_use]
     pub fn of(state: u32, reason: u32) -> Option<Self> {
         DomainStatus::of_codes(state, reason).map(|status| status.condition)
     }
 
     /// Whether the guest's processors run.
-    #[must_use]
     pub fn runs(self) -> bool {
         matches!(
             self,
@@ -195,7 +192,6 @@ impl Condition {
     }
 
     /// The condition in one word, for output and for options.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Running => "running",
@@ -284,7 +280,6 @@ impl DomainStatus {
 
     /// Interprets libvirt's `virDomainState` and the reason that belongs to it. `None` for a state without a meaning.
     /// A reason that a later libvirt adds counts as the least specific one of its state.
-    #[must_use]
     pub fn of_codes(state: u32, reason: u32) -> Option<Self> {
         use DomainState::{Off, Paused, Running};
         use libvirt::{paused, shut_off};
@@ -327,7 +322,6 @@ impl DomainStatus {
 
     /// Whether [`Self::of_codes`] only guesses an I/O error. QEMU has stopped the guest, and has told libvirt why too
     /// late or never; the cause may also be an error of KVM. The disks' errors decide.
-    #[must_use]
     pub fn is_guess(state: u32, reason: u32) -> bool {
         (state, reason) == (libvirt::PAUSED, libvirt::paused::UNKNOWN)
     }

@@ -69,7 +69,6 @@ pub fn check_xml(domain: &str) -> Result<(), XmlError> {
 }
 
 /// The disk element with that target.
-#[must_use]
 pub fn disk_with<'a>(domain: &'a str, target: &str) -> Option<&'a str> {
     let range = read(domain, |tree| Some(tree.locate(tree.disk(target)?.range())));
     domain.get(range.ok()??)
@@ -168,7 +167,6 @@ pub struct Disk {
 }
 
 /// The disk with that target.
-#[must_use]
 pub fn disk_of(domain: &str, target: &str) -> Option<Disk> {
     let describe = |tree: &Tree<'_>| {
         let disk = tree.disk(target)?;
@@ -202,7 +200,6 @@ pub fn disk_of(domain: &str, target: &str) -> Option<Disk> {
 }
 
 /// Whether the disk with that target is on the virtio bus. Its name decides only if the definition names no bus.
-#[must_use]
 pub fn is_virtio(domain: &str, target: &str) -> bool {
     let named =
         |tree: &Tree<'_>| Some(child(tree.disk(target)?, "target")?.attribute("bus")? == "virtio");
@@ -213,7 +210,6 @@ pub fn is_virtio(domain: &str, target: &str) -> bool {
 }
 
 /// The storage behind the disk with that target.
-#[must_use]
 pub fn behind(domain: &str, target: &str) -> Option<Behind> {
     match disk_of(domain, target)?.top.source? {
         Source::Path(path) => Some(Behind::Path(path)),
@@ -252,21 +248,8 @@ pub fn sources(domain: &str) -> Result<Vec<Source>, XmlError> {
     })
 }
 
-/// Devices and files behind any of its disks.
-#[must_use]
-pub fn paths_behind(domain: &str) -> Vec<String> {
-    let paths = sources(domain)
-        .into_iter()
-        .flatten()
-        .filter_map(|source| match source {
-            Source::Path(path) => Some(path),
-            Source::Volume { .. } | Source::Export { .. } => None,
-        });
-    paths.collect()
-}
 
 /// The directory that holds the volumes of a libvirt storage pool, from the pool's XML.
-#[must_use]
 pub fn pool_path(pool: &str) -> Option<String> {
     let path = |tree: &Tree<'_>| {
         let target = child(child(tree.top, "pool")?, "target")?;
@@ -277,7 +260,6 @@ pub fn pool_path(pool: &str) -> Option<String> {
 
 /// The label with which libvirt confines QEMU under the security module `model`, by the output of `virsh capabilities`.
 /// `None` if it does not use that module; empty if the module has no common label.
-#[must_use]
 pub fn security_label(capabilities: &str, model: &str) -> Option<String> {
     let label = |tree: &Tree<'_>| {
         let text = |module, name| child(module, name).and_then(|node| node.text());
@@ -291,7 +273,6 @@ pub fn security_label(capabilities: &str, model: &str) -> Option<String> {
 
 /// Whether the definition uses the NBD export `name`, in a disk or in arguments for QEMU. A file's path that contains
 /// the name does not count. A definition that cannot be parsed is searched as text.
-#[must_use]
 pub fn names_export(domain: &str, name: &str) -> bool {
     let is_in = |text: &str| {
         text.match_indices(name).any(|(at, _)| {
@@ -326,7 +307,6 @@ fn may_precede_export(text: &str) -> bool {
 
 /// Devices and files without which the guest does not start: for each, the name of the disk in the guest, and the
 /// path.
-#[must_use]
 pub fn disks_needed(domain: &str) -> Vec<(String, String)> {
     let needed = |disk: Node<'_, '_>| {
         let source = child(disk, "source")?;
@@ -343,7 +323,6 @@ pub fn disks_needed(domain: &str) -> Vec<(String, String)> {
 }
 
 /// Whether the guest's memory is shared with other processes, and in no file on a disk: vhost-user needs both.
-#[must_use]
 pub fn shares_memory(domain: &str) -> bool {
     let shares = |tree: &Tree<'_>| {
         let backing = tree.elements("memoryBacking").next()?;
@@ -359,7 +338,6 @@ pub fn shares_memory(domain: &str) -> bool {
 }
 
 /// Whether the guest's memory is in reserved huge pages.
-#[must_use]
 pub fn has_huge_pages(domain: &str) -> bool {
     read(domain, |tree| tree.elements("hugepages").next().is_some()).unwrap_or(false)
 }
@@ -376,7 +354,6 @@ pub struct Build {
 }
 
 /// Reads [`Build`] from a definition as libvirt prints it, with memory in KiB.
-#[must_use]
 pub fn build_of(domain: &str) -> Build {
     let build = |tree: &Tree<'_>| {
         let number = |name| -> Option<u64> {
@@ -396,7 +373,6 @@ pub fn build_of(domain: &str) -> Build {
 }
 
 /// Whether libvirt leaves a guest with this definition as it is after a panic.
-#[must_use]
 pub fn preserves_crash(domain: &str) -> bool {
     let action = |tree: &Tree<'_>| {
         let element = child(child(tree.top, "domain")?, "on_crash")?;
@@ -456,7 +432,6 @@ fn place_in(source: Option<Node<'_, '_>>) -> String {
 }
 
 /// The value of an attribute in the beginning of a tag, in single or double quotes.
-#[must_use]
 pub fn attribute<'a>(head: &'a str, name: &str) -> Option<&'a str> {
     let mut places = head.match_indices(name);
     let rest = places.find_map(|(at, _)| {
@@ -561,8 +536,20 @@ mod tests {
         }
     }
 
-    #[test]
-    fn every_path_of_a_saved_guest_is_found() {
+    /// Devices and files behind any of its disks.
+fn paths_behind(domain: &str) -> Vec<String> {
+    let paths = sources(domain)
+        .into_iter()
+        .flatten()
+        .filter_map(|source| match source {
+            Source::Path(path) => Some(path),
+            Source::Volume { .. } | Source::Export { .. } => None,
+        });
+    paths.collect()
+}
+
+#[test]
+fn every_path_of_a_saved_guest_is_found() {
         assert_eq!(paths_behind(DOMAIN), ["/dev/vg0/web"]);
         let two = "<source file='/a&amp;b.img'/><source protocol='nbd' name='x'/><source dev=\"/dev/sdb\"/>";
         assert_eq!(paths_behind(two), ["/a&b.img", "/dev/sdb"]);

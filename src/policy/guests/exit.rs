@@ -69,13 +69,11 @@ pub enum Restart {
 
 impl Exit {
     /// Whether the guest has ended in order and as a command wanted, so that there is nothing to record.
-    #[must_use]
-    pub fn is_routine(self) -> bool {
+    pub(crate) fn is_routine(self) -> bool {
         matches!(self, Self::Requested | Self::Migrated)
     }
 
     /// Whether the administrator is notified: neither a command nor the configuration asked for this kind of end.
-    #[must_use]
     pub fn is_unexpected(self) -> bool {
         use Kill::{ClusterStop, LeaseOver, Lossy, Superseded, Suspended, Timeout};
         match self {
@@ -95,7 +93,6 @@ impl Exit {
     }
 
     /// Its name in JSON.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Requested => "requested",

@@ -81,7 +81,6 @@ pub enum Fence {
 
 impl Fence {
     /// Whether the guest waits until the other host is known to be off.
-    #[must_use]
     pub fn is_owed(&self) -> bool {
         matches!(self, Self::Owed { .. })
     }
@@ -156,7 +155,6 @@ pub enum Ended {
 
 impl Ended {
     /// Whether the guest ended on purpose, by its own action or an operator's.
-    #[must_use]
     pub fn is_meant(self) -> bool {
         matches!(self, Self::ByHand | Self::ByOthers | Self::Migrated)
     }
@@ -287,7 +285,6 @@ pub enum Stop {
 
 impl Stop {
     /// The request for an operator's command, with or without `--force`.
-    #[must_use]
     pub fn ordered(force: bool) -> Self {
         if force { Self::Forced } else { Self::Asked }
     }
@@ -426,13 +423,11 @@ pub enum State {
 
 impl State {
     /// The word that `status` shows.
-    #[must_use]
     pub fn word(&self) -> &'static str {
         self.phase().word()
     }
 
     /// The state without its reason.
-    #[must_use]
     pub fn phase(&self) -> GuestPhase {
         match self {
             Self::Unknown => GuestPhase::Unknown,

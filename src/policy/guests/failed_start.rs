@@ -61,14 +61,12 @@ impl Trial {
     /// Whether the resource may move to the peer once its start has been given up here. A failed service may always
     /// move, since the cause is usually the host. A failed guest moves back only if it has just moved here; otherwise
     /// the cause is usually the guest, which would fail on the peer, too.
-    #[must_use]
     pub fn may_leave(&self, is_service: bool) -> bool {
         self.came || is_service
     }
 
     /// Returns the history updated with one observation on the Primary. `arrived` says that the resource has moved here
     /// from the peer since the previous observation.
-    #[must_use]
     pub fn after(&self, arrived: bool, attempt: &Attempt) -> Self {
         let moved_here = self.came || arrived;
         // An arrival begins a new trial: the outcome of an earlier stay on this node is stale.
@@ -158,7 +156,6 @@ pub enum Obstacle {
 impl WayBack {
     /// The reason not to move the resource back; `None` if it should move now. Obstacles that need an operator take
     /// precedence over transient ones.
-    #[must_use]
     pub fn obstacle(&self) -> Option<Obstacle> {
         let local = [
             (!self.came, Obstacle::AtHome),
@@ -182,7 +179,6 @@ impl WayBack {
 
 impl Obstacle {
     /// Whether the obstacle is transient, so that it clears without an operator.
-    #[must_use]
     pub fn passes(&self) -> bool {
         matches!(self, Self::PeerNotReady | Self::Paused | Self::Unasked)
     }

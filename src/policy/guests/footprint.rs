@@ -50,7 +50,6 @@ pub struct Footprint {
 
 impl MemoryFacts {
     /// The record that follows from the present use; `None` if the old one stays.
-    #[must_use]
     pub fn new_record(&self) -> Option<MemoryUse> {
         let (used_bytes, age) = self.process?;
         let used_bytes = used_bytes.next_multiple_of(STEP_BYTES);
@@ -68,7 +67,6 @@ impl MemoryFacts {
     }
 
     /// With how much memory the guest counts.
-    #[must_use]
     pub fn footprint(&self) -> Footprint {
         // The definition may have less memory by now.
         let bytes_max =

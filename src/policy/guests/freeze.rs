@@ -54,7 +54,6 @@ pub struct FreezeGuard {
 impl FreezeGuard {
     /// For a guest whose lease lasts `until` then, and that must not run from `kill_after` later on. It is not frozen
     /// before it has a [limit](Self::set_limit).
-    #[must_use]
     pub fn new(until: Instant, kill_after: Duration) -> Self {
         Self {
             until,
@@ -96,7 +95,6 @@ impl FreezeGuard {
     }
 
     /// When the verdict changes even if nothing else happens.
-    #[must_use]
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let all = [self.freeze_at(), Some(self.kill_at()), self.limit_at()];
         let ahead = |at: &Instant| now < *at && *at != Instant::NEVER;
@@ -104,19 +102,16 @@ impl FreezeGuard {
     }
 
     /// The end of the newest lease.
-    #[must_use]
     pub fn until(&self) -> Instant {
         self.until
     }
 
     /// When a guest is killed whose freeze is not confirmed (G1).
-    #[must_use]
     pub fn kill_at(&self) -> Instant {
         self.until.plus(self.kill_after)
     }
 
     /// Whether the guest has to be frozen, by the last verdict and the permits since.
-    #[must_use]
     pub fn is_freezing(&self) -> bool {
         self.frozen_since.is_some()
     }

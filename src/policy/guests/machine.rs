@@ -141,7 +141,6 @@ pub struct Guest {
 
 impl Guest {
     /// A guest of a daemon that has just started: nothing is known yet.
-    #[must_use]
     pub fn new(settings: GuestSettings, now: Instant) -> Self {
         Self {
             now,
@@ -280,13 +279,15 @@ impl Guest {
         }
     }
 
-    /// Acts on expired deadlines.
-    pub fn handle_tick(&mut self, now: Instant, out: &mut Vec<(OrderId, Order)>) {
-        self.now = self.now.max(now);
-        self.drive(out);
-    }
 
-    /// Makes the next probe due now, if the guest runs, or is configured to start but the last probe found that it
+    /// Acts on expired deadlines. The daemon calls [`Self::handle_role`] instead.
+#[cfg(test)]
+pub(crate) fn handle_tick(&mut self, now: Instant, out: &mut Vec<(OrderId, Order)>) {
+self.now = self.now.max(now);
+self.drive(out);
+}
+
+/// Makes the next probe due now, if the guest runs, or is configured to start but the last probe found that it
     /// cannot. Takes effect with the next [`Self::handle_role`].
     pub fn recheck(&mut self) {
         if self.process.is_some() || self.settings.starts && !self.can_start() {
@@ -300,10 +301,6 @@ impl Guest {
         self.conditions.is_service = true;
     }
 
-    /// Sets whether a guest here may use the resource although the other node serves it.
-    pub fn set_forwards(&mut self, forwards: bool) {
-        self.settings.forwards = forwards;
-    }
 
     /// Sets whether the peer is Primary, as far as this node knows. Takes effect with the next [`Self::handle_role`].
     pub fn set_elsewhere(&mut self, peer_is_primary: bool) {

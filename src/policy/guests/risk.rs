@@ -20,7 +20,6 @@ pub enum OnDisconnect {
 
 impl OnDisconnect {
     /// The behaviour of an NBD disk. `stops`: its error policy is `stop`, for both reads and writes.
-    #[must_use]
     pub fn of_nbd(has_delay: bool, stops: bool) -> Self {
         match (has_delay, stops) {
             (false, false) => Self::Fails,
@@ -31,13 +30,11 @@ impl OnDisconnect {
     }
 
     /// Whether the shortest interruption may give the guest an I/O error.
-    #[must_use]
     pub fn is_fragile(self) -> bool {
         self <= Self::Fails
     }
 
     /// Whether the guest is paused around a planned interruption. Only a managed guest is resumed after an I/O error.
-    #[must_use]
     pub fn needs_pause(self, is_managed: bool) -> bool {
         self < Self::Pauses || self == Self::Pauses && !is_managed
     }
@@ -56,7 +53,6 @@ pub enum Management {
 
 /// Whether twinblk gives a running guest's `disk` an unlimited reconnect delay. An unmanaged guest gets it only if its
 /// definition shows that errors are unwanted, since they stop with its next start.
-#[must_use]
 pub fn needs_delay(
     disk: OnDisconnect,
     management: Management,
@@ -78,7 +74,6 @@ pub enum FailoverIntent {
 }
 
 /// Whether a guest would not fail over although the administrator may expect that.
-#[must_use]
 pub fn is_unprotected(
     management: Management,
     intent: FailoverIntent,

@@ -45,7 +45,6 @@ pub struct Tenant<'a> {
 
 impl Room {
     /// A host on which no memory is reserved yet.
-    #[must_use]
     pub fn new(limit_bytes: Option<u64>) -> Self {
         Self {
             limit_bytes,
@@ -59,7 +58,6 @@ impl Room {
     }
 
     /// The shortage if a guest of this size does not fit; `None` if it fits, or if its existing share is large enough.
-    #[must_use]
     pub fn shortage(&self, resource: ResourceId, needed_bytes: u64) -> Option<Shortage> {
         let Some(limit) = self.limit_bytes else {
             return self.measured_shortage(resource);
@@ -138,7 +136,6 @@ impl Room {
 
     /// The reservations as they will be once all guests that are due to start here have started. A further guest, such
     /// as one to be moved here, has to fit beside these.
-    #[must_use]
     pub fn planned(&self, tenants: &[Tenant<'_>]) -> Self {
         let mut planned = self.clone();
         for tenant in tenants {

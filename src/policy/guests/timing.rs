@@ -27,7 +27,6 @@ pub struct GuestTiming {
 impl GuestTiming {
     /// The deadlines for leases with this `timing`. The start delay is two fifths of the lease: 0.2 s, 1 s and 3.2 s in
     /// the three timing profiles.
-    #[must_use]
     pub fn of(timing: &Timing) -> Self {
         let start_delay = timing.lease * 2 / 5;
         Self {

@@ -33,7 +33,6 @@ const FINAL_FEED_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The longest usable watchdog timeout, in whole seconds: a fresh lease plus the start delay, less two beacon intervals
 /// for latency. `None` if leases are too short for any watchdog.
-#[must_use]
 pub fn watchdog_timeout(timing: &Timing) -> Option<u32> {
     let start_delay = timing.lease * 2 / 5;
     let most = (timing.lease + start_delay).saturating_sub(timing.beacon * 2);
@@ -51,7 +50,6 @@ pub struct Bound {
 
 impl Bound {
     /// When the warden kills the guest, too: a moment after its guardian should have done so.
-    #[must_use]
     pub fn kill_at(&self) -> Instant {
         self.until.plus(self.kill_after * 9 / 8)
     }
@@ -59,13 +57,11 @@ impl Bound {
     /// Whether a newly started warden may take responsibility for the guest. Starting a warden may take as long as a
     /// lease, so an expired lease may have been renewed meanwhile. The warden must not kill a guest for that, and
     /// leaves it to the guardian, which knows the current lease.
-    #[must_use]
     pub fn can_be_taken_over(&self, now: Instant) -> bool {
         now < self.until
     }
 
     /// When the guest must be dead. The peer starts it later than this, by either host's clock.
-    #[must_use]
     pub fn dead_by(&self) -> Instant {
         self.until.plus(self.kill_after * 2)
     }
@@ -105,7 +101,6 @@ pub struct Feeder {
 
 impl Feeder {
     /// For a watchdog that is stopped and has this timeout.
-    #[must_use]
     pub fn new(timeout: Duration) -> Self {
         Self {
             timeout,
@@ -129,7 +124,6 @@ impl Feeder {
     }
 
     /// Whether the watchdog is counting down.
-    #[must_use]
     pub fn is_running(&self) -> bool {
         self.fed.is_some()
     }
@@ -169,7 +163,6 @@ impl Feeder {
     }
 
     /// When to call [`Self::look`] again even if nothing else happens.
-    #[must_use]
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let fed = self.fed?;
         let Some(last) = self.feed_deadline() else {
@@ -227,7 +220,6 @@ impl Stillness {
     pub const LASTS: Duration = Duration::from_millis(50);
 
     /// Begins to measure, right after the kill. `ticks`: CPU time outside of the kernel so far, 100 ticks a second.
-    #[must_use]
     pub fn new(now: Instant, ticks: u64) -> Self {
         Self { since: now, ticks }
     }

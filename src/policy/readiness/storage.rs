@@ -24,7 +24,6 @@ pub enum Owner {
 
 impl Owner {
     /// Whether a guest would find other data than its own on this host.
-    #[must_use]
     pub fn is_other(self) -> bool {
         matches!(self, Self::Elsewhere | Self::PeersDisk)
     }
@@ -96,7 +95,6 @@ pub fn owners_after_transfer(
 }
 
 /// The places of the stores that `host` has on storage of its own. A hook may yet mount a server anywhere.
-#[must_use]
 pub fn local_stores(guest: &Guest, host: &Host) -> Vec<String> {
     let is_local = |store: &&Store| {
         let facts = host.facts_behind(store.backing.as_slice());
@@ -114,7 +112,6 @@ pub fn local_stores(guest: &Guest, host: &Host) -> Vec<String> {
 }
 
 /// The owners after the peer has named its [`local_stores`], if it could.
-#[must_use]
 pub fn with_peers_disks(mut owners: Owners, places: Option<&[String]>) -> Owners {
     for (place, owner) in &mut owners {
         *owner = match (*owner, places.map(|places| places.contains(place))) {

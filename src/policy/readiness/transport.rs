@@ -50,7 +50,6 @@ pub enum Conflict {
 }
 
 /// The conflicts of a guest at its next start, and as it runs on this host.
-#[must_use]
 pub fn conflicts(
     defined: &VhostUse,
     live: Option<&VhostUse>,
@@ -69,7 +68,6 @@ pub fn conflicts(
 }
 
 /// Whether QEMU has stopped the vhost-user devices of a guest in this condition, which may run again.
-#[must_use]
 pub fn has_stopped_devices(condition: Condition) -> bool {
     matches!(
         condition,

@@ -100,7 +100,6 @@ pub struct Automation {
 
 impl Automation {
     /// Whether resources change their node only by hand.
-    #[must_use]
     pub fn keeps_places(self) -> bool {
         self.maintenance || self.frozen
     }
@@ -161,7 +160,6 @@ pub enum Order {
 
 impl Order {
     /// The order as it is typed, without its arguments.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Primary => "primary",

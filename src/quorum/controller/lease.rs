@@ -77,8 +77,7 @@ impl Timing {
 
     /// The shortest grant that is safe for this lease: (L + σ)(1 + ρ)/(1 − ρ), rounded up, where ρ is
     /// [`RATE_ERROR_PERCENT`].
-    #[must_use]
-    pub fn grant_min(&self) -> Duration {
+    pub(crate) fn grant_min(&self) -> Duration {
         let effect_over = self.lease.saturating_add(self.effect);
         effect_over.saturating_mul(100 + RATE_ERROR_PERCENT) / (100 - RATE_ERROR_PERCENT)
             + Duration::from_nanos(1)
@@ -87,7 +86,6 @@ impl Timing {
     /// Longest time after its last answered beacon in which a node with this timing, or a guest on it, may still
     /// act. Guests outlive the lease by up to two fifths of it (`src/policy/guests/timing.rs`); the rest is margin for two
     /// clocks.
-    #[must_use]
     pub fn relied_on(&self) -> Duration {
         self.grant + self.lease / 2
     }
@@ -95,8 +93,7 @@ impl Timing {
     /// This timing with a grant that is long enough for a peer that relies on an answer for `relied_on`. A peer with
     /// the same timing gets the usual grant, since its guests are waited for separately. A peer with another timing
     /// reports only the total for itself and its guests, so the grant covers that total.
-    #[must_use]
-    pub fn granting_to(&self, relied_on: Duration) -> Self {
+    pub(crate) fn granting_to(&self, relied_on: Duration) -> Self {
         let grant = if relied_on == self.relied_on() {
             self.grant
         } else {
@@ -148,13 +145,11 @@ impl Lease {
     }
 
     /// When the lease ends or has ended; `None` if there was none in this activation.
-    #[must_use]
     pub fn until(&self) -> Option<Instant> {
         self.until
     }
 
     /// Whether the lease holds at `now`.
-    #[must_use]
     pub fn holds(&self, now: Instant) -> bool {
         self.until.is_some_and(|until| now < until)
     }
@@ -185,7 +180,6 @@ pub enum GrantAnswer {
 impl Grant {
     /// The grant after a start. What this node granted before is not known, so a grant given just before is assumed
     /// (R7). `seal` is the one in the voter store.
-    #[must_use]
     pub fn at_start(now: Instant, seal: ViewNumber, timing: &Timing, rules: &Rules) -> Self {
         let until = if rules.boot_wait {
             now.plus(timing.grant)
@@ -196,7 +190,7 @@ impl Grant {
     }
 
     /// Answers a beacon of the peer, which is active in `view` and asks to renew its lease (R5).
-    pub fn note_beacon(&mut self, now: Instant, view: ViewNumber, timing: &Timing) -> GrantAnswer {
+    pub(crate) fn note_beacon(&mut self, now: Instant, view: ViewNumber, timing: &Timing) -> GrantAnswer {
         if view <= self.seal {
             replicator::rare!("a beacon comes for a sealed view (R22)");
             return GrantAnswer::Refused { seal: self.seal };
@@ -207,7 +201,7 @@ impl Grant {
 
     /// Gives a peer that has just become Primary the time to send its first beacon, so that it is not taken for dead
     /// before.
-    pub fn expect_beacon(&mut self, now: Instant, timing: &Timing) {
+    pub(crate) fn expect_beacon(&mut self, now: Instant, timing: &Timing) {
         self.until = self.until.max(now.plus(timing.grant));
     }
 
@@ -217,19 +211,16 @@ impl Grant {
     }
 
     /// When the grant ends or ended.
-    #[must_use]
     pub fn until(&self) -> Instant {
         self.until
     }
 
     /// Whether the peer may still rely on the grant.
-    #[must_use]
     pub fn runs(&self, now: Instant) -> bool {
         now < self.until
     }
 
     /// The highest refused view.
-    #[must_use]
     pub fn seal(&self) -> ViewNumber {
         self.seal
     }

@@ -145,13 +145,11 @@ pub struct Configured {
 
 impl Configured {
     /// A resource with protocol C and automatic failover.
-    #[must_use]
     pub fn usual(resource: ResourceId) -> Self {
         Self::new(resource, ReplicationProtocol::C, Failover::Auto)
     }
 
     /// A resource of any size without a preferred node.
-    #[must_use]
     pub fn new(resource: ResourceId, protocol: ReplicationProtocol, written: Failover) -> Self {
         Self {
             resource,
@@ -171,7 +169,7 @@ impl Configured {
 
 /// Time between beacons to the arbitrator, except in the steady state (`transport/pacing.rs`). The arbitrator grants no
 /// leases.
-pub const ARBITRATOR_BEACON: Duration = Duration::from_secs(1);
+pub(crate) const ARBITRATOR_BEACON: Duration = Duration::from_secs(1);
 
 /// Maximum number of resources of which a voter keeps a record: about 2 MiB of memory. It does not vote on further
 /// ones.
@@ -307,21 +305,18 @@ impl Controller {
     }
 
     /// State of one resource as of `now`, `None` if it is neither configured nor recorded.
-    #[must_use]
     pub fn snapshot(&self, now: Instant, resource: ResourceId) -> Option<ResourceSnapshot> {
         self.inspect(now, resource, |resource, cx| resource.snapshot(cx))
     }
 
     /// Why this node is Primary of the resource or is not, as of `now`, found by the same checks that decide it.
     /// `None` if the resource is neither configured nor recorded.
-    #[must_use]
     pub fn why(&self, now: Instant, resource: ResourceId) -> Option<Why> {
         self.inspect(now, resource, |resource, cx| resource.why(cx))
     }
 
     /// What would happen to the resource on this node if `dead`, another node, died now. `None` if it is neither
     /// configured nor recorded.
-    #[must_use]
     pub fn fate(&self, now: Instant, resource: ResourceId, dead: NodeId) -> Option<Fate> {
         self.inspect(now, resource, |resource, cx| resource.fate(cx, dead))
     }
@@ -350,13 +345,11 @@ impl Controller {
     /// to tell their guardians: the node is not active, and has no lease for a planned restart.
     /// Read it after [`Self::handle`] and before you send the actions: then it is never later than the peer may
     /// conclude from them.
-    #[must_use]
     pub fn serves_until(&self, resource: ResourceId) -> Option<Instant> {
         self.resources.get(&resource)?.serves_until(&self.me)
     }
 
     /// Which voters are seen, as of `now`.
-    #[must_use]
     pub fn node_snapshot(&self, now: Instant) -> NodeSnapshot {
         let mut voters = [VoterSnapshot::default(); 3];
         voters[self.me.node.index()] = VoterSnapshot {
@@ -399,7 +392,6 @@ impl Controller {
     }
 
     /// The state of this node as a voter, as of `now`.
-    #[must_use]
     pub fn voters(&self, now: Instant) -> VotersSnapshot {
         let mut ids = [None; 3];
         ids[self.me.node.index()] = Some(self.me.voter);

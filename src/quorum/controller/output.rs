@@ -523,14 +523,12 @@ pub enum Keeper {
 
 impl Blocker {
     /// The most important of several reasons: the first that waiting cannot remove, or else the first of all.
-    #[must_use]
     pub fn first_of(blockers: impl Iterator<Item = Self> + Clone) -> Option<Self> {
         let lasting = blockers.clone().find(|blocker| !blocker.may_pass());
         lasting.or_else(|| blockers.clone().next())
     }
 
     /// Whether waiting may never succeed, so that only a forced promotion helps, which discards acknowledged writes.
-    #[must_use]
     pub fn awaits_force(&self) -> bool {
         match self {
             Self::PeerKeptMore { keeper, ahead } => match keeper {
@@ -543,7 +541,6 @@ impl Blocker {
     }
 
     /// Whether waiting may remove this reason.
-    #[must_use]
     pub fn may_pass(&self) -> bool {
         match self {
             Self::NoReplica

@@ -28,7 +28,7 @@ use super::output::{Action, ControllerEvent};
 pub const RESTART_GRANT: Duration = Duration::from_secs(45);
 
 /// How long a re-executed daemon asks for leases for a resource that it cannot serve yet. Its disk may never return.
-pub const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time between two announcements. The first answer has no receipt, so the restart waits for the second.
 pub(super) const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(50);
@@ -38,7 +38,6 @@ pub(super) const RECEIPT: (ResourceId, ViewNumber) = (ResourceId(0), ViewNumber:
 
 /// How long guests may run after an announcement was sent that got a receipt. What is left of the grant covers their
 /// kill and the error of both clocks.
-#[must_use]
 pub fn restart_lease(timing: &Timing) -> Duration {
     let certain = RESTART_GRANT * (100 - RATE_ERROR_PERCENT) / (100 + RATE_ERROR_PERCENT);
     certain.saturating_sub(timing.relied_on() - timing.lease)
@@ -95,7 +94,6 @@ pub fn announce(controller: &mut Controller) {
 }
 
 /// Whether the guests of all resources may outlive an announced restart: by a receipt, or because they need no lease.
-#[must_use]
 pub fn is_confirmed(controller: &Controller) -> bool {
     let mut resources = controller.resources.values();
     resources.all(|resource| !resource.awaits_receipt(&controller.me))

@@ -94,7 +94,6 @@ impl Schedule {
 
 impl Controller {
     /// When [`Input::Tick`](super::Input::Tick) is due if nothing else happens before.
-    #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let resources = self.schedule.deadlines.first().map(|(at, _)| *at);
         let all = [self.deadline_of_nodes(), resources];
@@ -135,7 +134,6 @@ impl Controller {
     /// The resources that the newest input may have changed, each once. What [`Self::snapshot`] and
     /// [`Self::serves_until`] say of the others can only have changed with time, or because other nodes are heard or
     /// silent.
-    #[must_use]
     pub fn concerned(&self) -> &[ResourceId] {
         &self.schedule.concerned
     }

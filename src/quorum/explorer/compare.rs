@@ -15,7 +15,6 @@ use super::{Rules, Scope};
 
 /// Searches `scope` with shortcuts and then without. Returns the report of the second search, or that of the first if
 /// it found a violation. A situation that only the second search reaches is reported as [`Violation::Skipped`].
-#[must_use]
 pub fn compare(scope: Scope) -> Report {
     compare_with(scope, scope)
 }

@@ -184,7 +184,6 @@ impl Scope {
     pub const ANY: usize = 255;
 
     /// A scope with these limits for rounds, writes, crashes, cuts, wipes and orders, in this order.
-    #[must_use]
     pub const fn of(start: Start, bounds: [usize; 6]) -> Self {
         let [rounds, writes, crashes, cuts, wipes, orders] = bounds;
         Self {
@@ -238,14 +237,12 @@ impl Scope {
 
     /// Whether promotions depend on a node's facts about its replica and its peer (`promotion.rs`). Otherwise a node
     /// may attempt any promotion at any time, and only the vote decides.
-    #[must_use]
     pub fn has_facts(&self) -> bool {
         self.protocol != ReplicationProtocol::C || self.failures > 0 || self.moves > 0
     }
 
     /// Whether the model supports this combination. A failed disk needs protocol C. [`Self::has_facts`] excludes forced
     /// promotions and lost voter stores, and [`Self::io`] excludes all three.
-    #[must_use]
     pub fn is_modelled(&self) -> bool {
         (self.failures == 0 || self.protocol == ReplicationProtocol::C)
             && (!self.has_facts() || self.forces + self.wipes == 0)

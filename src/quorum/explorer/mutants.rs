@@ -36,7 +36,6 @@ pub struct Mutant {
 
 impl Mutant {
     /// All mutants: those of [`mutants`], and those that need no switch in [`Rules`].
-    #[must_use]
     pub fn all() -> Vec<Self> {
         let switched = mutants().into_iter().map(|(name, rules, scope)| Self {
             name,
@@ -59,19 +58,16 @@ impl Mutant {
     }
 
     /// The fault in a few words.
-    #[must_use]
     pub fn name(&self) -> &'static str {
         self.name
     }
 
     /// Like [`run_with`](super::run_with), for this mutant.
-    #[must_use]
     pub fn run(&self, states_max: usize) -> Report {
         self.run_on(Machine::new(self.scope, self.rules), states_max)
     }
 
     /// Like [`run_plain`](super::run_plain), for this mutant.
-    #[must_use]
     pub fn run_plain(&self, states_max: usize) -> Report {
         self.run_on(Machine::plain(self.scope, self.rules), states_max)
     }
@@ -86,7 +82,6 @@ impl Mutant {
 type Switched = (&'static str, Rules, Scope);
 
 /// One mutant for each rule: its name, the remaining rules, and a scope in which the search must find a violation.
-#[must_use]
 pub fn mutants() -> Vec<(&'static str, Rules, Scope)> {
     [register_mutants(), replica_mutants(), guest_io_mutants()].concat()
 }

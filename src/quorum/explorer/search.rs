@@ -41,7 +41,6 @@ pub struct Found {
 }
 
 /// Searches `scope` completely, with all rules in force.
-#[must_use]
 pub fn run(scope: Scope) -> Report {
     run_with(scope, Rules::ALL, usize::MAX)
 }
@@ -50,14 +49,12 @@ pub fn run(scope: Scope) -> Report {
 ///
 /// States are visited in the order of the rounds that they need, and then of their depth. So a state is first seen with
 /// the largest remaining budget of rounds, and need not be searched again with a smaller one.
-#[must_use]
 pub fn run_with(scope: Scope, rules: Rules, states_max: usize) -> Report {
     search(&mut Machine::new(scope, rules), states_max, |_, _| None)
 }
 
 /// Like [`run_with`], but without the optional state-space reductions. It takes much longer, and its trace has every
 /// step.
-#[must_use]
 pub fn run_plain(scope: Scope, rules: Rules, states_max: usize) -> Report {
     search(&mut Machine::plain(scope, rules), states_max, |_, _| None)
 }
@@ -213,7 +210,6 @@ fn path_to(origins: &[Origin], mut origin: Origin) -> Vec<u8> {
 
 /// Takes `walks` random walks of up to `length` steps from the initial state, to reach depths that cannot be
 /// searched completely. They take no shortcuts. The same seed gives the same walks.
-#[must_use]
 pub fn walk(scope: Scope, rules: Rules, seed: u64, walks: usize, length: usize) -> Report {
     let mut machine = Machine::plain(scope, rules);
     let mut random = seed ^ 0x9e37_79b9_7f4a_7c15;

@@ -68,7 +68,6 @@ struct Path {
 
 impl Meter {
     /// For `node`, which has `count` addresses.
-    #[must_use]
     pub fn new(node: NodeId, count: usize) -> Self {
         let (interval, percent) = match node.is_data() {
             true => (PEER_INTERVAL, PEER_LOSS_PERCENT),
@@ -91,7 +90,6 @@ impl Meter {
     }
 
     /// Whether it is time for [`Self::begin_round`].
-    #[must_use]
     pub fn is_due(&self, now: Instant) -> bool {
         now >= self.due
     }
@@ -170,7 +168,6 @@ impl Meter {
     }
 
     /// The grade by this host's own probes.
-    #[must_use]
     pub fn own_grade(&self, path: usize, now: Instant) -> Grade {
         self.paths
             .get(path)
@@ -178,7 +175,6 @@ impl Meter {
     }
 
     /// The result for each path.
-    #[must_use]
     pub fn qualities(&self, now: Instant) -> Vec<Quality> {
         let quality = |path: &Path| {
             let (mut quality, (grade, heard)) = (path.history.quality(now), path.remote_grade);

@@ -31,7 +31,6 @@ pub enum Grade {
 
 impl Grade {
     /// The inverse of `as u8`.
-    #[must_use]
     pub fn from_raw(raw: u8) -> Self {
         match raw {
             0 => Self::Good,

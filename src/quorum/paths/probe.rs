@@ -52,13 +52,11 @@ impl Probe {
     pub const SMALL_LEN: u16 = 72;
 
     /// Whether a datagram claims to be a probe.
-    #[must_use]
     pub fn has_magic(datagram: &[u8]) -> bool {
         datagram.starts_with(MAGIC)
     }
 
     /// The bytes to seal.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
         out.put_u8(

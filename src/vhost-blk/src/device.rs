@@ -175,7 +175,6 @@ impl Device {
     }
 
     /// Whether a request may come without a kick.
-    #[must_use]
     pub fn is_polled(&self) -> bool {
         self.queues.iter().any(Queue::is_polled)
     }
@@ -201,7 +200,6 @@ impl Device {
     }
 
     /// A descriptor that is readable when [`Self::poll`] has something to do.
-    #[must_use]
     pub fn readiness(&self) -> &Arc<OwnedFd> {
         &self.events
     }
@@ -253,7 +251,6 @@ impl Device {
     }
 
     /// Whether [`Self::take`] may find a request.
-    #[must_use]
     pub fn has_requests(&self) -> bool {
         !self.unfinished.is_empty()
             || self.may_take()
@@ -262,7 +259,6 @@ impl Device {
     }
 
     /// Number of requests that are taken and not published. A long one does not count between its parts.
-    #[must_use]
     pub fn in_flight(&self) -> usize {
         self.pending.len() - self.free.len() - self.unfinished.len()
     }
@@ -338,26 +334,22 @@ impl Device {
     }
 
     /// Whether any queue is started.
-    #[must_use]
     pub fn is_running(&self) -> bool {
         self.queues.iter().any(Queue::is_running)
     }
 
     /// Whether the client has shared any of its guest's memory on this connection.
-    #[must_use]
     pub fn has_memory(&self) -> bool {
         !self.shared.memory.is_empty()
     }
 
     /// Whether the client has stopped all queues in order, as QEMU does before it removes a disk.
-    #[must_use]
     pub fn is_shut_down(&self) -> bool {
         self.is_shut_down
     }
 
     /// Closes the connection. Returns the guest's memory if there is any: this may be its last mapping, and then
     /// dropping it takes as long as the kernel needs to free it.
-    #[must_use]
     pub fn close(self) -> Option<impl Send + use<>> {
         shutdown(self.channel.socket(), Shutdown::Both).ok();
         Some(self.shared.memory).filter(|it| !it.is_empty())

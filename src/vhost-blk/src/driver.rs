@@ -92,7 +92,6 @@ pub struct Layout {
 
 impl Layout {
     /// That of a queue.
-    #[must_use]
     pub fn of(queue: u8) -> Self {
         let table = 0x1_0000 * (1 + u64::from(queue));
         Self {
@@ -103,13 +102,11 @@ impl Layout {
     }
 
     /// Address of the header of a slot's request; its status follows.
-    #[must_use]
     pub fn header(self, slot: u16) -> u64 {
         self.table + 0x3000 + 32 * u64::from(slot)
     }
 
     /// Address of the data of a slot's request.
-    #[must_use]
     pub fn data(self, slot: u16) -> u64 {
         (self.table / 0x1_0000 * u64::from(SLOTS) + u64::from(slot)) * DATA_LEN_MAX as u64
     }
@@ -137,7 +134,6 @@ pub struct Driver {
 }
 
 /// A file in memory.
-#[must_use]
 pub fn memory_file(len: u64) -> File {
     let file = File::from(memfd_create("guest", MemfdFlags::CLOEXEC).unwrap());
     file.set_len(len).unwrap();
@@ -145,13 +141,11 @@ pub fn memory_file(len: u64) -> File {
 }
 
 /// An eventfd that does not block.
-#[must_use]
 pub fn event() -> OwnedFd {
     eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).unwrap()
 }
 
 /// A payload of 64-bit words.
-#[must_use]
 pub fn words(words: &[u64]) -> Vec<u8> {
     words.iter().flat_map(|it| it.to_le_bytes()).collect()
 }
@@ -206,7 +200,6 @@ impl Driver {
     }
 
     /// The connection.
-    #[must_use]
     pub fn socket(&self) -> &UnixStream {
         self.socket.as_ref().unwrap()
     }
@@ -268,7 +261,8 @@ impl Driver {
     }
 
     /// Adds or removes the guest's memory between two addresses.
-    pub fn change_memory(&mut self, request: FrontendReq, start: u64, end: u64) -> io::Result<()> {
+#[cfg(test)]
+    pub(crate) fn change_memory(&mut self, request: FrontendReq, start: u64, end: u64) -> io::Result<()> {
         let (region, file) = (
             words(&[0, start, end - start, MAPPED_AT + start, start]),
             self.file.try_clone()?,
@@ -348,14 +342,13 @@ impl Driver {
     }
 
     /// The file with the guest's memory.
-    #[must_use]
     pub fn file(&self) -> &File {
         &self.file
     }
 
     /// Whether the device has said that its size has changed, since the last call.
-    #[must_use]
-    pub fn take_config_change(&self) -> bool {
+#[cfg(test)]
+    pub(crate) fn take_config_change(&self) -> bool {
         let mut header = [0; HEADER_LEN];
         self.backend_channel
             .as_ref()
@@ -366,8 +359,8 @@ impl Driver {
     }
 
     /// Whether a queue has had an interrupt since the last call.
-    #[must_use]
-    pub fn take_interrupt(&self, queue: u8) -> bool {
+#[cfg(test)]
+    pub(crate) fn take_interrupt(&self, queue: u8) -> bool {
         rustix::io::read(&self.rings[usize::from(queue)].call, &mut [0; 8]).is_ok()
     }
 
@@ -379,7 +372,6 @@ impl Driver {
     }
 
     /// Reads from the guest's memory.
-    #[must_use]
     pub fn read(&self, address: u64, len: usize) -> Vec<u8> {
         let mut bytes = vec![0; len];
         self.memory
@@ -389,7 +381,6 @@ impl Driver {
     }
 
     /// Reads an index or the flags of a ring.
-    #[must_use]
     pub fn load(&self, address: u64) -> u16 {
         self.memory
             .load(GuestAddress(address), Ordering::Acquire)

@@ -202,7 +202,6 @@ impl Drop for Mapping {
 }
 
 /// Whether a thread is unmapping or freeing a client's memory. An `exec` would wait for it.
-#[must_use]
 pub fn is_unmapping() -> bool {
     UNMAPPING.load(Ordering::SeqCst) > 0
 }

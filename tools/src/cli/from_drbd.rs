@@ -253,7 +253,6 @@ pub(super) fn rearranged(arguments: &[OsString]) -> Option<Vec<OsString>> {
 }
 
 /// Adds to clap's refusal of such a word what to do instead. Clap's own tips only look for similar letters.
-#[must_use]
 pub fn with_tip(mut error: clap::Error) -> clap::Error {
     let kind = match error.kind() {
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,

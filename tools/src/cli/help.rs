@@ -224,7 +224,6 @@ fn parse_as_typed<P: Parser>(arguments: &[OsString]) -> Result<P, clap::Error> {
 }
 
 /// The command line with the help texts for the prompt.
-#[must_use]
 pub fn command() -> Command {
     for_prompt(CommandLine::command())
 }
@@ -240,8 +239,7 @@ fn for_prompt(top: Command) -> Command {
 }
 
 /// The command line with only its own options shown for each verb; `words` end each help text.
-#[must_use]
-pub fn own_options(words: &str) -> Command {
+pub(crate) fn own_options(words: &str) -> Command {
     with_own_options(CommandLine::command(), words)
 }
 
@@ -259,7 +257,6 @@ fn with_own_options(top: Command, words: &str) -> Command {
 }
 
 /// The first help page: what most people look for.
-#[must_use]
 pub fn overview() -> String {
     let mut text =
         String::from("twinadm: manages volumes that are mirrored between two KVM hosts\n\n");
@@ -275,7 +272,6 @@ pub fn overview() -> String {
 }
 
 /// The help page of all verbs, each with what it does.
-#[must_use]
 pub fn all() -> String {
     let cli = CommandLine::command();
     let mut text = String::from("Usage: twinadm [OPTIONS] VERB ...\n");
@@ -296,7 +292,6 @@ pub fn all() -> String {
 }
 
 /// The options that every verb has.
-#[must_use]
 pub fn options() -> String {
     let cli = CommandLine::command();
     let globals = cli
@@ -310,8 +305,7 @@ pub fn options() -> String {
 }
 
 /// The help of a verb, which may have two words; `None` if there is no such verb.
-#[must_use]
-pub fn of_verb(words: &[String]) -> Option<String> {
+pub(crate) fn of_verb(words: &[String]) -> Option<String> {
     let mut command = command();
     command.build();
     let mut verb = &mut command;

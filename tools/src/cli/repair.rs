@@ -41,7 +41,6 @@ pub(crate) struct NodeDisk {
 
 impl NodeDisk {
     /// `NODE:PATH`, as it is typed.
-    #[must_use]
     pub(crate) fn text(&self) -> String {
         format!("{}:{}", self.node, self.path.display())
     }

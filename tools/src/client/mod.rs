@@ -115,7 +115,6 @@ impl Conversation {
     }
 
     /// The error for an answer that does not fit the request.
-    #[must_use]
     pub(crate) fn nonsense(&self, why: &str) -> ErrorReport {
         let what = format!("the answer on {} is not understood", self.socket.display());
         ErrorReport::new(Code::BadRequest, what, why)

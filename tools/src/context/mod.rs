@@ -120,7 +120,6 @@ impl Context {
     }
 
     /// Reads the options and the environment.
-    #[must_use]
     pub(crate) fn new(globals: &Globals) -> Self {
         let from_environment = || std::env::var_os("TWINBLK_CONFIG").map(PathBuf::from);
         let config = globals.config.clone().or_else(from_environment);
@@ -139,7 +138,6 @@ impl Context {
     }
 
     /// Whether `step` may be done: with `--yes`, or if a person at the terminal answers yes.
-    #[must_use]
     pub(crate) fn agrees(&self, step: &str) -> bool {
         let is_yes = |answer: String| ["y", "yes"].contains(&answer.to_lowercase().as_str());
         self.yes || self.prompt(&format!("{step}? [y/N] ")).is_some_and(is_yes)
@@ -308,7 +306,6 @@ impl Context {
 
     /// Replaces the report of a missing daemon by how to begin, if nothing is set up on this host yet. JSON output
     /// keeps the original, and so does a run directory that is not the default.
-    #[must_use]
     pub(crate) fn where_nothing_is_set_up(&self, report: &ErrorReport) -> ErrorReport {
         let file = self.config_dir.join("twinblk.toml");
         let is_asked_for = self.output == Output::Json || self.run_dir != Path::new(cli::RUN_DIR);
@@ -330,7 +327,6 @@ impl Context {
     }
 
     /// Name of the node that the data on this machine belong to: `--node`, or else the host's name.
-    #[must_use]
     pub(crate) fn local_node(&self) -> String {
         self.node.clone().unwrap_or_else(|| {
             nix::unistd::gethostname().map_or_else(

@@ -60,7 +60,6 @@ pub enum DataState {
 
 impl DataState {
     /// Why the data must not be served; `None` if they may be.
-    #[must_use]
     pub fn fault(self) -> Option<&'static str> {
         match self {
             Self::UpToDate => None,
@@ -71,13 +70,11 @@ impl DataState {
 }
 
 /// Offset of the superblock of internal metadata on a disk of this length; `None` if it is too short.
-#[must_use]
-pub fn internal_superblock(disk: ByteLen) -> Option<u64> {
+pub(crate) fn internal_superblock(disk: ByteLen) -> Option<u64> {
     (disk.0 / BLOCK * BLOCK).checked_sub(BLOCK)
 }
 
 /// Reads a superblock; `None` if it is not one of DRBD's.
-#[must_use]
 pub fn decode(page: &[u8; SUPERBLOCK_LEN]) -> Option<Superblock> {
     let u32_at = |at: usize| page[at..].first_chunk().copied().map(u32::from_be_bytes);
     let magic = u32_at(60)?;
@@ -136,7 +133,6 @@ pub(crate) fn bitmap_len(device: ByteLen) -> u64 {
 
 impl Superblock {
     /// Why another node's data may differ, once DRBD is down here.
-    #[must_use]
     pub fn apart(&self) -> Option<&'static str> {
         match (self.out_of_sync, self.is_primary) {
             (true, _) => Some("DRBD has written blocks here that another node lacks"),
@@ -148,7 +144,6 @@ impl Superblock {
     }
 
     /// Size of DRBD's device on a disk with internal metadata that end with this superblock.
-    #[must_use]
     pub fn device(&self, disk: ByteLen) -> Option<ByteLen> {
         let room = internal_superblock(disk)?.checked_sub(self.behind_data?)?;
         Some(self.agreed.unwrap_or(ByteLen(room)).min(ByteLen(room)))
@@ -159,7 +154,7 @@ impl Superblock {
 /// each 4 KiB and peer, 32 KiB of activity log, and the superblock (DRBD User's Guide, "Estimating meta data
 /// size"). `None` if nothing is left.
 #[cfg(test)]
-pub fn device_by_formula(disk: ByteLen, peers: u64) -> Option<ByteLen> {
+pub(crate) fn device_by_formula(disk: ByteLen, peers: u64) -> Option<ByteLen> {
     let of_peer = disk.0.div_ceil(BLOCK).div_ceil(64) * 8;
     let bitmap = of_peer.checked_mul(peers)?.div_ceil(BLOCK) * BLOCK;
     let whole = disk.0 / BLOCK * BLOCK;

@@ -71,7 +71,6 @@ pub struct Mistake {
 
 impl Mistake {
     /// A mistake.
-    #[must_use]
     pub fn new(at: Spot, message: impl Into<String>, label: impl Into<String>) -> Self {
         let (message, label) = (message.into(), label.into());
         Self { at, message, label }
@@ -86,13 +85,11 @@ impl Mistake {
 
 impl Statement {
     /// Its first word.
-    #[must_use]
     pub fn name(&self) -> &str {
         self.words.first().map_or("", |word| &word.text)
     }
 
     /// Where its first word stands.
-    #[must_use]
     pub fn at(&self) -> Spot {
         let nowhere = Spot {
             file: 0,
@@ -103,13 +100,11 @@ impl Statement {
     }
 
     /// The words behind the first.
-    #[must_use]
     pub fn arguments(&self) -> &[Word] {
         self.words.get(1..).unwrap_or_default()
     }
 
     /// The statements of its block; none without one.
-    #[must_use]
     pub fn inner(&self) -> &[Statement] {
         self.block.as_deref().unwrap_or_default()
     }

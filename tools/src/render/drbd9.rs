@@ -10,7 +10,6 @@ use twinblk_api::{
 use super::event::statistics_as_drbd;
 
 /// The whole document.
-#[must_use]
 pub fn drbd9(status: &Status) -> Value {
     status
         .resources

@@ -7,7 +7,6 @@ use twinblk_api::{MappingState, MaxRate, ResourceStatus, Verb};
 use twinblk_api::text::size;
 
 /// The steps that an order would take on this resource; none if nothing would change.
-#[must_use]
 pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
     let name = &resource.name;
     let primary = resource.role == Some(Role::Primary);

@@ -32,7 +32,6 @@ const IDENTITY: [&str; 4] = ["name", "peer", "volume", "task"];
 
 impl EventPrinter {
     /// Makes a printer for events of this form.
-    #[must_use]
     pub fn new(form: EventForm) -> Self {
         Self {
             form,
@@ -169,8 +168,7 @@ const NUMBERS: [&str; 10] = [
 
 /// The event as one JSON object: `timestamp`, `event`, `object`, then its fields, with the types that they
 /// have in `status --json`.
-#[must_use]
-pub fn event_json(event: &Event, statistics: bool) -> Value {
+pub(crate) fn event_json(event: &Event, statistics: bool) -> Value {
     let mut object = Map::new();
     let mut put = |name: &str, value: Value| object.insert(name.to_owned(), value);
     put("timestamp", rfc3339_millis(event.unix_millis).into());

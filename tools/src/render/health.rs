@@ -14,7 +14,6 @@ pub enum Health {
 }
 
 /// The worst state of the cluster and all its resources.
-#[must_use]
 pub fn health(status: &Status) -> Health {
     match status.severity() {
         Severity::Note => Health::Fine,
@@ -25,7 +24,6 @@ pub fn health(status: &Status) -> Health {
 
 impl Health {
     /// Exit code of `--check`.
-    #[must_use]
     pub fn exit(self) -> u8 {
         match self {
             Self::Fine => exit::OK,
@@ -36,7 +34,6 @@ impl Health {
 }
 
 /// The line and the exit code of `--nagios`.
-#[must_use]
 pub fn nagios(status: &Status) -> (String, u8) {
     let severity = status.severity();
     let word = match severity {

@@ -3,7 +3,6 @@
 use twinblk_api::{HistoryEntry, HistoryReport, rfc3339_millis};
 
 /// The whole report; each line ends with a newline.
-#[must_use]
 pub fn history_text(report: &HistoryReport) -> String {
     let mut lines = Vec::new();
     if report.entries.is_empty() {
@@ -19,8 +18,7 @@ pub fn history_text(report: &HistoryReport) -> String {
 }
 
 /// One decision, such as `2026-11-21T20:04:11.402Z  takeover   kvm-b: taking over, because …`.
-#[must_use]
-pub fn entry_line(entry: &HistoryEntry) -> String {
+pub(crate) fn entry_line(entry: &HistoryEntry) -> String {
     let at = rfc3339_millis(entry.unix_millis);
     let words = view_in_words(entry).unwrap_or_else(|| match &entry.by {
         Some(by) => format!("{}: {}", person(by), entry.text),

@@ -8,8 +8,7 @@ use twinblk_host::config::Diagnostic;
 const QUOTED_MAX: usize = 60;
 
 /// The mistake with its place in a file, as people read it. Of a long line only the part around the place is quoted.
-#[must_use]
-pub fn diagnostic_text(diagnostic: &Diagnostic) -> String {
+pub(crate) fn diagnostic_text(diagnostic: &Diagnostic) -> String {
     let Some(place) = &diagnostic.place else {
         return diagnostic.render();
     };
@@ -25,7 +24,6 @@ pub fn diagnostic_text(diagnostic: &Diagnostic) -> String {
 }
 
 /// The message for people; each line ends with a newline.
-#[must_use]
 pub fn error_text(report: &ErrorReport) -> String {
     let mut text = format!("error[{}]: {}\n", report.id, report.what);
     if !report.why.is_empty() {
@@ -39,7 +37,6 @@ pub fn error_text(report: &ErrorReport) -> String {
 }
 
 /// The message as one line of JSON, with its newline.
-#[must_use]
 pub fn error_json(report: &ErrorReport) -> String {
     let ErrorReport {
         id,
@@ -56,14 +53,12 @@ pub fn error_json(report: &ErrorReport) -> String {
 }
 
 /// What a verb has achieved, as one line of JSON, with its newline.
-#[must_use]
-pub fn result_json(text: &str) -> String {
+pub(crate) fn result_json(text: &str) -> String {
     json!({ "message": text }).to_string() + "\n"
 }
 
 /// The text with its first word, `error` or `warning`, in colour.
-#[must_use]
-pub fn coloured(text: &str, color: bool) -> String {
+pub(crate) fn coloured(text: &str, color: bool) -> String {
     let code = match text.split('[').next() {
         Some("error") => "31",
         Some("warning") => "33",

@@ -5,7 +5,6 @@ use twinblk_api::{BallotReport, QuorumReport, VoterReport};
 use twinblk_api::text::{duration, wrapped};
 
 /// The whole report; each line ends with a newline.
-#[must_use]
 pub fn quorum_text(report: &QuorumReport) -> String {
     let QuorumReport {
         cluster,

@@ -5,7 +5,6 @@ use twinblk_api::{FateReport, WhatIfReport};
 use twinblk_api::text::wrapped;
 
 /// The whole report; each line ends with a newline.
-#[must_use]
 pub fn what_if_text(report: &WhatIfReport) -> String {
     let WhatIfReport { dead, node, .. } = report;
     fates_text(&format!("if {dead} died now, as {node} sees it:"), report)

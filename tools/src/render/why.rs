@@ -7,7 +7,6 @@ use super::quorum::span;
 
 /// The whole report; each line ends with a newline. Preconditions that are met are left out unless `every` is
 /// set.
-#[must_use]
 pub fn why_text(report: &WhyReport, every: bool) -> String {
     let serves = report.verdict == Verdict::Primary;
     let mut lines = vec![format!("{}.", report.summary)];

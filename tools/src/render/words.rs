@@ -4,14 +4,12 @@ use replicator::types::{DiskState, Role};
 use twinblk_api::ResourceStatus;
 
 /// The local role; `Unknown` while the resource is not up.
-#[must_use]
 pub fn role(resource: &ResourceStatus) -> String {
     resource.role.unwrap_or(Role::Unknown).to_string()
 }
 
 /// The connection state, one line for each peer; `Unconfigured` while the resource is not up.
-#[must_use]
-pub fn cstate(resource: &ResourceStatus) -> String {
+pub(crate) fn cstate(resource: &ResourceStatus) -> String {
     if !resource.up {
         return "Unconfigured".to_owned();
     }
@@ -23,8 +21,7 @@ pub fn cstate(resource: &ResourceStatus) -> String {
 }
 
 /// The disk states `local/peer…`, one line for each volume.
-#[must_use]
-pub fn dstate(resource: &ResourceStatus) -> String {
+pub(crate) fn dstate(resource: &ResourceStatus) -> String {
     let lines = resource.volumes.iter().map(|volume| {
         let local = volume
             .shown_disk()

@@ -77,7 +77,6 @@ impl Failure {
 impl Engine {
     /// Whether the disk that has failed can serve again without a lossy view. If a flush has to prove that first,
     /// `Event::Changed` follows it.
-    #[must_use]
     pub fn failed_without_loss(&self) -> bool {
         matches!(self.disk.failure.intact, Some((_, Cache::Empty)))
     }

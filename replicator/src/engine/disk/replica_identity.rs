@@ -47,7 +47,6 @@ pub(crate) enum Arrival {
 
 impl KnownReplicas {
     /// What `node` knows from the newest view in its voter store. A view that removed the resource does not count.
-    #[must_use]
     pub fn of(node: NodeId, last: Option<ReplicaId>, view: Option<&View>) -> Self {
         let view = view.filter(|view| !view.is_end());
         Self {

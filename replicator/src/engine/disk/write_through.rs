@@ -29,7 +29,6 @@ impl Engine {
     }
 
     /// Whether the write `op`, which has not been answered yet, must be durable when it completes, as with `RWF_DSYNC`.
-    #[must_use]
     pub fn is_durable_write(&self, op: OpId) -> bool {
         let op = self.disk.ops.disk_op(Key::from_u64(op.0));
         op.is_some_and(|(what, _)| what.writes_durably())

@@ -69,7 +69,6 @@ pub enum Rule {
 
 impl Rule {
     /// Name of the rule, as users and programs see it.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Foreign => "foreign",
@@ -112,7 +111,6 @@ impl Rule {
 
 /// Decides what the side that sent `local` does with the side that sent `peer`, and by which rule. Both must mean the
 /// same volumes (`means_same_volumes`).
-#[must_use]
 pub fn decide(local: &Hello, peer: &Hello) -> (SyncDecision, Rule) {
     if peer.volume != local.volume || peer.node == local.node {
         return (SyncDecision::Refuse(Refusal::Foreign), Rule::Foreign);

@@ -65,7 +65,6 @@ impl Engine {
     }
 
     /// Why guests' requests are held, for `status`; `None` if they are not.
-    #[must_use]
     pub fn held_reason(&self) -> Option<HeldReason> {
         match self.may_admit() {
             Err(Closed::Held(reason)) => Some(reason),

@@ -52,7 +52,6 @@ pub struct Room {
 
 impl Room {
     /// The largest volume that both devices have room for.
-    #[must_use]
     pub fn blocks(&self) -> BlockCount {
         BlockCount::whole_blocks_in(self.device)
             .min(Layout::largest_volume(self.meta, self.options))
@@ -590,7 +589,6 @@ impl Engine {
     /// Whether the engine may be configured with these volumes from now on. Volumes may be added behind the end
     /// of the view, and waiting ones removed, but not while the next view may be about to include them. Nor
     /// during an attach: that was asked for with what the voter store knew of the present row.
-    #[must_use]
     pub fn may_take_row(&self, row: &VolumeRow) -> bool {
         self.disk_state() != DiskState::Attaching && self.row_fits(row)
     }

@@ -37,7 +37,6 @@ pub fn spans(
 }
 
 /// Translates a request whose offset counts from the start of the volume at `place`.
-#[must_use]
 pub fn route(row: &VolumeRow, place: usize, mut kind: GuestKind) -> Routed {
     let (offset, len) = match &mut kind {
         GuestKind::Flush => return Routed::Whole(kind),

@@ -71,7 +71,6 @@ impl Engine {
     }
 
     /// The size of the view as it counts for guests: a volume that is leaving has left.
-    #[must_use]
     pub fn offered_blocks(&self) -> BlockCount {
         if let Some(range) = self.grow.ordered()
             && self.config.row.removed_by(range).next().is_some()

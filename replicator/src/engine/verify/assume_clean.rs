@@ -34,7 +34,6 @@ pub enum Equality {
 
 impl VerifyReport {
     /// Whether both replicas hold the same now, as far as they were compared: all differences were repaired.
-    #[must_use]
     pub fn is_same(&self) -> bool {
         self.differing_blocks + self.unreadable_blocks == self.repaired_blocks
     }

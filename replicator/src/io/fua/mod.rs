@@ -96,13 +96,11 @@ impl FuaSupport {
     }
 
     /// Whether another inspection may have another result.
-    #[must_use]
     pub fn may_change(&self) -> bool {
         self.device.is_ok() && self.state().trust != Trust::Always
     }
 
     /// Whether writes get flushes only because an inspection is due.
-    #[must_use]
     pub fn is_stale(&self) -> bool {
         self.state().trust == Trust::Stale
     }
@@ -113,7 +111,6 @@ impl FuaSupport {
     }
 
     /// What the last inspection has found against FUA.
-    #[must_use]
     pub fn flush_reason(&self) -> Option<FlushReason> {
         match &self.state().trust {
             Trust::Never(reason) => Some(reason.clone()),

@@ -459,8 +459,10 @@ fn a_device_that_refuses_to_unmap_is_asked_again_later() {
     };
     assert_eq!(rig.run(zeroes), Ok(DiskReply::Done), "they are written");
     assert!(rig.queue.take_refusal() && !rig.queue.take_refusal());
-    assert!(!unmaps(&rig.queue) && rig.queue.may_unmap_later());
+    assert!(!unmaps(&rig.queue) && !rig.queue.not_unmapping().is_empty());
     // The device's limits still say that it unmaps.
-    rig.queue.look_at_unmapping();
-    assert!(unmaps(&rig.queue) && !rig.queue.may_unmap_later());
+    for number in rig.queue.not_unmapping() {
+rig.queue.note_unmapping(number, crate::io::unmapping::of_device(number));
+}
+    assert!(unmaps(&rig.queue) && rig.queue.not_unmapping().is_empty());
 }

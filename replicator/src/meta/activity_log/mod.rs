@@ -115,7 +115,6 @@ pub struct ActivityLog {
 impl ActivityLog {
     /// An empty log over an empty (all zero) ring. With 0 slots there is no log: everything is
     /// always hot and nothing is ever written.
-    #[must_use]
     pub fn new(layout: Layout, al_slots: u16, replica: ReplicaId) -> Self {
         Self {
             layout,
@@ -391,13 +390,11 @@ impl ActivityLog {
     }
 
     /// Whether a transaction is under way.
-    #[must_use]
-    pub fn is_in_flight(&self) -> bool {
+    pub(crate) fn is_in_flight(&self) -> bool {
         self.in_flight.is_some()
     }
 
     /// Whether the durable ring lists no extent: the clean state.
-    #[must_use]
     pub fn is_clean(&self) -> bool {
         // This is called at every event, so it must not walk over the slots.
         self.in_flight.is_none() && self.table.used() == 0 && self.stale.is_empty()
@@ -413,19 +410,16 @@ impl ActivityLog {
     }
 
     /// Number of the newest transaction, durable or being written; 0 before the first.
-    #[must_use]
     pub fn sequence(&self) -> u64 {
         self.sequence
     }
 
     /// Number of slots.
-    #[must_use]
     pub fn slots(&self) -> u16 {
         self.table.len()
     }
 
     /// Number of slots in use.
-    #[must_use]
     pub fn slots_used(&self) -> usize {
         self.table.used()
     }

@@ -55,7 +55,6 @@ pub struct BitmapChunk {
 
 impl BitmapChunk {
     /// The first block after the chunk.
-    #[must_use]
     pub fn end(&self) -> BlockIndex {
         let bits = u64::try_from(self.bits.len()).map_or(u64::MAX, |bytes| bytes * 8);
         BlockIndex(self.first_block.0.saturating_add(bits))
@@ -108,7 +107,6 @@ pub struct Bitmap {
 
 impl Bitmap {
     /// A bitmap with no block marked, and nothing to write.
-    #[must_use]
     pub fn new(layout: Layout, replica: ReplicaId) -> Self {
         Self {
             layout,
@@ -124,7 +122,6 @@ impl Bitmap {
     }
 
     /// Size of the volume, in blocks.
-    #[must_use]
     pub fn size(&self) -> BlockCount {
         self.layout.size()
     }
@@ -189,7 +186,7 @@ impl Bitmap {
     }
 
     /// Marks every block.
-    pub fn set_all(&mut self) {
+    pub(crate) fn set_all(&mut self) {
         self.set(BlockRange::new(BlockIndex(0), self.size()));
     }
 
@@ -201,20 +198,17 @@ impl Bitmap {
     }
 
     /// Whether the block is marked.
-    #[must_use]
     pub fn is_set(&self, block: BlockIndex) -> bool {
         self.any_in(BlockRange::new(block, BlockCount(1)))
     }
 
     /// Whether any block of `range` is marked.
-    #[must_use]
     pub fn any_in(&self, range: BlockRange) -> bool {
         self.marked.first_in(self.in_volume(range)).is_some()
     }
 
     /// The first run of marked blocks at or after `from`, cut at `max` blocks; `None` if there is no further
     /// mark. To find the rest of a longer run, go on from the end of this piece.
-    #[must_use]
     pub fn next_run(&self, from: BlockIndex, max: BlockCount) -> Option<BlockRange> {
         let run = self.marked.first_run_in(from.0..self.size().0, max.0)?;
         Some(BlockRange::between(
@@ -224,19 +218,16 @@ impl Bitmap {
     }
 
     /// Number of marked blocks.
-    #[must_use]
     pub fn count(&self) -> BlockCount {
         BlockCount(self.marked.len())
     }
 
     /// Number of marked blocks of `range`.
-    #[must_use]
     pub fn count_in(&self, range: BlockRange) -> BlockCount {
         BlockCount(self.marked.count_in(self.in_volume(range)))
     }
 
     /// Whether no block is marked.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.marked.is_empty()
     }
@@ -244,7 +235,6 @@ impl Bitmap {
     // --- Settling --------------------------------------------------------------------------
 
     /// Blocks cleared in memory whose clearing may not reach the disk yet.
-    #[must_use]
     pub fn unsettled_count(&self) -> BlockCount {
         BlockCount(self.unsettled.len() + self.settling.len())
     }
@@ -271,7 +261,7 @@ impl Bitmap {
     }
 
     /// Marks everything again that was cleared and not settled, because the session ended before the flush.
-    pub fn unsettle_all(&mut self) {
+    pub(crate) fn unsettle_all(&mut self) {
         self.unsettled.move_to(BitSet::ALL, &mut self.marked);
         self.settling.move_to(BitSet::ALL, &mut self.marked);
     }
@@ -319,13 +309,11 @@ impl Bitmap {
     }
 
     /// Pages that were written since `create-md`, the last of them perhaps not yet durably.
-    #[must_use]
     pub fn written_pages(&self) -> u32 {
         u32::try_from(self.written.len()).expect("32 bits fit")
     }
 
     /// The bytes that the page would have if it were written now.
-    #[must_use]
     pub fn page_bytes(&self, page: BitmapPageNr) -> PageBytes {
         let blocks = self.in_volume(self.layout.blocks_of(page));
         let words = self.words(blocks, self.granularity());
@@ -398,7 +386,6 @@ impl Bitmap {
 
     /// The page that holds the bit of the last block. To enlarge the volume, this page and all after it are
     /// written before a superblock has the new size.
-    #[must_use]
     pub fn first_growth_page(&self) -> BitmapPageNr {
         self.layout.bitmap_page_of(BlockIndex(self.size().0 - 1))
     }
@@ -434,7 +421,6 @@ impl Bitmap {
 
     /// The next piece of marks at or after the block `from` (a multiple of 64), without zero words at its ends
     /// or many inside; `None` at the end. Also contains unsettled marks: it is safe to send too many.
-    #[must_use]
     pub fn next_chunk(&self, from: BlockIndex) -> Option<BitmapChunk> {
         let starts = self.sets().map(|it| it.first_in(from.0..BitSet::END));
         let first = starts.into_iter().flatten().min()? / 64 * 64;

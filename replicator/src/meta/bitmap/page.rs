@@ -46,7 +46,6 @@ impl BitmapPageNr {
     }
 
     /// The blocks whose bits it holds if each block has one, as in memory; not cut at the volume's end.
-    #[must_use]
     pub fn blocks(self) -> BlockRange {
         let first = u64::from(self.0) * BITS_PER_PAGE;
         BlockRange::new(BlockIndex(first), BlockCount(BITS_PER_PAGE))

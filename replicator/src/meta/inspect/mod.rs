@@ -22,7 +22,7 @@ use crate::types::{BlockCount, BlockIndex, BlockRange, ByteLen, ByteRange, Exten
 const PAGE: u64 = PAGE_LEN as u64;
 
 /// Damaged bitmap pages named one by one; further ones are only counted.
-pub const DAMAGED_PAGES_LISTED_MAX: usize = 1024;
+pub(crate) const DAMAGED_PAGES_LISTED_MAX: usize = 1024;
 
 /// What lies in the place of one superblock copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,7 +103,6 @@ pub struct Contents {
 
 impl Contents {
     /// How many bitmap pages, at least, were written but read as zero now: the disk has lost them.
-    #[must_use]
     pub fn lost_bitmap_pages(&self) -> u32 {
         let BitmapContent {
             written,
@@ -131,7 +130,6 @@ pub struct Inspection {
 
 impl Inspection {
     /// Whether anything in the area is damaged or lost, even if it can still be opened.
-    #[must_use]
     pub fn is_damaged(&self) -> bool {
         let refused = matches!(
             self.refusal,
@@ -168,7 +166,6 @@ enum Step {
 
 impl Inspector {
     /// An inspector for an area of this length.
-    #[must_use]
     pub fn new(area: ByteLen) -> Self {
         let mut inspector = Self {
             step: Step::FirstCopy,
@@ -188,7 +185,6 @@ impl Inspector {
 
     /// What to read next, at most [`READ_LEN_MAX`] bytes, all of it inside the area; `None` when
     /// [`Inspector::finish`] has the answer.
-    #[must_use]
     pub fn next_read(&self) -> Option<ByteRange> {
         let layout = self.inspection.contents.as_ref().map(|it| it.layout);
         let (offset, len) = match self.step {
@@ -248,7 +244,6 @@ impl Inspector {
     ///
     /// # Panics
     /// If there was something left to read.
-    #[must_use]
     pub fn finish(self) -> Inspection {
         assert!(self.next_read().is_none(), "not everything was read");
         self.inspection
@@ -492,7 +487,6 @@ impl PageBits {
 
 /// Whether a page begins like a page of an activity log, a bitmap or an integrity map, whole or not. Such pages are left when
 /// an area was erased only in part.
-#[must_use]
 pub fn is_log_or_bitmap(page: &PageBytes) -> bool {
     activity_log::has_magic(page) || bitmap::has_magic(page) || integrity::has_magic(page)
 }

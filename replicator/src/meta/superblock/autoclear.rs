@@ -70,7 +70,6 @@ impl Superblock {
     }
 
     /// Whether the replica was made [expendable](Self::expendable).
-    #[must_use]
     pub fn is_expendable(&self) -> bool {
         self.features.compat & EXPENDABLE != 0
     }

@@ -5,7 +5,6 @@ use super::{ReplicaState, Superblock};
 impl Superblock {
     /// Whether nothing of the resource was ever copied to it, and it was never served. A failure of its disk changes
     /// nothing about that.
-    #[must_use]
     pub fn is_new(&self) -> bool {
         match self.state {
             ReplicaState::Blank => true,
@@ -36,7 +35,6 @@ impl Superblock {
     }
 
     /// Whether this is a new replica with data that are [protected](Self::protected).
-    #[must_use]
     pub fn is_protected(&self) -> bool {
         self.is_new() && self.bitmap_base == Some(self.replica)
     }

@@ -35,7 +35,7 @@ pub use writer::SuperblockWriter;
 pub const MAGIC: [u8; 8] = *b"twinblk\x01";
 /// Last bytes of every sector of a superblock copy. They distinguish a copy that lost one sector in a crash
 /// from a page that another program has overwritten or zeroed.
-pub const SECTOR_MARK: [u8; 8] = MAGIC;
+pub(crate) const SECTOR_MARK: [u8; 8] = MAGIC;
 /// Version of the format this code writes and the newest it reads.
 pub const FORMAT_VERSION: u16 = 1;
 
@@ -171,7 +171,6 @@ pub struct NewReplica {
 
 impl Superblock {
     /// The superblock of a replica that was never in a view.
-    #[must_use]
     pub fn blank(new: NewReplica) -> Self {
         Self {
             sequence: 1,
@@ -220,7 +219,7 @@ impl Superblock {
 
     /// Forgets in which boot the replica was last opened. If it is not closed in order, the next attach counts writes
     /// that were not flushed as lost, as after a power cut.
-    pub fn forget_boot(&mut self) {
+    pub(crate) fn forget_boot(&mut self) {
         self.boot_id = 0;
     }
 
@@ -268,24 +267,21 @@ impl Superblock {
 
     /// Gives the replica a lineage that no other one has: neither is copied over the other before an operator has
     /// decided. Unlike after [outside writes](Self::note_outside_writes), its marks still cover what it wrote.
-    pub fn take_own_lineage(&mut self) {
+    pub(crate) fn take_own_lineage(&mut self) {
         self.data_generation = Some(Self::own_lineage(self.replica));
     }
 
     /// The lineage that [`Self::take_own_lineage`] gives to `replica`.
-    #[must_use]
     pub fn own_lineage(replica: ReplicaId) -> DataGeneration {
         DataGeneration(!replica.0)
     }
 
     /// Whether only `replica` can have this lineage: others wrote to its disk, or it was served apart.
-    #[must_use]
-    pub fn is_unshared(lineage: DataGeneration, replica: ReplicaId) -> bool {
+    pub(crate) fn is_unshared(lineage: DataGeneration, replica: ReplicaId) -> bool {
         lineage == DataGeneration(replica.0) || lineage == Self::own_lineage(replica)
     }
 
     /// Whether the replica has had a lineage of its own since [others wrote to its disk](Self::note_outside_writes).
-    #[must_use]
     pub fn has_outside_writes(&self) -> bool {
         self.data_generation == Some(DataGeneration(self.replica.0))
     }
@@ -402,13 +398,11 @@ const KNOWN_FLAGS: u32 = (FLAG_FAILED_NEW << 1) - 1;
 
 impl Superblock {
     /// The layout of this replica's metadata; `None` if size or slots are out of range.
-    #[must_use]
     pub fn layout(&self) -> Option<Layout> {
         Layout::for_volume(self.size, self.options)
     }
 
     /// The feature bits as they are on the disk.
-    #[must_use]
     pub fn all_features(&self) -> Features {
         let bit = |set: bool, bit: u64| if set { bit } else { 0 };
         let is_coarse = self.options.granularity != Granularity::BLOCK;
@@ -426,7 +420,6 @@ impl Superblock {
     ///
     /// # Panics
     /// If size or slots are out of range. `create-md` checks them, and so does the code that enlarges a volume.
-    #[must_use]
     pub fn encode(&self) -> PageBytes {
         let layout = self
             .layout()
@@ -597,7 +590,6 @@ impl Superblock {
 
 /// Stands for a page that the disk cannot read. It counts as damaged if it is taken for a superblock copy or a
 /// part of the activity log or bitmap, and never as empty or as another program's.
-#[must_use]
 pub fn unreadable_page() -> PageBytes {
     let mut page = ZERO_PAGE;
     mark_sectors(&mut page);
@@ -702,7 +694,6 @@ impl CopyIndex {
     }
 
     /// Offset of the copy in the metadata area.
-    #[must_use]
     pub fn offset(self) -> crate::types::ByteOffset {
         match self {
             Self::First => SUPERBLOCK_OFFSETS[0],

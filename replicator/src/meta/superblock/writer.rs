@@ -22,7 +22,6 @@ pub struct SuperblockWriter {
 
 impl SuperblockWriter {
     /// A writer that starts from what [`choose`] found.
-    #[must_use]
     pub fn new(current: Superblock, newest: CopyIndex) -> Self {
         Self {
             durable: current.clone(),
@@ -34,13 +33,11 @@ impl SuperblockWriter {
     }
 
     /// The newest content, written or being written.
-    #[must_use]
     pub fn current(&self) -> &Superblock {
         &self.current
     }
 
     /// Sequence of the newest content that is known to be on disk, which counts the writes.
-    #[must_use]
     pub fn written(&self) -> u64 {
         self.durable.sequence
     }
@@ -97,7 +94,6 @@ impl SuperblockWriter {
     }
 
     /// Both copies with the same content, for `create-md`.
-    #[must_use]
     pub(crate) fn both_copies(superblock: &Superblock) -> [MetaPage; 2] {
         let page = superblock.encode();
         [CopyIndex::Second, CopyIndex::First].map(|copy| MetaPage::new(copy.offset(), &page))

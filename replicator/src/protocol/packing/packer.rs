@@ -57,7 +57,6 @@ enum Waiting {
 
 impl Packer {
     /// For a connection of this version.
-    #[must_use]
     pub fn new(version: u16) -> Self {
         Self::with_piece_len(version, PIECE_LEN_MAX)
     }
@@ -66,7 +65,6 @@ impl Packer {
     ///
     /// # Panics
     /// Unless a piece can have that length.
-    #[must_use]
     pub fn with_piece_len(version: u16, piece_len: usize) -> Self {
         assert!((1..=PIECE_LEN_MAX).contains(&piece_len));
         assert!((piece_len as u64).is_multiple_of(BLOCK_LEN));
@@ -80,13 +78,11 @@ impl Packer {
     }
 
     /// Whether frames wait for a round.
-    #[must_use]
     pub fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
     /// Whether this link compresses if it is configured to.
-    #[must_use]
     pub fn state(&self, now: Instant) -> CompressionState {
         match (self.has_pieces, self.backoff.is_link_fast(now)) {
             (false, _) => CompressionState::OldPeer,

@@ -52,7 +52,6 @@ pub struct Unpacker {
 
 impl Unpacker {
     /// Bytes of the payload that have not been restored; the frame ends when there are none.
-    #[must_use]
     pub fn missing(&self) -> usize {
         self.missing
     }

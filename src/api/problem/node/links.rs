@@ -5,21 +5,18 @@ use crate::{ClusterStatus, Code, NodeStatus, Place, Problem, Severity};
 
 impl ClusterStatus {
     /// The other node with this name. `None` in the status of a daemon that does not list nodes.
-    #[must_use]
     pub fn other_node(&self, name: &str) -> Option<&NodeStatus> {
         self.other_nodes.iter().find(|other| other.node == name)
     }
 
     /// The addresses of `ping` that do not answer this node.
-    #[must_use]
-    pub fn not_reached(&self) -> Vec<&str> {
+    pub(crate) fn not_reached(&self) -> Vec<&str> {
         let lost = self.ping.iter().filter(|target| !target.reached);
         lost.map(|target| target.address.as_str()).collect()
     }
 
     /// Whether an arbitrator is configured but not heard. If it is heard and ignored, that is another problem.
-    #[must_use]
-    pub fn arbitrator_lost(&self) -> bool {
+    pub(crate) fn arbitrator_lost(&self) -> bool {
         (self.arbitrator.iter()).any(|arbitrator| !arbitrator.seen && !arbitrator.from_copy)
     }
 }

@@ -213,7 +213,6 @@ fn make_room(guest: &GuestStatus, node: &str) -> Option<Advice> {
 
 impl GuestStatus {
     /// How to make room for the guest on `node`, whose status this is. `None` if it fits there.
-    #[must_use]
     pub fn step_to_room(&self, node: &str) -> Option<String> {
         Some(make_room(self, node)?.to_string())
     }

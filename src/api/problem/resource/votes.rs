@@ -60,7 +60,6 @@ pub(crate) fn survivor_has_none_while_held(facts: Facts<'_>) -> Option<Text> {
 
 impl ResourceStatus {
     /// What to do if no node serves the resource because the one that has all data has no vote; `None` otherwise.
-    #[must_use]
     pub fn steps_without_vote(&self) -> Option<[String; 2]> {
         let (_, survivor) = deadlocked(self)?;
         let readmit = format!("after that: twinadm voter readmit {survivor}");

@@ -84,7 +84,6 @@ impl Moment {
 }
 
 /// The status of `resource`, or of all if it is `None`. The arbitrator has no resources.
-#[must_use]
 pub(crate) fn assemble(
     context: StatusContext<'_>,
     board: &BoardState,
@@ -794,7 +793,6 @@ fn steps_after(
 }
 
 /// Why a session was refused, in words.
-#[must_use]
 pub(crate) fn refusal_words(refusal: Refusal) -> String {
     match refusal {
         Refusal::Foreign => {

@@ -45,7 +45,6 @@ impl RateMeter {
     }
 
     /// Blocks per second; `None` until there are two moments to compare.
-    #[must_use]
     pub(crate) fn blocks_per_second(&self) -> Option<u64> {
         let ((first, before), (last, after)) = (self.samples.front()?, self.samples.back()?);
         let nanos = last.since(*first).as_nanos();

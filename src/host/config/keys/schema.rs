@@ -12,7 +12,6 @@ use crate::config::NAME_LEN_MAX;
 use crate::config::canonical::Value;
 
 /// The schema of `twinblk.toml` and the files of `resources.d`, in JSON Schema draft 2020-12.
-#[must_use]
 pub fn schema() -> Json {
     let mut root = object(&top::TABLE);
     root["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();

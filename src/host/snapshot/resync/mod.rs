@@ -33,7 +33,6 @@ pub enum Health {
 
 impl Health {
     /// Its name in the reply to the daemon.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Valid => "there",

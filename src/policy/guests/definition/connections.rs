@@ -62,7 +62,6 @@ pub struct VhostUse {
 
 impl VhostUse {
     /// Reads a definition, or a single disk.
-    #[must_use]
     pub fn of(domain: &str) -> Self {
         let mut found = Self::default();
         for connection in connections(domain).unwrap_or_default() {
@@ -90,13 +89,11 @@ impl VhostUse {
     }
 
     /// Whether a restart of the daemon would leave a disk without its connection.
-    #[must_use]
     pub fn lacks_reconnect(&self) -> bool {
         !self.without_reconnect.is_empty()
     }
 
     /// Whether any disk uses such a socket.
-    #[must_use]
     pub fn is_used(&self) -> bool {
         !self.sockets.is_empty()
     }
@@ -132,7 +129,6 @@ fn connection<'a>(source: Node<'a, 'a>) -> Option<Connection> {
 
 /// The `live` definition, with `error_policy='stop'` for each NBD disk that has no policy yet and gets that one from the
 /// definition for its next start. `None` if it has no such disk. `next` is called only if that definition matters.
-#[must_use]
 pub fn with_pending_stop(live: &str, next: impl FnOnce() -> Option<String>) -> Option<String> {
     edited(live, |tree| {
         let without_policy = tree.elements("disk").filter_map(|disk| {
@@ -152,7 +148,6 @@ pub fn with_pending_stop(live: &str, next: impl FnOnce() -> Option<String>) -> O
 }
 
 /// The UUID in a definition, or in the status file that libvirt wraps around it.
-#[must_use]
 pub fn uuid_of(domain: &str) -> Option<String> {
     let find = |tree: &Tree<'_>| {
         let uuid = tree.elements("domain").find_map(|node| child(node, "uuid"));

@@ -52,7 +52,6 @@ type Edit = (Range<usize>, String);
 ///
 /// The disk's `<driver>` gets the format that `backing` names, and those of its other attributes that it lacks. It
 /// keeps all other settings that the new type allows.
-#[must_use]
 pub fn with_backing(domain: &str, target: &str, backing: &Backing) -> Option<String> {
     edited(domain, |tree| {
         backing_edits(tree, tree.disk(target)?, backing)
@@ -61,7 +60,6 @@ pub fn with_backing(domain: &str, target: &str, backing: &Backing) -> Option<Str
 
 /// The domain with the disk `target`, which is a volume of a storage pool, named by its `path` instead; `None` if it
 /// has no such disk.
-#[must_use]
 pub fn with_volume_path(domain: &str, target: &str, path: &str, is_device: bool) -> Option<String> {
     let (kind, attribute) = match is_device {
         true => ("block", "dev"),
@@ -82,13 +80,11 @@ pub fn with_volume_path(domain: &str, target: &str, path: &str, is_device: bool)
 }
 
 /// The domain without the `<encryption>` of the disk `target`; `None` if it has no such disk.
-#[must_use]
 pub fn without_encryption(domain: &str, target: &str) -> Option<String> {
     without(domain, target, "encryption")
 }
 
 /// The domain without the `<address>` of the disk `target`, so that libvirt assigns one; `None` if it has no such disk.
-#[must_use]
 pub fn without_address(domain: &str, target: &str) -> Option<String> {
     without(domain, target, "address")
 }
@@ -104,7 +100,6 @@ fn without(domain: &str, target: &str, element: &str) -> Option<String> {
 }
 
 /// Whether libvirt's snapshots include the disk `target` by default.
-#[must_use]
 pub fn allows_snapshots(domain: &str, target: &str) -> bool {
     let allows = |tree: &Tree<'_>| {
         (tree.disk(target)).is_some_and(|disk| disk.attribute("snapshot") != Some("no"))
@@ -114,7 +109,6 @@ pub fn allows_snapshots(domain: &str, target: &str) -> bool {
 
 /// The domain with `snapshot='no'` on the disk `target`, or without it if they `are_allowed`; `None` if it has no such
 /// disk.
-#[must_use]
 pub fn with_snapshots(domain: &str, target: &str, are_allowed: bool) -> Option<String> {
     edited(domain, |tree| {
         let disk = tree.disk(target)?;
@@ -129,7 +123,6 @@ pub fn with_snapshots(domain: &str, target: &str, are_allowed: bool) -> Option<S
 }
 
 /// The name of an element of the disk `target` that prevents the use of vhost-user, if there is one.
-#[must_use]
 pub fn vhost_user_obstacle(domain: &str, target: &str) -> Option<&'static str> {
     let find = |tree: &Tree<'_>| {
         let disk = tree.disk(target)?;
@@ -141,7 +134,6 @@ pub fn vhost_user_obstacle(domain: &str, target: &str) -> Option<&'static str> {
 }
 
 /// The domain, as libvirt prints it, with memory for which [`shares_memory`] holds. Huge pages and locking stay.
-#[must_use]
 pub fn with_shared_memory(domain: &str) -> Option<String> {
     edited(domain, |tree| {
         let private = tree

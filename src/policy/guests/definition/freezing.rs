@@ -8,7 +8,6 @@ use super::xml::{child, read, target_of};
 use crate::guests::freeze::FreezeObstacle;
 
 /// What keeps a guest with this definition from staying frozen without a lease.
-#[must_use]
 pub fn freeze_obstacle(domain: &str) -> Option<FreezeObstacle> {
     read(domain, |tree| tree.all_elements().find_map(obstacle_of))
         .unwrap_or(Some(FreezeObstacle::Unknown))

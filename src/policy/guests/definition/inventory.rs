@@ -82,7 +82,6 @@ impl Inventory {
     }
 
     /// The writable disk with this name in the guest.
-    #[must_use]
     pub fn disk(&self, target: &str) -> Option<&WritableDisk> {
         self.disks.iter().find(|disk| disk.target == target)
     }

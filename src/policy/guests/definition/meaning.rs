@@ -24,7 +24,6 @@ struct Meaning {
 }
 
 /// Whether the two describe the same guest. A text that cannot be parsed equals only itself.
-#[must_use]
 pub fn is_same_definition(one: &str, other: &str) -> bool {
     let of = |text| {
         read(text, |tree| {

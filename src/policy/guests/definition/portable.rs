@@ -7,7 +7,6 @@ use super::edit::{edited, removal};
 use super::xml::child;
 
 /// The same guest in terms that libvirt 9.0 accepts; `None` if there is nothing to take out.
-#[must_use]
 pub fn for_older_libvirt(domain: &str) -> Option<String> {
     edited(domain, |tree| {
         // Part of each q35 chipset, and written out since 9.1. Another action is somebody's choice.

@@ -48,7 +48,6 @@ pub enum Queue {
 
 impl Queue {
     /// Whether it is one of those for a slow link.
-    #[must_use]
     pub fn is_shortened(self) -> bool {
         matches!(self, Self::Short | Self::Medium)
     }
@@ -140,7 +139,6 @@ fn system_id<'a>(tree: &Tree<'a>) -> Option<&'a str> {
 
 /// The queue that `target` gets on a slow link, unless it has a [`queue_obstacle`]. Disks without their domain get the
 /// short one, since the administrator tries them at once.
-#[must_use]
 pub fn safe_queue(domain: &str, target: &str) -> Queue {
     let is_unproven = |tree: &Tree<'_>| {
         let is_short = |disk| {
@@ -158,13 +156,11 @@ pub fn safe_queue(domain: &str, target: &str) -> Queue {
 }
 
 /// The path of a volume's usual vhost-user socket, given either of its two.
-#[must_use]
 pub fn usual_socket(socket: &str) -> &str {
     socket.strip_suffix(SHORT_SOCKET_SUFFIX).unwrap_or(socket)
 }
 
 /// The queue of the disk `target`; `None` if its bus has no such setting.
-#[must_use]
 pub fn queue_of(domain: &str, target: &str) -> Option<Queue> {
     let queue =
         |tree: &Tree<'_>| Device::of(tree, target).map(|(device, element)| device.queue(element));
@@ -172,7 +168,6 @@ pub fn queue_of(domain: &str, target: &str) -> Option<Queue> {
 }
 
 /// What in the definition advises against a short queue for `target`. The disks `volumes` count as replicated.
-#[must_use]
 pub fn queue_obstacle(domain: &str, target: &str, volumes: &[String]) -> Option<QueueObstacle> {
     let find = |tree: &Tree<'_>| {
         let (device, element) = Device::of(tree, target)?;
@@ -208,7 +203,6 @@ pub fn queue_obstacle(domain: &str, target: &str, volumes: &[String]) -> Option<
 
 /// The domain with this queue for the disk `target`; `None` if its bus has no such setting. Only the length replaces a
 /// value of the administrator.
-#[must_use]
 pub fn with_queue(domain: &str, target: &str, queue: Queue) -> Option<String> {
     let domain = edited(domain, |tree| {
         let (_, element) = Device::of(tree, target)?;

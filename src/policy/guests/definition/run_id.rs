@@ -9,13 +9,11 @@ use super::xml::{child, escaped, read};
 pub const NAMESPACE: &str = "urn:twinblk:run";
 
 /// The element that records `id`, without its namespace.
-#[must_use]
 pub fn element(id: &str) -> String {
     format!("<run id='{}'/>", escaped(id))
 }
 
 /// The identifier in a definition, if it has one.
-#[must_use]
 pub fn find(domain: &str) -> Option<String> {
     let found = read(domain, |tree| {
         let metadata = child(child(tree.top, "domain")?, "metadata")?;

@@ -4,7 +4,6 @@ use super::edit::{edited, removal};
 use super::xml::{child, is, read};
 
 /// `file` is a persistent definition, or the status of a running domain. `None` if it is neither.
-#[must_use]
 pub fn as_printed(file: &str, with_secrets: bool) -> Option<String> {
     let range = read(file, |tree| {
         let parent = child(tree.top, "domstatus").unwrap_or(tree.top);

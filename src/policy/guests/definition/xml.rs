@@ -147,7 +147,6 @@ fn check_size(text: &str) -> Result<(), XmlError> {
 }
 
 /// `text` as the value of an attribute in single quotes.
-#[must_use]
 pub fn escaped(text: &str) -> String {
     let mut out = String::new();
     for character in text.chars() {

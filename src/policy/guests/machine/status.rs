@@ -45,7 +45,6 @@ pub(in crate::guests) enum MemoryNeed {
 
 impl Guest {
     /// When [`Self::handle_tick`] is due even if nothing else happens.
-    #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let own = [
             self.orders.is_idle().then(|| self.probe.next_at()),
@@ -63,7 +62,6 @@ impl Guest {
     }
 
     /// The state to show.
-    #[must_use]
     pub fn state(&self) -> State {
         if let Some(process) = &self.process {
             return self.state_alive(process);
@@ -154,7 +152,6 @@ impl Guest {
     }
 
     /// The state that has to survive a restart of the daemon.
-    #[must_use]
     pub fn memo(&self) -> Memo {
         let is_fresh = self.process.as_ref().is_some_and(Process::is_fresh);
         Memo {
@@ -167,13 +164,11 @@ impl Guest {
 
     /// Whether the result of this order is outstanding. If not, the order came from a state machine that this one
     /// replaces, and its result describes that guest.
-    #[must_use]
     pub fn awaits(&self, order: OrderId) -> bool {
         self.orders.awaits(order)
     }
 
     /// Whether the guest is confirmed not to run here, and is not being created.
-    #[must_use]
     pub fn is_stopped(&self) -> bool {
         let ours = self
             .process
@@ -187,7 +182,6 @@ impl Guest {
     /// Whether the guest could be started here, according to the last probe: it is configured to start, the hypervisor
     /// answers and knows it, and its disk is the resource. A disk that is missing on this host is no obstacle, since a
     /// hook of the hypervisor may provide it.
-    #[must_use]
     pub fn can_start(&self) -> bool {
         let disk_mismatch = self.probe.disk_mismatch();
         let disk_matches = disk_mismatch.is_none_or(|fault| matches!(fault, Fault::NotHere { .. }));
@@ -195,32 +189,27 @@ impl Guest {
     }
 
     /// Why the guest's disk is not the resource, or would not be if the guest were started.
-    #[must_use]
     pub fn astray(&self) -> Option<&Fault> {
         self.probe.disk_mismatch()
     }
 
     /// Its process, if it is watched.
-    #[must_use]
     pub fn process(&self) -> Option<ProcessId> {
         self.process.as_ref().map(Process::id)
     }
 
     /// Why its start has been given up in [`Self::activation`]. Unlike [`Self::state`], this also answers while a stop
     /// request keeps the guest off.
-    #[must_use]
     pub fn given_up(&self) -> Option<&Blocked> {
         self.starts.blocked()
     }
 
     /// Number of the newest known activation; 0 before the first.
-    #[must_use]
     pub fn activation(&self) -> u64 {
         self.authority.newest_activation()
     }
 
     /// Whether it should run, and has not for minutes.
-    #[must_use]
     pub fn is_overdue(&self) -> bool {
         // A preserved crash has a warning of its own.
         let since = self.idle_since.filter(|_| !self.is_preserved_after_crash());
@@ -235,13 +224,11 @@ impl Guest {
     }
 
     /// Whether it would be started if the other host were known to be off.
-    #[must_use]
     pub fn awaits_fence(&self) -> bool {
         self.authority.awaits_fence_agent() && self.state() == self.authority.fence_agent_state()
     }
 
     /// Whether a live migration to this node may begin: the process that appears will be recognised as its target.
-    #[must_use]
     pub fn awaits_incoming(&self) -> bool {
         self.migration.is_open()
     }
@@ -253,7 +240,6 @@ impl Guest {
 
     /// Whether the guest shut down as requested, but after the command had timed out, and is about to be restarted.
     /// Until then, the resource can still move to the peer.
-    #[must_use]
     pub fn went_late(&self) -> bool {
         let is_off = self.process.is_none() && self.settings.starts;
         // Somebody who uses its volume wants it here.
@@ -262,7 +248,6 @@ impl Guest {
     }
 
     /// Whether somebody has switched the guest off here, and only a record of that would keep it off on the other host.
-    #[must_use]
     pub fn is_switched_off(&self) -> bool {
         let is_meant = match self.exits.last() {
             Some(Exit::Migrated) => false,
@@ -280,7 +265,6 @@ impl Guest {
     }
 
     /// Whether its processors run on this host.
-    #[must_use]
     pub fn runs_here(&self) -> bool {
         self.process.as_ref().is_some_and(Process::runs)
     }
@@ -300,7 +284,6 @@ impl Guest {
     }
 
     /// Whether it is blocked because this host has no memory for it.
-    #[must_use]
     pub fn lacks_room(&self) -> bool {
         self.starts.lacks_room()
     }
@@ -315,7 +298,6 @@ impl Guest {
 
     /// Whether its first start in this activation is due or in progress, so that guests with a lower priority may have
     /// to wait.
-    #[must_use]
     pub fn goes_first(&self) -> bool {
         let is_made = self.is_made();
         let is_ours = self.authority.is_primary();
@@ -343,7 +325,6 @@ impl Guest {
     }
 
     /// Whether libvirt is creating it. QEMU has its disks open then, even if the start fails later.
-    #[must_use]
     pub fn is_made(&self) -> bool {
         self.orders.is_creating()
     }
@@ -354,7 +335,6 @@ impl Guest {
     }
 
     /// Whether the guest is blocked, but its start is still retried periodically.
-    #[must_use]
     pub fn is_tried_on(&self) -> bool {
         self.starts.may_recover()
             && !self.conditions.automation_frozen

@@ -65,7 +65,6 @@ pub enum Step {
 
 impl Step {
     /// Decides what to do after `read`.
-    #[must_use]
     pub fn after(read: Read, known: &Knowledge) -> Self {
         let current = match read {
             Read::Empty => None,
@@ -121,7 +120,6 @@ impl Outcome {
     /// Decides what `committed` means for this node. `own` is the change with which this node proposed the view,
     /// `None` if it only finished another node's view. `newest` is the newest view that its own voter accepted: a
     /// late answer must not activate a node that was already replaced as Primary.
-    #[must_use]
     pub fn of(
         committed: CommittedView,
         known: &Knowledge,
@@ -163,7 +161,6 @@ pub enum News {
 
 impl News {
     /// Decides what it means for this node that another one calls `view` committed.
-    #[must_use]
     pub fn of(view: &View, known: &Knowledge) -> Self {
         match known.committed {
             Some(committed) if committed.number > view.number => Self::Old,
@@ -217,7 +214,6 @@ pub struct Candidate {
 
 impl Candidate {
     /// The change that makes this node Primary after `view`, and whether acknowledged writes may be missing then (R17).
-    #[must_use]
     pub fn promotion(&self, view: &View, rules: &Rules) -> Change {
         let facts = &self.facts;
         let replica = facts.replica;
@@ -257,14 +253,12 @@ impl Candidate {
 
 /// Whether the peer has left `view`, given the view that it `reported` to have left (R12). It may serve again in a
 /// later one.
-#[must_use]
 pub fn has_left(reported: Option<ViewNumber>, view: ViewNumber, rules: &Rules) -> bool {
     reported.is_some_and(|reported| reported == view || !rules.evidence_of_view)
 }
 
 impl Change {
     /// Whether a commit of this change makes its proposer Primary.
-    #[must_use]
     pub fn activates(&self) -> bool {
         matches!(
             self,
@@ -281,7 +275,6 @@ impl Change {
     /// that the Add never happens. A round that does not see the Add is no proof, since the third voter may have
     /// accepted it (R4, never two Adds in a row). `None`: the change is assumed to have failed, which happens only when
     /// the model checker turns the rule off.
-    #[must_use]
     pub fn retry(self, rules: &Rules) -> Option<Self> {
         match self {
             Self::Add { .. } => rules

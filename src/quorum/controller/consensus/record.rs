@@ -83,7 +83,6 @@ impl VoterRecord {
     /// Encodes the record, without a checksum: the store adds one. Uses the oldest version that can express the
     /// record, so that a downgrade stays possible until the record holds something that the older program would
     /// miss.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let version = match (self.written, self.opened_in) {
             (_, Some(life)) if life.boot_id == Life::WRITES_LOST => RECORD_VERSION,
@@ -206,7 +205,6 @@ impl VoterRecord {
 
     /// What the replica's disk may have lost, if it has failed since it was attached. Its metadata may have been unable
     /// to record that.
-    #[must_use]
     pub fn cache_lost(&self) -> Option<CacheLoss> {
         self.opened_in?.loss()
     }
@@ -224,8 +222,7 @@ impl VoterRecord {
     /// missing, its node reports that in its place.
     ///
     /// Only the process before counts. A later one may have attached the replica, and the record of that may be lost.
-    #[must_use]
-    pub fn lost_cache_before(&self, life: Life) -> bool {
+    pub(crate) fn lost_cache_before(&self, life: Life) -> bool {
         self.opened_in.is_some_and(|last| {
             last.incarnation.checked_add(1) == Some(life.incarnation)
                 && last.boot_id != life.boot_id
@@ -234,7 +231,6 @@ impl VoterRecord {
 
     /// The newest view that this voter has heard of, accepted or committed. It suggests what to propose and gives no
     /// right to serve.
-    #[must_use]
     pub fn newest(&self) -> Option<&View> {
         let accepted = self.acceptor.accepted.as_ref().map(|(_, view)| view);
         [accepted, self.committed.as_ref()]
@@ -244,7 +240,6 @@ impl VoterRecord {
     }
 
     /// Like [`Self::newest`], but `None` once the resource was removed.
-    #[must_use]
     pub fn standing(&self) -> Option<&View> {
         self.newest().filter(|view| !view.is_end())
     }

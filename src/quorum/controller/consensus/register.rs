@@ -135,7 +135,6 @@ pub enum Read {
 
 impl Round {
     /// Begins with `ballot`: a Prepare must go to all voters.
-    #[must_use]
     pub fn new(ballot: Ballot) -> Self {
         Self {
             ballot,
@@ -151,7 +150,6 @@ impl Round {
     }
 
     /// Ids of the voters that have promised so far.
-    #[must_use]
     pub fn met(&self) -> VoterSet {
         VoterSet(
             self.promises
@@ -160,7 +158,6 @@ impl Round {
     }
 
     /// What the promises say about the register; `None` until they come from a majority of the voters that count.
-    #[must_use]
     pub fn read(&self, rules: &Rules) -> Option<Read> {
         let promises = || self.promises.iter().flatten();
         let highest = promises()

@@ -26,29 +26,29 @@ use reach::DOUBT;
 pub const FAILBACKS_MAX: usize = 3;
 
 /// Time in which at most [`FAILBACKS_MAX`] failbacks of a resource begin.
-pub const FLAP_WINDOW: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const FLAP_WINDOW: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Pause after one failback before the next of any resource: clients reconnect, guests boot.
 pub const PAUSE: Duration = Duration::from_secs(2);
 
 /// Pause after a failed failback, twice as long after each further one, up to [`BACK_OFF_MAX`]: each may have held
 /// guests, or stopped one, for nothing.
-pub const BACK_OFF_MIN: Duration = Duration::from_secs(60);
+pub(crate) const BACK_OFF_MIN: Duration = Duration::from_secs(60);
 /// Longest pause after failed failbacks.
-pub const BACK_OFF_MAX: Duration = Duration::from_secs(6 * 60 * 60);
+pub(crate) const BACK_OFF_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 /// Longest back-off before a guest on a host without network is asked again to shut down for a move. It is a
 /// compromise: a flapping cable may shut the guest down at each loss, but after a permanent loss the guest is
 /// unreachable for this long.
-pub const UNREACHED_MAX: Duration = Duration::from_secs(30 * 60);
+pub(crate) const UNREACHED_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// A guest that shuts down later than this after a request did not do so because of it.
-pub const ASKED_FOR: Duration = Duration::from_secs(35 * 60);
+pub(crate) const ASKED_FOR: Duration = Duration::from_secs(35 * 60);
 
 /// Time after which a preferred node that refused a resource is asked again, twice as long after each refusal, up to
 /// [`ASK_AGAIN_MAX`].
-pub const ASK_AGAIN_MIN: Duration = Duration::from_secs(3);
+pub(crate) const ASK_AGAIN_MIN: Duration = Duration::from_secs(3);
 /// Longest time between two questions to a preferred node that refuses.
-pub const ASK_AGAIN_MAX: Duration = Duration::from_secs(60);
+pub(crate) const ASK_AGAIN_MAX: Duration = Duration::from_secs(60);
 
 /// A resource's configured placement policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +109,6 @@ pub enum Busy {
 
 impl Busy {
     /// Whether this work may be interrupted to leave a host that has lost its network, since it can be repeated.
-    #[must_use]
     pub fn may_be_interrupted(self) -> bool {
         matches!(self, Self::Resync | Self::Verify)
     }
@@ -215,7 +214,6 @@ pub enum Stay {
 
 impl PlacementState {
     /// Name of the state in machine-readable output; it never changes.
-    #[must_use]
     pub fn word(&self) -> &'static str {
         match self {
             Self::NoPreference => "none",
@@ -229,7 +227,6 @@ impl PlacementState {
 
 impl Stay {
     /// Name of the state in machine-readable output; it never changes.
-    #[must_use]
     pub fn word(&self) -> &'static str {
         match self {
             Self::Never => "never",
@@ -253,7 +250,6 @@ impl Stay {
     }
 
     /// Remaining time, if only time is missing.
-    #[must_use]
     pub fn left(&self) -> Option<Duration> {
         match self {
             Self::HoldDown { left }
@@ -326,7 +322,6 @@ pub struct Clocks {
 
 impl Placement {
     /// Whether the resource should go back from `node`, which is this node.
-    #[must_use]
     pub fn state(
         &self,
         node: NodeId,
@@ -354,7 +349,6 @@ impl Placement {
     /// Which of the `due` resources, all [`PlacementState::Due`], is next. Ask the preferred node about it before
     /// [`Self::begin`]. A resource whose guest has already shut down for this comes first. Those that the preferred
     /// node has refused come last, the oldest refusal first.
-    #[must_use]
     pub fn next(
         &self,
         due: impl Iterator<Item = (ResourceId, u32)>,
@@ -370,7 +364,6 @@ impl Placement {
     }
 
     /// Whether the guest shut down after a move had stopped waiting for it, so that the resource can be moved now.
-    #[must_use]
     pub fn is_late(&self, id: ResourceId) -> bool {
         self.histories.get(&id).is_some_and(|history| history.late)
     }
@@ -379,7 +372,6 @@ impl Placement {
     /// operator's placement keeps the resource here, since nobody can reach its guest. Leaving counts like a failback,
     /// so that two bad hosts do not pass a resource to and fro for ever. But there is no pause between two resources:
     /// after the death of a host there is none either.
-    #[must_use]
     pub fn may_leave(&self, id: ResourceId, wish: &Wish, facts: &Facts, clocks: Clocks) -> bool {
         let history = self.histories.get(&id);
         let limit = history.and_then(|history| history.flap_limit(clocks.unix_seconds));
@@ -388,7 +380,6 @@ impl Placement {
 
     /// Whether a resource whose guest does not run here may move to the peer now. Like [`Self::may_leave`], but with
     /// the usual pause and without the daily limit: a guest that does not run here loses nothing by another move.
-    #[must_use]
     pub fn may_return(&self, id: ResourceId, wish: &Wish, facts: &Facts, now: Instant) -> bool {
         let is_pause = self.pause_until.is_some_and(|until| now < until);
         !is_pause && self.may_go(id, wish, facts, now)
@@ -518,7 +509,6 @@ impl Placement {
     }
 
     /// When the latest failbacks began, in seconds since 1970, oldest first.
-    #[must_use]
     pub fn went(&self, id: ResourceId) -> &[u64] {
         self.histories.get(&id).map_or(&[], |history| &history.went)
     }
@@ -544,7 +534,6 @@ impl History {
 
 /// How long a resource that was moved automatically at the times `went`, oldest first, has to wait for the next such
 /// move because of the daily limit.
-#[must_use]
 pub fn flap_limit(went: &[u64], unix_seconds: u64) -> Option<Duration> {
     if went.len() < FAILBACKS_MAX {
         return None;

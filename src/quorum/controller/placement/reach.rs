@@ -17,11 +17,11 @@ pub const ROUND: Duration = Duration::from_secs(1);
 pub const LOST_AFTER: u32 = 5;
 
 /// An unreachable address counts as reachable again after this many answers in a row.
-pub const FOUND_AFTER: u32 = 3;
+pub(crate) const FOUND_AFTER: u32 = 3;
 
 /// An address's state counts only after it has been stable for this long. When a gateway fails or returns, one host
 /// notices it some rounds before the other, and until then would look like the better or the worse one.
-pub const DOUBT: Duration = Duration::from_secs(10);
+pub(crate) const DOUBT: Duration = Duration::from_secs(10);
 
 /// One address, as one host sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,6 @@ pub struct Target {
 
 impl Target {
     /// An address about which nothing is known yet.
-    #[must_use]
     pub fn new(address: IpAddr) -> Self {
         Self {
             address,
@@ -61,7 +60,6 @@ impl Target {
     }
 
     /// The address.
-    #[must_use]
     pub fn address(&self) -> IpAddr {
         self.address
     }
@@ -89,7 +87,6 @@ impl Target {
     }
 
     /// What is known about the address; `None` before that is certain.
-    #[must_use]
     pub fn seen(&self, now: Instant) -> Option<Seen> {
         let (reached, since) = self.state?;
         Some(Seen {
@@ -102,14 +99,12 @@ impl Target {
 }
 
 /// Whether the address once answered this host, and has now been unreachable for at least [`DOUBT`].
-#[must_use]
 pub fn lost(seen: &Seen) -> bool {
     !seen.reached && seen.answered && seen.steady >= DOUBT
 }
 
 /// Whether the peer reaches more than this host, and not just for a moment. Only addresses that both hosts report
 /// are compared.
-#[must_use]
 pub fn is_reason_to_leave(here: &[Seen], peer: &[Seen]) -> bool {
     let both = here
         .iter()
@@ -125,7 +120,6 @@ pub fn is_reason_to_leave(here: &[Seen], peer: &[Seen]) -> bool {
 /// Whether a failback to the peer is allowed. The peer must reach no fewer addresses than this host, and have done so
 /// for `hold_down`: otherwise a resource that goes back there would soon return. An address that the peer does not
 /// report counts as unreached by it.
-#[must_use]
 pub fn may_go_back(here: &[Seen], peer: &[Seen], hold_down: Duration) -> bool {
     let steady = |seen: &Seen| seen.reached && seen.steady >= hold_down;
     let mine = here.iter().filter(|seen| seen.reached).count();

@@ -23,7 +23,6 @@ pub enum Occasion {
 
 impl Occasion {
     /// The word that the hook gets.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Takeover => "takeover",

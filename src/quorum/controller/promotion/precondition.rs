@@ -151,7 +151,6 @@ impl Check {
     }
 
     /// The reason why the precondition does not hold, if so.
-    #[must_use]
     pub fn blocker(self) -> Option<Blocker> {
         match self {
             Self::Unmet(blocker) => Some(blocker),
@@ -311,7 +310,6 @@ impl Precondition {
     }
 
     /// Its name in `twinadm why`.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Up => "up",

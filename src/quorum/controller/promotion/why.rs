@@ -87,7 +87,6 @@ pub enum ForceLoss {
 impl Why {
     /// What a forced promotion would give up on `node`, the node that reported this. Problems of its replica come
     /// before doubts about the view, which does not know of them.
-    #[must_use]
     pub fn force_loss(&self, node: NodeId) -> ForceLoss {
         let Some(view) = &self.view else {
             return ForceLoss::NeverServed;
@@ -120,13 +119,11 @@ impl Why {
     }
 
     /// The main reason why the node does not begin to serve by itself.
-    #[must_use]
     pub fn first_blocker(&self) -> Option<Blocker> {
         Blocker::first_of(self.checks.iter().filter_map(|(_, check)| check.blocker()))
     }
 
     /// Whether only an operator's command `primary` is missing.
-    #[must_use]
     pub fn awaits_order(&self) -> bool {
         self.active.is_none() && self.first_blocker().is_some() && self.order_blockers.is_empty()
     }

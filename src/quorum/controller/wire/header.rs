@@ -67,13 +67,11 @@ impl Versions {
     };
 
     /// Whether `version` is in the range.
-    #[must_use]
     pub fn contains(self, version: u8) -> bool {
         (self.oldest..=self.newest).contains(&version)
     }
 
     /// Newest version in both ranges, if there is one.
-    #[must_use]
     pub fn newest_common(self, other: Self) -> Option<u8> {
         let newest = self.newest.min(other.newest);
         (newest >= self.oldest.max(other.oldest)).then_some(newest)

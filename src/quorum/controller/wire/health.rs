@@ -10,7 +10,7 @@ use replicator::types::{Ailment, ResourceId};
 use super::codec::{CodecError, Put, Reader};
 
 /// Maximum number of replicas in a report. If more have faults, these are enough to find the common cause.
-pub const AILING_REPLICAS_MAX: usize = 32;
+pub(crate) const AILING_REPLICAS_MAX: usize = 32;
 
 /// The state of a node's disks. The default is that all is well.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +23,6 @@ pub struct Health {
 
 impl Health {
     /// Whether there is no fault to report.
-    #[must_use]
     pub fn is_well(&self) -> bool {
         *self == Self::default()
     }

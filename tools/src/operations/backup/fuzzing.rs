@@ -8,13 +8,11 @@ use super::qcow2::{CLUSTER_LEN, Image, Mapping, Writer};
 use super::stack::Stack;
 
 /// The manifest of backup 1, as `backup list -o json` prints it; `None` if it is refused.
-#[must_use]
 pub fn manifest(json: &[u8]) -> Option<serde_json::Value> {
     serde_json::to_value(Manifest::parse(json, 1).ok()?).ok()
 }
 
 /// The clusters in a digest list whose checksum is right, for a volume of `clusters`; `None` if it is refused.
-#[must_use]
 pub fn digest_list(path: &Path, clusters: u64) -> Option<Vec<u64>> {
     let mut list =
         digests::Reader::open(path, &checksum(&std::fs::read(path).ok()?), clusters).ok()?;
@@ -23,7 +21,6 @@ pub fn digest_list(path: &Path, clusters: u64) -> Option<Vec<u64>> {
 }
 
 /// Writes an image with data in these clusters. If the file exists, that is prepared beside its image, and given up.
-#[must_use]
 pub fn write_image(path: &Path, size: u64, clusters: &[u64]) -> Option<()> {
     let is_new = !path.exists();
     let mut writer = if is_new {
@@ -45,7 +42,6 @@ pub fn write_image(path: &Path, size: u64, clusters: &[u64]) -> Option<()> {
 }
 
 /// The size of an image, and each cluster that it maps with the offset of its data; `None` if it is refused.
-#[must_use]
 pub fn image(path: &Path) -> Option<(u64, Vec<(u64, u64)>)> {
     let mut stack = Stack::of(2, Image::open(path).ok()?);
     let mut mapped = Vec::new();

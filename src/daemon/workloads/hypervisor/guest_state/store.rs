@@ -29,7 +29,6 @@ pub(super) struct Receipt {
     pub(super) received: Parts,
     pub(super) installed: Parts,
     /// Of libvirt's file with the definition. An upgrade of libvirt changes how that is printed, but not the file.
-    #[serde(default)]
     pub(super) stored_definition: Option<String>,
     /// When the Primary's state was last known to be this one.
     pub(super) unix_millis: u64,

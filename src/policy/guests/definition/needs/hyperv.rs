@@ -34,7 +34,6 @@ pub(super) fn required(domain: &str) -> BTreeSet<&'static str> {
 }
 
 /// Those of `features` that a host lacks by its domain capabilities. libvirt before 9.0 does not say.
-#[must_use]
 pub fn lacking(features: &BTreeSet<&'static str>, capabilities: &str) -> Vec<&'static str> {
     let lacking = read(capabilities, |tree| {
         let offered = tree.elements("hyperv").next()?.descendants();

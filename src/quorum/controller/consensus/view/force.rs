@@ -17,14 +17,13 @@ use super::{Abort, successor};
 use crate::controller::rules::Rules;
 
 /// View numbers in one era ([`ViewNumber::ERA_LEN`]).
-pub const FORCE_ALONE_STEP: u64 = ViewNumber::ERA_LEN;
+pub(crate) const FORCE_ALONE_STEP: u64 = ViewNumber::ERA_LEN;
 
 /// Rounds in one era. A node that decides alone uses the first round of a new era, which is above all rounds that it
 /// may not have heard of.
 const FORCE_ALONE_ROUNDS: u32 = 1 << 20;
 
 /// The era of a view number ([`ViewNumber::era`]).
-#[must_use]
 pub fn era(number: ViewNumber) -> u64 {
     number.era()
 }
@@ -41,8 +40,7 @@ pub struct Alone {
 /// The round in which `node` decides alone, if it knows views up to `number` and rounds up to `round`: the first
 /// round of an era later than all that it knows. One node uses the odd eras, the other one the even ones. So if both
 /// are forced separately, one view is newer, and they never have the same number.
-#[must_use]
-pub fn alone_round(node: NodeId, number: ViewNumber, round: u32) -> Option<u32> {
+pub(crate) fn alone_round(node: NodeId, number: ViewNumber, round: u32) -> Option<u32> {
     let known = era(number).max(u64::from(round / FORCE_ALONE_ROUNDS));
     let next = known.checked_add(1)?;
     let theirs = next % 2 != u64::from(node == NodeId::B);
@@ -51,8 +49,7 @@ pub fn alone_round(node: NodeId, number: ViewNumber, round: u32) -> Option<u32> 
 }
 
 /// The number of a view that was decided alone in that round.
-#[must_use]
-pub fn alone_number(round: u32) -> ViewNumber {
+pub(crate) fn alone_number(round: u32) -> ViewNumber {
     ViewNumber(u64::from(round / FORCE_ALONE_ROUNDS) * FORCE_ALONE_STEP)
 }
 

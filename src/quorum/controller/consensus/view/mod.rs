@@ -24,7 +24,10 @@ use thiserror::Error;
 use crate::controller::rules::Rules;
 use force::force;
 
-pub use force::{Alone, FORCE_ALONE_STEP, alone_number, alone_round, era};
+pub use force::{Alone, era};
+#[cfg(test)]
+pub(crate) use force::FORCE_ALONE_STEP;
+pub(crate) use force::{alone_number, alone_round};
 
 /// What a data node can propose. `node` is always the proposer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -302,7 +305,6 @@ pub enum Abort {
 
 impl Change {
     /// Name of the change.
-    #[must_use]
     pub fn kind(&self) -> ProposalKind {
         match self {
             Self::Found { .. } => ProposalKind::Found,
@@ -323,7 +325,6 @@ impl Change {
 
     /// Whether the proposer would serve in place of its peer. Then it must first have on its disk what it acknowledged
     /// to the peer (R13). After a held view, too: the old Primary may have died with such writes on their way.
-    #[must_use]
     pub fn succeeds_peer(&self) -> bool {
         matches!(
             self,

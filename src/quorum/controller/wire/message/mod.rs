@@ -30,7 +30,7 @@ pub const DATAGRAM_LEN_MAX: usize = 1200;
 const SEAL_ROOM: usize = 32;
 
 /// Bit in the kind of a part: a node that does not know the kind skips the part.
-pub const SKIPPABLE: u8 = 0x80;
+pub(crate) const SKIPPABLE: u8 = 0x80;
 
 /// Kind of [`Part::Health`], which older versions skip.
 const HEALTH: u8 = SKIPPABLE;
@@ -42,7 +42,7 @@ const PART_HEAD_LEN: usize = 1 + 2;
 const PARTS_LEN_MAX: usize = DATAGRAM_LEN_MAX - HEADER_LEN;
 
 /// Most beacon entries in one part, so that it fits a datagram of its own.
-pub const BEACON_ENTRIES_MAX: usize = (PARTS_LEN_MAX - BEACON_LEN) / BEACON_ENTRY_LEN;
+pub(crate) const BEACON_ENTRIES_MAX: usize = (PARTS_LEN_MAX - BEACON_LEN) / BEACON_ENTRY_LEN;
 
 const BEACON_LEN: usize = PART_HEAD_LEN + 8 + 4 + 1;
 const BEACON_ENTRY_LEN: usize = 8 + 8 + 1 + 8;
@@ -177,7 +177,6 @@ const HANDED_OVER: u8 = 64;
 
 impl Part {
     /// Length of the encoded part in bytes.
-    #[must_use]
     pub fn len(&self) -> usize {
         match self {
             Self::Beacon { entries, .. } => BEACON_LEN + entries.len() * BEACON_ENTRY_LEN,
@@ -201,7 +200,6 @@ impl Part {
     }
 
     /// Always `false`: every part has at least a kind.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         false
     }
@@ -440,7 +438,6 @@ impl Datagram {
     ///
     /// # Panics
     /// If the parts do not fit: [`pack`] makes datagrams that do.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(DATAGRAM_LEN_MAX + SEAL_ROOM);
         self.header.encode(&mut out);
@@ -478,7 +475,6 @@ impl Datagram {
 }
 
 /// Divides parts among as few datagrams as their order allows.
-#[must_use]
 pub fn pack(parts: Vec<Part>) -> Vec<Vec<Part>> {
     let mut packets: Vec<Vec<Part>> = Vec::new();
     let mut room = 0;
