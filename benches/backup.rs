@@ -5,7 +5,6 @@
 //! their image is synced.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
-#![allow(clippy::cast_precision_loss, reason = "figures for people")]
 
 use std::fs::{self, File};
 use std::io::Read;

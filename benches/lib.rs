@@ -2,8 +2,6 @@
 //!
 //! The benchmarks have a package of their own, so that the fast tier does not compile their dependencies.
 
-#![allow(clippy::cast_precision_loss, reason = "figures for people")]
-
 pub mod flags;
 pub mod pair;
 pub mod pattern;

@@ -3,7 +3,6 @@
 //! machine are worth comparing: CPU time and context switches per write, and the ratio of rates.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
-#![allow(clippy::cast_precision_loss, reason = "figures for people")]
 #![allow(
     unsafe_code,
     reason = "tokio-uring asks for memory through an unsafe trait"

@@ -15,7 +15,6 @@
     clippy::disallowed_methods,
     reason = "a benchmark reads the clock and waits"
 )]
-#![allow(clippy::cast_precision_loss, reason = "figures for people")]
 
 mod cases;
 mod drbd;

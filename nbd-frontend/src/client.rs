@@ -262,7 +262,6 @@ impl Client {
         }
     }
 
-
     /// Ends the connection: the server closes it. Await outstanding replies first.
     pub fn disconnect(&mut self) {
         if let State::Attached(info, _) = &self.state {

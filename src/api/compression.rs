@@ -1,13 +1,13 @@
 //! What `status` says about compression: a resync that crawls although `[net] compression` is on should show why.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::text::size;
 use replicator::types::{CompressionState, Savings};
 
 /// How this node sends the data of one resource to its peer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CompressionStatus {
     /// The resource.
     pub resource: String,

@@ -1,10 +1,10 @@
 //! What `status` says about the speed of disks. The peer compares its own with these figures.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The recent requests of one kind on one disk.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskSpeed {
     /// Name of the resource; `null` for the system disk.
     pub resource: Option<String>,

@@ -1,10 +1,10 @@
 //! What `status` says about FUA: commits that became slower after `lvconvert` should show why.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// How a node makes a single write to one of its disks durable.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DurabilityStatus {
     /// Name of the resource.
     pub resource: String,

@@ -2,11 +2,17 @@
 
 use serde::{Deserialize, Serialize};
 
-use replicator::types::HostRequirement;
-
 /// Extension of the file beside a resource's NBD socket that lists, one a line, the processes which got the resource as
 /// their disk while they ran. The socket is not on their command lines, by which the daemon otherwise finds a guest.
 pub const PIVOTED_EXTENSION: &str = "pivoted";
+
+/// What `guest protect` asks of the other host. The check of readiness covers all other needs of a guest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum HostRequirement {
+    /// No other domain there has this name or this UUID, and the guest does not run there.
+    Identity { name: String, uuid: String },
+}
 
 /// Whether a host could run a guest, and send one to its peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

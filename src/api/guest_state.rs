@@ -3,6 +3,7 @@
 use crate::Access;
 use crate::timeout::Timeout::{Change, Cluster, Disk, Peer, Query};
 use core::fmt;
+use schemars::JsonSchema;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -83,8 +84,7 @@ impl fmt::Debug for GuestStateReport {
 }
 
 /// Whether the Secondary has the Primary's definition, UEFI variables and TPM state of a guest.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GuestStateStatus {
     /// On the Primary: the peer has confirmed the present state. Otherwise: this node has what it received last.
     pub current: bool,

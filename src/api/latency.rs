@@ -2,14 +2,14 @@
 //! them.
 
 use core::time::Duration;
+use schemars::JsonSchema;
 
 use serde::{Deserialize, Serialize};
 
 use replicator::types::LatencyCounts;
 
 /// Latencies of one kind.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LatencyStatus {
     /// Number of measurements.
     pub count: u64,
@@ -71,8 +71,7 @@ impl LatencyStatus {
 
 /// Where writes wait. `total` is less than the sum of the stages, since the local disk and the peer work in
 /// parallel.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WaitsStatus {
     /// Writes, from their admission to the answer.
     pub total: LatencyStatus,

@@ -71,7 +71,7 @@ pub use content::{
 pub use disk_speed::DiskSpeed;
 pub use durability::DurabilityStatus;
 pub use event::{Event, EventKind};
-pub use guest_check::{GuestCheckReport, PIVOTED_EXTENSION, UnmetRequirement};
+pub use guest_check::{GuestCheckReport, HostRequirement, PIVOTED_EXTENSION, UnmetRequirement};
 pub use guest_state::{
     GenerationStep, GuestPart, GuestStateReport, GuestStateStatus, GuestStateStep, KeptState,
     StateLayout, StatePart,

@@ -54,10 +54,6 @@ pub struct NetCase {
 impl NetCase {
     /// Throughput in bytes a second; only answered messages count.
     #[must_use]
-    #[allow(
-        clippy::cast_precision_loss,
-        reason = "a rate for people, exact to far more than it is measured"
-    )]
     pub fn bytes_per_second(&self) -> f64 {
         self.messages as f64 * self.message_bytes as f64 / self.seconds.max(f64::EPSILON)
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::text::quoted;
@@ -76,13 +77,12 @@ pub enum OperationState {
 }
 
 /// A long change to a resource.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Operation {
     /// Random hex digits.
     pub id: String,
     /// What it does, such as `restore` or `volume-add`.
-    #[cfg_attr(feature = "schema", schemars(with = "String"))]
+    #[schemars(with = "String")]
     pub kind: OperationKind,
     /// Its resource, which may not exist yet; empty for all resources.
     pub resource: String,
@@ -99,7 +99,7 @@ pub struct Operation {
     /// The working directory of that command.
     pub directory: Option<String>,
     /// `running`, `interrupted`, `done`, `failed`, `resumed` or `abandoned`.
-    #[cfg_attr(feature = "schema", schemars(with = "String"))]
+    #[schemars(with = "String")]
     pub state: OperationState,
     /// When it began, in milliseconds since 1970-01-01 UTC.
     pub started_unix_millis: u64,
@@ -129,7 +129,7 @@ pub struct Operation {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_cancelled: bool,
     #[serde(flatten)]
-    #[cfg_attr(feature = "schema", schemars(skip))]
+    #[schemars(skip)]
     unknown: BTreeMap<String, Unknown>,
 }
 
@@ -151,8 +151,7 @@ enum Unknown {
 impl Eq for Unknown {}
 
 /// How far a copy is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OperationProgress {
     /// Bytes so far.
     pub done_bytes: u64,
@@ -163,16 +162,15 @@ pub struct OperationProgress {
 }
 
 /// A change to a guest that must not outlast its operation.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Undo {
     /// `thaw`, `resume` or `recover`.
-    #[cfg_attr(feature = "schema", schemars(with = "String"))]
+    #[schemars(with = "String")]
     pub action: UndoAction,
     /// The domain; for `resume`, its process id.
     pub target: String,
     #[serde(flatten)]
-    #[cfg_attr(feature = "schema", schemars(skip))]
+    #[schemars(skip)]
     unknown: BTreeMap<String, Unknown>,
 }
 

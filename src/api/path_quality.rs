@@ -1,10 +1,10 @@
 //! What `status` says about the probes of a network path: a cable that loses packets should show before it is needed.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The probes of the last minute from this host to one address of another node.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PathQuality {
     /// The other node.
     pub node: String,

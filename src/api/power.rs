@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::Access;
 use crate::timeout::AT_ONCE;
 use crate::timeout::Timeout::{Brief, Change, Peer};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A request about what runs.
@@ -66,8 +67,7 @@ pub enum PowerAction {
 }
 
 /// The state of a guest or service, on whichever host has it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WorkloadStatus {
     /// Its resource.
     pub resource: String,

@@ -70,19 +70,21 @@ pub enum ErrorCause {
     Unknown,
 }
 
-impl ErrorReport {
-    /// A report with the catalogue's next steps.
-    pub fn new(id: Code, what: impl Into<String>, why: impl Into<String>) -> Self {
-        Self {
-            id,
+impl Code {
+    /// An error with this code's standard next steps and exit code. `what` says what did not happen, `why` the cause.
+    pub fn error(self, what: impl Into<String>, why: impl Into<String>) -> ErrorReport {
+        ErrorReport {
+            id: self,
             what: what.into(),
             why: why.into(),
-            next: id.next().iter().map(|step| (*step).to_owned()).collect(),
-            exit: id.exit(),
+            next: self.next().iter().map(|step| (*step).to_owned()).collect(),
+            exit: self.exit(),
             cause: None,
         }
     }
+}
 
+impl ErrorReport {
     /// Adds the cause.
     #[must_use]
     pub fn caused_by(self, cause: ErrorCause) -> Self {
@@ -153,7 +155,7 @@ mod tests {
     fn added_steps_stay_even_if_they_have_the_words_of_the_catalogue() {
         for code in Code::ALL.iter().copied() {
             let expected = [code.next(), &["or wait"]].concat();
-            let report = ErrorReport::new(code, "", "").steps(expected.clone());
+            let report = code.error("", "").steps(expected.clone());
             assert_eq!(report.next, expected);
         }
     }
@@ -161,7 +163,7 @@ mod tests {
     #[test]
     fn the_first_added_step_replaces_those_of_the_catalogue() {
         for code in Code::ALL.iter().copied() {
-            let new = ErrorReport::new(code, "", "");
+            let new = code.error("", "");
             for report in [new.clone(), new] {
                 assert_eq!(report.next("wait").next, ["wait"]);
             }
@@ -171,7 +173,8 @@ mod tests {
     /// Story: `move vm-web kvm-b` is typed on kvm-a while the resource is down, and kvm-b answers.
     #[test]
     fn commands_for_one_node_are_not_typed_on_the_other() {
-        let report = ErrorReport::new(Code::NotUp, "vm-web is not up on kvm-b", "")
+        let report = Code::NotUp
+            .error("vm-web is not up on kvm-b", "")
             .next("twinadm up vm-web")
             .next("then: twinadm primary vm-web")
             .next("or: twinadm primary vm-web --node kvm-a")

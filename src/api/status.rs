@@ -8,6 +8,7 @@ mod mapping;
 mod node;
 mod reasons;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::mapping::{MappedDevice, MappingState};
@@ -41,8 +42,7 @@ pub const PAUSED_BY_USER: &str = "paused:user";
 pub const UNREADABLE_BYTE: &str = "unreadable:byte ";
 
 /// The state of the cluster and its resources, as one node knows it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
     /// Name and version of this format: [`SCHEMA`].
     pub schema: String,
@@ -95,8 +95,7 @@ impl Status {
 }
 
 /// The cluster as one node sees it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterStatus {
     /// Name of the cluster.
     pub name: String,
@@ -193,8 +192,7 @@ fn yes() -> bool {
 }
 
 /// The snapshot of a replica's disks from before a resync. `twinadm undo-resync` goes back to it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ResyncSnapshotStatus {
     /// When the snapshot was taken. `None`: there is no snapshot.
     pub taken: Option<String>,
@@ -203,8 +201,7 @@ pub struct ResyncSnapshotStatus {
 }
 
 /// One configured resource.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ResourceStatus {
     /// Name of the resource.
     pub name: String,
@@ -321,13 +318,12 @@ pub struct ResourceStatus {
     /// What to do about it. `None` if nothing has to be done.
     pub action: Option<String>,
     /// Error id of the problem, for alerts and `--problems`. `None` if all is well.
-    #[cfg_attr(feature = "schema", schemars(with = "Option<String>"))]
+    #[schemars(with = "Option<String>")]
     pub problem: Option<Code>,
 }
 
 /// The takeovers by this node for one reason.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct FailoverStatus {
     /// Why this node could take over: `silence`, `fenced`, `handed-over` or `forced`.
     pub reason: String,
@@ -337,8 +333,7 @@ pub struct FailoverStatus {
 }
 
 /// Whether a resource is on its preferred node, as one node sees it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PlacementStatus {
     /// `home`: on its preferred node. `not-here`: this node does not serve it. `due`: it is about to go back. Any
     /// other word says why it does not go back: `never`, `manual`, `by-hand`, `maintenance`, `standby`, `lossy`,
@@ -355,8 +350,7 @@ pub struct PlacementStatus {
 }
 
 /// A guest that is bound to a resource.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GuestStatus {
     /// Name of the libvirt domain. A service has that of its resource.
     pub domain: String,
@@ -409,8 +403,7 @@ pub struct GuestStatus {
 }
 
 /// One volume on this node.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeStatus {
     /// Number of the volume.
     pub volume: u16,
@@ -450,8 +443,7 @@ pub struct VolumeStatus {
 }
 
 /// Counters of one volume. They only grow while the resource is up.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeStatistics {
     pub reads: u64,
     pub read_bytes: u64,
@@ -478,8 +470,7 @@ pub struct VolumeStatistics {
 }
 
 /// The other data node as this node sees it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PeerStatus {
     /// Name of the peer.
     pub node: String,
@@ -539,8 +530,7 @@ pub struct PeerStatus {
 }
 
 /// One network path to the peer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PathStatus {
     /// The peer's address.
     pub address: String,
@@ -562,8 +552,7 @@ pub struct PathStatus {
 }
 
 /// How one volume is replicated to the peer.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PeerVolumeStatus {
     /// Number of the volume.
     pub volume: u16,
@@ -595,8 +584,7 @@ pub struct PeerVolumeStatus {
 }
 
 /// When the replicas of a resource were compared, and whether that is due.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Verification {
     /// When every block was last compared or copied, as [`super::rfc3339_seconds`].
     pub last_complete: Option<String>,
@@ -609,8 +597,7 @@ pub struct Verification {
 }
 
 /// A running verify.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct VerifyStatus {
     /// Progress of the verify.
     #[serde(flatten)]
@@ -630,8 +617,7 @@ pub const VERIFY_REFUTED: &str =
     "the disks were declared equal (create-md --assume-clean), but they differ";
 
 /// Result of a verify.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LastVerify {
     /// Whether differences were to be repaired.
     pub repair: bool,
@@ -654,8 +640,7 @@ pub struct LastVerify {
 }
 
 /// A range of a volume.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ByteSpan {
     /// Start of the range.
     pub offset_bytes: u64,
@@ -672,8 +657,7 @@ impl LastVerify {
 }
 
 /// Result of a resync.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LastResync {
     /// Bytes that were copied.
     pub copied_bytes: u64,
@@ -688,8 +672,7 @@ pub struct LastResync {
 }
 
 /// A running resync.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ResyncStatus {
     /// Bytes that this resync has finished.
     pub done_bytes: u64,
@@ -718,7 +701,6 @@ impl ResyncStatus {
     /// whatever the counters say; without a rate there is no ETA.
     pub fn new(done: u64, total: u64, rate: Option<u64>, held: Option<String>) -> Self {
         let done = done.min(total);
-        #[allow(clippy::cast_precision_loss, reason = "a ratio for people")]
         let done_ratio = if total == 0 {
             1.0
         } else {

@@ -41,7 +41,7 @@ impl Unmet<'_> {
     /// The refusal of `node` about the resource `name`.
     pub fn report(self, name: &str, node: &str, peer: &str) -> ErrorReport {
         let (id, why) = self.cause(node, peer);
-        let report = ErrorReport::new(id, self.what(name, node, peer), why);
+        let report = id.error(self.what(name, node, peer), why);
         self.advice(name, peer)
             .into_iter()
             .fold(report, ErrorReport::next)

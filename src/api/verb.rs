@@ -13,7 +13,6 @@
 
 use std::time::Duration;
 
-use replicator::types::HostRequirement;
 use serde::{Deserialize, Serialize};
 
 use crate::Access::{self, Configure, Daemon, Discard, Local, Operate, Read};
@@ -21,9 +20,9 @@ use crate::timeout::AT_ONCE;
 use crate::timeout::Timeout::{Brief, Change, Cluster, Disk, Peer, Query, Storage, Thread};
 use crate::timeout::fixed::{HOOK, PRE_PROMOTE_HOOK, REQUEST_MAX, STOP_PAUSE};
 use crate::{
-    BackupEvent, ContentQuery, DiskOrder, GenerationStep, GuestPart, GuestStateStep, LibvirtAction,
-    MaxRate, Measurement, NodeIntent, OperationRequest, PartOrder, PowerRequest, ReadinessStep,
-    RemoveStep, ReplaceStep, SnapshotStep, TunnelStream,
+    BackupEvent, ContentQuery, DiskOrder, GenerationStep, GuestPart, GuestStateStep,
+    HostRequirement, LibvirtAction, MaxRate, Measurement, NodeIntent, OperationRequest, PartOrder,
+    PowerRequest, ReadinessStep, RemoveStep, ReplaceStep, SnapshotStep, TunnelStream,
 };
 
 macro_rules! verbs {

@@ -55,8 +55,7 @@ mod tests;
 mod vhost;
 
 use std::io;
-use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
 use core::time::Duration;

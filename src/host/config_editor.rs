@@ -10,11 +10,10 @@ use std::time::Duration;
 
 use twinblk_api::{Code, ErrorReport};
 
-use crate::files;
 use crate::lock::{LockError, PrivilegedLock};
 use crate::output_file::replace_text;
-use crate::system_error;
 use crate::wait::Timeout;
+use crate::{files, system_error};
 
 /// Why a file was not changed.
 #[derive(Debug, thiserror::Error)]
@@ -43,16 +42,14 @@ impl From<EditError> for ErrorReport {
         match error {
             EditError::Locked {
                 holder: Some(pid), ..
-            } => Self::new(
-                Code::Busy,
-                what,
-                format!("process {pid} is editing them, and does not finish"),
-            )
-            .next(format!("if it is stopped: kill -CONT {pid}"))
-            .next("then run the command again"),
-            EditError::Locked { .. } => {
-                Self::new(Code::Busy, what, "another process is editing them")
-            }
+            } => Code::Busy
+                .error(
+                    what,
+                    format!("process {pid} is editing them, and does not finish"),
+                )
+                .next(format!("if it is stopped: kill -CONT {pid}"))
+                .next("then run the command again"),
+            EditError::Locked { .. } => Code::Busy.error(what, "another process is editing them"),
             EditError::Io { source, .. } => system_error::unwritable(what, &source),
         }
     }

@@ -78,7 +78,8 @@ pub fn check_unused(
 /// The refusal for a libvirt that has not listed its guests.
 pub fn unknown_users(what: &str, error: &LibvirtError) -> ErrorReport {
     let why = format!("it is not known whether a guest needs the data: {error}");
-    ErrorReport::new(Code::LibvirtFailed, what, why)
+    Code::LibvirtFailed
+        .error(what, why)
         .next("start libvirt, then run the command again")
 }
 
@@ -90,13 +91,13 @@ impl DiskUse {
             DiskUser::Guest(guest) => {
                 let why = format!("{guest} uses {disk}, as a disk or as a backing file");
                 let guest = quoted(guest);
-                ErrorReport::new(Code::DiskOfOthers, what, why)
+                Code::DiskOfOthers.error( what, why)
                     .next(format!("to copy a backing file into the overlay, while the guest runs: virsh blockpull {guest} DISK --wait"))
                     .next(format!("or take that disk out of the guest: virsh edit {guest}"))
             }
             DiskUser::Opener(opener) => {
                 let why = format!("{opener} has {disk} open");
-                ErrorReport::new(Code::DeviceInUse, what, why).next(how_to_end(opener))
+                Code::DeviceInUse.error(what, why).next(how_to_end(opener))
             }
         };
         report.next("then run the command again")

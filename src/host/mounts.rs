@@ -5,11 +5,10 @@
 //! suspended volume cannot block it.
 
 use std::ffi::OsString;
-use std::fs;
-use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use nix::sys::stat::makedev;
 

@@ -40,13 +40,13 @@ pub fn remedy(errno: Errno) -> Option<&'static str> {
 pub fn report(what: impl Into<String>, error: &io::Error) -> ErrorReport {
     match error.raw_os_error().map(Errno::from_raw).and_then(remedy) {
         Some(_) => without_device(what, error),
-        None => ErrorReport::new(Code::DeviceFailed, what, error.to_string()),
+        None => Code::DeviceFailed.error(what, error.to_string()),
     }
 }
 
 /// The error of an operation that concerns no device, such as starting a thread.
 pub fn without_device(what: impl Into<String>, error: &io::Error) -> ErrorReport {
-    let report = ErrorReport::new(Code::SystemRefused, what, error.to_string());
+    let report = Code::SystemRefused.error(what, error.to_string());
     let remedy = error.raw_os_error().map(Errno::from_raw).and_then(remedy);
     remedy.into_iter().fold(report, ErrorReport::next)
 }
@@ -57,7 +57,7 @@ pub fn unwritable(what: impl Into<String>, error: &io::Error) -> ErrorReport {
         io::ErrorKind::PermissionDenied => Code::Permission,
         _ => Code::DirectoryUnusable,
     };
-    ErrorReport::new(id, what, error.to_string())
+    id.error(what, error.to_string())
 }
 
 /// Limits that any operation can reach, whatever its object.
@@ -83,7 +83,9 @@ pub fn attribute(mut report: ErrorReport) -> ErrorReport {
     let blames_directory = report.id == Code::DirectoryUnusable;
     if let Some(step) = LIMITS.into_iter().find(is_named).and_then(remedy) {
         if blames_directory {
-            return ErrorReport::new(Code::SystemRefused, report.what, report.why).next(step);
+            return Code::SystemRefused
+                .error(report.what, report.why)
+                .next(step);
         }
         // Steps for this particular case stay: they may say how to resume.
         report = report.next(step);
@@ -129,7 +131,7 @@ mod tests {
                 errno.to_string(),
                 of_other_libc,
             ] {
-                let report = attribute(ErrorReport::new(id, "it failed", why));
+                let report = attribute(id.error("it failed", why));
                 assert!(
                     matches!(&report.next[..], [only] if only.contains(step)),
                     "{report:?}"

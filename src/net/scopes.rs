@@ -4,11 +4,10 @@
 //! address got at the start, so that addresses stay comparable. [`current`] translates it for a system call, and
 //! [`configured`] translates the kernel's answer back.
 
-use std::fs;
-use std::io;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::{fs, io};
 
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::{SockaddrStorage, bind};

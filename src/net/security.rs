@@ -138,7 +138,7 @@ impl Security {
         if cluster_id != self.cluster_id {
             let what = "the new keys are not used";
             let why = "they belong to a new authority: the daemons of all nodes must be restarted";
-            return Err(ErrorReport::new(Code::KeysUnusable, what, why));
+            return Err(Code::KeysUnusable.error(what, why));
         }
         *self.in_force.lock() = in_force;
         Ok(())
@@ -164,7 +164,7 @@ fn read(
     let own = &names[node.index()];
     let unusable = |why: String| {
         let what = format!("the keys in {} cannot be used", state_dir.display());
-        ErrorReport::new(Code::KeysUnusable, what, why)
+        Code::KeysUnusable.error(what, why)
     };
     for keys in core::iter::once(&keys).chain(&next) {
         if keys.cluster != cluster || keys.node != *own {
@@ -201,7 +201,8 @@ fn refusal(cluster: &str, error: &KeysError) -> ErrorReport {
         KeysError::Missing(_) => {
             let what = "refusing to start: this node has no keys for TLS";
             let why = format!("[net] tls is not \"off\", and {error}");
-            ErrorReport::new(Code::TlsKeysMissing, what, why)
+            Code::TlsKeysMissing
+                .error(what, why)
                 .next(format!(
                     "on the cluster's first node: twinadm init {cluster}"
                 ))
@@ -212,11 +213,11 @@ fn refusal(cluster: &str, error: &KeysError) -> ErrorReport {
             if system.kind() == std::io::ErrorKind::PermissionDenied =>
         {
             let what = "the keys cannot be read";
-            ErrorReport::new(Code::Permission, what, error.to_string())
+            Code::Permission.error(what, error.to_string())
         }
         _ => {
             let what = "the keys cannot be used";
-            ErrorReport::new(Code::KeysUnusable, what, error.to_string())
+            Code::KeysUnusable.error(what, error.to_string())
         }
     }
 }

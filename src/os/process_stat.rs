@@ -1,9 +1,8 @@
 //! What the kernel says about a process in `/proc/PID/stat` (proc_pid_stat(5)). Reading it never waits, unlike reading
 //! the command line.
 
-use std::fs;
-use std::io;
 use std::time::Duration;
+use std::{fs, io};
 
 /// The kernel's `PF_EXITING`.
 const EXITING: u64 = 0x4;

@@ -15,11 +15,10 @@ use twinblk_host::wait::set_scale;
 
 use crate::cli::guest_names;
 use crate::cli::{self, BackupSubcommand, Command, CommandLine, NodeSubcommand, VolumeSubcommand};
-use crate::client::orders;
 use crate::client::orders::give;
 use crate::client::unknown_resource::resources_with_guests;
-use crate::client::wait;
 use crate::client::wait::Goal;
+use crate::client::{orders, wait};
 use crate::commands::cluster::{config_verbs, identity, nodes, notify, verify, voter};
 use crate::commands::drbd::import;
 use crate::commands::drbd::queries::{self, VolumeQuery};
@@ -376,7 +375,7 @@ fn usage_report(text: &str) -> ErrorReport {
     let what = parts.next().unwrap_or_default();
     let rest: Vec<_> = parts.filter(|part| !part.starts_with("For more")).collect();
     let what = what.strip_prefix("error: ").unwrap_or(&what);
-    ErrorReport::new(Code::BadCommandLine, what, rest.join("; "))
+    Code::BadCommandLine.error(what, rest.join("; "))
 }
 
 /// The program that an unknown verb stands for. It gets everything behind the verb unchanged. Of the options

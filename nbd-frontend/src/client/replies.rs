@@ -80,7 +80,6 @@ impl Replies {
         self.statuses.pop_front()
     }
 
-
     /// Parses one reply or chunk at the front of `bytes`; returns its length, or 0 if it is not complete yet.
     pub(super) fn step(&mut self, bytes: &[u8]) -> Result<usize, ClientError> {
         let Some(magic) = ByteReader::new(bytes).u32() else {

@@ -446,7 +446,6 @@ impl Disk {
         }
     }
 
-
     pub(super) fn set_unmapping(&mut self, unmapping: Unmapping) {
         self.unmapping = unmapping;
     }

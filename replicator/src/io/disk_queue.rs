@@ -274,9 +274,8 @@ impl DiskQueue {
         core::mem::take(&mut self.unmapping_refused)
     }
 
-
     /// Numbers of the block devices that free no space now but may do so later, for example once an LVM snapshot of
-/// them is removed.
+    /// them is removed.
     pub fn not_unmapping(&self) -> Vec<u64> {
         let number = |device: &Device| match device.disk.number() {
             DiskNumber::BlockDevice(number) if device.may_unmap_later() => Some(number),
@@ -297,7 +296,6 @@ impl DiskQueue {
             }
         }
     }
-
 
     /// Whether none of the devices had a volatile cache when they were last checked.
     pub fn is_write_through(&self) -> bool {

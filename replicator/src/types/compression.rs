@@ -1,6 +1,7 @@
 //! The setting `[net] compression`, and the bytes that a data link has saved.
 
 use core::ops::AddAssign;
+use schemars::JsonSchema;
 
 use serde::{Deserialize, Serialize};
 
@@ -21,8 +22,7 @@ impl Compression {
 }
 
 /// Whether a node compresses what it sends for a resource, or why not.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum CompressionState {
     /// `[net] compression` is off.
@@ -61,8 +61,7 @@ impl CompressionState {
 }
 
 /// Payload that has been sent in fewer bytes than it has.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Savings {
     /// Zeroes of which only the length was sent.
     pub zero_bytes: u64,

@@ -1,5 +1,6 @@
 //! Failures of what lies below the engine.
 
+use schemars::JsonSchema;
 use thiserror::Error;
 
 /// A failed disk operation. Operations are never retried (promise 6), so the kind of error matters only to
@@ -38,8 +39,7 @@ pub enum DiskError {
 pub struct StoreError;
 
 /// What is wrong with a disk, as other nodes are told.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Ailment {
     /// It does not answer.
@@ -62,8 +62,7 @@ impl core::fmt::Display for Ailment {
 }
 
 /// Why the data do not use a network path by which the peer's beacons arrive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum PathFault {
     /// No TCP connection can be made.

@@ -9,7 +9,6 @@ pub mod error;
 pub mod fixed;
 mod guest;
 pub mod histogram;
-mod host_requirement;
 pub mod ids;
 pub mod latency;
 pub mod payload;
@@ -31,7 +30,6 @@ pub use device::DeviceIdentity;
 pub use error::{Ailment, DiskError, PathFault, StoreError};
 pub use guest::GuestPhase;
 pub use histogram::Histogram;
-pub use host_requirement::{HostRequirement, Platform};
 pub use ids::{
     AddId, DataGeneration, NodeId, OpId, QuiesceId, ReplicaId, RequestId, ResourceId, SessionId,
     ViewNumber, VolumeId, VoterId, WriteEpoch,

@@ -13,6 +13,7 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::advice::{Advice, Place};
@@ -22,8 +23,9 @@ use super::report::exit;
 use crate::NodeStatus;
 
 /// How bad a problem is, from harmless to worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     /// Worth knowing, but no reason for an alarm.
@@ -73,11 +75,10 @@ impl Severity {
 }
 
 /// Something that is wrong, as one node sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
     /// Its cause: an id such as `W0108`.
-    #[cfg_attr(feature = "schema", schemars(with = "String"))]
+    #[schemars(with = "String")]
     pub id: Code,
     /// How bad it is.
     pub severity: Severity,
@@ -88,7 +89,7 @@ pub struct Problem {
     /// The consequence, unless `what` says it.
     pub why: Option<String>,
     /// What to do. Empty if it ends automatically.
-    #[cfg_attr(feature = "schema", schemars(with = "Vec<String>"))]
+    #[schemars(with = "Vec<String>")]
     pub next: Vec<Advice>,
 }
 

@@ -1,10 +1,10 @@
 //! A volume as a block device of the host.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The block device of a mapped volume.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MappedDevice {
     /// Its stable path, `/dev/twinblk/RES/VOL`. A device that has failed no longer has it.
     pub path: String,
@@ -15,8 +15,7 @@ pub struct MappedDevice {
 }
 
 /// What happens to the requests of a mapped device.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum MappingState {
     /// They reach the volume.

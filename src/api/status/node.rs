@@ -1,6 +1,7 @@
 //! The parts of the status that are about a node, whatever its resources.
 
 use core::ops::Range;
+use schemars::JsonSchema;
 
 use serde::{Deserialize, Serialize};
 
@@ -10,8 +11,7 @@ use super::super::rfc3339_seconds;
 use replicator::types::Ailment;
 
 /// A voter that may be unable to record its votes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AilingStore {
     /// Name of its node.
     pub node: String,
@@ -20,8 +20,7 @@ pub struct AilingStore {
 }
 
 /// Another node of the cluster, and how this one reaches it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeStatus {
     /// Its name.
@@ -49,8 +48,7 @@ pub struct NodeStatus {
 }
 
 /// A file in the configuration directory that the daemon does not use.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnusedFile {
     /// Path of the file.
     pub file: String,
@@ -65,8 +63,7 @@ pub struct UnusedFile {
 }
 
 /// How well `[quorum] timing` suits these hosts, measured while this node served.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LeasesStatus {
     /// The timing profile of this daemon: `fast`, `default` or `relaxed`.
     pub timing: String,
@@ -90,8 +87,7 @@ pub struct LeasesStatus {
 }
 
 /// The watchdog of a host that runs guests.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WatchdogStatus {
     /// Whether it is armed: this host runs a guest that another node could start.
     pub armed: bool,
@@ -104,8 +100,7 @@ pub struct WatchdogStatus {
 }
 
 /// An address that the data nodes ping, as this node sees it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PingStatus {
     /// The address, as configured.
     pub address: String,
@@ -116,8 +111,7 @@ pub struct PingStatus {
 }
 
 /// The arbitrator as one node sees it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ArbitratorStatus {
     /// Name of the arbitrator.
     pub node: String,
@@ -135,8 +129,7 @@ pub struct ArbitratorStatus {
 }
 
 /// The server certificate that a node shows to NBD clients by TCP.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CertificateStatus {
     /// When it expires, or a certificate between it and its authority, as [`rfc3339_seconds`].
     pub expires: String,

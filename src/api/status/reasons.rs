@@ -2,11 +2,11 @@
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Why a disk cannot be used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum DiskFault {
     /// The thin pool or filesystem below it is full. Nothing is broken.
@@ -21,8 +21,7 @@ pub enum DiskFault {
 }
 
 /// Why a guest does not run, or could not be started on a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum GuestObstacle {
     /// Its newest data are only on the other host.

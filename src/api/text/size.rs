@@ -49,7 +49,6 @@ fn unit_of(bytes: u64) -> usize {
         .unwrap_or(0)
 }
 
-#[allow(clippy::cast_precision_loss, reason = "a number for people")]
 fn in_unit(bytes: u64, unit: usize) -> f64 {
     bytes as f64 / (1_u64 << (10 * unit)) as f64
 }

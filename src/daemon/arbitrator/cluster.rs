@@ -78,7 +78,7 @@ impl Cluster {
             store,
             optional,
         } = acquire(&mut start, site, &config, id)?;
-        let settings = controller_settings(&config, id, &store, flags)?;
+        let daemon = controller_settings(&config, id, &store, flags)?;
         let sockets = ports.iter().map(|it| Arc::clone(&it.datagrams)).collect();
         let carrier = Carrier::new(sockets, &addresses_of_others(&config, id));
         let carrier = carrier.map_err(failed("UDP sockets"))?;
@@ -87,21 +87,21 @@ impl Cluster {
                 Program::Arbitrator,
                 program_path,
                 config,
-                &settings,
+                &daemon,
                 flags,
                 KeptListeners::of_this_process(false),
                 files.security,
             )
             .map_err(failed("eventfd"))?,
         );
-        let beacon = Beacon::new(node.for_beacon(), make_controller(settings)?, carrier);
+        let beacon = Beacon::new(node.for_beacon(), make_controller(daemon)?, carrier);
         let entrance = Entrance::new(&node, further.clone())
             .map_err(|error| errors::directory_refusal(&flags.run_dir, &error))?;
         let publishers = node.monitor_publishers.take();
         let listeners = ListenerMonitor::new(&node.for_monitors(), &node.process, optional);
-        let self_check = SelfCheck::new(&node.settings, publishers.self_check);
+        let self_check = SelfCheck::new(&node.daemon, publishers.self_check);
         let cluster = Self {
-            key: node.settings.cluster(),
+            key: node.daemon.cluster(),
             further,
             disks: publishers.disks,
             keys: (node.security.clone())
@@ -121,7 +121,7 @@ impl Cluster {
     pub(super) fn monitor(&self) {
         let node = self.node.for_monitors();
         if let Some(keys) = &self.keys {
-            keys.check(&node.settings);
+            keys.check(&node.daemon);
         }
         if let Some(listeners) = &mut *lock(&self.listeners) {
             listeners.run(&node);
@@ -140,14 +140,14 @@ impl Cluster {
 
     /// Why the arbitrator cannot vote in this cluster until it is opened again; `None`: it can.
     pub(super) fn failure(&self) -> Option<String> {
-        self.node.board.read(|board| board.fatal.clone())
+        self.node.daemon.read(|board| board.fatal.clone())
     }
 
     /// Lets clients know that it is no longer served.
     pub(super) fn close(&self) {
         self.node.shutdown.begin_stop();
         // The path is still this cluster's, by the lock on its run directory.
-        fs::remove_file(self.node.settings.run_dir().join(CONTROL_SOCKET)).ok();
+        fs::remove_file(self.node.daemon.run_dir().join(CONTROL_SOCKET)).ok();
         drop(lock(&self.listeners).take());
     }
 }

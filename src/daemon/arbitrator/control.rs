@@ -21,7 +21,7 @@ use crate::rpc::dispatch::Dispatcher;
 use crate::rpc::incoming_calls::IncomingCalls;
 use crate::runtime::handles::Handles;
 use crate::runtime::running::call_policy;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::FurtherCluster;
 use twinblk_net::request::{Answers, Asker};
 use twinblk_net::wire::Wire;
@@ -41,11 +41,11 @@ impl Entrance {
     /// Creates the control socket, which clients do not find yet. `further` is as in [`Cluster::further`].
     pub(super) fn new(node: &Arc<Handles>, further: Option<Arc<str>>) -> io::Result<Self> {
         Ok(Self {
-            listener: listen(node.settings.run_dir())?,
+            listener: listen(node.daemon.run_dir())?,
             clients: Arc::default(),
             calls: IncomingCalls::new(Arc::clone(&node.incoming_calls), call_policy(node)),
             handler: Arc::new(Handler {
-                settings: Arc::clone(&node.settings),
+                daemon: Arc::clone(&node.daemon),
                 dispatcher: node.dispatcher(None),
                 further,
             }),
@@ -122,7 +122,7 @@ fn admit_call(shared: &Arc<Shared>, clusters: &[Arc<Cluster>], stream: TcpStream
 
 /// Carries out requests for one cluster, except the only one that would concern the others.
 struct Handler {
-    settings: Arc<Settings>,
+    daemon: Arc<Daemon>,
     dispatcher: Dispatcher,
     further: Option<Arc<str>>,
 }
@@ -133,9 +133,9 @@ impl Handler {
         let is_here = request
             .node
             .as_deref()
-            .is_none_or(|it| it == self.settings.name());
+            .is_none_or(|it| it == self.daemon.name());
         let has_further =
-            || !FurtherCluster::all(self.settings.config_dir()).is_ok_and(|it| it.is_empty());
+            || !FurtherCluster::all(self.daemon.config_dir()).is_ok_and(|it| it.is_empty());
         matches!(request.verb, Verb::Reexec)
             && is_here
             && (self.further.is_some() || asker.relayed_by.is_some() && has_further())
@@ -145,11 +145,11 @@ impl Handler {
 impl ControlHandler for Handler {
     fn handle(&self, request: Request, asker: Asker, answers: &mut dyn Answers) -> io::Result<()> {
         if self.restarts_others(&request, asker) {
-            let (program, name) = (self.settings.program(), self.settings.name());
+            let (program, name) = (self.daemon.program(), self.daemon.name());
             let what = format!("{program} is not restarted on {name}");
             let why = "it is the arbitrator of other clusters, too";
             let next = format!("on {name}: systemctl restart {program}");
-            let report = ErrorReport::new(Code::RestartRefused, what, why).next(next);
+            let report = Code::RestartRefused.error(what, why).next(next);
             return answers.send(&Reply::Error(report));
         }
         about_cluster(self.further.as_ref(), || {

@@ -168,7 +168,7 @@ impl Keeper {
             let why = format!("its [cluster] name is {configured}");
             (why, "give the directory the name of its cluster")
         } else if let Some(other) = self.shared.get(ResourceId::of_name(configured).0) {
-            let other = other.node.settings.config_dir().display();
+            let other = other.node.daemon.config_dir().display();
             let why = format!("its name cannot be told from that of the cluster in {other}");
             (why, "give one of them another [cluster] name")
         } else if self.shared.all().len() >= CLUSTERS_MAX {
@@ -178,7 +178,7 @@ impl Keeper {
             return Ok(());
         };
         let what = format!("cannot use {}", flags.config.display());
-        Err(ErrorReport::new(Code::ClusterShape, what, why).next(next))
+        Err(Code::ClusterShape.error(what, why).next(next))
     }
 
     /// The first cluster, and the further ones. If those cannot be listed, none counts as removed.

@@ -126,7 +126,7 @@ fn wait_for_the_end(shared: &Shared, signals: &SignalFd) -> Result<bool, String>
         }
         if clusters
             .iter()
-            .any(|it| it.node.board.read(|board| board.again))
+            .any(|it| it.node.daemon.read(|board| board.again))
         {
             return Ok(true);
         }
@@ -139,5 +139,5 @@ fn wait_for_the_end(shared: &Shared, signals: &SignalFd) -> Result<bool, String>
 
 fn gone(why: String) -> ErrorReport {
     let what = format!("{} ends", Program::Arbitrator.name());
-    ErrorReport::new(Code::DaemonGone, what, why)
+    Code::DaemonGone.error(what, why)
 }

@@ -87,7 +87,7 @@ impl Shared {
         self.changes.push(change).map_err(stuck)?;
         self.control.wake();
         self.main.wake();
-        control_socket::publish(cluster.node.settings.run_dir())
+        control_socket::publish(cluster.node.daemon.run_dir())
     }
 
     /// Ends the service of a cluster. Its files are closed when the last thread has let go of it.

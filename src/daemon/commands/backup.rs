@@ -21,7 +21,7 @@ use super::checks::find_resource;
 use super::{Outcome, done};
 use crate::peer::relay::PeerClient;
 use crate::report::state_files::unreadable;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::Schedule;
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::system_error;
@@ -29,30 +29,30 @@ use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 
 const ENABLED_TIMERS: &str = "/etc/systemd/system/timers.target.wants";
 
-fn dir(settings: &Settings) -> PathBuf {
-    settings.state_dir().join("backups")
+fn dir(daemon: &Daemon) -> PathBuf {
+    daemon.state_dir().join("backups")
 }
 
-fn events_file(settings: &Settings, resource: &str) -> StateFile<BackupLog> {
+fn events_file(daemon: &Daemon, resource: &str) -> StateFile<BackupLog> {
     Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Fail)
-        .at(settings.state_dir(), &format!("backups/{resource}.events"))
+        .at(daemon.state_dir(), &format!("backups/{resource}.events"))
 }
 
-fn time_file(settings: &Settings, resource: &str) -> StateFile<u64> {
+fn time_file(daemon: &Daemon, resource: &str) -> StateFile<u64> {
     let format = Format::new(|time| format!("{time}\n"), |text| text.trim().parse().ok());
     Kind::new(format, OnDamage::Replace, OnFull::Fail)
-        .at(settings.state_dir(), &format!("backups/{resource}.time"))
+        .at(daemon.state_dir(), &format!("backups/{resource}.time"))
 }
 
 /// Carries out [`Verb::BackupEvent`].
 pub(crate) fn record_event(
-    settings: &Settings,
+    daemon: &Daemon,
     resource: &str,
     event: BackupEvent,
     stamp: Option<u64>,
 ) -> Outcome {
-    let name = &find_resource(settings, resource)?.name;
-    let changed = update(settings, name, |log| match stamp {
+    let name = &find_resource(daemon, resource)?.name;
+    let changed = update(daemon, name, |log| match stamp {
         Some(stamp) => log.merge(Entry { stamp, event }),
         None => log.record(event, clock::unix_millis()),
     })?;
@@ -60,8 +60,8 @@ pub(crate) fn record_event(
 }
 
 /// Keeps a later resource of this name from inheriting the backups, also from a peer that is away now.
-pub(crate) fn forget(settings: &Settings, resource: &str) {
-    let forgotten = update(settings, resource, |log| {
+pub(crate) fn forget(daemon: &Daemon, resource: &str) {
+    let forgotten = update(daemon, resource, |log| {
         if !log.entries().is_empty() {
             log.record(BackupEvent::Unscheduled, clock::unix_millis());
         }
@@ -72,16 +72,16 @@ pub(crate) fn forget(settings: &Settings, resource: &str) {
 }
 
 /// In seconds since 1970-01-01 UTC.
-pub(crate) fn last_backup(settings: &Settings, resource: &str) -> Option<u64> {
-    time_file(settings, resource).read().ok()?
+pub(crate) fn last_backup(daemon: &Daemon, resource: &str) -> Option<u64> {
+    time_file(daemon, resource).read().ok()?
 }
 
 /// The backup that `schedule` asks for now. Due times count from the first call for a resource.
-pub(crate) fn pending(settings: &Settings, resource: &str, schedule: Schedule) -> Option<Pending> {
-    let (log, now) = (read(settings, resource).ok()?, clock::unix_millis());
+pub(crate) fn pending(daemon: &Daemon, resource: &str, schedule: Schedule) -> Option<Pending> {
+    let (log, now) = (read(daemon, resource).ok()?, clock::unix_millis());
     if log.fulfilled_until().is_none() {
         // The next call tries again, and the peer sends its own event.
-        update(settings, resource, |log| {
+        update(daemon, resource, |log| {
             log.record(BackupEvent::Planned, now)
         })
         .ok();
@@ -90,18 +90,13 @@ pub(crate) fn pending(settings: &Settings, resource: &str, schedule: Schedule) -
 }
 
 /// Records an event on both hosts. A peer that is away gets it from [`BackupSender`].
-pub(crate) fn announce(
-    settings: &Settings,
-    peers: &PeerClient,
-    resource: &str,
-    event: BackupEvent,
-) {
+pub(crate) fn announce(daemon: &Daemon, peers: &PeerClient, resource: &str, event: BackupEvent) {
     let command = Verb::BackupEvent {
         resource: resource.to_owned(),
         event: event.clone(),
         stamp: None,
     };
-    if let Err(ErrorReport { what, why, .. }) = record_event(settings, resource, event, None) {
+    if let Err(ErrorReport { what, why, .. }) = record_event(daemon, resource, event, None) {
         tracing::warn!(
             resource,
             "the result of its backup is not recorded: {what}: {why}"
@@ -111,71 +106,69 @@ pub(crate) fn announce(
 }
 
 /// The scheduled backups that have failed, are overdue or are damaged.
-pub(crate) fn problems(settings: &Settings) -> Vec<Problem> {
+pub(crate) fn problems(daemon: &Daemon) -> Vec<Problem> {
     let now = clock::unix_millis() / 1000;
     let problem = |name: &String| {
-        let file = events_file(settings, name);
+        let file = events_file(daemon, name);
         let log = match file.read() {
-            Ok(log) => log.unwrap_or_else(|| log_of_time(settings, name)),
+            Ok(log) => log.unwrap_or_else(|| log_of_time(daemon, name)),
             Err(error) => {
-                return Some(unreadable(settings.name(), &file.path(), &error).about(name));
+                return Some(unreadable(daemon.name(), &file.path(), &error).about(name));
             }
         };
-        let plan = settings.backup_of(name).plan(name);
+        let plan = daemon.backup_of(name).plan(name);
         let is_scheduled = plan.is_some() || log.is_scheduled();
         plan.and_then(|(schedule, plan)| log.table_problem(schedule, &plan, now))
-            .or_else(|| log.problem(name, last_backup(settings, name), now))
+            .or_else(|| log.problem(name, last_backup(daemon, name), now))
             .or_else(|| log.damage(name).filter(|_| is_scheduled))
     };
-    recorded(settings).iter().filter_map(problem).collect()
+    recorded(daemon).iter().filter_map(problem).collect()
 }
 
 /// The resources that have a file.
-fn recorded(settings: &Settings) -> BTreeSet<String> {
-    let files = fs::read_dir(dir(settings)).into_iter().flatten().flatten();
+fn recorded(daemon: &Daemon) -> BTreeSet<String> {
+    let files = fs::read_dir(dir(daemon)).into_iter().flatten().flatten();
     let names = files.filter_map(|it| Some(it.path().file_stem()?.to_str()?.to_owned()));
     names
-        .filter(|it| settings.resources().named(it).is_some())
+        .filter(|it| daemon.resources().named(it).is_some())
         .collect()
 }
 
 /// A damaged log must not end the backups, so it begins again with the last good one.
-fn read(settings: &Settings, resource: &str) -> io::Result<BackupLog> {
-    let of_time = || log_of_time(settings, resource);
-    let log = events_file(settings, resource).read_or(of_time)?;
+fn read(daemon: &Daemon, resource: &str) -> io::Result<BackupLog> {
+    let of_time = || log_of_time(daemon, resource);
+    let log = events_file(daemon, resource).read_or(of_time)?;
     Ok(log.unwrap_or_else(of_time))
 }
 
-fn log_of_time(settings: &Settings, resource: &str) -> BackupLog {
+fn log_of_time(daemon: &Daemon, resource: &str) -> BackupLog {
     let timer = Path::new(ENABLED_TIMERS).join(format!("twinblk-backup@{resource}.timer"));
     let of_time = |time| BackupLog::of_time(resource, time, timer.is_symlink());
-    last_backup(settings, resource)
+    last_backup(daemon, resource)
         .map(of_time)
         .unwrap_or_default()
 }
 
 /// Changes the log durably. Returns whether it has changed.
 fn update(
-    settings: &Settings,
+    daemon: &Daemon,
     resource: &str,
     change: impl FnOnce(&mut BackupLog),
 ) -> Result<bool, ErrorReport> {
     static LOCK: Mutex<()> = Mutex::new(());
     let _alone = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    let dir = dir(settings);
+    let dir = dir(daemon);
     let failed = |error| system_error::report(format!("cannot write to {}", dir.display()), &error);
-    let old = read(settings, resource).map_err(failed)?;
+    let old = read(daemon, resource).map_err(failed)?;
     let mut log = old.clone();
     change(&mut log);
     if log == old {
         return Ok(false);
     }
-    events_file(settings, resource)
-        .write(&log)
-        .map_err(failed)?;
+    events_file(daemon, resource).write(&log).map_err(failed)?;
     let time = log.last_success();
-    if time != last_backup(settings, resource) {
-        time_file(settings, resource)
+    if time != last_backup(daemon, resource) {
+        time_file(daemon, resource)
             .set(time.as_ref())
             .map_err(failed)?;
     }
@@ -190,9 +183,9 @@ pub(crate) struct BackupSender {
 
 impl BackupSender {
     /// Returns whether the peer could not be reached.
-    pub(crate) fn send(&mut self, settings: &Settings, peers: &PeerClient) -> bool {
-        for resource in recorded(settings) {
-            let Ok(log) = read(settings, &resource) else {
+    pub(crate) fn send(&mut self, daemon: &Daemon, peers: &PeerClient) -> bool {
+        for resource in recorded(daemon) {
+            let Ok(log) = read(daemon, &resource) else {
                 continue;
             };
             if self.delivered.get(&resource) == Some(&log) {

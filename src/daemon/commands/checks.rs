@@ -14,8 +14,8 @@ use crate::report::decisions::note_history;
 use crate::report::errors;
 use crate::report::no_good_copy::steps_without_copy;
 use crate::state::board::Presence;
+use crate::state::daemon::Daemon;
 use crate::state::history::History;
-use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_net::request::Asker;
 use twinblk_policy::preconditions;
@@ -24,70 +24,72 @@ use twinblk_quorum::controller::{Done, Order, OrderRefusal};
 pub(crate) fn no_such_resource(name: &str) -> ErrorReport {
     let what = format!("there is no resource {name}");
     let next = "if it was added to the files after the daemon started: twinadm adjust";
-    ErrorReport::new(Code::NoSuchResource, what, "it is not configured")
+    Code::NoSuchResource
+        .error(what, "it is not configured")
         .caused_by(ErrorCause::NotConfigured)
         .next(next)
 }
 
 /// Names the user who asks, for people.
-pub(crate) fn asker_words(settings: &Settings, asker: Asker) -> String {
+pub(crate) fn asker_words(daemon: &Daemon, asker: Asker) -> String {
     match asker.relayed_by {
-        Some(node) => format!("user {} on {}", asker.uid, settings.node_name(node)),
+        Some(node) => format!("user {} on {}", asker.uid, daemon.node_name(node)),
         None => format!("user {}", asker.uid),
     }
 }
 
-pub(crate) fn check_known(settings: &Settings, resource: Option<&str>) -> Result<(), ErrorReport> {
+pub(crate) fn check_known(daemon: &Daemon, resource: Option<&str>) -> Result<(), ErrorReport> {
     match resource {
-        Some(name) if !settings.node().is_data() => {
-            let what = format!("{} does not know the state of {name}", settings.name());
+        Some(name) if !daemon.node().is_data() => {
+            let what = format!("{} does not know the state of {name}", daemon.name());
             let why = "it is the arbitrator: it votes and holds no data";
-            let node = settings.node_name(NodeId::A);
-            Err(ErrorReport::new(Code::NoSuchResource, what, why)
+            let node = daemon.node_name(NodeId::A);
+            Err(Code::NoSuchResource
+                .error(what, why)
                 .next(format!("ask a data node: --node {node}")))
         }
-        Some(name) if settings.resources().named(name).is_none() => Err(no_such_resource(name)),
+        Some(name) if daemon.resources().named(name).is_none() => Err(no_such_resource(name)),
         _ => Ok(()),
     }
 }
 
 /// Finds a configured resource. Refuses on the arbitrator, which holds no data.
 pub(crate) fn find_resource(
-    settings: &Settings,
+    daemon: &Daemon,
     name: &str,
 ) -> Result<Arc<ResourceConfig>, ErrorReport> {
-    if !settings.node().is_data() {
-        return Err(holds_no_data(settings));
+    if !daemon.node().is_data() {
+        return Err(holds_no_data(daemon));
     }
-    settings
+    daemon
         .resources()
         .named(name)
         .ok_or_else(|| no_such_resource(name))
 }
 
 /// An arbitrator's answer to a command for a resource.
-pub(crate) fn holds_no_data(settings: &Settings) -> ErrorReport {
-    let what = format!("{} accepts no commands for resources", settings.name());
+pub(crate) fn holds_no_data(daemon: &Daemon) -> ErrorReport {
+    let what = format!("{} accepts no commands for resources", daemon.name());
     let why = "it is the arbitrator: it votes and holds no data";
-    ErrorReport::new(Code::ArbitratorHoldsNoData, what, why)
+    Code::ArbitratorHoldsNoData.error(what, why)
 }
 
-pub(crate) fn check_peer(settings: &Settings, peer: Option<&str>) -> Result<(), ErrorReport> {
+pub(crate) fn check_peer(daemon: &Daemon, peer: Option<&str>) -> Result<(), ErrorReport> {
     require(
-        settings,
+        daemon,
         "",
-        preconditions::known_peer(peer, settings.peer_name()),
+        preconditions::known_peer(peer, daemon.peer_name()),
     )
 }
 
 /// Refuses a command for the resource `name` if a precondition is not met.
 pub(crate) fn require(
-    settings: &Settings,
+    daemon: &Daemon,
     name: &str,
     unmet: Option<Unmet<'_>>,
 ) -> Result<(), ErrorReport> {
     unmet.map_or(Ok(()), |it| {
-        Err(it.report(name, settings.name(), settings.peer_name()))
+        Err(it.report(name, daemon.name(), daemon.peer_name()))
     })
 }
 
@@ -105,7 +107,7 @@ pub(crate) fn check_mirrored(
         engine.replication,
         disks,
     );
-    require(local.settings, local.name(), unmet)
+    require(local.daemon, local.name(), unmet)
 }
 
 pub(crate) fn check_volume(
@@ -119,7 +121,7 @@ pub(crate) fn check_volume(
 /// Refuses unless the resource runs here.
 pub(crate) fn check_running(local: Local<'_>) -> Result<(), ErrorReport> {
     let name = local.name();
-    let not_up = || require(local.settings, name, Some(Unmet::NotUp));
+    let not_up = || require(local.daemon, name, Some(Unmet::NotUp));
     match local.presence() {
         Presence::Running => Ok(()),
         Presence::Away => not_up(),
@@ -140,7 +142,7 @@ pub(crate) fn order_result(
 ) -> Result<Done, ErrorReport> {
     let without_copy = match (order, &outcome) {
         (Order::Primary, Some(Err(OrderRefusal::Blocked { blockers, .. }))) => {
-            steps_without_copy(local.settings, local.board, local.resource, blockers)
+            steps_without_copy(local.daemon, local.resource, blockers)
         }
         _ => None,
     };
@@ -161,30 +163,30 @@ pub(crate) fn order_result(
 /// What helps if the node that has all data has no vote. The controller of each node only knows why that node does
 /// not serve, and the explanation would refer to the other one.
 pub(crate) fn steps_without_vote(local: Local<'_>) -> Option<[String; 2]> {
-    let shown = board_status(local.settings, local.board, Some(local.name())).resources;
+    let shown = board_status(local.daemon, Some(local.name())).resources;
     shown.first()?.steps_without_vote()
 }
 
-pub(crate) fn find_node(settings: &Settings, name: &str) -> Result<NodeId, ErrorReport> {
-    let config = settings.config();
+pub(crate) fn find_node(daemon: &Daemon, name: &str) -> Result<NodeId, ErrorReport> {
+    let config = daemon.config();
     config.node_id(name).ok_or_else(|| {
         let what = format!("there is no node {name}");
         let names = Vec::from_iter(config.nodes.iter().map(|node| node.name.as_str()));
         let why = format!("the nodes are {}", names.join(", "));
-        ErrorReport::new(Code::NoSuchNode, what, why).next("name one of them")
+        Code::NoSuchNode.error(what, why).next("name one of them")
     })
 }
 
 /// Records in the history of a resource who has given a command.
 pub(crate) fn note_command(
-    settings: &Settings,
+    daemon: &Daemon,
     history: &History,
     resource: ResourceId,
     asker: Asker,
     text: String,
 ) {
-    let by = Some(asker_words(settings, asker));
-    note_history(settings, history, resource, "order", None, by, text);
+    let by = Some(asker_words(daemon, asker));
+    note_history(daemon, history, resource, "order", None, by, text);
 }
 
 /// Whether the engine has a disk that it can use.

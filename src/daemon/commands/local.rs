@@ -14,7 +14,7 @@ use twinblk_api::{Code, ErrorReport};
 use crate::report::errors::names_of;
 use crate::report::refusals::Names;
 use crate::state::board::{Board, GuestShown, Presence, ResourceBoard};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::state::workload_handle::WorkloadHandle;
 use twinblk_datapath::snapshot::NbdClient;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
@@ -23,22 +23,13 @@ use twinblk_host::wait::Timeout;
 /// Each method reads the board anew, so none may be called while that is locked, except those for names and ids.
 #[derive(Clone, Copy)]
 pub(crate) struct Local<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
+    pub(crate) daemon: &'a Daemon,
     pub(crate) resource: &'a ResourceConfig,
 }
 
 impl<'a> Local<'a> {
-    pub(crate) fn new(
-        settings: &'a Settings,
-        board: &'a Board,
-        resource: &'a ResourceConfig,
-    ) -> Self {
-        Self {
-            settings,
-            board,
-            resource,
-        }
+    pub(crate) fn new(daemon: &'a Daemon, resource: &'a ResourceConfig) -> Self {
+        Self { daemon, resource }
     }
 
     pub(crate) fn id(self) -> ResourceId {
@@ -50,15 +41,15 @@ impl<'a> Local<'a> {
     }
 
     pub(crate) fn node_name(self) -> &'a str {
-        self.settings.name()
+        self.daemon.name()
     }
 
     pub(crate) fn peer_name(self) -> &'a str {
-        self.settings.peer_name()
+        self.daemon.peer_name()
     }
 
     pub(crate) fn names(self) -> Names<'a> {
-        names_of(self.settings, self.resource)
+        names_of(self.daemon, self.resource)
     }
 
     pub(crate) fn guest(self) -> Option<&'a GuestConfig> {
@@ -66,21 +57,21 @@ impl<'a> Local<'a> {
     }
 
     pub(crate) fn workloads(self) -> &'a Arc<WorkloadHandle> {
-        self.settings.workloads()
+        self.daemon.workloads()
     }
 
     pub(crate) fn nbd_socket(self) -> PathBuf {
-        let (config, node) = (self.settings.config(), self.settings.node());
-        config.nbd_socket(node, self.settings.run_dir(), self.name())
+        let (config, node) = (self.daemon.config(), self.daemon.node());
+        config.nbd_socket(node, self.daemon.run_dir(), self.name())
     }
 
     /// Reads the resource's entry on the board.
     pub(crate) fn read<T>(self, look: impl FnOnce(&ResourceBoard) -> T) -> T {
-        self.board.read(|board| look(board.known(self.id())))
+        self.daemon.read(|board| look(board.known(self.id())))
     }
 
     pub(crate) fn presence(self) -> Presence {
-        self.board.presence(self.resource)
+        self.daemon.board.presence(self.resource)
     }
 
     /// The newest view that is known here.
@@ -95,7 +86,7 @@ impl<'a> Local<'a> {
 
     /// Whether there is an engine, and it satisfies `is_so`.
     pub(crate) fn engine(self, is_so: impl Fn(&Snapshot) -> bool) -> bool {
-        self.board.engine(self.resource, is_so)
+        self.daemon.board.engine(self.resource, is_so)
     }
 
     /// Waits until the engine satisfies `is_so`, and returns whether it does.
@@ -104,7 +95,7 @@ impl<'a> Local<'a> {
         timeout: impl Into<Duration>,
         is_so: impl Fn(&Snapshot) -> bool,
     ) -> bool {
-        self.board.wait_engine(self.resource, timeout, is_so)
+        self.daemon.board.wait_engine(self.resource, timeout, is_so)
     }
 
     pub(crate) fn is_primary(self) -> bool {
@@ -115,7 +106,7 @@ impl<'a> Local<'a> {
     pub(crate) fn check_peer_disk(self, what: &str) -> Result<(), ErrorReport> {
         let mut ailment = None;
         // The peer's report outlasts the end of a fault for a moment.
-        self.board.wait(Timeout::Peer.get(), |board| {
+        self.daemon.wait(Timeout::Peer.get(), |board| {
             let state = board.controller_state(self.id());
             let state = state.filter(|state| state.activated && state.move_blocker.is_none());
             ailment = state.and_then(|state| state.peer_disk);
@@ -127,7 +118,7 @@ impl<'a> Local<'a> {
                 "repair or replace that disk first: twinadm status {}",
                 self.name()
             );
-            Err(ErrorReport::new(Code::LastGoodCopy, what, why).next(next))
+            Err(Code::LastGoodCopy.error(what, why).next(next))
         })
     }
 

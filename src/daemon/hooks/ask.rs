@@ -12,7 +12,7 @@ use twinblk_api::{ResourceStatus, Status};
 
 use super::run::{STDIN_LEN_MAX, cannot_run, is_there};
 use super::{DIRECTORY, SCHEMA, defect};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::program::{Program, ProgramError};
 use twinblk_os::subprocess;
 
@@ -61,23 +61,23 @@ struct Asked<'a> {
 
 /// Runs a hook, and kills it with all its children after `patience`.
 pub(crate) fn ask_hook(
-    settings: &Settings,
+    daemon: &Daemon,
     subject: Subject<'_>,
     status: &Status,
     patience: Duration,
 ) -> Said {
-    let path = settings.config_dir().join(DIRECTORY).join(subject.hook);
+    let path = daemon.config_dir().join(DIRECTORY).join(subject.hook);
     match is_there(&path) {
         Ok(true) => {}
         Ok(false) => return Said::Nothing("its file is not there".to_owned()),
         Err(refusal) => return Said::Nothing(refusal.to_string()),
     }
-    let peer = settings.peer_name();
+    let peer = daemon.peer_name();
     // Nothing would enforce its time limit once the daemon is gone.
     let mut hook = subprocess::tied_command(&path);
     hook.envs([
         ("TWINBLK_HOOK", subject.hook),
-        ("TWINBLK_NODE", settings.name()),
+        ("TWINBLK_NODE", daemon.name()),
         ("TWINBLK_PEER", peer),
         ("TWINBLK_RESOURCE", subject.resource.unwrap_or("")),
         ("TWINBLK_REASON", subject.reason),

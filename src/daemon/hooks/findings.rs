@@ -3,30 +3,30 @@
 use twinblk_api::{Code, ErrorReport};
 
 use super::{DIRECTORY, Hook, defect, run};
+use crate::state::daemon::Daemon;
 use crate::state::hook_state::{FENCE, PRE_PROMOTE};
-use crate::state::settings::Settings;
 
 /// The hooks of this node that cannot be run, for `doctor`: otherwise that shows only when they are needed.
-pub(crate) fn hook_findings(settings: &Settings) -> Vec<ErrorReport> {
+pub(crate) fn hook_findings(daemon: &Daemon) -> Vec<ErrorReport> {
     let names = Hook::ALL.map(Hook::name).into_iter();
     let names = names.chain([PRE_PROMOTE]);
     names
-        .filter_map(|name| hook_finding(settings, name))
+        .filter_map(|name| hook_finding(daemon, name))
         .collect()
 }
 
 /// Why the hook `fence` cannot be run. That is a problem in `status`, which `doctor` includes.
-pub(crate) fn fence_hook_finding(settings: &Settings) -> Option<ErrorReport> {
-    hook_finding(settings, FENCE)
+pub(crate) fn fence_hook_finding(daemon: &Daemon) -> Option<ErrorReport> {
+    hook_finding(daemon, FENCE)
 }
 
-fn hook_finding(settings: &Settings, name: &str) -> Option<ErrorReport> {
-    let path = settings.config_dir().join(DIRECTORY).join(name);
+fn hook_finding(daemon: &Daemon, name: &str) -> Option<ErrorReport> {
+    let path = daemon.config_dir().join(DIRECTORY).join(name);
     let why = match run::is_there(&path) {
         Ok(false) => return None,
         Ok(true) => defect::find(&path)?.to_string(),
         Err(refusal) => refusal.to_string(),
     };
-    let what = format!("{} on {} cannot be run", path.display(), settings.name());
-    Some(ErrorReport::new(Code::HookUnusable, what, why))
+    let what = format!("{} on {} cannot be run", path.display(), daemon.name());
+    Some(Code::HookUnusable.error(what, why))
 }

@@ -1,12 +1,11 @@
 //! Runs one hook: a program of the administrator's, with a limit on its time.
 
 use std::fmt::Display;
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
+use std::{fs, io};
 
 use thiserror::Error;
 

@@ -18,7 +18,7 @@ use replicator::types::{ResourceId, Role, VolumeId};
 use twinblk_api::{MappedDevice, MappingState};
 
 use crate::state::board::{Board, BoardState, Presence, Publisher, subject};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::state::shards::Shards;
 use twinblk_datapath::api::{DeviceAction, DeviceRefusal};
 use twinblk_host::config::OnNoQuorum;
@@ -54,8 +54,7 @@ pub(crate) enum MapError {
 
 /// Creates, removes and maintains the devices of this node.
 pub(crate) struct Mapper {
-    settings: Arc<Settings>,
-    board: Board,
+    daemon: Arc<Daemon>,
     publisher: Publisher<subject::Mappings>,
     shards: Arc<Shards>,
     /// Held while devices or claims change, and never while something waits for I/O on a device. Has the failed
@@ -65,14 +64,12 @@ pub(crate) struct Mapper {
 
 impl Mapper {
     pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
+        daemon: &Arc<Daemon>,
         publisher: Publisher<subject::Mappings>,
         shards: &Arc<Shards>,
     ) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
+            daemon: Arc::clone(daemon),
             publisher,
             shards: Arc::clone(shards),
             changing: Guarded::default(),
@@ -128,9 +125,9 @@ impl Mapper {
             .iter()
             .map(|it| (it.resource.clone(), it.volume))
             .collect();
-        let claims = self.board.read(claims).into_iter();
+        let claims = self.daemon.read(claims).into_iter();
         names.extend(claims.filter_map(|(id, volume, _)| {
-            Some((self.settings.resources().with_id(id)?.name.clone(), volume))
+            Some((self.daemon.resources().with_id(id)?.name.clone(), volume))
         }));
         let steps = names.iter().filter_map(|(resource, volume)| {
             let device = live.iter().copied().find(|it| it.is_of(resource, *volume));
@@ -190,7 +187,7 @@ impl Mapper {
 
     /// On an error neither a claim nor a device is left.
     fn create(&self, driver: &Driver, name: (&str, VolumeId)) -> Result<Device, MapError> {
-        let timeout = match self.settings.config().quorum.on_no_quorum {
+        let timeout = match self.daemon.config().quorum.on_no_quorum {
             OnNoQuorum::SuspendIo => RECONNECT_TIMEOUT,
             OnNoQuorum::IoError => RECONNECT_TIMEOUT_IO_ERROR,
         };
@@ -227,7 +224,7 @@ impl Mapper {
 
     fn await_claim(&self, (resource, volume): (&str, VolumeId), wanted: bool) -> io::Result<()> {
         let id = ResourceId::of_name(resource);
-        let shown = self.board.wait(Timeout::Thread, |board| {
+        let shown = self.daemon.wait(Timeout::Thread, |board| {
             let is_claimed = matches!(state_of(board, id, volume), Volume::Claimed { .. });
             (is_claimed == wanted).then_some(())
         });
@@ -258,7 +255,7 @@ impl Mapper {
         for ((id, volume), shown) in shown {
             by_resource.entry(id).or_default().insert(volume, shown);
         }
-        let is_same = self.board.read(|board| {
+        let is_same = self.daemon.read(|board| {
             let mut known = board.resources.iter();
             known.all(|(id, it)| by_resource.get(id).unwrap_or(&BTreeMap::new()) == &it.mapped)
         });
@@ -274,7 +271,7 @@ impl Mapper {
 
     fn state(&self, (resource, volume): (&str, VolumeId)) -> Volume {
         let id = ResourceId::of_name(resource);
-        self.board.read(|board| state_of(board, id, volume))
+        self.daemon.read(|board| state_of(board, id, volume))
     }
 
     fn retry<T>(
@@ -287,7 +284,7 @@ impl Mapper {
     }
 
     fn run_dir(&self) -> &Path {
-        self.settings.run_dir()
+        self.daemon.run_dir()
     }
 }
 

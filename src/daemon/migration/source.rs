@@ -14,7 +14,7 @@ use twinblk_api::{ErrorReport, TunnelStream, Verb};
 
 use super::spawn;
 use crate::peer::relay::{PeerClient, RELAYS_MAX};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::sockets::{MemorySocket, SocketDir, libvirt_uri};
 use twinblk_host::rpc::{self, RpcError, Silence};
 use twinblk_net::duplex::Broken;
@@ -46,7 +46,7 @@ pub(crate) enum TunnelError {
 }
 
 pub(crate) struct Tunnel<'a> {
-    pub(crate) settings: &'a Settings,
+    pub(crate) daemon: &'a Daemon,
     pub(crate) peers: &'a PeerClient,
     pub(crate) resource: &'a str,
     pub(crate) domain: &'a str,
@@ -91,7 +91,7 @@ impl Tunnel<'_> {
 
     fn listen(&self, options: &[String]) -> io::Result<(Entrances, Vec<String>)> {
         let libvirt = self
-            .settings
+            .daemon
             .run_dir()
             .join(format!("tunnel-{:x}", self.ticket));
         let libvirt = std::path::absolute(libvirt)?;
@@ -102,7 +102,7 @@ impl Tunnel<'_> {
             memory_dir: None,
         };
         let has = |name: &str| options.iter().any(|it| it.split('=').next() == Some(name));
-        match MemorySocket::of(self.settings, self.domain, self.ticket) {
+        match MemorySocket::of(self.daemon, self.domain, self.ticket) {
             _ if ["--migrateuri", "--tunnelled", "--tunneled"]
                 .into_iter()
                 .any(has) => {}

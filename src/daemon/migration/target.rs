@@ -11,7 +11,7 @@ use twinblk_api::{Code, ErrorReport, Reply, TunnelStream};
 use super::spawn;
 use crate::report::outcome::{Outcome, done};
 use crate::state::board::{Board, BoardState};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::sockets::{MemorySocket, SocketDir, connect_libvirt};
 use twinblk_host::config::{MigrationConfig, Tls};
 use twinblk_net::request::Answers;
@@ -39,25 +39,24 @@ enum Refusal {
 }
 
 impl Refusal {
-    fn report(&self, settings: &Settings) -> ErrorReport {
-        let what = format!("{} refuses the tunnel", settings.name());
-        ErrorReport::new(Code::GuestNotMigrated, what, self.to_string())
+    fn report(&self, daemon: &Daemon) -> ErrorReport {
+        let what = format!("{} refuses the tunnel", daemon.name());
+        Code::GuestNotMigrated.error(what, self.to_string())
     }
 }
 
 /// A request for the tunnel of a resource's guest.
 pub(crate) struct TunnelTarget<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
+    pub(crate) daemon: &'a Daemon,
     pub(crate) resource: &'a str,
 }
 
 impl TunnelTarget<'_> {
     /// Answers whether an awaited migration would reach libvirt.
     pub(crate) fn check(&self) -> Outcome {
-        let refused = |it: Refusal| it.report(self.settings);
+        let refused = |it: Refusal| it.report(self.daemon);
         self.admit().map_err(refused)?;
-        match self.settings.libvirt().ping().is_ok() {
+        match self.daemon.libvirt().ping().is_ok() {
             true => done(false, "libvirt answers"),
             false => Err(refused(Refusal::Libvirt(io::ErrorKind::TimedOut.into()))),
         }
@@ -75,7 +74,7 @@ impl TunnelTarget<'_> {
     ) -> io::Result<()> {
         let (id, local, _memory_dir) = match self.connect(ticket, stream) {
             Ok(connected) => connected,
-            Err(refusal) => return answers.send(&Reply::Error(refusal.report(self.settings))),
+            Err(refusal) => return answers.send(&Reply::Error(refusal.report(self.daemon))),
         };
         let message = "connected".to_owned();
         answers.send(&Reply::Progress { message })?;
@@ -91,21 +90,21 @@ impl TunnelTarget<'_> {
                 }
             })?;
             let is_over = |board: &BoardState| (!is_awaited(board, id, ticket)).then_some(());
-            while !copying.is_finished() && self.board.wait(CHECK_INTERVAL, is_over).is_none() {}
+            while !copying.is_finished() && self.daemon.wait(CHECK_INTERVAL, is_over).is_none() {}
             Ok(())
         })
     }
 
     /// The resource and the name of its guest, if that may migrate here.
     fn admit(&self) -> Result<(ResourceId, String), Refusal> {
-        let settings = self.settings;
-        if !settings.node().is_data() {
+        let daemon = self.daemon;
+        if !daemon.node().is_data() {
             return Err(Refusal::NotConfigured);
         }
-        if settings.config().net.tls == Tls::Off {
+        if daemon.config().net.tls == Tls::Off {
             return Err(Refusal::NoTls);
         }
-        let resource = settings
+        let resource = daemon
             .resources()
             .named(self.resource)
             .ok_or(Refusal::NotConfigured)?;
@@ -123,13 +122,13 @@ impl TunnelTarget<'_> {
         stream: TunnelStream,
     ) -> Result<(ResourceId, UnixStream, Option<SocketDir>), Refusal> {
         let (id, domain) = self.admit()?;
-        if !self.board.read(|board| is_awaited(board, id, ticket)) {
+        if !self.daemon.read(|board| is_awaited(board, id, ticket)) {
             return Err(Refusal::NotAwaited);
         }
-        match (stream, MemorySocket::of(self.settings, &domain, ticket)) {
+        match (stream, MemorySocket::of(self.daemon, &domain, ticket)) {
             (TunnelStream::Libvirt, memory) => {
                 let local =
-                    connect_libvirt(self.settings.libvirt().uri()).map_err(Refusal::Libvirt)?;
+                    connect_libvirt(self.daemon.libvirt().uri()).map_err(Refusal::Libvirt)?;
                 let dir = memory.map(|it| it.prepare()).transpose();
                 Ok((id, local, dir.map_err(Refusal::Memory)?))
             }

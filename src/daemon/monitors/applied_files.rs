@@ -10,8 +10,8 @@ use crate::commands::apply::files::{note_versions, others};
 use crate::commands::apply::send::deliver;
 use crate::commands::backup::BackupSender;
 use crate::state::board::BoardState;
+use crate::state::daemon::Daemon;
 use crate::state::guest_state::is_heard;
-use crate::state::settings::Settings;
 
 /// Time between tries while a node lacks an applied file, or a conflict is shown.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -31,8 +31,8 @@ pub(crate) struct AppliedFilesMonitor {
 }
 
 impl AppliedFilesMonitor {
-    pub(crate) fn new(settings: &Settings) -> Self {
-        note_versions(settings);
+    pub(crate) fn new(daemon: &Daemon) -> Self {
+        note_versions(daemon);
         Self::default()
     }
 }
@@ -49,23 +49,23 @@ impl Monitor for AppliedFilesMonitor {
         }
     }
 
-    fn has_news(&self, settings: &Settings, board: &BoardState) -> bool {
-        settings.ledger().has_changed() || seen(board) != self.seen
+    fn has_news(&self, daemon: &Daemon, board: &BoardState) -> bool {
+        daemon.ledger().has_changed() || seen(board) != self.seen
     }
 
     fn run(&mut self, node: &Node) {
-        let (settings, ledger) = (&*node.settings, node.settings.ledger());
+        let (daemon, ledger) = (&*node.daemon, node.daemon.ledger());
         let alone = ledger.lock_for_sending();
         ledger.note_compared();
-        self.seen = node.board.read(seen);
-        self.is_pending = node.board.read(|board| !board.file_conflicts.is_empty());
-        for other in others(settings).filter(|it| self.seen[it.index()]) {
+        self.seen = node.daemon.read(seen);
+        self.is_pending = node.daemon.read(|board| !board.file_conflicts.is_empty());
+        for other in others(daemon).filter(|it| self.seen[it.index()]) {
             let files = ledger.of(other);
             let has_offers = files.values().any(|it| it.offer.is_some());
             if !has_offers && !self.is_pending && files.values().all(|it| it.bases.len() <= 1) {
                 continue;
             }
-            let refusal = deliver(settings, &node.board, &node.peers, other).err();
+            let refusal = deliver(daemon, &node.peers, other).err();
             let refusal = refusal.filter(|_| has_offers);
             // A version that cannot receive files refuses them until it is upgraded.
             let is_older = |it: &ErrorReport| it.id == Code::BadRequest;
@@ -73,14 +73,14 @@ impl Monitor for AppliedFilesMonitor {
             let words = refusal.map(|it| format!("{} ({})", it.what, it.why));
             let logged = &mut self.logged[other.index()];
             if let Some(words) = words.as_ref().filter(|_| words != *logged) {
-                let name = settings.node_name(other);
+                let name = daemon.node_name(other);
                 tracing::warn!("{name} has not taken the applied files: {words}");
             }
             *logged = words;
         }
         drop(alone);
-        match self.seen[settings.peer().index()] {
-            true => self.is_pending |= self.backups.send(settings, &node.peers),
+        match self.seen[daemon.peer().index()] {
+            true => self.is_pending |= self.backups.send(daemon, &node.peers),
             // It may return with an empty state directory.
             false => self.backups = BackupSender::default(),
         }

@@ -21,8 +21,8 @@ use crate::commands::backup::{self, Pending};
 use crate::operations::report::is_scratch;
 use crate::operations::store;
 use crate::state::board::{BoardState, GuestBoard};
+use crate::state::daemon::Daemon;
 use crate::state::replicas::serves;
-use crate::state::settings::Settings;
 use twinblk_host::config::{Config, ResourceConfig, shortest_interval};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -67,7 +67,7 @@ struct Attempt {
 }
 
 pub(crate) struct BackupMonitor {
-    /// [`Settings::live`] at the last pass.
+    /// [`Daemon::live`] at the last pass.
     live: Arc<Config>,
     /// The whole configuration at that time.
     config: Config,
@@ -80,10 +80,10 @@ pub(crate) struct BackupMonitor {
 }
 
 impl BackupMonitor {
-    pub(crate) fn new(settings: &Settings) -> Self {
+    pub(crate) fn new(daemon: &Daemon) -> Self {
         Self {
-            live: settings.live(),
-            config: settings.config_in_force(),
+            live: daemon.live(),
+            config: daemon.config_in_force(),
             attempts: BTreeMap::new(),
             stalled: BTreeMap::new(),
             settled_at: BTreeMap::new(),
@@ -93,16 +93,16 @@ impl BackupMonitor {
     /// `None` unless a backup is pending, and this host has the data for it.
     fn situation(&self, node: &Node, resource: &ResourceConfig) -> Option<Situation> {
         let (name, id) = (&resource.name, resource.id());
-        if is_scratch(&node.board, name) {
+        if is_scratch(&node.daemon.board, name) {
             return None;
         }
-        let (schedule, plan) = node.settings.backup_of(name).plan(name)?;
+        let (schedule, plan) = node.daemon.backup_of(name).plan(name)?;
         let view = node
-            .board
+            .daemon
             .read(|board| board.controller_state(id)?.view)
             .filter(|it| !it.is_end())?;
-        let pending = backup::pending(&node.settings, name, schedule)?;
-        node.board.read(|board| {
+        let pending = backup::pending(&node.daemon, name, schedule)?;
+        node.daemon.read(|board| {
             let engine = &board.shard_state(id)?.engine;
             (engine.disk == DiskState::UpToDate && !board.stopping).then_some(Situation {
                 plan,
@@ -117,7 +117,7 @@ impl BackupMonitor {
 
     /// Whether the host or the cluster shuts down. A backup that ends meanwhile has not failed.
     fn is_shutting_down(&self, node: &Node) -> bool {
-        node.board.read(|board| {
+        node.daemon.read(|board| {
             let held_until = board.operations.backups_held_until;
             board.power.is_stopped() || held_until.is_some_and(|it| clock::now() < it)
         })
@@ -141,10 +141,10 @@ impl BackupMonitor {
             .filter(|it| it.situation.has_same_roles(&situation))
             .map_or(now, |it| it.first);
         let repeated = earlier.as_ref().filter(|it| it.situation == situation);
-        let records = store::records(&node.board);
+        let records = store::records(&node.daemon.board);
         let due = (name.as_str(), due_unix_seconds);
         if repeated.is_some_and(|it| now.since(it.last) < it.pause)
-            || must_wait(&records, node.settings.name(), due, clock::unix_millis())
+            || must_wait(&records, node.daemon.name(), due, clock::unix_millis())
             || self.is_shutting_down(node)
         {
             return earlier;
@@ -161,7 +161,7 @@ impl BackupMonitor {
             last: now,
             pause,
         };
-        let mut worker = match BackupWorker::start(&node.settings, &node.board, &job) {
+        let mut worker = match BackupWorker::start(&node.daemon, &job) {
             Ok(worker) => worker,
             Err(report) => return self.conclude(node, name, attempt, Err(report)),
         };
@@ -196,8 +196,8 @@ impl BackupMonitor {
                 report.what,
                 report.why
             );
-            let event = BackupEvent::failed(node.settings.name(), &report);
-            backup::announce(&node.settings, &node.peers, resource, event);
+            let event = BackupEvent::failed(node.daemon.name(), &report);
+            backup::announce(&node.daemon, &node.peers, resource, event);
             attempt.situation.pending.has_failed = true;
         }
         attempt.last = clock::now();
@@ -219,13 +219,16 @@ impl BackupMonitor {
     /// Whether this host has become Primary, and the resource's users may not have opened it yet. On disks without
     /// snapshots, a backup that began now would keep them out until its end. A cluster stop counts, too.
     fn awaits_users(&mut self, node: &Node, resource: &ResourceConfig, is_new_table: bool) -> bool {
-        if node.board.read(|board| board.power.is_stopped()) {
+        if node.daemon.read(|board| board.power.is_stopped()) {
             self.settled_at.remove(&resource.name);
             return true;
         }
-        if !node.board.read(|board| serves(board, resource)) {
+        if !node.daemon.read(|board| serves(board, resource)) {
             self.settled_at.remove(&resource.name);
-            return node.board.engine(resource, |it| it.role == Role::Primary);
+            return node
+                .daemon
+                .board
+                .engine(resource, |it| it.role == Role::Primary);
         }
         let now = clock::now();
         let settled_at = self
@@ -237,7 +240,7 @@ impl BackupMonitor {
             *settled_at = now;
         }
         let starts = |board: &BoardState| may_start(&board.known(resource.id()).guest);
-        now < *settled_at || resource.guest.is_some() && node.board.read(starts)
+        now < *settled_at || resource.guest.is_some() && node.daemon.read(starts)
     }
 }
 
@@ -297,15 +300,15 @@ impl Monitor for BackupMonitor {
         }
     }
 
-    fn has_news(&self, settings: &Settings, _board: &BoardState) -> bool {
-        !Arc::ptr_eq(&self.live, &settings.live())
+    fn has_news(&self, daemon: &Daemon, _board: &BoardState) -> bool {
+        !Arc::ptr_eq(&self.live, &daemon.live())
     }
 
     fn run(&mut self, node: &Node) {
-        let live = std::mem::replace(&mut self.live, node.settings.live());
+        let live = std::mem::replace(&mut self.live, node.daemon.live());
         let old = (!Arc::ptr_eq(&live, &self.live))
-            .then(|| std::mem::replace(&mut self.config, node.settings.config_in_force()));
-        let mut resources = node.settings.resources().all();
+            .then(|| std::mem::replace(&mut self.config, node.daemon.config_in_force()));
+        let mut resources = node.daemon.resources().all();
         resources.sort_by_key(|it| it.priority);
         self.collect_stalled(node);
         let mut earlier = std::mem::take(&mut self.attempts);

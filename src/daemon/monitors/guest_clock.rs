@@ -14,8 +14,8 @@ use super::scheduler::{IDLE, Monitor, Node};
 use crate::report::decisions::note_local;
 use crate::report::errors::guest_fault;
 use crate::state::board::BoardState;
+use crate::state::daemon::Daemon;
 use crate::state::guest_disks::halt_of;
-use crate::state::settings::Settings;
 use crate::workloads::hypervisor::guest_clock::advance_clock;
 use crate::workloads::hypervisor::running_guest::Control;
 use twinblk_datapath::is_guest;
@@ -81,7 +81,7 @@ fn attempt(node: &Node, pid: i32, check: &Check) -> bool {
         return true;
     }
     if node
-        .board
+        .daemon
         .read(|board| halt_of(board, check.resource))
         .is_some()
     {
@@ -99,10 +99,10 @@ fn attempt(node: &Node, pid: i32, check: &Check) -> bool {
         ),
     };
     tracing::info!(
-        resource = node.settings.resource_name(check.resource),
+        resource = node.daemon.resource_name(check.resource),
         "{text}"
     );
-    note_local(&node.settings, &node.history, check.resource, "guest", text);
+    note_local(&node.daemon, &node.history, check.resource, "guest", text);
     true
 }
 
@@ -112,18 +112,18 @@ impl Monitor for ClockMonitor {
         next.map_or(IDLE, |due| due.since(clock::now()))
     }
 
-    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         self.interval().is_zero() || self.next_thawed(board).is_some()
     }
 
     fn run(&mut self, node: &Node) {
-        while let Some((id, thaws, pid)) = node.board.read(|board| self.next_thawed(board)) {
+        while let Some((id, thaws, pid)) = node.daemon.read(|board| self.next_thawed(board)) {
             self.thaws.insert(id, thaws);
-            if let Some(resource) = node.settings.resources().with_id(id)
+            if let Some(resource) = node.daemon.resources().with_id(id)
                 && let Some(guest) = &resource.guest
             {
                 self.checks
-                    .request(pid, id, Control::of(guest, &node.settings.libvirt()));
+                    .request(pid, id, Control::of(guest, &node.daemon.libvirt()));
             }
         }
         let mut checks = self.checks.0.lock();

@@ -16,9 +16,9 @@ use super::scheduler::{IDLE, Monitor, Node};
 use crate::commands::guest::start_guard::record_state;
 use crate::commands::guest::state::{GuestState, Stamp, Transfer};
 use crate::state::board::BoardState;
+use crate::state::daemon::Daemon;
 use crate::state::guest_state::{StateCopies, is_heard, primary_of};
 use crate::state::history::History;
-use crate::state::settings::Settings;
 use twinblk_os::file_watch::FileWatch;
 use twinblk_policy::guest_state::Schedule;
 use twinblk_policy::guests::definition::{StateFiles, state_files};
@@ -92,23 +92,21 @@ impl Monitor for GuestStateMonitor {
         }
     }
 
-    fn has_news(&self, settings: &Settings, _board: &BoardState) -> bool {
-        self.followed != Some(settings.resources().version())
+    fn has_news(&self, daemon: &Daemon, _board: &BoardState) -> bool {
+        self.followed != Some(daemon.resources().version())
             || self.files.has_changed() && self.changed_passes < PROMPT_PASSES_MAX
     }
 
     fn run(&mut self, node: &Node) {
         // Before the resources, so that a change in between is followed next time.
-        self.followed = Some(node.settings.resources().version());
+        self.followed = Some(node.daemon.resources().version());
         self.changed_passes = match self.files.take_change() {
             true => self.changed_passes.saturating_add(1),
             false => 0,
         };
         let mut known = core::mem::take(&mut self.watches);
-        for resource in node.settings.resources().all() {
-            if let Some(transfer) =
-                Transfer::of(&node.settings, &node.board, &node.peers, &resource)
-            {
+        for resource in node.daemon.resources().all() {
+            if let Some(transfer) = Transfer::of(&node.daemon, &node.peers, &resource) {
                 let key = (resource.id(), transfer.domain.to_owned());
                 let mut watch = known.remove(&key).unwrap_or_default();
                 watch.report_failover(&transfer, &node.history);
@@ -119,14 +117,14 @@ impl Monitor for GuestStateMonitor {
         let was_read = self.watches.values().any(|watch| watch.was_read);
         if was_read || self.changed_passes > 0 || !known.is_empty() {
             let paths = self.watches.values().flat_map(|watch| &watch.paths);
-            let board = node.board.clone();
+            let board = node.daemon.board.clone();
             let wake = move || board.wake_waiters();
             if let Err(error) = self.files.watch(&BTreeSet::from_iter(paths.cloned()), wake) {
                 tracing::debug!(%error, "changes of guests' states are found only by polling");
             }
         }
         for (id, _) in known.into_keys() {
-            if node.board.read(|board| board.resources.contains_key(&id)) {
+            if node.daemon.read(|board| board.resources.contains_key(&id)) {
                 self.copies.note_problem(id, None);
             }
         }
@@ -135,13 +133,13 @@ impl Monitor for GuestStateMonitor {
 
 impl Watch {
     fn check(&mut self, transfer: &Transfer<'_>, history: &History, copies: &StateCopies) {
-        let (settings, id) = (transfer.settings, transfer.resource.id());
+        let (daemon, id) = (transfer.daemon, transfer.resource.id());
         self.was_read = false;
-        let (view, is_heard, is_migrating, mut copy) = transfer.board.read(|board| {
+        let (view, is_heard, is_migrating, mut copy) = transfer.daemon.read(|board| {
             let guest = &board.known(id).guest;
             (
                 primary_of(board, id),
-                is_heard(board, settings.peer()),
+                is_heard(board, daemon.peer()),
                 guest.incoming.is_some() || guest.stop == Stop::Migrates,
                 guest.state_copy.clone(),
             )
@@ -151,7 +149,7 @@ impl Watch {
             return;
         };
         let (local, shown) = (transfer.local(), copy.clone());
-        let problem = match primary == settings.node() {
+        let problem = match primary == daemon.node() {
             true => self.record(transfer, view, shown.problem.as_ref()),
             false => None,
         };
@@ -162,13 +160,13 @@ impl Watch {
             // The peer's absence is a problem of its own.
             (self.schedule, self.failing_since) = (Schedule::default(), None);
             copy.is_current = false;
-            copy.error = Some(format!("{} is not heard", settings.peer_name()));
+            copy.error = Some(format!("{} is not heard", daemon.peer_name()));
         } else if self
             .schedule
             .is_due(clock::now(), view, &self.stamps(&local))
         {
             let before = self.stamps_before_transfer(&local);
-            let result = match primary == settings.node() {
+            let result = match primary == daemon.node() {
                 true => transfer.send().map(drop),
                 false if local.capture().is_ok_and(|it| local.is_as_installed(&it)) => Ok(()),
                 false => transfer.pull(history, copies).map(drop),
@@ -185,7 +183,7 @@ impl Watch {
         }
         if self.was_read {
             self.paths = local.paths(self.files.as_ref());
-            self.paths.retain(|_| primary == settings.node());
+            self.paths.retain(|_| primary == daemon.node());
         }
         copy.is_overdue =
             (self.failing_since).is_some_and(|it| clock::now().since(it) >= OVERDUE_AFTER);
@@ -241,9 +239,9 @@ impl Watch {
 
     /// Says how old the state is with which the guest starts after a failover.
     fn report_failover(&mut self, transfer: &Transfer<'_>, history: &History) {
-        let (settings, resource) = (transfer.settings, transfer.resource);
+        let (daemon, resource) = (transfer.daemon, transfer.resource);
         let activation =
-            (transfer.board).read(|it| it.resources.get(&resource.id())?.guest.activation);
+            (&transfer.daemon.board).read(|it| it.resources.get(&resource.id())?.guest.activation);
         let Some(activation) = activation else {
             return;
         };
@@ -252,7 +250,7 @@ impl Watch {
         if !is_new || activation.change != PrimaryChange::Unplanned {
             return;
         }
-        let (domain, peer) = (transfer.domain, settings.peer_name());
+        let (domain, peer) = (transfer.domain, daemon.peer_name());
         let age = match transfer.local().received_at() {
             Some(at) => format!(
                 "received from {peer} at {}, {} s ago; later changes there are lost",

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::scheduler::{IDLE, Monitor, Node};
 use crate::state::board::BoardState;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::running_guest::Control;
 use twinblk_host::qemu_disks::QemuMonitor;
 use twinblk_os::threads::in_parallel;
@@ -95,13 +95,13 @@ impl Monitor for GuestWatchdogMonitor {
         }
     }
 
-    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         pids(board) != self.pids
     }
 
     fn run(&mut self, node: &Node) {
-        let (now, resources) = (clock::now(), node.settings.resources());
-        let before = std::mem::replace(&mut self.pids, node.board.read(pids));
+        let (now, resources) = (clock::now(), node.daemon.resources());
+        let before = std::mem::replace(&mut self.pids, node.daemon.read(pids));
         (self.watchdogs).retain(|id, _| before.get(id) == self.pids.get(id));
         for (id, pid) in self
             .pids
@@ -114,13 +114,13 @@ impl Monitor for GuestWatchdogMonitor {
         }
         let changes = Vec::from_iter(self.watchdogs.iter_mut().filter_map(|(id, watchdog)| {
             let shown = node
-                .board
+                .daemon
                 .read(|board| Some(board.known(*id).guest.shown.as_ref()?.phase()));
             let until = resources.guards_of(*id)?.until();
             let arms = watchdog.change(now, until, shown == Some(GuestPhase::Frozen))?;
             let control = Control::of(
                 resources.with_id(*id)?.guest.as_ref()?,
-                &node.settings.libvirt(),
+                &node.daemon.libvirt(),
             );
             let action = if arms { &watchdog.action } else { "none" };
             Some((*id, arms, control, json!({ "watchdog": action })))

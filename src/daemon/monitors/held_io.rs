@@ -22,8 +22,8 @@ use super::guest_clock::ClockChecks;
 use super::scheduler::{IDLE, Monitor, Node};
 use crate::report::decisions::note_local;
 use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::daemon::Daemon;
 use crate::state::guest_disks::{Unconnected, waiting_since};
-use crate::state::settings::Settings;
 use crate::workloads::hypervisor::late_reply;
 use crate::workloads::hypervisor::running_guest::Control;
 use crate::workloads::pause_record::{Pause, Pauses};
@@ -152,13 +152,13 @@ impl HeldIoMonitor {
 
     /// Takes the next step for one guest. Returns the pause that its hypervisor has to be asked for, if any.
     fn follow(&mut self, node: &Node, id: ResourceId, guest: &GuestConfig) -> Option<Pause> {
-        let lease_end = node.settings.resources().guards_of(id)?.until();
+        let lease_end = node.daemon.resources().guards_of(id)?.until();
         let tracked = self.guests.get_mut(&id)?;
-        let (step, seen) = node.board.read(|board| {
+        let (step, seen) = node.daemon.read(|board| {
             let seen = Observation::of(board, id).filter(|seen| seen.pid == tracked.pid)?;
             Some((tracked.step(board, id, &seen, lease_end), seen))
         })?;
-        let (domain, control) = (&guest.domain, Control::of(guest, &node.settings.libvirt()));
+        let (domain, control) = (&guest.domain, Control::of(guest, &node.daemon.libvirt()));
         let was_interrupted = std::mem::replace(&mut tracked.was_interrupted, seen.is_interrupted);
         if step == Step::Resume || was_interrupted && !seen.is_interrupted {
             self.clocks.request(seen.pid, id, control.clone());
@@ -183,9 +183,9 @@ impl HeldIoMonitor {
         };
         self.publisher
             .set(|step| step.is_paused(id), step == Step::Pause);
-        let resource = node.settings.resource_name(id);
+        let resource = node.daemon.resource_name(id);
         tracing::warn!(message_id = message_ids::GUEST, resource, "{text}");
-        note_local(&node.settings, &node.history, id, kind, text);
+        note_local(&node.daemon, &node.history, id, kind, text);
         // A migration would take the pause for the administrator's, and a stop would end it.
         let is_steady = seen.phase.is_running() && seen.phase != GuestPhase::Migrating;
         let paused = self.guests.values().filter(|guest| guest.pause.is_some());
@@ -196,7 +196,7 @@ impl HeldIoMonitor {
     }
 
     fn track(&mut self, node: &Node) {
-        let seen = node.board.read(|board| {
+        let seen = node.daemon.read(|board| {
             let ids = board.resources.keys();
             BTreeMap::from_iter(ids.filter_map(|id| Some((*id, Observation::of(board, *id)?))))
         });
@@ -245,7 +245,7 @@ impl Monitor for HeldIoMonitor {
         }
     }
 
-    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         let mut others = board
             .resources
             .keys()
@@ -257,7 +257,7 @@ impl Monitor for HeldIoMonitor {
         self.track(node);
         let ids = Vec::from_iter(self.guests.keys().copied());
         let due = Vec::from_iter(ids.into_iter().filter_map(|id| {
-            let resource = node.settings.resources().with_id(id)?;
+            let resource = node.daemon.resources().with_id(id)?;
             self.follow(
                 node,
                 id,
@@ -269,7 +269,7 @@ impl Monitor for HeldIoMonitor {
         }));
         if !due.is_empty() {
             // The disk that hangs may also have `virsh` on it, and no timeout ends the start of a program.
-            let (pauses, (done, ended)) = (Pauses::of(node.settings.run_dir()), sync_channel(1));
+            let (pauses, (done, ended)) = (Pauses::of(node.daemon.run_dir()), sync_channel(1));
             let request = move || {
                 request_pauses(&pauses, &due);
                 done.send(()).ok()

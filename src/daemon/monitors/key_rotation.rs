@@ -11,7 +11,7 @@ use twinblk_api::{Code, ErrorReport};
 
 use super::scheduler::{Monitor, Node};
 use crate::state::board::{Publisher, subject};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::identity::files::{self, KeysError};
 use twinblk_net::security::{LogRateLimiter, Security};
 
@@ -38,27 +38,27 @@ impl KeyMonitor {
     }
 
     /// Checks once.
-    pub(crate) fn check(&self, settings: &Settings) {
-        if let Err(report) = self.look(settings)
+    pub(crate) fn check(&self, daemon: &Daemon) {
+        if let Err(report) = self.look(daemon)
             && self.told.is_due(clock::now(), TELL_INTERVAL)
         {
             tracing::error!(id = report.id.code(), "{} ({})", report.what, report.why);
         }
     }
 
-    fn look(&self, settings: &Settings) -> Result<(), ErrorReport> {
+    fn look(&self, daemon: &Daemon) -> Result<(), ErrorReport> {
         if self.security.is_outdated() {
-            self.security.reload(&settings.config().cluster)?;
+            self.security.reload(&daemon.config().cluster)?;
             tracing::info!("{}", words(&self.security));
         }
         let missing = self.security.without_next_keys();
         if missing.as_ref().is_some_and(Vec::is_empty) {
-            match files::replace(settings.state_dir()) {
+            match files::replace(daemon.state_dir()) {
                 // An operator was faster.
                 Ok(()) | Err(KeysError::Missing(_)) => {}
                 Err(error) => return Err(unreplaced(&error)),
             }
-            self.security.reload(&settings.config().cluster)?;
+            self.security.reload(&daemon.config().cluster)?;
             tracing::info!("{}", words(&self.security));
         }
         let missing = self.security.without_next_keys().unwrap_or_default();
@@ -73,13 +73,13 @@ impl Monitor for KeyMonitor {
     }
 
     fn run(&mut self, node: &Node) {
-        self.check(&node.settings);
+        self.check(&node.daemon);
     }
 }
 
 fn unreplaced(error: &KeysError) -> ErrorReport {
     let what = "the old keys cannot be deleted, so they are still accepted";
-    ErrorReport::new(Code::KeysUnusable, what, error.to_string())
+    Code::KeysUnusable.error(what, error.to_string())
 }
 
 /// What is accepted now.

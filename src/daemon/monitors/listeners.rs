@@ -116,10 +116,10 @@ impl ListenerMonitor {
         Shortfall { need, cause }: &Shortfall,
     ) -> Problem {
         let serves = || {
-            let resources = node.settings.resources().all();
+            let resources = node.daemon.resources().all();
             resources
                 .iter()
-                .any(|it| node.board.engine(it, |it| it.role == Role::Primary))
+                .any(|it| node.daemon.board.engine(it, |it| it.role == Role::Primary))
         };
         let severity = match listener.purpose() {
             Purpose::Metrics { is_default: true } => Severity::Note,
@@ -127,7 +127,7 @@ impl ListenerMonitor {
             Purpose::Nbd { .. } if serves() => Severity::Critical,
             Purpose::Metrics { .. } | Purpose::Nbd { .. } => Severity::Warning,
         };
-        let (name, consequence) = (node.settings.name(), need.consequence());
+        let (name, consequence) = (node.daemon.name(), need.consequence());
         let what = format!("{name} does {consequence}: {}: {}", cause.what, cause.why);
         let problem = Problem::new(Code::ListenerClosed, what).steps(&cause.next);
         Problem {

@@ -8,7 +8,7 @@ use replicator::types::{ResourceId, VolumeId};
 use super::scheduler::{IDLE, Monitor, Node};
 use crate::mapping::{Mapper, claims};
 use crate::state::board::BoardState;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_policy::mapping::Volume;
 
 /// For what the board does not show: a step that failed, or a device that was closed or disconnected by others.
@@ -36,12 +36,12 @@ impl Monitor for MappingMonitor {
         self.interval
     }
 
-    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         claims(board) != self.claims
     }
 
     fn run(&mut self, node: &Node) {
-        self.claims = node.board.read(claims);
+        self.claims = node.daemon.read(claims);
         self.interval = match self.mapper.reconcile() {
             true => INTERVAL,
             false => IDLE,

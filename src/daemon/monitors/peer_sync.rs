@@ -15,8 +15,8 @@ use crate::operations::{
     Operations, incomplete, reconcile, record_half_written, store, unlock_in_use,
 };
 use crate::state::board::BoardState;
+use crate::state::daemon::Daemon;
 use crate::state::power::save_intents;
-use crate::state::settings::Settings;
 use twinblk_quorum::controller::Input;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ impl PeerSync {
         }
     }
 
-    fn trigger(&self, settings: &Settings, board: &BoardState) -> Trigger {
+    fn trigger(&self, daemon: &Daemon, board: &BoardState) -> Trigger {
         let (news, needs_polling) = match self.records {
             Records::Power => (board.power.news, false),
             Records::Operations => {
@@ -69,29 +69,29 @@ impl PeerSync {
         };
         Trigger {
             news,
-            is_peer_seen: is_peer_seen(settings, board),
+            is_peer_seen: is_peer_seen(daemon, board),
             needs_polling,
         }
     }
 
     /// Brings this host's records up to date, and stores them. Returns whether that is complete.
     fn settle(&self, node: &Node) -> bool {
-        let (settings, board) = (&*node.settings, &node.board);
+        let daemon = &*node.daemon;
         match self.records {
             Records::Power => {
                 let mut is_settled = true;
-                for resource in settings.resources().all() {
-                    end_stop_if_running(settings, board, &resource);
-                    is_settled &= record_switch_off(settings, board, &resource);
+                for resource in daemon.resources().all() {
+                    end_stop_if_running(daemon, &resource);
+                    is_settled &= record_switch_off(daemon, &resource);
                 }
-                save_intents(settings, board) && is_settled
+                save_intents(daemon) && is_settled
             }
             Records::Operations => {
-                if board.read(|board| board.operations.store_error.is_some()) {
-                    store::save_again(settings, board);
+                if daemon.read(|board| board.operations.store_error.is_some()) {
+                    store::save_again(daemon);
                 }
-                record_half_written(settings, board, &node.shards);
-                unlock_in_use(settings, board, &node.shards);
+                record_half_written(daemon, &node.shards);
+                unlock_in_use(daemon, &node.shards);
                 deliver_adds(node)
             }
         }
@@ -99,9 +99,9 @@ impl PeerSync {
 
     fn exchange(&self, node: &Node, is_peer_seen: bool) -> Result<(), PeerError> {
         let runs_there = || {
-            store::records(&node.board)
+            store::records(&node.daemon.board)
                 .iter()
-                .any(|record| record.is_running() && record.node != node.settings.name())
+                .any(|record| record.is_running() && record.node != node.daemon.name())
         };
         match self.records {
             Records::Power => exchange(power(node)),
@@ -121,12 +121,12 @@ impl Monitor for PeerSync {
         }
     }
 
-    fn has_news(&self, settings: &Settings, board: &BoardState) -> bool {
-        self.seen != Some(self.trigger(settings, board))
+    fn has_news(&self, daemon: &Daemon, board: &BoardState) -> bool {
+        self.seen != Some(self.trigger(daemon, board))
     }
 
     fn run(&mut self, node: &Node) {
-        let trigger = node.board.read(|board| self.trigger(&node.settings, board));
+        let trigger = node.daemon.read(|board| self.trigger(&node.daemon, board));
         self.seen = Some(trigger);
         let is_settled = self.settle(node);
         let is_unheard = matches!(
@@ -134,8 +134,8 @@ impl Monitor for PeerSync {
             Err(PeerError::NoAnswer(_))
         );
         if self.records == Records::Power {
-            let exists = |name: &str| node.settings.resources().named(name).is_some();
-            node.settings.memory_uses().save(exists);
+            let exists = |name: &str| node.daemon.resources().named(name).is_some();
+            node.daemon.memory_uses().save(exists);
         }
         self.is_pending = trigger.needs_polling || !is_settled || is_unheard;
     }
@@ -143,18 +143,18 @@ impl Monitor for PeerSync {
 
 /// Tells the peer what it must know before it joins `in_sync`, and then lets it join. Returns whether it did.
 fn deliver_adds(node: &Node) -> bool {
-    let (settings, board) = (&node.settings, &node.board);
-    let deferred = &settings.operations().deferred_adds;
+    let daemon = &node.daemon;
+    let deferred = &daemon.operations().deferred_adds;
     let adds = std::mem::take(&mut *deferred.lock());
-    let mut names = adds.keys().map(|id| settings.resource_name(*id));
-    if names.any(|name| board.read(|board| board.power.has_unheard_start(&name))) {
+    let mut names = adds.keys().map(|id| daemon.resource_name(*id));
+    if names.any(|name| daemon.read(|board| board.power.has_unheard_start(&name))) {
         // A second copy matters more than the start of a guest, so a failure is only a problem in `status`.
         exchange(power(node)).ok();
     }
     let mut are_delivered = true;
     for (resource, report) in adds {
-        let name = settings.resource_name(resource);
-        if incomplete(board, &name).is_none()
+        let name = daemon.resource_name(resource);
+        if incomplete(&daemon.board, &name).is_none()
             || reconcile::send_lock(operations(node), &name).is_ok()
         {
             node.quorum.tell(Input::Engine { resource, report });
@@ -168,16 +168,14 @@ fn deliver_adds(node: &Node) -> bool {
 
 fn power(node: &Node) -> Power<'_> {
     Power {
-        settings: &node.settings,
-        board: &node.board,
+        daemon: &node.daemon,
         peers: &node.peers,
     }
 }
 
 fn operations(node: &Node) -> Operations<'_> {
     Operations {
-        settings: &node.settings,
-        board: &node.board,
+        daemon: &node.daemon,
         shards: &node.shards,
         peers: &node.peers,
     }

@@ -12,9 +12,9 @@ use crate::commands::guest::check::reaches_peer;
 use crate::readiness::transport::TransportCheck;
 use crate::readiness::{Assessment, HostCheck, assess_all};
 use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::daemon::Daemon;
 use crate::state::guest_state::primary_of;
 use crate::state::readiness::{self, FailedMigration};
-use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 
 /// With the copy of a changed definition before it, and the peer's probe after it, a change shows within 30 s. A pass
@@ -39,10 +39,10 @@ pub(crate) struct ReadinessMonitor {
 }
 
 impl ReadinessMonitor {
-    pub(crate) fn new(settings: &Settings, publisher: Publisher<subject::Readiness>) -> Self {
+    pub(crate) fn new(daemon: &Daemon, publisher: Publisher<subject::Readiness>) -> Self {
         Self {
             publisher,
-            check: HostCheck::new(settings),
+            check: HostCheck::new(daemon),
             transport: TransportCheck::default(),
             interval: IDLE,
             followed: None,
@@ -52,24 +52,24 @@ impl ReadinessMonitor {
 
     /// The last live migration, if it has failed for a reason that is not known to be gone.
     fn failed_migration(&mut self, node: &Node, resource: &ResourceConfig) -> Option<Problem> {
-        let (settings, id, name) = (&*node.settings, resource.id(), &resource.name);
-        let record = FailedMigration::of(settings, name);
+        let (daemon, id, name) = (&*node.daemon, resource.id(), &resource.name);
+        let record = FailedMigration::of(daemon, name);
         let was_unreached = self.unreached.remove(&id);
         let (guest, why) = (resource.guest.as_ref()?, record.why()?);
-        let has_left = (node.board.read(|board| primary_of(board, id)))
-            .is_some_and(|(_, primary)| primary != settings.node());
+        let has_left = (node.daemon.read(|board| primary_of(board, id)))
+            .is_some_and(|(_, primary)| primary != daemon.node());
         let reaches = guest
             .migration
             .as_ref()
             .filter(|_| !has_left)
-            .map(|it| reaches_peer(settings, &node.peers, name, it));
+            .map(|it| reaches_peer(daemon, &node.peers, name, it));
         if reaches.is_none_or(|reaches| reaches && was_unreached) {
             record.forget();
             return None;
         }
         self.unreached
             .extend((reaches == Some(false)).then_some(id));
-        let (here, there) = (settings.name(), settings.peer_name());
+        let (here, there) = (daemon.name(), daemon.peer_name());
         let what = format!(
             "the last live migration of {} to {there} failed: {why}",
             guest.domain
@@ -89,13 +89,13 @@ impl Monitor for ReadinessMonitor {
         self.interval
     }
 
-    fn has_news(&self, settings: &Settings, _board: &BoardState) -> bool {
-        self.followed != Some(settings.resources().version())
+    fn has_news(&self, daemon: &Daemon, _board: &BoardState) -> bool {
+        self.followed != Some(daemon.resources().version())
     }
 
     fn run(&mut self, node: &Node) {
-        self.followed = Some(node.settings.resources().version());
-        let all = node.settings.resources().all();
+        self.followed = Some(node.daemon.resources().version());
+        let all = node.daemon.resources().all();
         let all: Vec<_> = all.iter().map(|it| &**it).collect();
         self.interval = if all.iter().any(|it| it.guest.is_some()) {
             INTERVAL
@@ -103,13 +103,7 @@ impl Monitor for ReadinessMonitor {
             IDLE
         };
         let began = clock::now();
-        let assessments = assess_all(
-            &node.settings,
-            &node.board,
-            Some(&node.peers),
-            &mut self.check,
-            &all,
-        );
+        let assessments = assess_all(&node.daemon, Some(&node.peers), &mut self.check, &all);
         for (resource, assessment) in all.into_iter().zip(assessments) {
             // A libvirt that does not answer is a problem of its own, and ends none.
             let Ok(Assessment {
@@ -122,13 +116,11 @@ impl Monitor for ReadinessMonitor {
             // A peer that does not answer ends none either.
             if report.migration_blockers.is_none() {
                 let known = node
-                    .board
+                    .daemon
                     .read(|board| board.known(id).guest.readiness.clone());
                 report.migration_blockers = known.migration_blockers;
             }
-            let conflicts = self
-                .transport
-                .problems(&node.settings, &node.board, resource, &guest);
+            let conflicts = self.transport.problems(&node.daemon, resource, &guest);
             report.warnings.extend(conflicts);
             if readiness::problems_in(&report).any(Problem::is_alarm) {
                 let pause = clock::now().since(began) * PAUSE_FACTOR;

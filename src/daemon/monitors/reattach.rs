@@ -24,7 +24,7 @@ use crate::operations::claims::Claims;
 use crate::report::decisions::note_history;
 use crate::state::attachments::Returns;
 use crate::state::board::{BoardState, Presence, Publisher, subject};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
@@ -102,7 +102,7 @@ impl ReattachMonitor {
         watched.cause = match state {
             Replica::Hanging => Some(DiskError::Timeout),
             Replica::Failed(_) if watched.cause != Some(DiskError::Gone) => node
-                .board
+                .daemon
                 .read(|board| board.shard_state(resource.id())?.disk_failure),
             Replica::Unwanted => None,
             _ => watched.cause,
@@ -122,7 +122,7 @@ impl ReattachMonitor {
                 );
                 let run = move || match step {
                     Step::Probe if needs_peer(state, cause) => Ended::With(Outcome::Fails),
-                    Step::Probe => Ended::With(probe_all(&resource, node.settings.node(), cause)),
+                    Step::Probe => Ended::With(probe_all(&resource, node.daemon.node(), cause)),
                     _ => change(&node, &claims, &resource, state, step),
                 };
                 // Without a thread, the next pass comes to the same step.
@@ -134,7 +134,7 @@ impl ReattachMonitor {
         if !watched.policy.is_left_out() {
             watched.shown.left_out = None;
         } else if watched.shown.left_out.is_none() {
-            let problem = left_out(&resource.name, node.settings.name());
+            let problem = left_out(&resource.name, node.daemon.name());
             record(node, resource, problem.what.clone());
             watched.shown.left_out = Some(Box::new(problem));
         }
@@ -146,17 +146,17 @@ impl Monitor for ReattachMonitor {
         if self.is_idle { IDLE } else { INTERVAL }
     }
 
-    fn has_news(&self, settings: &Settings, board: &BoardState) -> bool {
+    fn has_news(&self, daemon: &Daemon, board: &BoardState) -> bool {
         self.is_idle
             && board.resources.keys().any(|id| {
                 let seen = self.replicas.get(id).and_then(|watched| watched.state);
-                seen.unwrap_or(Replica::Unwanted) != state_on(board, settings.node(), *id)
+                seen.unwrap_or(Replica::Unwanted) != state_on(board, daemon.node(), *id)
             })
     }
 
     fn run(&mut self, node: &Node) {
         let mut earlier = std::mem::take(&mut self.replicas);
-        for resource in node.settings.resources().all() {
+        for resource in node.daemon.resources().all() {
             let id = resource.id();
             let mut watched = earlier.remove(&id).unwrap_or_default();
             let before = watched.shown.clone();
@@ -180,16 +180,14 @@ impl Monitor for ReattachMonitor {
                     )
             });
         // News that a pass does not settle are polled for, or the passes would never pause.
-        self.is_idle &= !node
-            .board
-            .read(|board| self.has_news(&node.settings, board));
+        self.is_idle &= !node.daemon.read(|board| self.has_news(&node.daemon, board));
     }
 }
 
 fn state_of(node: &Node, resource: &ResourceConfig) -> Replica {
     let state = node
-        .board
-        .read(|board| state_on(board, node.settings.node(), resource.id()));
+        .daemon
+        .read(|board| state_on(board, node.daemon.node(), resource.id()));
     match state {
         Replica::Failed(_) | Replica::Hanging
             if node.shards.attachments.is_detached(&resource.name) =>
@@ -288,11 +286,8 @@ fn change(
     state: Replica,
     step: Step,
 ) -> Ended {
-    let (local, shards) = (
-        Local::new(&node.settings, &node.board, resource),
-        &*node.shards,
-    );
-    let claim = Claim::take(local.settings, claims, resource, Duration::ZERO);
+    let (local, shards) = (Local::new(&node.daemon, resource), &*node.shards);
+    let claim = Claim::take(local.daemon, claims, resource, Duration::ZERO);
     if claim.is_err() || state_of(node, resource) != state {
         return Ended::Nothing;
     }
@@ -307,7 +302,7 @@ fn change(
     }
     let is_closed =
         state == Replica::Closed || release_failed_disk(local, shards, Timeout::Disk.get()).is_ok();
-    if !is_closed || node.board.read(|board| board.stopping) {
+    if !is_closed || node.daemon.read(|board| board.stopping) {
         return Ended::With(Outcome::NotAttached);
     }
     let attached = match local.presence() {
@@ -331,7 +326,7 @@ fn announce(node: &Node, resource: &ResourceConfig, watched: &mut Watched) {
     let what = format!(
         "the disk of {} on {} is in use again",
         resource.name,
-        node.settings.name()
+        node.daemon.name()
     );
     record(node, resource, format!("{what}: {why}"));
     watched.shown.newest = Some(Box::new(ExitReport {
@@ -346,9 +341,9 @@ fn announce(node: &Node, resource: &ResourceConfig, watched: &mut Watched) {
 
 fn record(node: &Node, resource: &ResourceConfig, text: String) {
     tracing::warn!(resource = resource.name, "{text}");
-    let by = Some(node.settings.name().to_owned());
+    let by = Some(node.daemon.name().to_owned());
     note_history(
-        &node.settings,
+        &node.daemon,
         &node.history,
         resource.id(),
         "disk",

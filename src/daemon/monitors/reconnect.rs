@@ -14,8 +14,8 @@ use replicator::types::{DiskIndex, GuestPhase, Instant, ResourceId, Role, Volume
 use super::scheduler::{IDLE, Monitor, Node};
 use crate::report::errors::guest_fault;
 use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::daemon::Daemon;
 use crate::state::guest_disks::{Unconnected, halt_of};
-use crate::state::settings::Settings;
 use crate::workloads::hypervisor::running_guest::Control;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::{Libvirt, Xml};
@@ -124,7 +124,7 @@ impl ReconnectMonitor {
 
     /// Begins anew with each guest whose connections have changed.
     fn follow_board(&mut self, node: &Node) {
-        let all: BTreeMap<_, _> = node.board.read(|board| {
+        let all: BTreeMap<_, _> = node.daemon.read(|board| {
             let ids = board.resources.keys();
             ids.filter_map(|id| Some((*id, unconnected(board, *id)?)))
                 .collect()
@@ -151,7 +151,7 @@ impl ReconnectMonitor {
 
     /// Returns whether the guest has the connections that it needs.
     fn attempt(&self, node: &Node, id: ResourceId) -> bool {
-        let Some(resource) = &node.settings.resources().with_id(id) else {
+        let Some(resource) = &node.daemon.resources().with_id(id) else {
             return true;
         };
         let tracked = &self.guests[&id];
@@ -182,7 +182,7 @@ impl ReconnectMonitor {
             note_harmless(lacking.disks.clone());
             return Ok(true);
         };
-        let monitor = Control::of(guest, &node.settings.libvirt());
+        let monitor = Control::of(guest, &node.daemon.libvirt());
         let nodes = nodes_to_reconnect(&monitor, resource, lacking)?;
         let others = lacking.disks.iter().copied();
         note_harmless(
@@ -197,14 +197,14 @@ impl ReconnectMonitor {
         };
         for _ in 0..READS_TO_CONNECT {
             for (disk, name) in &nodes {
-                if node.board.read(|board| is_lacking(board, disk)) {
+                if node.daemon.read(|board| is_lacking(board, disk)) {
                     read_node(&monitor, name)?;
                 }
             }
         }
         let is_done = |board: &BoardState| nodes.iter().all(|(disk, _)| !is_lacking(board, disk));
         let done = node
-            .board
+            .daemon
             .wait(Timeout::Brief, |board| is_done(board).then_some(()));
         Ok(done.is_some())
     }
@@ -216,7 +216,7 @@ impl Monitor for ReconnectMonitor {
         next.map_or(IDLE, |at| at.since(clock::now()))
     }
 
-    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         let tracked = |id| self.guests.get(id).map(|it| &it.unconnected);
         let mut ids = board.resources.keys();
         ids.any(|id| unconnected(board, *id).as_ref() != tracked(id))

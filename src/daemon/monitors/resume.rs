@@ -15,8 +15,8 @@ use super::scheduler::{Monitor, Node};
 use crate::operations::guest_pause::PARALLEL_MAX;
 use crate::report::errors::guest_fault;
 use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::daemon::Daemon;
 use crate::state::guest_disks::waiting_since;
-use crate::state::settings::Settings;
 use crate::workloads::hypervisor::late_reply;
 use crate::workloads::pause_record::{Pause, Pauses};
 use twinblk_host::config::ResourceConfig;
@@ -97,13 +97,13 @@ enum Obstacle {
 
 impl ResumeMonitor {
     pub(crate) fn new(
-        settings: &Settings,
+        daemon: &Daemon,
         publisher: Publisher<subject::Resume>,
         clocks: ClockChecks,
     ) -> Self {
         let mut monitor = Self {
             publisher,
-            pauses: Pauses::of(settings.run_dir()),
+            pauses: Pauses::of(daemon.run_dir()),
             overdue_at: BTreeMap::new(),
             forwarded_count: 0,
             paused_for_io: Vec::new(),
@@ -117,7 +117,7 @@ impl ResumeMonitor {
             late_reply::intercept(&pause.control, pause.pid);
         }
         monitor.publish(
-            settings,
+            daemon,
             &Vec::from_iter(all.iter().map(|pause| (pause, Obstacle::NotServed))),
         );
         monitor
@@ -127,14 +127,14 @@ impl ResumeMonitor {
     fn is_forwarded(&self, node: &Node, resource: &ResourceConfig) -> bool {
         resource.forward
             && !self.pauses.is_held(&resource.name)
-            && node.board.engine(resource, |engine| {
+            && node.daemon.board.engine(resource, |engine| {
                 engine.peer_role == Role::Primary && engine.connection == ConnectionState::Connected
             })
     }
 
     /// Whether the Primary serves as many clients as this node forwards. Only the Primary sees a handshake end.
     fn is_attached_on_peer(&self, node: &Node, resource: &ResourceConfig) -> bool {
-        let count = node.board.read(|board| {
+        let count = node.daemon.read(|board| {
             board
                 .shard_state(resource.id())
                 .map_or(0, |shard| shard.nbd_clients.len())
@@ -151,7 +151,7 @@ impl ResumeMonitor {
             pause
                 .resources
                 .iter()
-                .filter_map(|name| node.settings.resources().named(name)),
+                .filter_map(|name| node.daemon.resources().named(name)),
         );
         let forwarded = Vec::from_iter(
             resources
@@ -168,7 +168,7 @@ impl ResumeMonitor {
                     is_forwarded(resource.id()) || may_reconnect(board, resource.id())
                 })
         };
-        if !node.board.read(is_served) {
+        if !node.daemon.read(is_served) {
             return Err(Obstacle::NotServed);
         }
         let nodes = nbd_nodes(&pause.control).map_err(Obstacle::Hypervisor)?;
@@ -202,7 +202,7 @@ impl ResumeMonitor {
                 .map_err(Obstacle::Hypervisor)
         };
         (0..READS_TO_CONNECT).try_for_each(|_| read_all())?;
-        node.board
+        node.daemon
             .wait(Timeout::Brief, |board| is_connected(board).then_some(()))
             .ok_or(Obstacle::NotConnected)?;
         if !forwarded
@@ -218,7 +218,7 @@ impl ResumeMonitor {
                 .iter()
                 .all(|resource| self.is_forwarded(node, resource))
                 && node
-                    .board
+                    .daemon
                     .read(|board| is_served(board) && is_connected(board))
         };
         if !self
@@ -239,7 +239,7 @@ impl ResumeMonitor {
                 pause.name
             );
             // A move would take this pause for the administrator's, and keep it.
-            node.board.wait(Timeout::Thread, |board| {
+            node.daemon.wait(Timeout::Thread, |board| {
                 let mut conditions = resources
                     .iter()
                     .map(|resource| board.known(resource.id()).guest.condition);
@@ -251,12 +251,12 @@ impl ResumeMonitor {
         Ok(())
     }
 
-    fn publish(&mut self, settings: &Settings, left: &[(&Pause, Obstacle)]) {
+    fn publish(&mut self, daemon: &Daemon, left: &[(&Pause, Obstacle)]) {
         let (now, earlier) = (clock::now(), std::mem::take(&mut self.overdue_at));
         let held = self
             .paused_for_io
             .iter()
-            .filter_map(|id| settings.resources().with_id(*id));
+            .filter_map(|id| daemon.resources().with_id(*id));
         let mut problems = Vec::from_iter(held.filter_map(|resource| held_io_problem(&resource)));
         for (pause, obstacle) in left {
             let overdue_at = earlier
@@ -306,17 +306,17 @@ impl Monitor for ResumeMonitor {
         }
     }
 
-    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         forwarded_count(board) != self.forwarded_count
             || paused_for_io(board) != self.paused_for_io
             || frozen_count(board) != self.frozen_count
     }
 
     fn run(&mut self, node: &Node) {
-        self.forwarded_count = node.board.read(forwarded_count);
-        self.frozen_count = node.board.read(frozen_count);
+        self.forwarded_count = node.daemon.read(forwarded_count);
+        self.frozen_count = node.daemon.read(frozen_count);
         let (mut all, mut left) = (self.pauses.all(), Vec::new());
-        let held = node.board.read(paused_for_io);
+        let held = node.daemon.read(paused_for_io);
         all.retain(|pause| {
             !pause
                 .resources
@@ -327,7 +327,7 @@ impl Monitor for ResumeMonitor {
             self.paused_for_io = held;
             // A move has to wait for these resumes, too.
             let all = Vec::from_iter(all.iter().map(|pause| (pause, Obstacle::Unchecked)));
-            self.publish(&node.settings, &all);
+            self.publish(&node.daemon, &all);
         }
         for batch in all.chunks(PARALLEL_MAX) {
             let results = in_parallel("resume", batch, |pause| self.resume(node, pause));
@@ -336,6 +336,6 @@ impl Monitor for ResumeMonitor {
                 left.extend(obstacle.map(|obstacle| (pause, obstacle)));
             }
         }
-        self.publish(&node.settings, &left);
+        self.publish(&node.daemon, &left);
     }
 }

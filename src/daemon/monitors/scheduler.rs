@@ -16,9 +16,9 @@ use crate::commands::query::status::Reporter;
 use crate::peer::relay::PeerClient;
 use crate::quorum::handle::QuorumHandle;
 use crate::state::board::{Board, BoardState};
+use crate::state::daemon::Daemon;
 use crate::state::history::History;
 use crate::state::placement::PlacementFile;
-use crate::state::settings::Settings;
 use crate::state::shards::Shards;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 
@@ -28,8 +28,7 @@ pub(super) const IDLE: Duration = Duration::from_secs(3600);
 /// The handles that monitors have in common. Each pass borrows them, so a monitor holds only its own state, and the
 /// publishers and handles that no other monitor may use.
 pub(crate) struct Node {
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) board: Board,
+    pub(crate) daemon: Arc<Daemon>,
     pub(crate) peers: Arc<PeerClient>,
     pub(crate) quorum: Arc<QuorumHandle>,
     pub(crate) shards: Arc<Shards>,
@@ -44,7 +43,7 @@ pub(crate) trait Monitor: Send + 'static {
     fn interval(&self) -> Duration;
 
     /// Whether a pass is due before that. Asked at each change of the board, which is locked meanwhile.
-    fn has_news(&self, _settings: &Settings, _board: &BoardState) -> bool {
+    fn has_news(&self, _settings: &Daemon, _board: &BoardState) -> bool {
         false
     }
 
@@ -86,7 +85,7 @@ fn work(node: &Node, passes: Receiver<Scheduled>, done: &Sender<Scheduled>) {
         one.monitor.run(node);
         // Fails only if the loop has ended.
         done.send(Scheduled::new(one.monitor, one.worker)).ok();
-        node.board.wake_waiters();
+        node.daemon.board.wake_waiters();
     }
 }
 
@@ -127,14 +126,14 @@ impl Scheduler {
     fn wait(&mut self) -> Option<Vec<Scheduled>> {
         let next = self.idle.iter().map(|it| it.due).min();
         let timeout = next.map_or(IDLE, |at| at.since(clock::now()));
-        let woken = self.node.board.wait(timeout, |board| {
+        let woken = self.node.daemon.wait(timeout, |board| {
             if board.stopping {
                 return Some(None);
             }
             self.idle.extend(self.finished.try_iter());
             let now = clock::now();
             let is_due = |one: &mut Scheduled| {
-                now >= one.due || one.monitor.has_news(&self.node.settings, board)
+                now >= one.due || one.monitor.has_news(&self.node.daemon, board)
             };
             let due: Vec<_> = self.idle.extract_if(.., is_due).collect();
             let is_sooner = self.idle.iter().any(|it| next.is_none_or(|at| it.due < at));
@@ -164,7 +163,7 @@ mod tests {
             self.interval
         }
 
-        fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+        fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
             board.cut_off
         }
 
@@ -196,7 +195,7 @@ mod tests {
     #[test]
     fn a_pass_that_hangs_delays_only_its_own_monitor() {
         let (a, _b) = pair();
-        let board = a.for_monitors().board.clone();
+        let board = a.for_monitors().daemon.board.clone();
         let (release, released) = mpsc::channel::<()>();
         let (hanging, hung) = reporting(OFTEN, move || released.recv().unwrap_or_default());
         let (healthy, passes) = reporting(OFTEN, || {});
@@ -217,7 +216,7 @@ mod tests {
     #[test]
     fn news_on_the_board_bring_a_pass_forward() {
         let (a, _b) = pair();
-        let board = a.for_monitors().board.clone();
+        let board = a.for_monitors().daemon.board.clone();
         let writer = board.clone();
         let (monitor, passes) = reporting(IDLE, move || writer.update(|it| it.cut_off = false));
         Monitors(vec![("scripted", monitor)])

@@ -10,9 +10,9 @@ use replicator::types::{GuestPhase, Instant, ResourceId};
 use super::scheduler::{IDLE, Monitor, Node};
 use crate::peer::view::PeerView;
 use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::daemon::Daemon;
 use crate::state::guest_rules::is_held;
 use crate::state::replicas::serves;
-use crate::state::settings::Settings;
 use twinblk_host::config::{ResourceConfig, Workloads};
 use twinblk_policy::workloads::{Progress, waits};
 
@@ -41,14 +41,14 @@ impl Monitor for StartOrderMonitor {
         self.interval
     }
 
-    fn has_news(&self, settings: &Settings, _board: &BoardState) -> bool {
-        self.followed != Some(settings.resources().version())
+    fn has_news(&self, daemon: &Daemon, _board: &BoardState) -> bool {
+        self.followed != Some(daemon.resources().version())
     }
 
     fn run(&mut self, node: &Node) {
         // Before the resources, so that a change in between is followed next time.
-        self.followed = Some(node.settings.resources().version());
-        let all = node.settings.resources().all();
+        self.followed = Some(node.daemon.resources().version());
+        let all = node.daemon.resources().all();
         let mut guests = all.iter().filter_map(|resource| resource.guest.as_ref());
         self.interval = match guests.all(|guest| guest.after.is_empty()) {
             true => IDLE,
@@ -58,7 +58,7 @@ impl Monitor for StartOrderMonitor {
         let earlier = core::mem::take(&mut self.waiting);
         for resource in &all {
             let id = resource.id();
-            let held = node.board.read(|board| {
+            let held = node.daemon.read(|board| {
                 let is_held = is_held(board, id, Some(resource)) && serves(board, resource);
                 let guest = &board.resources.get(&id).filter(|_| is_held)?.guest;
                 let is_here = guest.shown.as_ref().is_some_and(|it| it.here);
@@ -82,7 +82,7 @@ impl Monitor for StartOrderMonitor {
                     .iter()
                     .find(|it| it.guest.iter().any(|it| it.domain == *name));
                 other.filter(|_| !is_here).is_some_and(|other| {
-                    let known = node.board.read(|board| progress_here(board, other));
+                    let known = node.daemon.read(|board| progress_here(board, other));
                     let progress = known.unwrap_or_else(|| progress_there(&peer, other));
                     waits(progress, clock::now().since(since), count)
                 })

@@ -5,7 +5,7 @@ use replicator::types::NodeId;
 use serde::{Deserialize, Serialize};
 use twinblk_api::{Code, Problem, Severity, Topic, rfc3339_seconds};
 
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_policy::notify::exits::ExitReport;
 use twinblk_policy::notify::incidents::{Incident, Notice};
 
@@ -45,8 +45,8 @@ pub(super) struct Message {
 }
 
 impl Message {
-    pub(super) fn new(settings: &Settings, notice: &Notice) -> Self {
-        let (node, cluster) = (settings.name(), &settings.config().cluster);
+    pub(super) fn new(daemon: &Daemon, notice: &Notice) -> Self {
+        let (node, cluster) = (daemon.name(), &daemon.config().cluster);
         let (event, incidents, mut failovers): (_, &[Incident], Vec<String>) = match notice {
             Notice::Problem {
                 incidents,
@@ -65,7 +65,7 @@ impl Message {
             Notice::Resolved(_) | Notice::Test => Vec::new(),
         };
         let is_resolved = matches!(notice, Notice::Resolved(_));
-        let mut problems = Vec::from_iter(incidents.iter().map(|it| describe(settings, it)));
+        let mut problems = Vec::from_iter(incidents.iter().map(|it| describe(daemon, it)));
         let severity = problems
             .iter()
             .map(|it| it.severity)
@@ -73,7 +73,7 @@ impl Message {
             .fold(Severity::Note, Ord::max);
         let mut summary = match incidents.first().map(|it| &it.topic).zip(problems.first()) {
             Some((Topic::Node(it), _)) if is_resolved => {
-                format!("{} is back", settings.node_name(*it))
+                format!("{} is back", daemon.node_name(*it))
             }
             Some((Topic::Hosts, _)) if is_resolved => "a host answers again".to_owned(),
             Some((_, problem)) => problem.what.clone(),
@@ -229,8 +229,8 @@ fn details(problems: &[Problem], is_resolved: bool) -> String {
     text
 }
 
-fn describe(settings: &Settings, incident: &Incident) -> Problem {
-    let name = |node| settings.node_name(node);
+fn describe(daemon: &Daemon, incident: &Incident) -> Problem {
+    let name = |node| daemon.node_name(node);
     match (&incident.problem, &incident.topic) {
         (Some(problem), _) => Problem {
             what: one_line(&problem.what),

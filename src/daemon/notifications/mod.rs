@@ -24,7 +24,7 @@ use self::message::Message;
 use self::receiver::{DeliveryError, Receiver};
 use crate::peer::relay::PeerClient;
 use crate::state::board::{Board, BoardState, Publisher, subject};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::rpc;
 use twinblk_host::wait::Timeout;
 use twinblk_net::accept::ConnectionPermit;
@@ -75,8 +75,7 @@ impl State {
 }
 
 pub(crate) struct Notifier {
-    settings: Arc<Settings>,
-    board: Board,
+    daemon: Arc<Daemon>,
     publisher: Publisher<subject::Notifications>,
     peers: Arc<PeerClient>,
     state: Guarded<State>,
@@ -87,23 +86,21 @@ pub(crate) struct Notifier {
 
 impl Notifier {
     pub(crate) fn open(
-        settings: &Arc<Settings>,
-        board: &Board,
+        daemon: &Arc<Daemon>,
         publisher: Publisher<subject::Notifications>,
         peers: &Arc<PeerClient>,
     ) -> Arc<Self> {
         let kind = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Retry);
         // Without the record, all present problems are reported again.
-        let saved = Stored::open(kind.at(settings.state_dir(), STATE_FILE), Record::default);
+        let saved = Stored::open(kind.at(daemon.state_dir(), STATE_FILE), Record::default);
         let stored = saved.get().clone();
         let state = State {
-            incidents: Incidents::new(settings.node(), stored.ledger, clock::now()),
+            incidents: Incidents::new(daemon.node(), stored.ledger, clock::now()),
             outboxes: stored.outboxes,
             is_stopping: false,
         };
         Arc::new(Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
+            daemon: Arc::clone(daemon),
             publisher,
             peers: Arc::clone(peers),
             saved,
@@ -117,7 +114,7 @@ impl Notifier {
     }
 
     fn is_switched_off(&self) -> bool {
-        !self.settings.node().is_data()
+        !self.daemon.node().is_data()
             && std::env::var_os(SWITCH_VARIABLE).is_some_and(|it| it == "off")
     }
 
@@ -125,7 +122,7 @@ impl Notifier {
         if self.is_switched_off() {
             return Vec::new();
         }
-        Receiver::all(&self.settings.live().notify, self.settings.config_dir())
+        Receiver::all(&self.daemon.live().notify, self.daemon.config_dir())
     }
 
     pub(crate) fn is_enabled(&self) -> bool {
@@ -135,7 +132,7 @@ impl Notifier {
     /// The configured nodes that this one does not hear.
     pub(crate) fn silent_nodes(&self) -> Vec<NodeId> {
         let voters = self
-            .board
+            .daemon
             .read(|board| board.node.as_ref().map(|it| it.voters));
         let is_silent = |id: &NodeId| {
             voters.is_some_and(|it| it[id.index()].configured && !it[id.index()].seen)
@@ -144,7 +141,7 @@ impl Notifier {
     }
 
     fn intent(&self) -> NodeIntent {
-        match self.board.read(is_cluster_stopping) {
+        match self.daemon.read(is_cluster_stopping) {
             true => NodeIntent::ClusterStop,
             false if self.state().is_stopping => NodeIntent::Stop,
             false => NodeIntent::Run,
@@ -153,7 +150,7 @@ impl Notifier {
 
     /// Tells `other` this host's intent, and returns its digest. The arbitrator is only called for a change.
     pub(crate) fn exchange(&self, other: NodeId) -> Option<NotifyDigest> {
-        self.settings.config().node(other)?;
+        self.daemon.config().node(other)?;
         let mut announced = self.announced[other.index()].lock();
         let intent = self.intent();
         if !other.is_data() && *announced == Some(intent) || self.silent_nodes().contains(&other) {
@@ -185,7 +182,7 @@ impl Notifier {
 
     /// Makes one attempt to deliver a message of another node.
     pub(crate) fn answer_relay(&self, receiver: &str, message: &str) -> Reply {
-        relay::answer(self.settings.name(), &self.receivers(), receiver, message)
+        relay::answer(self.daemon.name(), &self.receivers(), receiver, message)
     }
 
     /// Tells the other nodes that this host stops on purpose.
@@ -201,7 +198,7 @@ impl Notifier {
             })
             .ok()
         };
-        let threads = [self.settings.peer(), NodeId::ARBITRATOR]
+        let threads = [self.daemon.peer(), NodeId::ARBITRATOR]
             .into_iter()
             .filter_map(announce);
         are_gone(threads.collect(), Timeout::Brief.get());
@@ -216,7 +213,7 @@ impl Notifier {
             .retain(|name, it| is_configured(name) || it.is_sending());
         if receivers.is_empty() {
             self.state().incidents =
-                Incidents::new(self.settings.node(), Ledger::default(), clock::now());
+                Incidents::new(self.daemon.node(), Ledger::default(), clock::now());
         } else {
             self.decide(observe(), &receivers);
         }
@@ -231,11 +228,11 @@ impl Notifier {
     }
 
     fn decide(&self, mut seen: Observation, receivers: &[Receiver]) {
-        let table = &self.settings.live().notify;
+        let table = &self.daemon.live().notify;
         (seen.intent, seen.delay, seen.downtime) = (self.intent(), table.delay, table.downtime);
         let mut state = self.state();
         for notice in state.incidents.observe(clock::now(), &seen) {
-            let message = Message::new(&self.settings, &notice);
+            let message = Message::new(&self.daemon, &notice);
             tracing::info!("notifying: {}", message.title);
             for receiver in receivers {
                 state
@@ -277,9 +274,9 @@ impl Notifier {
         let silent = self.silent_nodes();
         // The arbitrator reports only that no host answers.
         let is_relay = |other: &NodeId| {
-            self.settings.node().is_data()
-                && *other != self.settings.node()
-                && self.settings.config().node(*other).is_some()
+            self.daemon.node().is_data()
+                && *other != self.daemon.node()
+                && self.daemon.config().node(*other).is_some()
                 && !silent.contains(other)
         };
         let relays = Vec::from_iter(NodeId::ALL.into_iter().filter(is_relay));
@@ -304,7 +301,7 @@ impl Notifier {
         }
         // The next pass tries again.
         self.save().ok();
-        let through = relay.map(|other| format!(" through {}", self.settings.node_name(other)));
+        let through = relay.map(|other| format!(" through {}", self.daemon.node_name(other)));
         let through = through.unwrap_or_default();
         match result {
             Ok(()) => tracing::info!("notified by {receiver}{through}"),
@@ -324,7 +321,7 @@ impl Notifier {
 
     /// Shows in the status which receivers have failed, or would.
     fn publish(&self) {
-        let node = self.settings.name();
+        let node = self.daemon.name();
         let problem = |receiver: &Receiver| {
             let defect = receiver.check().err().map(|it| it.to_string());
             let (state, empty) = (self.state(), Outbox::default());
@@ -347,15 +344,14 @@ impl Notifier {
 
     /// `notify test`: one attempt for each receiver, all at once.
     pub(crate) fn test(&self) -> Result<Reply, ErrorReport> {
-        let (node, receivers) = (self.settings.name(), self.receivers());
+        let (node, receivers) = (self.daemon.name(), self.receivers());
         if receivers.is_empty() && !self.is_switched_off() {
             let why = "its [notify] table has neither `mail` nor `webhooks`";
-            return Err(
-                ErrorReport::new(Code::MissingKey, format!("{node} notifies nobody"), why)
-                    .next("twinadm set notify.mail ADDRESS"),
-            );
+            return Err(Code::MissingKey
+                .error(format!("{node} notifies nobody"), why)
+                .next("twinadm set notify.mail ADDRESS"));
         }
-        let message = Message::new(&self.settings, &Notice::Test);
+        let message = Message::new(&self.daemon, &Notice::Test);
         let deliver = |receiver: &Receiver| receiver.deliver(&message);
         let results = in_parallel("notify-send", &receivers, deliver);
         let mut deliveries = Vec::new();

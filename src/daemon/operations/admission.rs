@@ -10,7 +10,7 @@ use twinblk_host::wait::{Timeout, Wait};
 use super::reconcile::{self, PeerError};
 use super::{Operations, store, text};
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_net::request::Answers;
 use twinblk_os::process_stat::ProcessStat;
 use twinblk_policy::operations::exclusion::{Obstacle, obstacle};
@@ -32,13 +32,13 @@ pub(super) enum Mode {
 
 /// While this lives, conflicting operations wait even without a record.
 pub(super) struct Announcement<'a> {
-    settings: &'a Settings,
+    daemon: &'a Daemon,
     id: String,
 }
 
 impl Drop for Announcement<'_> {
     fn drop(&mut self) {
-        self.settings
+        self.daemon
             .operations()
             .starting
             .lock()
@@ -56,18 +56,18 @@ pub(super) fn admit<'a>(
     let began = clock::now();
     loop {
         let announcement = Announcement {
-            settings: it.settings,
+            daemon: it.daemon,
             id: new.id.clone(),
         };
         if mode != Mode::CheckOnly {
-            it.settings.operations().starting.lock().push(new.clone());
+            it.daemon.operations().starting.lock().push(new.clone());
         }
         let Some((obstacle, other)) = attempt(it, new, mode) else {
             return Ok(announcement);
         };
         drop(announcement);
         let wait = timeout.unwrap_or_else(|| default_wait(new, &other));
-        let (wait, pause) = match (obstacle, it.settings.node()) {
+        let (wait, pause) = match (obstacle, it.daemon.node()) {
             (Obstacle::Incomplete, _) => return Err(text::half_written(new, &other)),
             (Obstacle::Running, _) => (wait, RETRY_INTERVAL),
             (Obstacle::Starting, NodeId::A) if other.kind != OperationKind::Move => {
@@ -79,7 +79,7 @@ pub(super) fn admit<'a>(
         if clock::now().since(began) >= wait
             || answers.send(&Reply::Progress { message }).is_err()
             || it
-                .board
+                .daemon
                 .wait(pause, |board| board.stopping.then_some(()))
                 .is_some()
             || answers.is_gone()
@@ -108,17 +108,17 @@ fn attempt(it: Operations<'_>, new: &Operation, mode: Mode) -> Option<(Obstacle,
     let mut starting = match mode {
         Mode::AnnounceOnly
             if !it
-                .board
-                .read(|board| reconcile::is_peer_seen(it.settings, board)) =>
+                .daemon
+                .read(|board| reconcile::is_peer_seen(it.daemon, board)) =>
         {
             Vec::new()
         }
         Mode::AnnounceOnly => starting_on_peer(it, Duration::ZERO),
         Mode::Record | Mode::CheckOnly => starting_on_peer(it, Timeout::Brief.get()),
     };
-    store::reap(it.settings, it.board);
-    store::note(it.settings, it.board, |records| {
-        let own = it.settings.operations().starting.lock().clone();
+    store::reap(it.daemon);
+    store::note(it.daemon, |records| {
+        let own = it.daemon.operations().starting.lock().clone();
         starting.extend(own.into_iter().filter(|it| it.kind == OperationKind::Move));
         let found = obstacle(new, records, &starting).map(|(why, other)| (why, other.clone()));
         if found.is_none() && mode == Mode::Record {

@@ -19,7 +19,7 @@ use twinblk_api::{
 use super::cancel::{Cause, cancel};
 use super::{Operations, store, text, worker};
 use crate::report::progress::Voice;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::wait::Timeout;
 use twinblk_host::{files, rpc};
 use twinblk_net::request::{Answers, Asker};
@@ -46,8 +46,8 @@ pub(super) fn answer(
     asker: Asker,
     answers: &mut dyn Answers,
 ) -> Result<Reply, ErrorReport> {
-    let settings = it.settings;
-    let tasks = Tasks::of(settings);
+    let daemon = it.daemon;
+    let tasks = Tasks::of(daemon);
     let is_from_arbitrator = asker.relayed_by.is_some_and(|it| !it.is_data());
     let job = |words, is_query, json| Job::Command {
         words,
@@ -56,15 +56,15 @@ pub(super) fn answer(
         is_from_arbitrator,
     };
     let failed = |error: io::Error| {
-        let what = format!("{} cannot carry out the command", settings.name());
-        ErrorReport::new(Code::SystemRefused, what, error.to_string())
+        let what = format!("{} cannot carry out the command", daemon.name());
+        Code::SystemRefused.error(what, error.to_string())
     };
     let find = |id: &str| match tasks.all().into_iter().find(|it| it.id == id) {
         Some(task) if is_from_arbitrator && task.subject != OF_ARBITRATOR => Err(no_access(id)),
         found => found.ok_or_else(|| text::unknown(id)),
     };
     let mut list = OperationList::default();
-    settings.name().clone_into(&mut list.node);
+    daemon.name().clone_into(&mut list.node);
     match request {
         BackgroundRequest::List { with_peer } => {
             list.operations = tasks.all();
@@ -74,18 +74,18 @@ pub(super) fn answer(
         }
         BackgroundRequest::Start(wanted) => {
             tasks.make_room()?;
-            let mut task = store::own(settings, Operation::new(wanted.kind, &wanted.resource));
+            let mut task = store::own(daemon, Operation::new(wanted.kind, &wanted.resource));
             task.subject
                 .extend(is_from_arbitrator.then_some(OF_ARBITRATOR));
             task.command.clone_from(&wanted.command);
             let job = job(wanted.command, false, false);
-            tasks.start(settings, &mut task, &job).map_err(failed)?;
+            tasks.start(daemon, &mut task, &job).map_err(failed)?;
             // A monitor watches its progress.
-            settings.operations().add_news();
+            daemon.operations().add_news();
             list.operations.push(task);
         }
         BackgroundRequest::Query { words, json } => {
-            let output = query(settings, &job(words, true, json), Timeout::Storage.get());
+            let output = query(daemon, &job(words, true, json), Timeout::Storage.get());
             return output.map(Reply::CommandOutput).map_err(failed);
         }
         BackgroundRequest::Log { id } => {
@@ -93,37 +93,40 @@ pub(super) fn answer(
             return output.map(Reply::CommandOutput).map_err(failed);
         }
         BackgroundRequest::Cancel { id } => {
-            let is_operation = store::records(it.board).iter().any(|it| it.id == id);
+            let is_operation = store::records(&it.daemon.board)
+                .iter()
+                .any(|it| it.id == id);
             if is_operation && is_from_arbitrator {
                 find(&id).map_err(|_| no_access(&id))?;
             } else if !is_operation {
                 find(&id)?;
             }
             let voice = &mut Voice::new(answers);
-            cancel(settings, it.board, &id, Cause::Operator, voice)?;
+            cancel(daemon, &id, Cause::Operator, voice)?;
         }
     }
     Ok(Reply::Operations(Box::new(list)))
 }
 
 /// Has a worker answer a probe of `qualify`.
-pub(super) fn probe(settings: &Settings, payload: String) -> Result<Reply, ErrorReport> {
-    let output = std::path::absolute(settings.state_dir()).and_then(|state_dir| {
+pub(super) fn probe(daemon: &Daemon, payload: String) -> Result<Reply, ErrorReport> {
+    let output = std::path::absolute(daemon.state_dir()).and_then(|state_dir| {
         query(
-            settings,
+            daemon,
             &Job::Probe { payload, state_dir },
             Timeout::Storage + Timeout::Cluster,
         )
     });
     output.map(Reply::CommandOutput).map_err(|error| {
-        let what = format!("{} cannot do its part of qualify", settings.name());
-        ErrorReport::new(Code::PartFailed, what, error.to_string())
+        let what = format!("{} cannot do its part of qualify", daemon.name());
+        Code::PartFailed.error(what, error.to_string())
     })
 }
 
 fn no_access(id: &str) -> ErrorReport {
     let what = format!("the arbitrator has no access to task {id}");
-    ErrorReport::new(Code::NotFromElsewhere, what, "a host has started it")
+    Code::NotFromElsewhere
+        .error(what, "a host has started it")
         .next("run the command on either host")
 }
 
@@ -134,8 +137,8 @@ fn of_peer(it: Operations<'_>) -> Vec<Operation> {
     list.map(|list| list.operations).unwrap_or_default()
 }
 
-fn query(settings: &Settings, job: &Job, timeout: Duration) -> io::Result<CommandOutput> {
-    let program = worker::program(settings, job)?.output_limit(QUERY_LEN_MAX);
+fn query(daemon: &Daemon, job: &Job, timeout: Duration) -> io::Result<CommandOutput> {
+    let program = worker::program(daemon, job)?.output_limit(QUERY_LEN_MAX);
     let ended = program.run(timeout).map_err(io::Error::other)?;
     let code = ended.status.code().and_then(|it| u8::try_from(it).ok());
     if ended.is_truncated {
@@ -153,8 +156,8 @@ fn query(settings: &Settings, job: &Job, timeout: Duration) -> io::Result<Comman
 pub(super) struct Tasks(PathBuf);
 
 impl Tasks {
-    pub(super) fn of(settings: &Settings) -> Self {
-        Self(settings.state_dir().join(DIRECTORY))
+    pub(super) fn of(daemon: &Daemon) -> Self {
+        Self(daemon.state_dir().join(DIRECTORY))
     }
 
     pub(super) fn path(&self, id: &str, extension: &str) -> PathBuf {
@@ -205,7 +208,8 @@ impl Tasks {
         }
         if running.len() >= RUNNING_MAX {
             let why = format!("{RUNNING_MAX} are running in the background already");
-            return Err(ErrorReport::new(Code::Busy, "the task is not started", why)
+            return Err(Code::Busy
+                .error("the task is not started", why)
                 .next("wait for one, or cancel it: twinadm tasks"));
         }
         Ok(())
@@ -217,14 +221,14 @@ impl Tasks {
         }
     }
 
-    fn start(&self, settings: &Settings, task: &mut Operation, job: &Job) -> io::Result<()> {
+    fn start(&self, daemon: &Daemon, task: &mut Operation, job: &Job) -> io::Result<()> {
         files::create_dir_all(&self.0, 0o700)?;
         let log = File::create_new(self.path(&task.id, "log"))?;
         let spawn = || {
             flock(&log, FlockOperation::LockExclusive)?;
             self.save(task)?;
             let result = std::path::absolute(self.path(&task.id, "result"))?;
-            let program = worker::program(settings, job)?.env(TASK_RESULT_VARIABLE, result);
+            let program = worker::program(daemon, job)?.env(TASK_RESULT_VARIABLE, result);
             let program = program.stdout(log.try_clone()?).stderr(log);
             program.spawn().map_err(io::Error::other)
         };
@@ -243,7 +247,7 @@ impl Tasks {
     pub(super) fn note_killed(&self, id: &str) -> io::Result<()> {
         let mut result = TaskResult::default();
         (result.unix_millis, result.exit) = (clock::unix_millis(), exit::INTERRUPTED);
-        result.error = Some(ErrorReport::new(Code::PartFailed, KILLED, ""));
+        result.error = Some(Code::PartFailed.error(KILLED, ""));
         files::replace_private(&self.path(id, "result"), serde_json::to_vec(&result)?)
     }
 

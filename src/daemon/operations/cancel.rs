@@ -23,7 +23,7 @@ use super::running::{Runner, RunningTask, is_backup, running_tasks};
 use super::{store, text};
 use crate::report::progress::Voice;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_os::process_activity::{MainThread, lock_holders};
 
 const REMINDER_INTERVAL: Duration = Duration::from_secs(2);
@@ -45,13 +45,12 @@ pub(crate) enum Cause {
 
 /// Ends the task `id`, and all others of its process. One that does not run is left as it is.
 pub(crate) fn cancel(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     id: &str,
     cause: Cause,
     voice: &mut Voice<'_>,
 ) -> Result<(), ErrorReport> {
-    let mut all = running_tasks(settings, board);
+    let mut all = running_tasks(daemon);
     let Some(named) = all.iter().find(|it| it.task.id == id) else {
         return Ok(());
     };
@@ -60,23 +59,23 @@ pub(crate) fn cancel(
     }
     let pid = named.pid();
     all.retain(|it| it.task.id == id || pid.is_some() && it.pid() == pid);
-    end(settings, board, &all, cause, voice)
+    end(daemon, &all, cause, voice)
 }
 
 /// Ends the backups of this host, which keep their file server busy. The exit of the daemon ends only its scheduled ones.
-pub(crate) fn end_backups(settings: &Settings, board: &Board, cause: Cause, voice: &mut Voice<'_>) {
+pub(crate) fn end_backups(daemon: &Daemon, cause: Cause, voice: &mut Voice<'_>) {
     if matches!(cause, Cause::HostShutdown | Cause::DaemonExit) {
         let until = clock::now().plus(SHUTDOWN_TIME_MAX);
-        settings.operations().hold_backups(Some(until));
+        daemon.operations().hold_backups(Some(until));
     }
     // Without need, the daemon's exit does not wait for its state directory.
     let is_own_backup = |it: &Operation| {
-        it.kind == OperationKind::Backup && it.is_running() && it.node == settings.name()
+        it.kind == OperationKind::Backup && it.is_running() && it.node == daemon.name()
     };
-    if cause == Cause::DaemonExit && !store::records(board).iter().any(is_own_backup) {
+    if cause == Cause::DaemonExit && !store::records(&daemon.board).iter().any(is_own_backup) {
         return;
     }
-    let mut all = running_tasks(settings, board);
+    let mut all = running_tasks(daemon);
     let in_background = (all.iter()).filter(|it| matches!(it.runner, Runner::Background(_)));
     let in_background = BTreeSet::from_iter(in_background.filter_map(RunningTask::pid));
     let is_scheduled = |pid| {
@@ -89,20 +88,19 @@ pub(crate) fn end_backups(settings: &Settings, board: &Board, cause: Cause, voic
     if all.is_empty() {
         return;
     }
-    if let Err(ErrorReport { what, why, .. }) = end(settings, board, &all, cause, voice) {
+    if let Err(ErrorReport { what, why, .. }) = end(daemon, &all, cause, voice) {
         tracing::warn!("{what}: {why}");
     }
 }
 
 fn end(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     tasks: &[RunningTask],
     cause: Cause,
     voice: &mut Voice<'_>,
 ) -> Result<(), ErrorReport> {
     let edit = |change: &dyn Fn(&mut Operation)| {
-        store::note(settings, board, |records| {
+        store::note(daemon, |records| {
             let is_meant = |it: &&mut Operation| tasks.iter().any(|own| own.task.id == it.id);
             records.iter_mut().filter(is_meant).for_each(change);
         });
@@ -122,22 +120,22 @@ fn end(
         Cause::ClusterStop(left) => Timeout::Disk.get().min(left / 4),
         _ => Timeout::Disk.get(),
     };
-    let stubborn = await_end(settings, board, tasks, cleanup, voice);
+    let stubborn = await_end(daemon, tasks, cleanup, voice);
     let killed = Vec::from_iter(stubborn.iter().flat_map(processes));
     for pid in &killed {
         kill(Pid::from_raw(*pid), Signal::SIGKILL).ok();
     }
     let mut result = Ok(());
-    for running in await_end(settings, board, tasks, fixed::TASK_EXIT, voice) {
+    for running in await_end(daemon, tasks, fixed::TASK_EXIT, voice) {
         match running.pid() {
             Some(pid) if is_dead(pid) && processes(&running).into_iter().all(is_dead) => {
                 voice.tell(text::left_in_kernel(&running.task));
-                release(settings, &running);
+                release(daemon, &running);
             }
             _ => result = Err(text::survives(&running.task)),
         }
     }
-    store::reap(settings, board);
+    store::reap(daemon);
     edit(&|record| {
         if record.is_interrupted() && record.ended_unix_millis.is_none() {
             record.ended_unix_millis = Some(clock::unix_millis());
@@ -185,15 +183,14 @@ fn interrupt(tasks: &[RunningTask]) -> bool {
 
 /// Returns those of `tasks` that still run after `timeout`.
 fn await_end(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     tasks: &[RunningTask],
     timeout: Duration,
     voice: &mut Voice<'_>,
 ) -> Vec<RunningTask> {
     let mut wait = Wait::new(timeout);
     loop {
-        let mut left = running_tasks(settings, board);
+        let mut left = running_tasks(daemon);
         left.retain(|it| tasks.iter().any(|own| own.task.id == it.task.id));
         // A process that hangs in its exit cleans nothing up.
         let is_futile =
@@ -212,11 +209,11 @@ fn is_dead(pid: i32) -> bool {
 }
 
 /// Ends a task whose dead process keeps its lock.
-fn release(settings: &Settings, running: &RunningTask) {
+fn release(daemon: &Daemon, running: &RunningTask) {
     let released = match &running.runner {
         Runner::Daemon => Ok(()),
         Runner::Operation(lock) => fs::remove_file(lock),
-        Runner::Background(_) => Tasks::of(settings).note_killed(&running.task.id),
+        Runner::Background(_) => Tasks::of(daemon).note_killed(&running.task.id),
     };
     if let Err(error) = released {
         tracing::warn!(%error, "{} cannot be ended", text::name(&running.task));

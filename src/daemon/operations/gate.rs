@@ -66,12 +66,10 @@ fn admit_request<'a>(
     asker: Asker,
     answers: &mut dyn Answers,
 ) -> Result<Option<Permit<'a>>, ErrorReport> {
-    let Operations {
-        settings, board, ..
-    } = context;
+    let Operations { daemon, .. } = context;
     // A host that gets its vote back can be promoted, so it must first learn which volumes are half written.
     if let Verb::VoterReadmit { voter } | Verb::VoterReplace { voter } = &request.verb
-        && settings
+        && daemon
             .config()
             .node_id(voter)
             .is_some_and(|node| node.is_data())
@@ -80,16 +78,16 @@ fn admit_request<'a>(
     }
     // An empty name means all resources. The command itself handles an unknown name.
     let has_known_resource = |task: &Operation| {
-        task.resource.is_empty() || settings.resources().named(&task.resource).is_some()
+        task.resource.is_empty() || daemon.resources().named(&task.resource).is_some()
     };
     let Some(task) = task_for(&request.verb).filter(has_known_resource) else {
         return Ok(None);
     };
-    let mut task = store::own(settings, task);
+    let mut task = store::own(daemon, task);
     task.pid = asker.pid;
     let is_move = task.kind == OperationKind::Move;
     // The peer announces a move before it forwards it.
-    if is_move && asker.relayed_by == Some(settings.peer())
+    if is_move && asker.relayed_by == Some(daemon.peer())
         || is_step_of_running_task(context, &task, asker)?
     {
         return Ok(None);
@@ -104,7 +102,7 @@ fn admit_request<'a>(
             .map(|announcement| Some(Permit::Announced(announcement)));
     }
     // The record gets its owner before it exists, since a running record without one is marked as interrupted.
-    let hold = Hold::take(settings, board, &task.id);
+    let hold = Hold::take(daemon, &task.id);
     admit(context, &task, Mode::Record, timeout, answers).map(|_| hold.map(Permit::Recorded))
 }
 
@@ -119,14 +117,14 @@ fn is_step_of_running_task(
     asker: Asker,
 ) -> Result<bool, ErrorReport> {
     // The peer may have recorded the task only a moment ago.
-    if asker.relayed_by == Some(context.settings.peer()) {
+    if asker.relayed_by == Some(context.daemon.peer()) {
         reconcile::pull(context).ok();
     }
     let belongs_to_sender = |record: &Operation| match asker.relayed_by {
-        Some(node) => record.node == context.settings.node_name(node),
+        Some(node) => record.node == context.daemon.node_name(node),
         None => record.node == requested.node && record.pid == requested.pid,
     };
-    let records = store::records(context.board);
+    let records = store::records(&context.daemon.board);
     // A cleanup record only notes that the daemon has paused or frozen a guest. It has no steps.
     let mut running = records
         .iter()

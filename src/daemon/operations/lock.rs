@@ -7,7 +7,7 @@ use twinblk_api::{ErrorReport, Operation, OperationKind, OperationState};
 
 use super::store;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::state::shards::Shards;
 use crate::state::workload_handle::WorkloadRequest;
 use twinblk_datapath::api::ShardCommand;
@@ -22,66 +22,62 @@ pub(crate) fn incomplete(board: &Board, resource: &str) -> Option<Operation> {
 
 /// Records an operation that an older version has begun, as interrupted. It replaces an earlier one for the same work.
 pub(crate) fn import(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     shards: &Shards,
     operation: Operation,
 ) -> Result<(), ErrorReport> {
-    let mut new = store::own(settings, operation);
+    let mut new = store::own(daemon, operation);
     new.state = OperationState::Interrupted;
-    store::commit(settings, board, |all| lifecycle::import(all, new))?;
-    enforce_all(settings, board, shards);
+    store::commit(daemon, |all| lifecycle::import(all, new))?;
+    enforce_all(daemon, shards);
     Ok(())
 }
 
 /// Unlocks a resource that an older version has finished writing.
 pub(crate) fn complete(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     shards: &Shards,
     resource: &str,
 ) -> Result<(), ErrorReport> {
-    store::commit(settings, board, |all| {
-        lifecycle::finish_imported(all, resource)
-    })?;
-    enforce_all(settings, board, shards);
+    store::commit(daemon, |all| lifecycle::finish_imported(all, resource))?;
+    enforce_all(daemon, shards);
     Ok(())
 }
 
 /// Gives a record to each resource that a shard has locked for its marker, unless it has one. The record keeps the guest
 /// off, reaches the peer, and ends the lock once the volumes are complete.
-pub(crate) fn record_half_written(settings: &Settings, board: &Board, shards: &Shards) {
-    let found = std::mem::take(&mut *settings.operations().half_written.lock());
+pub(crate) fn record_half_written(daemon: &Daemon, shards: &Shards) {
+    let found = std::mem::take(&mut *daemon.operations().half_written.lock());
     for (id, marked) in found {
-        let Some(resource) = settings.resources().with_id(id) else {
+        let Some(resource) = daemon.resources().with_id(id) else {
             continue;
         };
         let mut record = store::own(
-            settings,
+            daemon,
             Operation::new(OperationKind::Restore, &resource.name),
         );
         record.state = OperationState::Interrupted;
         // Of the volumes that are replaced together, the one with the lowest number has the marker.
         let volumes = resource.volumes.iter().map(|it| it.id.0);
         record.incomplete = volumes.filter(|it| *it >= marked.0).collect();
-        store::note(settings, board, |all| {
+        store::note(daemon, |all| {
             if lock_of(all, &resource.name).is_none() {
                 all.push(record);
             }
         });
-        enforce_all(settings, board, shards);
+        enforce_all(daemon, shards);
     }
 }
 
 /// Unlocks the resources that are locked only because records were lost, and whose guest is here: no volume is
 /// overwritten under a guest, and recovery could not check for a marker beside it.
-pub(crate) fn unlock_in_use(settings: &Settings, board: &Board, shards: &Shards) {
-    let records = store::records(board);
+pub(crate) fn unlock_in_use(daemon: &Daemon, shards: &Shards) {
+    let records = store::records(&daemon.board);
     for lock in records
         .iter()
         .filter(|it| it.subject == store::LOST_RECORDS && !it.incomplete.is_empty())
     {
-        let is_used = board.read(|board| {
+        let is_used = daemon.read(|board| {
             let known = board.resources.get(&ResourceId::of_name(&lock.resource))?;
             Some(
                 known.guest.shown.as_ref()?.here
@@ -89,25 +85,25 @@ pub(crate) fn unlock_in_use(settings: &Settings, board: &Board, shards: &Shards)
             )
         });
         if is_used == Some(true) {
-            store::note(settings, board, |all| {
+            store::note(daemon, |all| {
                 if let Some(own) = all.iter_mut().find(|it| it.id == lock.id) {
                     lifecycle::finish_imported(std::slice::from_mut(own), &lock.resource);
                 }
             });
-            enforce_all(settings, board, shards);
+            enforce_all(daemon, shards);
         }
     }
 }
 
 /// Closes the records of a resource that was removed.
-pub(crate) fn forget(settings: &Settings, board: &Board, resource: &str) {
-    store::note(settings, board, |all| lifecycle::forget(all, resource));
+pub(crate) fn forget(daemon: &Daemon, resource: &str) {
+    store::note(daemon, |all| lifecycle::forget(all, resource));
 }
 
 /// Locks a resource that the shard has just been given, if it has incomplete volumes.
-pub(crate) fn enforce(settings: &Settings, board: &Board, shards: &Shards, name: &str) {
-    enforce_all(settings, board, shards);
-    let all = settings.operations().locked.lock();
+pub(crate) fn enforce(daemon: &Daemon, shards: &Shards, name: &str) {
+    enforce_all(daemon, shards);
+    let all = daemon.operations().locked.lock();
     if all.contains(name) {
         let (resource, locked) = (ResourceId::of_name(name), true);
         shards.send(ShardCommand::Lock { resource, locked });
@@ -115,21 +111,21 @@ pub(crate) fn enforce(settings: &Settings, board: &Board, shards: &Shards, name:
 }
 
 /// Makes the locks follow the records.
-pub(super) fn enforce_all(settings: &Settings, board: &Board, shards: &Shards) {
-    let mut present = settings.operations().locked.lock();
-    let records = store::records(board);
+pub(super) fn enforce_all(daemon: &Daemon, shards: &Shards) {
+    let mut present = daemon.operations().locked.lock();
+    let records = store::records(&daemon.board);
     let locks = records.iter().filter(|it| !it.incomplete.is_empty());
     let wanted: BTreeSet<_> = locks.map(|it| it.resource.clone()).collect();
     for name in present.symmetric_difference(&wanted) {
         let (resource, locked) = (ResourceId::of_name(name), wanted.contains(name));
         // A record has taken the shard's finding over. Recorded later, that could stop the guest of a complete volume.
-        settings.operations().half_written.lock().remove(&resource);
+        daemon.operations().half_written.lock().remove(&resource);
         shards.send(ShardCommand::Lock { resource, locked });
         let request = match locked {
             true => WorkloadRequest::BeginStop(Stop::KeptOff),
             false => WorkloadRequest::EndStop,
         };
-        settings.workloads().send(resource, request);
+        daemon.workloads().send(resource, request);
     }
     *present = wanted;
 }

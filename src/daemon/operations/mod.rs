@@ -50,15 +50,14 @@ pub(crate) use self::lock::{
 pub(crate) use self::undo::owe;
 use crate::peer::relay::PeerClient;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::state::shards::Shards;
 use twinblk_net::request::{Answers, Asker};
 
 /// The handles for work that involves the peer.
 #[derive(Clone, Copy)]
 pub(crate) struct Operations<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
+    pub(crate) daemon: &'a Daemon,
     pub(crate) shards: &'a Shards,
     pub(crate) peers: &'a PeerClient,
 }

@@ -8,7 +8,7 @@ use twinblk_api::{Code, ErrorReport, Operation, OperationKind, OperationList, Op
 
 use super::{Operations, lock, store};
 use crate::state::board::{Board, BoardState};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_policy::operations::lifecycle;
@@ -24,28 +24,28 @@ pub(crate) enum PeerError {
     NoAnswer(String),
 }
 
-pub(crate) fn is_peer_seen(settings: &Settings, board: &BoardState) -> bool {
-    (board.node.as_ref()).is_some_and(|node| node.voters[settings.peer().index()].seen)
+pub(crate) fn is_peer_seen(daemon: &Daemon, board: &BoardState) -> bool {
+    (board.node.as_ref()).is_some_and(|node| node.voters[daemon.peer().index()].seen)
 }
 
 /// The records of this node.
-pub(super) fn list(settings: &Settings, board: &Board) -> OperationList {
-    store::reap(settings, board);
+pub(super) fn list(daemon: &Daemon) -> OperationList {
+    store::reap(daemon);
     let mut list = OperationList::default();
-    settings.name().clone_into(&mut list.node);
-    list.deliveries = settings.deliveries();
+    daemon.name().clone_into(&mut list.node);
+    list.deliveries = daemon.deliveries();
     // Before the records: an operation enters those before it leaves this list.
     list.starting
-        .clone_from(&settings.operations().starting.lock());
-    let resources = settings.resources().all();
-    board.read(|board| {
-        list.version = (settings.started().to_bits(), board.generation);
+        .clone_from(&daemon.operations().starting.lock());
+    let resources = daemon.resources().all();
+    daemon.read(|board| {
+        list.version = (daemon.started().to_bits(), board.generation);
         list.operations = board.operations.records.to_vec();
         list.store_error.clone_from(&board.operations.store_error);
         let served = resources.iter().filter_map(|resource| {
             let engine = &board.shard_state(resource.id())?.engine;
             let is_in_sync = engine.peer_disk == DiskState::UpToDate
-                && counts_on_peer(settings, board, resource.id());
+                && counts_on_peer(daemon, board, resource.id());
             (engine.role == Role::Primary).then(|| (resource.name.clone(), is_in_sync))
         });
         list.served = served.collect();
@@ -82,46 +82,44 @@ pub(crate) fn exchange(context: Operations<'_>) -> Result<OperationList, PeerErr
 }
 
 fn ask(context: Operations<'_>, request: OperationRequest) -> Result<OperationList, PeerError> {
-    let Operations {
-        settings, board, ..
-    } = context;
+    let Operations { daemon, .. } = context;
     let theirs = match context.peers.ask(rpc::operations(request)) {
         Ok(theirs) => theirs,
         Err(RpcError::Refused(report) | RpcError::Unknown(_, report)) => {
-            if board.read(|board| is_peer_seen(settings, board)) {
+            if daemon.read(|board| is_peer_seen(daemon, board)) {
                 return Err(PeerError::NoAnswer(report.what));
             }
-            note_peer_away(settings, board);
+            note_peer_away(daemon);
             return Err(PeerError::Away);
         }
     };
-    store::learn(settings, board, theirs.version, |own| {
-        merge(settings.name(), own, &theirs.operations, |name| {
+    store::learn(daemon, theirs.version, |own| {
+        merge(daemon.name(), own, &theirs.operations, |name| {
             authority(context, &theirs, name)
         })
     });
-    lock::enforce_all(settings, board, context.shards);
+    lock::enforce_all(daemon, context.shards);
     Ok(theirs)
 }
 
 /// The peer's operations count as interrupted until it says otherwise.
-fn note_peer_away(settings: &Settings, board: &Board) {
-    store::note(settings, board, |all| {
-        lifecycle::interrupt(all, |task| task.node != settings.name())
+fn note_peer_away(daemon: &Daemon) {
+    store::note(daemon, |all| {
+        lifecycle::interrupt(all, |task| task.node != daemon.name())
     });
 }
 
 fn authority(context: Operations<'_>, theirs: &OperationList, name: &str) -> Authority {
     let Some(id) = context
-        .settings
+        .daemon
         .resources()
         .named(name)
         .map(|resource| resource.id())
     else {
         return Authority::Own;
     };
-    let peer = context.settings.peer();
-    let standing = context.board.read(|board| {
+    let peer = context.daemon.peer();
+    let standing = context.daemon.read(|board| {
         let view = board
             .controller_state(id)
             .and_then(|controller| controller.view);
@@ -137,26 +135,34 @@ fn authority(context: Operations<'_>, theirs: &OperationList, name: &str) -> Aut
     standing.authority()
 }
 
-fn counts_on_peer(settings: &Settings, board: &BoardState, id: ResourceId) -> bool {
+fn counts_on_peer(daemon: &Daemon, board: &BoardState, id: ResourceId) -> bool {
     let view = board
         .controller_state(id)
         .and_then(|controller| controller.view);
-    view.is_some_and(|view| view.in_sync.contains(settings.peer()))
+    view.is_some_and(|view| view.in_sync.contains(daemon.peer()))
 }
 
 /// Whether the peer is in `in_sync`, or may be once the view that is being decided is known.
-pub(crate) fn may_peer_take_over(settings: &Settings, board: &BoardState, id: ResourceId) -> bool {
+pub(crate) fn may_peer_take_over(daemon: &Daemon, board: &BoardState, id: ResourceId) -> bool {
     let is_deciding =
         (board.controller_state(id)).is_none_or(|controller| controller.proposal.is_some());
-    is_deciding || counts_on_peer(settings, board, id)
+    is_deciding || counts_on_peer(daemon, board, id)
 }
 
 /// Has the peer store the incomplete volumes of a resource.
 pub(crate) fn send_lock(context: Operations<'_>, name: &str) -> Result<(), PeerError> {
     match exchange(context) {
-        Ok(theirs) if !covers(&theirs.operations, &store::records(context.board), name) => Err(
-            PeerError::NoAnswer("it does not follow this node".to_owned()),
-        ),
+        Ok(theirs)
+            if !covers(
+                &theirs.operations,
+                &store::records(&context.daemon.board),
+                name,
+            ) =>
+        {
+            Err(PeerError::NoAnswer(
+                "it does not follow this node".to_owned(),
+            ))
+        }
         Ok(_) => Ok(()),
         Err(error) => Err(error),
     }
@@ -168,20 +174,20 @@ pub(super) fn share_lock(context: Operations<'_>, name: &str) -> Result<(), Erro
     let mut wait = Wait::new(Timeout::Peer + Timeout::Disk).slow();
     let is_out = |board: &BoardState| {
         let is_connected = board.shard_state(id)?.engine.connection == ConnectionState::Connected;
-        (!is_connected && !may_peer_take_over(context.settings, board, id)).then_some(())
+        (!is_connected && !may_peer_take_over(context.daemon, board, id)).then_some(())
     };
     while let Err(error) = send_lock(context, name) {
-        if context.board.read(is_out).is_some() {
+        if context.daemon.read(is_out).is_some() {
             break;
         }
         if wait.pause().is_err() {
-            let peer = context.settings.peer_name();
+            let peer = context.daemon.peer_name();
             let what = format!("{peer} has not recorded that {name} is being overwritten");
-            return Err(
-                ErrorReport::new(Code::NodeUnreachable, what, error.to_string()).next(format!(
+            return Err(Code::NodeUnreachable
+                .error(what, error.to_string())
+                .next(format!(
                     "check {peer}, or go on without it: twinadm disconnect {name}"
-                )),
-            );
+                )));
         }
     }
     Ok(())
@@ -191,33 +197,28 @@ pub(super) fn share_lock(context: Operations<'_>, name: &str) -> Result<(), Erro
 /// may have missed the start of their workload. A monitor delivers it after telling the peer; the controller ignores it
 /// if that attempt is over by then.
 pub(crate) fn defer_add(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     id: ResourceId,
     report: EngineReport,
 ) -> Option<EngineReport> {
     let has_news = |name: &str| {
-        lock::incomplete(board, name).is_some()
-            || board.read(|board| board.power.has_unheard_start(name))
+        lock::incomplete(&daemon.board, name).is_some()
+            || daemon.read(|board| board.power.has_unheard_start(name))
     };
     let is_add = matches!(report, EngineReport::AddPrepared { .. });
-    if !is_add || !has_news(&settings.resource_name(id)) {
+    if !is_add || !has_news(&daemon.resource_name(id)) {
         return Some(report);
     }
-    settings
-        .operations()
-        .deferred_adds
-        .lock()
-        .insert(id, report);
-    settings.operations().add_news();
+    daemon.operations().deferred_adds.lock().insert(id, report);
+    daemon.operations().add_news();
     None
 }
 
 /// A host that has lost its state directory may still be in sync, and lacks only its vote to be promoted.
 pub(super) fn before_readmission(context: Operations<'_>) -> Result<(), ErrorReport> {
     exchange(context).ok();
-    let records = store::records(context.board);
-    let served = list(context.settings, context.board).served;
+    let records = store::records(&context.daemon.board);
+    let served = list(context.daemon).served;
     let mut locks = records
         .iter()
         .filter(|task| !task.incomplete.is_empty() && served.contains_key(&task.resource));

@@ -8,7 +8,7 @@ use crate::report::status::durability::durability;
 use crate::report::status::path_quality;
 use crate::report::status::power::{sort_in_start_order, workloads};
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_policy::operations::exclusion::scratch_resource;
 
 /// The records of one resource, or of all.
@@ -42,21 +42,20 @@ pub(crate) fn without_scratch(board: &Board, mut status: Status) -> Status {
 }
 
 pub(crate) fn with_operations(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     mut status: Status,
     resource: Option<&str>,
 ) -> Status {
-    status.workloads = board.read(|board| workloads(board, &status));
-    sort_in_start_order(&mut status.workloads, &settings.resources().all());
-    let configured = settings.live().net.compression;
-    status.compression = board.read(|board| compression(board, configured, &status));
-    let disks = board.read(|board| board.disks.clone());
+    status.workloads = daemon.read(|board| workloads(board, &status));
+    sort_in_start_order(&mut status.workloads, &daemon.resources().all());
+    let configured = daemon.live().net.compression;
+    status.compression = daemon.read(|board| compression(board, configured, &status));
+    let disks = daemon.read(|board| board.disks.clone());
     status.disks = disks.unwrap_or_default().speeds_of(resource);
-    status.paths = board.read(|board| path_quality::figures(settings.config(), board));
-    let allows_fua = settings.live().disk.fua;
-    status.durability = board.read(|board| durability(board, allows_fua, &status));
-    status.operations = records_of(board, resource);
+    status.paths = daemon.read(|board| path_quality::figures(daemon.config(), board));
+    let allows_fua = daemon.live().disk.fua;
+    status.durability = daemon.read(|board| durability(board, allows_fua, &status));
+    status.operations = records_of(&daemon.board, resource);
     status.operations.retain(Operation::is_unfinished);
     status
 }

@@ -22,12 +22,12 @@ pub(crate) fn answer(
     asker: Asker,
     answers: &mut dyn Answers,
 ) -> Result<Reply, ErrorReport> {
-    let list = || reconcile::list(it.settings, it.board);
+    let list = || reconcile::list(it.daemon);
     let list = match request {
         OperationRequest::Background(request) => {
             return background::answer(it, request, asker, answers);
         }
-        OperationRequest::Probe { payload } => return background::probe(it.settings, payload),
+        OperationRequest::Probe { payload } => return background::probe(it.daemon, payload),
         OperationRequest::List => list(),
         OperationRequest::Refresh => {
             let theirs = reconcile::pull(it);
@@ -37,7 +37,7 @@ pub(crate) fn answer(
                 list.deliveries.extend(theirs.deliveries);
             };
             let error = theirs.map(merge).err();
-            list.peer_error = error.map(|why| format!("{}: {why}", it.settings.peer_name()));
+            list.peer_error = error.map(|why| format!("{}: {why}", it.daemon.peer_name()));
             list
         }
         OperationRequest::Begin { operation, dry_run } => {
@@ -72,19 +72,17 @@ fn checked(
     operation: Operation,
     asker: Asker,
 ) -> Result<Operation, ErrorReport> {
-    let mut new = store::own(it.settings, operation);
-    let is_known = store::records(it.board).iter().any(|it| it.id == new.id);
+    let mut new = store::own(it.daemon, operation);
+    let is_known = store::records(&it.daemon.board)
+        .iter()
+        .any(|it| it.id == new.id);
     if is_known
-        || store::lock_path(it.settings, &new.id).is_none()
+        || store::lock_path(it.daemon, &new.id).is_none()
         || !new.is_running()
         || new.needs_recovery()
     {
         let why = "it needs a new id, and must not have changed anything yet";
-        return Err(ErrorReport::new(
-            Code::BadValue,
-            "the operation is not recorded",
-            why,
-        ));
+        return Err(Code::BadValue.error("the operation is not recorded", why));
     }
     new.pid = asker.pid;
     // After a failover the command is resumed on the other node.
@@ -96,12 +94,10 @@ fn checked(
 
 fn update(it: Operations<'_>, id: &str, changes: &[OperationChange]) -> Result<(), ErrorReport> {
     use OperationChange::{Data, Incomplete, Step, Undo};
-    let Operations {
-        settings, board, ..
-    } = it;
-    let records = store::records(board);
+    let Operations { daemon, .. } = it;
+    let records = store::records(&daemon.board);
     let own =
-        (records.iter()).find(|it| it.id == id && it.node == settings.name() && it.is_running());
+        (records.iter()).find(|it| it.id == id && it.node == daemon.name() && it.is_running());
     let own = own.ok_or_else(|| text::unknown(id))?;
     let has = |is_meant: fn(&OperationChange) -> bool| changes.iter().any(is_meant);
     if let Some(other) =
@@ -115,35 +111,29 @@ fn update(it: Operations<'_>, id: &str, changes: &[OperationChange]) -> Result<(
     }
     let edit = store::applying(id, changes);
     match has(|it| matches!(it, Data(_) | Undo(_) | Incomplete(_))) {
-        true => store::commit(settings, board, edit)?,
-        false => store::note(settings, board, edit),
+        true => store::commit(daemon, edit)?,
+        false => store::note(daemon, edit),
     }
     // After the record: a move that begins later sees it.
     let freezes =
         has(|it| matches!(it, Undo(all) if all.iter().any(|it| it.action == UndoAction::Thaw)));
     if freezes && !is_freezing(own) && is_changing_role(it, &own.resource) {
-        store::note(
-            settings,
-            board,
-            store::applying(id, &[Undo(own.undo.clone())]),
-        );
+        store::note(daemon, store::applying(id, &[Undo(own.undo.clone())]));
         let what = format!("the guest of {} is not frozen", own.resource);
-        return Err(ErrorReport::new(
-            Code::OrderUnderWay,
-            what,
-            "a command is moving, stopping or suspending it",
-        ));
+        return Err(
+            Code::OrderUnderWay.error(what, "a command is moving, stopping or suspending it")
+        );
     }
     if changes_lock {
-        lock::enforce_all(settings, board, it.shards);
-        match lock::incomplete(board, &own.resource) {
+        lock::enforce_all(daemon, it.shards);
+        match lock::incomplete(&daemon.board, &own.resource) {
             Some(_) => reconcile::share_lock(it, &own.resource)?,
             // A monitor would do that a moment later, but the next command may be a move.
             None => drop(reconcile::exchange(it)),
         }
     } else if is_midway(own)
-        != (store::records(board).iter()).any(|it| it.id == id && is_midway(it))
-        && board.read(|board| reconcile::is_peer_seen(settings, board))
+        != (store::records(&daemon.board).iter()).any(|it| it.id == id && is_midway(it))
+        && daemon.read(|board| reconcile::is_peer_seen(daemon, board))
     {
         // If this host is lost, the peer must neither overlook begun work nor advise repeating finished work.
         reconcile::exchange(it).ok();
@@ -153,26 +143,30 @@ fn update(it: Operations<'_>, id: &str, changes: &[OperationChange]) -> Result<(
 
 fn is_changing_role(it: Operations<'_>, name: &str) -> bool {
     let id = ResourceId::of_name(name);
-    it.board.read(|board| !board.known(id).passage.is_free())
+    it.daemon.read(|board| !board.known(id).passage.is_free())
 }
 
 fn check_primary(it: Operations<'_>, name: &str) -> Result<(), ErrorReport> {
-    let resource = it.settings.resources().named(name);
-    if resource.is_some_and(|resource| it.board.engine(&resource, |it| it.role == Role::Primary)) {
+    let resource = it.daemon.resources().named(name);
+    if resource.is_some_and(|resource| {
+        it.daemon
+            .board
+            .engine(&resource, |it| it.role == Role::Primary)
+    }) {
         return Ok(());
     }
-    let what = format!("{name} cannot be written on {}", it.settings.name());
-    Err(
-        ErrorReport::new(Code::NoPrimary, what, "this host is not its Primary").next(format!(
+    let what = format!("{name} cannot be written on {}", it.daemon.name());
+    Err(Code::NoPrimary
+        .error(what, "this host is not its Primary")
+        .next(format!(
             "run the command on the Primary: twinadm status {name}"
-        )),
-    )
+        )))
 }
 
 fn abandon(it: Operations<'_>, id: &str, dry_run: bool) -> Result<(), ErrorReport> {
     await_death(it, id);
     let mut result = Ok(());
-    store::commit(it.settings, it.board, |records| {
+    store::commit(it.daemon, |records| {
         match records.iter_mut().find(|it| it.id == id) {
             None => result = Err(text::unknown(id)),
             Some(record) if record.is_running() || !record.incomplete.is_empty() => {
@@ -193,11 +187,11 @@ fn abandon(it: Operations<'_>, id: &str, dry_run: bool) -> Result<(), ErrorRepor
 fn await_death(it: Operations<'_>, id: &str) {
     let mut wait = Wait::new(Timeout::Brief.get() / 4);
     loop {
-        store::reap(it.settings, it.board);
-        let records = store::records(it.board);
+        store::reap(it.daemon);
+        let records = store::records(&it.daemon.board);
         match records.iter().find(|record| record.id == id) {
             Some(record) if !record.is_running() => return,
-            Some(record) if record.node == it.settings.name() => {}
+            Some(record) if record.node == it.daemon.name() => {}
             Some(_) => drop(reconcile::pull(it)),
             None => return,
         }

@@ -9,7 +9,7 @@ use twinblk_api::{Operation, OperationKind};
 use super::background::Tasks;
 use super::store;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 
 /// The subject of an operation that stands for a single request.
 pub(super) const REQUEST: &str = "request";
@@ -51,18 +51,18 @@ pub(super) fn is_run_by_daemon(operation: &Operation) -> bool {
 }
 
 /// Operations first, then background tasks.
-pub(super) fn running_tasks(settings: &Settings, board: &Board) -> Vec<RunningTask> {
-    store::reap(settings, board);
-    let records = store::records(board);
-    let own = (records.iter()).filter(|it| it.is_running() && it.node == settings.name());
+pub(super) fn running_tasks(daemon: &Daemon) -> Vec<RunningTask> {
+    store::reap(daemon);
+    let records = store::records(&daemon.board);
+    let own = (records.iter()).filter(|it| it.is_running() && it.node == daemon.name());
     let operations = own.map(|task| {
-        let lock = store::lock_path(settings, &task.id).filter(|_| !is_run_by_daemon(task));
+        let lock = store::lock_path(daemon, &task.id).filter(|_| !is_run_by_daemon(task));
         RunningTask {
             task: task.clone(),
             runner: lock.map_or(Runner::Daemon, Runner::Operation),
         }
     });
-    let tasks = Tasks::of(settings);
+    let tasks = Tasks::of(daemon);
     let started = tasks.all().into_iter().filter(Operation::is_running);
     let started = started.map(|task| RunningTask {
         runner: Runner::Background(tasks.path(&task.id, "log")),

@@ -16,7 +16,7 @@ use super::background::Tasks;
 use super::running::{Runner, RunningTask, running_tasks};
 use super::{store, text};
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_os::process_activity::MainThread;
 use twinblk_policy::operations::stall::{Signs, StallTimer, ThreadState};
 
@@ -31,25 +31,23 @@ const WAITING_KINDS: [&str; 6] = [
 ];
 
 pub(crate) struct StallWatch {
-    settings: Arc<Settings>,
-    board: Board,
+    daemon: Arc<Daemon>,
     /// By the id of the task.
     timers: BTreeMap<String, StallTimer>,
 }
 
 impl StallWatch {
-    pub(crate) fn new(settings: &Arc<Settings>, board: &Board) -> Self {
+    pub(crate) fn new(daemon: &Arc<Daemon>) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
+            daemon: Arc::clone(daemon),
             timers: BTreeMap::new(),
         }
     }
 
     /// Takes one sample of each task. Returns whether any runs.
     pub(crate) fn check(&mut self, now: Instant) -> bool {
-        let (settings, board) = (&*self.settings, &self.board);
-        let all = running_tasks(settings, board);
+        let daemon = &*self.daemon;
+        let all = running_tasks(daemon);
         let (mut earlier, mut problems) = (std::mem::take(&mut self.timers), Vec::new());
         for running in all.iter().filter(|it| is_watched(it, &all)) {
             let (task, (signs, waiting_for)) = (&running.task, sample(running));
@@ -65,10 +63,10 @@ impl StallWatch {
                 problems.extend(text::stalled(&marked));
                 if marked != *task {
                     // Only `tasks` needs this.
-                    Tasks::of(settings).save(&marked).ok();
+                    Tasks::of(daemon).save(&marked).ok();
                 }
             } else if marked != *task {
-                store::note(settings, board, |records| {
+                store::note(daemon, |records| {
                     let same = |it: &&mut Operation| it.id == task.id && it.is_running();
                     if let Some(record) = records.iter_mut().find(same) {
                         mark(record, &timer, waiting_for.as_deref());
@@ -77,8 +75,8 @@ impl StallWatch {
             }
             self.timers.insert(task.id.clone(), timer);
         }
-        if board.read(|board| board.operations.stalled_commands != problems) {
-            settings.operations().show_stalled_commands(problems);
+        if daemon.read(|board| board.operations.stalled_commands != problems) {
+            daemon.operations().show_stalled_commands(problems);
         }
         !all.is_empty()
     }

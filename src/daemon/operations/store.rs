@@ -15,7 +15,7 @@ use twinblk_api::{
 
 use super::text;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
 use twinblk_policy::operations::lifecycle;
 
@@ -27,24 +27,24 @@ const KIND: Kind<Vec<Operation>> = Kind::new(Format::JSON, OnDamage::SetAside, O
 pub(super) const LOST_RECORDS: &str = "lost records";
 
 /// Reads the records when a data node starts.
-pub(crate) fn load(settings: &Settings, board: &Board) -> io::Result<()> {
-    let locks = settings.run_dir().join(OPERATION_LOCKS);
+pub(crate) fn load(daemon: &Daemon) -> io::Result<()> {
+    let locks = daemon.run_dir().join(OPERATION_LOCKS);
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(locks)?;
-    let file = KIND.at(settings.state_dir(), FILE);
-    let mut records = file.load(|| suspect_all(settings)).unwrap_or_default();
-    lifecycle::interrupt(&mut records, |it| is_dead(settings, it));
-    publish(settings, board, records);
+    let file = KIND.at(daemon.state_dir(), FILE);
+    let mut records = file.load(|| suspect_all(daemon)).unwrap_or_default();
+    lifecycle::interrupt(&mut records, |it| is_dead(daemon, it));
+    publish(daemon, records);
     Ok(())
 }
 
 /// Locks every volume. Recovery unlocks those that have no marker.
-fn suspect_all(settings: &Settings) -> Vec<Operation> {
-    let all = settings.resources().all().into_iter().map(|resource| {
+fn suspect_all(daemon: &Daemon) -> Vec<Operation> {
+    let all = daemon.resources().all().into_iter().map(|resource| {
         let mut record = own(
-            settings,
+            daemon,
             Operation::new(OperationKind::Restore, &resource.name),
         );
         record.state = OperationState::Interrupted;
@@ -56,14 +56,14 @@ fn suspect_all(settings: &Settings) -> Vec<Operation> {
 }
 
 /// Makes `record` one of this node that begins now.
-pub(super) fn own(settings: &Settings, mut record: Operation) -> Operation {
+pub(super) fn own(daemon: &Daemon, mut record: Operation) -> Operation {
     if record.id.is_empty() {
         record.id = format!("{:08x}", RandomState::new().hash_one(()) >> 32);
     }
     if record.started_unix_millis == 0 {
         record.started_unix_millis = clock::unix_millis();
     }
-    settings.name().clone_into(&mut record.node);
+    daemon.name().clone_into(&mut record.node);
     record
 }
 
@@ -73,51 +73,45 @@ pub(crate) fn records(board: &Board) -> Arc<Vec<Operation>> {
 
 /// Changes the records durably, or not at all.
 pub(super) fn commit(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     edit: impl FnOnce(&mut Vec<Operation>),
 ) -> Result<(), ErrorReport> {
-    let _writer = settings.operations().writer.lock();
-    let mut new = records(board).to_vec();
+    let _writer = daemon.operations().writer.lock();
+    let mut new = records(&daemon.board).to_vec();
     edit(&mut new);
-    save(settings, board, &mut new)?;
-    announce(settings, board, new);
+    save(daemon, &mut new)?;
+    announce(daemon, new);
     Ok(())
 }
 
 /// Changes the records even if they cannot be saved: a full disk must not block the commands that free it.
-pub(super) fn note<T>(
-    settings: &Settings,
-    board: &Board,
-    edit: impl FnOnce(&mut Vec<Operation>) -> T,
-) -> T {
-    let _writer = settings.operations().writer.lock();
-    let mut new = records(board).to_vec();
+pub(super) fn note<T>(daemon: &Daemon, edit: impl FnOnce(&mut Vec<Operation>) -> T) -> T {
+    let _writer = daemon.operations().writer.lock();
+    let mut new = records(&daemon.board).to_vec();
     let result = edit(&mut new);
-    save(settings, board, &mut new).ok();
-    announce(settings, board, new);
+    save(daemon, &mut new).ok();
+    announce(daemon, new);
     result
 }
 
 /// Like [`note`], for what the peer's list of `version` says. A list that another one has overtaken is ignored.
 pub(super) fn learn(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     version: (u64, u64),
     merge: impl FnOnce(&[Operation]) -> Vec<Operation>,
 ) {
-    let mut last = settings.operations().writer.lock();
+    let mut last = daemon.operations().writer.lock();
     if last.0 != version.0 || last.1 <= version.1 {
         *last = version;
-        let mut new = merge(&records(board));
-        save(settings, board, &mut new).ok();
-        publish(settings, board, new);
+        let mut new = merge(&records(&daemon.board));
+        save(daemon, &mut new).ok();
+        publish(daemon, new);
     }
 }
 
 /// Saves the records if the last attempt has failed.
-pub(crate) fn save_again(settings: &Settings, board: &Board) {
-    note(settings, board, |_| ());
+pub(crate) fn save_again(daemon: &Daemon) {
+    note(daemon, |_| ());
 }
 
 /// The edit that applies `changes` to one record.
@@ -129,50 +123,51 @@ pub(super) fn applying(id: &str, changes: &[OperationChange]) -> impl FnOnce(&mu
     }
 }
 
-fn save(settings: &Settings, board: &Board, new: &mut Vec<Operation>) -> Result<(), ErrorReport> {
-    lifecycle::prune(new, settings.name());
+fn save(daemon: &Daemon, new: &mut Vec<Operation>) -> Result<(), ErrorReport> {
+    lifecycle::prune(new, daemon.name());
     let without_progress = |it: &Operation| {
         let mut it = it.clone();
         it.progress = None;
         it
     };
     let is_same =
-        (records(board).iter().map(without_progress)).eq(new.iter().map(without_progress));
-    if is_same && board.read(|board| board.operations.store_error.is_none()) {
+        (records(&daemon.board).iter().map(without_progress)).eq(new.iter().map(without_progress));
+    if is_same && daemon.read(|board| board.operations.store_error.is_none()) {
         return Ok(());
     }
-    let saved = KIND.at(settings.state_dir(), FILE).write(new);
-    settings.power().note_saved(FILE, &saved);
+    let saved = KIND.at(daemon.state_dir(), FILE).write(new);
+    daemon.power().note_saved(FILE, &saved);
     let error = saved
         .err()
-        .map(|error| format!("{}: {error}", settings.state_dir().join(FILE).display()));
-    settings.operations().note_saved(error.clone());
+        .map(|error| format!("{}: {error}", daemon.state_dir().join(FILE).display()));
+    daemon.operations().note_saved(error.clone());
     error.map_or(Ok(()), |why| {
-        let what = format!("{} cannot record the operation", settings.name());
-        Err(ErrorReport::new(Code::SystemRefused, what, why)
+        let what = format!("{} cannot record the operation", daemon.name());
+        Err(Code::SystemRefused
+            .error(what, why)
             .next("repair that filesystem or free some space, then run the command again"))
     })
 }
 
-fn announce(settings: &Settings, board: &Board, new: Vec<Operation>) {
-    if publish(settings, board, new) {
-        settings.operations().add_news();
+fn announce(daemon: &Daemon, new: Vec<Operation>) {
+    if publish(daemon, new) {
+        daemon.operations().add_news();
     }
 }
 
 /// Returns whether the records have changed.
-fn publish(settings: &Settings, board: &Board, new: Vec<Operation>) -> bool {
-    if *records(board) == new {
+fn publish(daemon: &Daemon, new: Vec<Operation>) -> bool {
+    if *records(&daemon.board) == new {
         return false;
     }
-    let problems = text::problems(settings.name(), &new);
-    settings.operations().show_records(new, problems);
+    let problems = text::problems(daemon.name(), &new);
+    daemon.operations().show_records(new, problems);
     true
 }
 
 /// Closes an interrupted operation whose goal holds.
-pub(crate) fn finish(settings: &Settings, board: &Board, id: &str) {
-    note(settings, board, |all| {
+pub(crate) fn finish(daemon: &Daemon, id: &str) {
+    note(daemon, |all| {
         let found = all
             .iter_mut()
             .filter(|it| it.id == id && lifecycle::awaits_goal(it));
@@ -181,23 +176,23 @@ pub(crate) fn finish(settings: &Settings, board: &Board, id: &str) {
 }
 
 /// Notes which operations of this node have lost their process.
-pub(crate) fn reap(settings: &Settings, board: &Board) {
-    if records(board)
+pub(crate) fn reap(daemon: &Daemon) {
+    if records(&daemon.board)
         .iter()
-        .any(|it| it.is_running() && is_dead(settings, it))
+        .any(|it| it.is_running() && is_dead(daemon, it))
     {
-        note(settings, board, |all| {
-            lifecycle::interrupt(all, |it| is_dead(settings, it))
+        note(daemon, |all| {
+            lifecycle::interrupt(all, |it| is_dead(daemon, it))
         });
     }
 }
 
 /// Also removes the lock file of a dead process.
-fn is_dead(settings: &Settings, record: &Operation) -> bool {
-    if record.node != settings.name() || settings.operations().held.lock().contains(&record.id) {
+fn is_dead(daemon: &Daemon, record: &Operation) -> bool {
+    if record.node != daemon.name() || daemon.operations().held.lock().contains(&record.id) {
         return false;
     }
-    lock_path(settings, &record.id).is_none_or(|path| match File::open(&path) {
+    lock_path(daemon, &record.id).is_none_or(|path| match File::open(&path) {
         Ok(file) => Flock::lock(file, FlockArg::LockSharedNonblock)
             .inspect(|_| drop(fs::remove_file(&path)))
             .is_ok(),
@@ -206,37 +201,35 @@ fn is_dead(settings: &Settings, record: &Operation) -> bool {
 }
 
 /// `None` if `id` is malformed.
-pub(super) fn lock_path(settings: &Settings, id: &str) -> Option<PathBuf> {
+pub(super) fn lock_path(daemon: &Daemon, id: &str) -> Option<PathBuf> {
     let is_id = (1..=32).contains(&id.len()) && id.bytes().all(|it| it.is_ascii_hexdigit());
-    is_id.then(|| settings.run_dir().join(OPERATION_LOCKS).join(id))
+    is_id.then(|| daemon.run_dir().join(OPERATION_LOCKS).join(id))
 }
 
 /// A thread's claim on a record. A record that still runs when this is dropped is interrupted.
 pub(super) struct Hold<'a> {
-    pub(super) settings: &'a Settings,
-    pub(super) board: &'a Board,
+    pub(super) daemon: &'a Daemon,
     pub(super) id: String,
 }
 
 impl<'a> Hold<'a> {
     /// `None` if another thread has it.
-    pub(super) fn take(settings: &'a Settings, board: &'a Board, id: &str) -> Option<Self> {
-        let is_free = settings.operations().held.lock().insert(id.to_owned());
+    pub(super) fn take(daemon: &'a Daemon, id: &str) -> Option<Self> {
+        let is_free = daemon.operations().held.lock().insert(id.to_owned());
         is_free.then(|| Self {
-            settings,
-            board,
+            daemon,
             id: id.to_owned(),
         })
     }
 
     pub(super) fn note(&self, changes: &[OperationChange]) {
-        note(self.settings, self.board, applying(&self.id, changes));
+        note(self.daemon, applying(&self.id, changes));
     }
 }
 
 impl Drop for Hold<'_> {
     fn drop(&mut self) {
-        self.settings.operations().held.lock().remove(&self.id);
-        reap(self.settings, self.board);
+        self.daemon.operations().held.lock().remove(&self.id);
+        reap(self.daemon);
     }
 }

@@ -23,7 +23,8 @@ fn title(it: &Operation) -> String {
 pub(super) fn excluded(new: &Operation, other: &Operation) -> ErrorReport {
     let what = format!("{} cannot begin now", title(new));
     let why = format!("{} is running: {}", name(other), other.command_line());
-    let report = ErrorReport::new(Code::OperationRunning, what, why)
+    let report = Code::OperationRunning
+        .error(what, why)
         .next("run the command again when that has ended: twinadm tasks shows how far it is");
     let report = report.steps(how_to_stop(other));
     match new.resource.is_empty() {
@@ -41,12 +42,9 @@ pub(super) fn still_frozen(by: &Operation) -> ErrorReport {
             by.id
         ),
     };
-    ErrorReport::new(
-        Code::OperationRunning,
-        format!("{} is not moved", by.resource),
-        why,
-    )
-    .next(next)
+    Code::OperationRunning
+        .error(format!("{} is not moved", by.resource), why)
+        .next(next)
 }
 
 fn how_to_stop(it: &Operation) -> Option<String> {
@@ -75,7 +73,7 @@ pub(super) fn survives(it: &Operation) -> ErrorReport {
     let what = format!("{} is not cancelled", name(it));
     let why =
         "the daemon cannot see or kill its processes: they belong to another user or container";
-    ErrorReport::new(Code::TaskNotCancelled, what, why).next(format!(
+    Code::TaskNotCancelled.error(what, why).next(format!(
         "on {}, end this command: {}",
         it.node,
         it.command_line()
@@ -85,7 +83,7 @@ pub(super) fn survives(it: &Operation) -> ErrorReport {
 pub(super) fn run_by_daemon(it: &Operation) -> ErrorReport {
     let what = format!("{} is not cancelled", name(it));
     let why = "it is a single step of the daemon, which cannot be left half done";
-    ErrorReport::new(Code::TaskNotCancelled, what, why).next(format!(
+    Code::TaskNotCancelled.error(what, why).next(format!(
         "if it does not end, check the disks, LVM and libvirt on {}",
         it.node
     ))
@@ -94,7 +92,8 @@ pub(super) fn run_by_daemon(it: &Operation) -> ErrorReport {
 pub(super) fn preempted(own: &Operation, other: &Operation) -> ErrorReport {
     let what = format!("{} cannot continue", title(own));
     let why = format!("{} began while {} was unreachable", name(other), own.node);
-    ErrorReport::new(Code::OperationRunning, what, why)
+    Code::OperationRunning
+        .error(what, why)
         .next("check `twinadm tasks`, then run the command again")
 }
 
@@ -104,7 +103,9 @@ pub(super) fn half_written(new: &Operation, lock: &Operation) -> ErrorReport {
 
 fn incomplete(what: String, lock: &Operation) -> ErrorReport {
     let why = format!("{} has left {} half written", name(lock), volumes(lock));
-    ErrorReport::new(Code::VolumesIncomplete, what, why).steps(ways_to_complete(lock))
+    Code::VolumesIncomplete
+        .error(what, why)
+        .steps(ways_to_complete(lock))
 }
 
 pub(super) fn not_abandoned(it: &Operation) -> ErrorReport {
@@ -112,13 +113,12 @@ pub(super) fn not_abandoned(it: &Operation) -> ErrorReport {
     if !it.is_running() {
         return incomplete(what, it);
     }
-    let report = ErrorReport::new(Code::OperationRunning, what, "it is running");
+    let report = Code::OperationRunning.error(what, "it is running");
     report.steps(how_to_stop(it))
 }
 
 pub(super) fn unknown(id: &str) -> ErrorReport {
-    ErrorReport::new(
-        Code::NoSuchTask,
+    Code::NoSuchTask.error(
         format!("there is no task {id}"),
         "this node has no such record",
     )

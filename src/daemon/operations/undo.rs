@@ -11,8 +11,8 @@ use super::store::{self, Hold};
 use super::text;
 use crate::report::errors::guest_fault;
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::guest_disks::{halt_of, is_disconnected};
-use crate::state::settings::Settings;
 use crate::workloads::hypervisor::running_guest::Control;
 use twinblk_host::qemu_disks::QemuMonitor;
 use twinblk_host::wait::Timeout;
@@ -43,43 +43,33 @@ impl Debt<'_> {
 
 /// Durably records a change that is about to be made.
 pub(crate) fn owe<'a>(
-    settings: &'a Settings,
-    board: &'a Board,
+    daemon: &'a Daemon,
     resource: &str,
     undo: Undo,
 ) -> Result<Debt<'a>, ErrorReport> {
-    let mut new = store::own(settings, Operation::new(OperationKind::Cleanup, resource));
+    let mut new = store::own(daemon, Operation::new(OperationKind::Cleanup, resource));
     new.undo.push(undo);
     let mut debt = None;
-    store::commit(settings, board, |records| {
+    store::commit(daemon, |records| {
         let earlier = (records.iter())
             .find(|it| (&it.kind, &it.node, &it.undo) == (&new.kind, &new.node, &new.undo));
         let was_owed = earlier.is_some();
-        debt = Hold::take(settings, board, &earlier.unwrap_or(&new).id)
-            .map(|hold| Debt { hold, was_owed });
+        debt = Hold::take(daemon, &earlier.unwrap_or(&new).id).map(|hold| Debt { hold, was_owed });
         records.extend((!was_owed).then_some(new));
     })?;
     debt.ok_or_else(|| {
         let what = format!("the guest of {resource} is busy");
-        ErrorReport::new(
-            Code::OrderUnderWay,
-            what,
-            "an earlier freeze or pause has not ended",
-        )
+        Code::OrderUnderWay.error(what, "an earlier freeze or pause has not ended")
     })
 }
 
 /// Waits until no operation of this node has the guest frozen: after a live migration, nobody would thaw it.
-pub(crate) fn wait_until_thawed(
-    settings: &Settings,
-    board: &Board,
-    resource: &str,
-) -> Result<(), ErrorReport> {
+pub(crate) fn wait_until_thawed(daemon: &Daemon, resource: &str) -> Result<(), ErrorReport> {
     let mut other = None;
-    board.wait(Timeout::Thread, |board| {
+    daemon.wait(Timeout::Thread, |board| {
         let mut all = board.operations.records.iter();
         other = all
-            .find(|it| it.resource == resource && it.node == settings.name() && is_freezing(it))
+            .find(|it| it.resource == resource && it.node == daemon.name() && is_freezing(it))
             .cloned();
         other.is_none().then_some(())
     });
@@ -87,15 +77,19 @@ pub(crate) fn wait_until_thawed(
 }
 
 /// Tries once to thaw or resume the guest of a record that no longer runs. It may wait long for the guest.
-pub(crate) fn settle(settings: &Settings, board: &Board, id: &str) {
-    let Some(hold) = Hold::take(settings, board, id) else {
+pub(crate) fn settle(daemon: &Daemon, id: &str) {
+    let Some(hold) = Hold::take(daemon, id) else {
         return;
     };
-    let Some(mut record) = store::records(board).iter().find(|it| it.id == id).cloned() else {
+    let Some(mut record) = store::records(&daemon.board)
+        .iter()
+        .find(|it| it.id == id)
+        .cloned()
+    else {
         return;
     };
     record.undo.retain(|undo| {
-        let undone = carry_out(settings, board, &record.resource, undo);
+        let undone = carry_out(daemon, &record.resource, undo);
         !undone.unwrap_or_else(|fault| {
             record.error = Some(guest_fault(&fault));
             false
@@ -104,7 +98,7 @@ pub(crate) fn settle(settings: &Settings, board: &Board, id: &str) {
     if record.undo.is_empty() && record.kind == OperationKind::Cleanup {
         return hold.note(&SETTLED);
     }
-    store::note(settings, board, |all| {
+    store::note(daemon, |all| {
         if let Some(own) = all.iter_mut().find(|it| it.id == id) {
             own.undo.retain(|it| record.undo.contains(it));
             own.error = record.error;
@@ -113,19 +107,14 @@ pub(crate) fn settle(settings: &Settings, board: &Board, id: &str) {
 }
 
 /// Returns whether nothing is left to do.
-fn carry_out(
-    settings: &Settings,
-    board: &Board,
-    resource: &str,
-    undo: &Undo,
-) -> Result<bool, Fault> {
-    if board
+fn carry_out(daemon: &Daemon, resource: &str, undo: &Undo) -> Result<bool, Fault> {
+    if daemon
         .read(|board| halt_of(board, ResourceId::of_name(resource)))
         .is_some()
     {
         return Ok(false);
     }
-    let libvirt = settings.libvirt();
+    let libvirt = daemon.libvirt();
     match undo.action {
         UndoAction::Thaw => {
             let domain = libvirt.domain(&undo.target);
@@ -140,20 +129,18 @@ fn carry_out(
                 .parse()
                 .ok()
                 .filter(|pid| ProcessStat::of(*pid).is_ok());
-            let resource = settings
-                .resources()
-                .named(resource)
-                .filter(|_| pid.is_some());
+            let resource = daemon.resources().named(resource).filter(|_| pid.is_some());
             let Some((resource, guest)) = resource
                 .as_ref()
                 .and_then(|it| Some((it, it.guest.as_ref()?)))
             else {
                 return Ok(true);
             };
-            let shown = board.read(|board| board.known(resource.id()).guest.shown.clone());
-            let is_served = board.engine(resource, |it| it.role == Role::Primary);
+            let shown = daemon.read(|board| board.known(resource.id()).guest.shown.clone());
+            let is_served = daemon.board.engine(resource, |it| it.role == Role::Primary);
             // Without its connections, the guest would get the errors that the pause is to prevent.
-            let is_served = is_served && !board.read(|board| is_disconnected(board, resource.id()));
+            let is_served =
+                is_served && !daemon.read(|board| is_disconnected(board, resource.id()));
             match shown.filter(|it| it.looked) {
                 Some(shown) if shown.pid == pid && is_served => {
                     let control = Control::of(guest, &libvirt);
@@ -170,21 +157,21 @@ fn carry_out(
 }
 
 /// Takes over the files in which version 0.2.0 noted a frozen or paused guest.
-pub(crate) fn import_released(settings: &Settings, board: &Board) {
-    for resource in settings.resources().all() {
+pub(crate) fn import_released(daemon: &Daemon) {
+    for resource in daemon.resources().all() {
         let name = &resource.name;
-        let frozen = settings
+        let frozen = daemon
             .state_dir()
             .join("snapshots")
             .join(name)
             .join("frozen");
-        let paused = settings.run_dir().join(format!("{name}.paused"));
+        let paused = daemon.run_dir().join(format!("{name}.paused"));
         for (action, path) in [(UndoAction::Thaw, frozen), (UndoAction::Resume, paused)] {
             let Ok(text) = state_file::read(&path) else {
                 continue;
             };
             let target: String = serde_json::from_str(&text).unwrap_or(text);
-            if owe(settings, board, name, Undo::new(action, &target)).is_ok() {
+            if owe(daemon, name, Undo::new(action, &target)).is_ok() {
                 fs::remove_file(path).ok();
             }
         }

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use twinblk_api::{Code, ErrorReport, Job, Operation, REQUEST_LEN_MAX, Reply};
 
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::program::{NO_TIMEOUT, Program, Running};
 use twinblk_host::wait::Timeout;
 use twinblk_net::request::Answers;
@@ -16,22 +16,22 @@ use twinblk_os::subprocess;
 const LINE_LEN_MAX: u64 = 4 * REQUEST_LEN_MAX as u64;
 
 /// Starts a worker. Its answers come on its standard output.
-pub(crate) fn start(settings: &Settings, job: &Job) -> io::Result<Running> {
-    let program = program(settings, job)?.stderr(Stdio::inherit());
+pub(crate) fn start(daemon: &Daemon, job: &Job) -> io::Result<Running> {
+    let program = program(daemon, job)?.stderr(Stdio::inherit());
     program.spawn().map_err(io::Error::other)
 }
 
-pub(super) fn program(settings: &Settings, job: &Job) -> io::Result<Program> {
+pub(super) fn program(daemon: &Daemon, job: &Job) -> io::Result<Program> {
     let job = serde_json::to_vec(job)?;
-    let beside = settings.program_path().with_file_name("twinadm");
+    let beside = daemon.program_path().with_file_name("twinadm");
     let program = match beside.is_file() {
         true => beside,
         false => PathBuf::from("twinadm"),
     };
     let mut command = subprocess::command(program);
-    command.arg("--config").arg(settings.config_dir());
-    command.arg("--run-dir").arg(settings.run_dir());
-    command.args(["--node", settings.name(), "worker"]);
+    command.arg("--config").arg(daemon.config_dir());
+    command.arg("--run-dir").arg(daemon.run_dir());
+    command.args(["--node", daemon.name(), "worker"]);
     // A signal that ends the daemon must not end it in the middle of a step.
     Ok(Program::from(command).input(job).process_group())
 }
@@ -40,8 +40,8 @@ pub(super) fn program(settings: &Settings, job: &Job) -> io::Result<Program> {
 ///
 /// # Errors
 /// If the client is gone. The job is finished all the same.
-pub(crate) fn run(settings: &Settings, job: &Job, answers: &mut dyn Answers) -> io::Result<()> {
-    let response = match start(settings, job) {
+pub(crate) fn run(daemon: &Daemon, job: &Job, answers: &mut dyn Answers) -> io::Result<()> {
+    let response = match start(daemon, job) {
         Ok(child) => hand_on(child, answers)?,
         Err(error) => Some(failed(&format!("it cannot be run: {error}"))),
     };
@@ -81,8 +81,8 @@ pub(crate) fn answer_of(worker: Running) -> io::Result<Reply> {
 }
 
 /// Whether a worker confirms that the goal of an interrupted operation holds.
-pub(crate) fn has_reached_goal(settings: &Settings, record: Operation) -> bool {
-    let worker = program(settings, &Job::CheckGoal(Box::new(record))).ok();
+pub(crate) fn has_reached_goal(daemon: &Daemon, record: Operation) -> bool {
+    let worker = program(daemon, &Job::CheckGoal(Box::new(record))).ok();
     let output = worker.and_then(|worker| worker.run(Timeout::Storage.get()).ok());
     output.is_some_and(|output| {
         let mut lines = output.stdout.split(|byte| *byte == b'\n');
@@ -92,6 +92,6 @@ pub(crate) fn has_reached_goal(settings: &Settings, record: Operation) -> bool {
 
 fn failed(why: &str) -> Reply {
     let what = "twinadm could not do this node's part";
-    let report = ErrorReport::new(Code::PartFailed, what, why);
+    let report = Code::PartFailed.error(what, why);
     Reply::Error(report)
 }

@@ -56,7 +56,7 @@ mod tests {
             } else {
                 Code::Busy
             };
-            Some(Reply::Error(ErrorReport::new(id, "", "")))
+            Some(Reply::Error(id.error("", "")))
         }));
         let peers = a.peers();
         within(LIMIT, || {

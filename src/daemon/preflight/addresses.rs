@@ -22,7 +22,7 @@ pub(super) fn resolve(config: &mut Config, node: NodeId) -> Result<Vec<String>, 
     if let Some(first) = missing.first().filter(|_| own.addresses.is_empty()) {
         let what = format!("cannot listen on {first}");
         let next = "correct [node.*] address; the interfaces are listed by: ip link";
-        return Err(ErrorReport::new(Code::AddressTaken, what, why).next(next));
+        return Err(Code::AddressTaken.error(what, why).next(next));
     }
     if node.is_data() {
         config.resolve_interfaces(node, |name| Some(scopes::scope_of(name)));

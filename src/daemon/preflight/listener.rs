@@ -122,7 +122,7 @@ impl OptionalListener {
         let what = "there are no usable certificates for NBD over TCP";
         Some(Shortfall {
             need: Need::NbdCertificates(certificates.dir().to_owned()),
-            cause: ErrorReport::new(Code::NbdCertificates, what, error.to_string()),
+            cause: Code::NbdCertificates.error(what, error.to_string()),
         })
     }
 

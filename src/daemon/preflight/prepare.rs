@@ -65,7 +65,7 @@ pub(crate) fn log_level(config: &LogConfig) -> Result<String, ErrorReport> {
 
 pub(crate) fn log_refusal(error: impl std::fmt::Display) -> ErrorReport {
     let why = error.to_string();
-    ErrorReport::new(Code::BadValue, "the log cannot be started", why)
+    Code::BadValue.error("the log cannot be started", why)
 }
 
 /// Binds, and retries while a killed predecessor still has the address: its sockets close only once the kernel has
@@ -83,21 +83,16 @@ pub(super) fn patiently<T>(
 pub(super) fn bind_refusal(address: SocketAddr, protocol: &str, error: &io::Error) -> ErrorReport {
     let what = format!("cannot listen on {address} ({protocol})");
     match error.kind() {
-        io::ErrorKind::AddrInUse => ErrorReport::new(
-            Code::AddressTaken,
-            what,
-            "another program uses that address",
-        ),
+        io::ErrorKind::AddrInUse => {
+            Code::AddressTaken.error(what, "another program uses that address")
+        }
         io::ErrorKind::PermissionDenied => {
             let why = "this user may not use ports below 1024";
-            ErrorReport::new(Code::Permission, what, why)
+            Code::Permission.error(what, why)
         }
-        io::ErrorKind::AddrNotAvailable => ErrorReport::new(
-            Code::AddressTaken,
-            what,
-            "this machine does not have that address",
-        )
-        .next("bring the interface up, or correct [node.*] address"),
+        io::ErrorKind::AddrNotAvailable => Code::AddressTaken
+            .error(what, "this machine does not have that address")
+            .next("bring the interface up, or correct [node.*] address"),
         _ => system_error::without_device(what, error),
     }
 }
@@ -110,7 +105,7 @@ pub(super) fn run_dir(dir: &Path) -> Result<Flock<File>, ErrorReport> {
         if errno == nix::errno::Errno::EWOULDBLOCK {
             let what = format!("{} is in use by another daemon", dir.display());
             let why = "each node needs a run directory of its own";
-            ErrorReport::new(Code::AlreadyRunning, what, why)
+            Code::AlreadyRunning.error(what, why)
         } else {
             directory_refusal(dir, &errno.into())
         }
@@ -245,7 +240,7 @@ fn check_place(config: &Config, node: NodeId, store: &VoterStore) -> Result<(), 
     let (name, other) = (config.node_name(node), config.node_name(node.peer()));
     let harm = of_place(name, node.peer(), other);
     let what = format!("{name} is not the same node as before");
-    Err(ErrorReport::new(Code::ClusterShape, what, harm.why).next(harm.next))
+    Err(Code::ClusterShape.error(what, harm.why).next(harm.next))
 }
 
 fn identity(config: &Config, node: NodeId) -> Result<StoreIdentity, ErrorReport> {
@@ -262,14 +257,14 @@ fn store_refusal(dir: &Path, error: &OpenStoreError) -> ErrorReport {
     let what = format!("cannot use {}", dir.display());
     let why = error.to_string();
     match error {
-        OpenStoreError::Locked { .. } => ErrorReport::new(Code::AlreadyRunning, what, why),
+        OpenStoreError::Locked { .. } => Code::AlreadyRunning.error( what, why),
         OpenStoreError::System { error, .. } => directory_refusal(dir, error),
-        OpenStoreError::Foreign { .. } => ErrorReport::new(Code::DirectoryUnusable, what, why)
+        OpenStoreError::Foreign { .. } => Code::DirectoryUnusable.error( what, why)
             .next("name this node's own directory with --state-dir DIR"),
         OpenStoreError::Copied { path } => {
             let [store, note] = [path, &dir.join(twinblk_host::voter_store::ORIGIN_FILE)]
                 .map(|file| quoted(&file.to_string_lossy()).into_owned());
-            ErrorReport::new(Code::StoreDamaged, what, why)
+            Code::StoreDamaged.error( what, why)
                 .next(format!(
                     "if it was restored, start again as a new voter: mv {store} {store}.restored"
                 ))
@@ -277,9 +272,9 @@ fn store_refusal(dir: &Path, error: &OpenStoreError) -> ErrorReport {
                     "only if you have moved it while this daemon was stopped, and it has not run since: rm {note}"
                 ))
         }
-        OpenStoreError::Newer { .. } => ErrorReport::new(Code::MetadataTooNew, what, why),
+        OpenStoreError::Newer { .. } => Code::MetadataTooNew.error( what, why),
         OpenStoreError::Damaged { path, .. } => {
-            ErrorReport::new(Code::StoreDamaged, what, why).next(format!(
+            Code::StoreDamaged.error( what, why).next(format!(
                 "move {} away, but keep it, and start again: this node then starts as a new voter, without a vote on \
                  resources that already exist",
                 quoted(&path.to_string_lossy())

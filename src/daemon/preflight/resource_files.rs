@@ -130,7 +130,7 @@ pub(crate) fn refusal(file: &RefusedFile, config_dir: &Path) -> ErrorReport {
         Code::Permission => Code::ConfigUnreadable,
         id => id,
     };
-    ErrorReport::new(id, format!("{} is not valid", file.path), reason(file))
+    id.error(format!("{} is not valid", file.path), reason(file))
         .next(check_command(config_dir))
         .next("correct the file, then: twinadm adjust")
 }

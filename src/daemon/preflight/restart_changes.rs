@@ -9,8 +9,7 @@ use std::path::Path;
 use replicator::types::{BlockCount, NodeId};
 use twinblk_api::text::quoted;
 
-use twinblk_host::config::service_of;
-use twinblk_host::config::{Config, Difference, ResourceConfig};
+use twinblk_host::config::{Config, Difference, ResourceConfig, service_of};
 
 /// What runs of a resource on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use twinblk_api::{ErrorReport, HostProfile, MigrationSource};
 
 use super::{HostCheck, libvirt_failed};
 use crate::peer::relay::PeerClient;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::MigrationConfig;
 use twinblk_host::rpc::{self};
 use twinblk_policy::guests::definition::needs::Footprint;
@@ -25,7 +25,7 @@ pub(super) struct Comparison {
 impl Comparison {
     /// `None` without `domains`. `time` replaces the timeout that suits a monitor.
     pub(super) fn fetch(
-        settings: &Settings,
+        daemon: &Daemon,
         peers: &PeerClient,
         check: &HostCheck,
         domains: &[&str],
@@ -41,7 +41,7 @@ impl Comparison {
         };
         peer.guests.extend(parts.flat_map(|part| part.guests));
         let own = check.describe(&[]);
-        let own = own.map_err(|fault| libvirt_failed(settings, &fault))?.host;
+        let own = own.map_err(|fault| libvirt_failed(daemon, &fault))?.host;
         Ok(Some(Self { own, peer }))
     }
 
@@ -82,9 +82,9 @@ mod tests {
     #[test]
     fn a_silent_peer_is_an_error() {
         let (host, peer) = pair();
-        let (settings, peers) = (host.settings(), host.peers());
-        let check = HostCheck::new(&settings);
-        let fetch = || Comparison::fetch(&settings, &peers, &check, &["web"], None);
+        let (daemon, peers) = (host.daemon(), host.peers());
+        let check = HostCheck::new(&daemon);
+        let fetch = || Comparison::fetch(&daemon, &peers, &check, &["web"], None);
         peer.set(Peer::Silent);
         assert!(fetch().is_err());
     }

@@ -44,7 +44,7 @@ pub(crate) fn send(
     let what = format!("{path} is not sent");
     if guest.files.get(path).is_none_or(|it| it.len != len) || answers.wire().is_none() {
         let why = "only a file that the guest reads is sent, unchanged, and only to the other host";
-        return Err(ErrorReport::new(Code::BadRequest, what, why));
+        return Err(Code::BadRequest.error(what, why));
     }
     let mut transfer = || {
         let file = File::open(path)?;

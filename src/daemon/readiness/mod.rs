@@ -15,13 +15,12 @@ use crate::peer::relay::PeerClient;
 use crate::report::errors::guest_fault;
 use crate::report::readiness::{Subject, migration, problem, step_to_allow, step_to_share};
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::guest_state::{is_heard, primary_of};
-use crate::state::settings::Settings;
 pub(crate) use crate::workloads::hypervisor::host_check::HostCheck;
 use crate::workloads::hypervisor::host_check::fingerprint;
 use crate::workloads::service;
-use twinblk_host::config::service_of;
-use twinblk_host::config::{GuestConfig, ResourceConfig};
+use twinblk_host::config::{GuestConfig, ResourceConfig, service_of};
 use twinblk_host::rpc;
 use twinblk_host::wait::SCALE_KEY;
 use twinblk_policy::guests::Fault;
@@ -103,22 +102,21 @@ fn libvirt_guest(resource: &ResourceConfig) -> Option<&GuestConfig> {
 /// Assesses this host for all of `resources` at once. A failure of libvirt concerns only its own guests.
 /// With `peers`, this host is also compared with the Primary: in read-only files, clocks, and for a live migration.
 pub(crate) fn assess_all(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     peers: Option<&PeerClient>,
     check: &mut HostCheck,
     resources: &[&ResourceConfig],
 ) -> Vec<Result<Assessment, Fault>> {
     let home_of = |resource: &ResourceConfig| {
-        let primary = board.read(|board| primary_of(board, resource.id()));
-        primary.map_or(settings.name(), |(_, node)| settings.node_name(node))
+        let primary = daemon.read(|board| primary_of(board, resource.id()));
+        primary.map_or(daemon.name(), |(_, node)| daemon.node_name(node))
     };
     let (owners, domains): (Vec<&ResourceConfig>, Vec<_>) = resources
         .iter()
         .filter_map(|it| Some((*it, libvirt_guest(it)?.domain.as_str())))
         .unzip();
-    let peers = peers.filter(|_| board.read(|board| is_heard(board, settings.peer())));
-    let is_theirs = |owner: &ResourceConfig| home_of(owner) != settings.name();
+    let peers = peers.filter(|_| daemon.read(|board| is_heard(board, daemon.peer())));
+    let is_theirs = |owner: &ResourceConfig| home_of(owner) != daemon.name();
     let surveyed = check.guests(&domains).and_then(|guests| {
         // A domain that is not defined is a problem of its own.
         let guests = guests.into_iter().zip(&owners).map(|(guest, owner)| Guest {
@@ -132,28 +130,24 @@ pub(crate) fn assess_all(
             let is_wanted =
                 config.migration.is_some() || guest.defined.needs.contains(&Need::TimeZone);
             // An arriving guest takes what it needs, and its source is busy.
-            let arrives = board.read(|board| board.known(owner.id()).guest.incoming.is_some());
+            let arrives = daemon.read(|board| board.known(owner.id()).guest.incoming.is_some());
             (is_wanted && !arrives).then_some(config.domain.as_str())
         });
         let compared: Vec<_> = compared.collect();
         // Without it, the report says that the blockers of a migration are unknown.
         let comparison = peers
-            .and_then(|peers| Comparison::fetch(settings, peers, check, &compared, None).ok()?);
+            .and_then(|peers| Comparison::fetch(daemon, peers, check, &compared, None).ok()?);
         let further = theirs().filter_map(|(guest, owner)| {
             Some(migration_of(comparison.as_ref()?, owner)?.further_needs(&guest.defined))
         });
         let all: Vec<_> = guests.iter().cloned().chain(further).collect();
-        let mut host = check.survey(settings, &all)?;
+        let mut host = check.survey(daemon, &all)?;
         if let Some(peers) = peers {
             let needs = theirs().flat_map(|(it, _)| it.defined.needs.clone());
             compare_files(peers, &needs.collect::<Vec<_>>(), &mut host);
         }
         for (guest, &resource) in guests.iter_mut().zip(&owners) {
-            let storage = OwnStorage {
-                settings,
-                board,
-                resource,
-            };
+            let storage = OwnStorage { daemon, resource };
             // One guest's record must not hide the findings of all others, and its start reads the record itself.
             storage.note_probe(guest, &host, peers).ok();
         }
@@ -162,8 +156,7 @@ pub(crate) fn assess_all(
     let assess_one = |resource: &&ResourceConfig| {
         let name = resource.name.as_str();
         if let Some(config) = service_of(resource) {
-            let report =
-                service::readiness::report(settings.run_dir(), settings.name(), name, config);
+            let report = service::readiness::report(daemon.run_dir(), daemon.name(), name, config);
             return Ok(Assessment {
                 report,
                 ..Assessment::default()
@@ -183,9 +176,9 @@ pub(crate) fn assess_all(
         let home = home_of(resource);
         let subject = Subject {
             domain,
-            node: settings.name(),
+            node: daemon.name(),
             home,
-            offers_copy: home != settings.name(),
+            offers_copy: home != daemon.name(),
         };
         let comparison = comparison.as_ref().filter(|_| is_theirs(resource));
         let mut findings = assess(guest, guests, host);
@@ -208,7 +201,7 @@ pub(crate) fn assess_all(
                     problems.collect()
                 }),
         };
-        let missing = transport::missing_socket(board, resource, guest, &subject);
+        let missing = transport::missing_socket(&daemon.board, resource, guest, &subject);
         assessment.report.obstacles.extend(missing);
         assessment.guest = guest.clone();
         Ok(assessment)
@@ -256,19 +249,18 @@ fn compare_files(peers: &PeerClient, needs: &[Need], host: &mut Host) {
 }
 
 pub(crate) fn assess_now(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     peers: Option<&PeerClient>,
     resource: &ResourceConfig,
 ) -> Result<Assessment, Fault> {
-    let mut check = HostCheck::new(settings);
-    assess_all(settings, board, peers, &mut check, &[resource]).remove(0)
+    let mut check = HostCheck::new(daemon);
+    assess_all(daemon, peers, &mut check, &[resource]).remove(0)
 }
 
-pub(crate) fn libvirt_failed(settings: &Settings, fault: &Fault) -> ErrorReport {
-    let node = settings.name();
+pub(crate) fn libvirt_failed(daemon: &Daemon, fault: &Fault) -> ErrorReport {
+    let node = daemon.name();
     let what = format!("the libvirt of {node} cannot be used");
-    let report = ErrorReport::new(Code::LibvirtFailed, what, guest_fault(fault));
+    let report = Code::LibvirtFailed.error(what, guest_fault(fault));
     match fault {
         Fault::TimedOut => report
             .next(format!("on {node}, start it if this fails: virsh list"))
@@ -289,28 +281,22 @@ mod tests {
     #[test]
     fn a_libvirt_that_fails_is_not_called_slow() {
         let (host, _peer) = pair();
-        let settings = host.settings();
+        let daemon = host.daemon();
         let mut resources =
-            Vec::from_iter(settings.resources().all().iter().map(|it| (**it).clone()));
+            Vec::from_iter(daemon.resources().all().iter().map(|it| (**it).clone()));
         for guest in resources.iter_mut().flat_map(|it| &mut it.guest) {
             guest.qemu = None;
         }
         let mut check = HostCheck::of(Libvirt::new("test:///nonexistent"));
         let resources = Vec::from_iter(&resources);
-        let all = assess_all(
-            &settings,
-            &host.for_monitors().board,
-            None,
-            &mut check,
-            &resources,
-        );
+        let all = assess_all(&daemon, None, &mut check, &resources);
         assert!(matches!(all[..], [Ok(_), Err(Fault::Said(_))]));
     }
 
     #[test]
     fn a_libvirt_that_is_slow_or_lacks_the_guest_needs_no_installation() {
         let (host, _peer) = pair();
-        let advice = |fault| libvirt_failed(&host.settings(), &fault).next.join("\n");
+        let advice = |fault| libvirt_failed(&host.daemon(), &fault).next.join("\n");
         for fault in [Fault::TimedOut, Fault::NoDomain] {
             let next = advice(fault);
             assert!(next.contains("virsh list") && !next.contains("install"));

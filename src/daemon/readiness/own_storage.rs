@@ -21,8 +21,8 @@ use super::HostCheck;
 use crate::peer::relay::PeerClient;
 use crate::report::readiness::{foreign_storage, steps_past_foreign_storage};
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::guest_state::primary_of;
-use crate::state::settings::Settings;
 use twinblk_os::guarded::Guarded;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile, is_damage};
 
@@ -36,8 +36,7 @@ const WORDS: [(Owner, &str); 4] = [
 /// The unreplicated storage of one resource's guest.
 #[derive(Clone, Copy)]
 pub(crate) struct OwnStorage<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
+    pub(crate) daemon: &'a Daemon,
     pub(crate) resource: &'a ResourceConfig,
 }
 
@@ -90,7 +89,7 @@ impl OwnStorage<'_> {
         host: &Host,
         peers: Option<&PeerClient>,
     ) -> Result<(), Fault> {
-        guest.allowed = allowed(self.settings, &self.resource.name);
+        guest.allowed = allowed(self.daemon, &self.resource.name);
         // A domain that is undefined for a moment says nothing about its stores.
         if guest.defined.uuid.is_empty() {
             return Ok(());
@@ -123,7 +122,7 @@ impl OwnStorage<'_> {
             .any(|table| table.replicate_state)
             && self.residence() == Residence::OnPeer
             && matches!(
-                file(self.settings, name)
+                file(self.daemon, name)
                     .read()
                     .map(|owners| owners.map(has_data)),
                 Ok(Some(true))
@@ -142,8 +141,7 @@ impl OwnStorage<'_> {
             return Ok(None);
         }
         guest.defined.needs.clear();
-        let host =
-            HostCheck::new(self.settings).survey(self.settings, std::slice::from_ref(&guest));
+        let host = HostCheck::new(self.daemon).survey(self.daemon, std::slice::from_ref(&guest));
         // A time-out would count as that of a start, whose process may still appear.
         let host =
             host.map_err(|_| Fault::Said("libvirt does not report its storage".to_owned()))?;
@@ -178,11 +176,11 @@ impl OwnStorage<'_> {
             ))
         };
         let guest = Guest {
-            owners: file(self.settings, name)
+            owners: file(self.daemon, name)
                 .read()
                 .unwrap_or_else(unknown)
                 .unwrap_or_default(),
-            allowed: allowed(self.settings, name),
+            allowed: allowed(self.daemon, name),
             ..Guest::default()
         };
         let places = Vec::from_iter(
@@ -195,7 +193,7 @@ impl OwnStorage<'_> {
             return Ok(());
         }
         let what = format!("twinblk refuses to start {domain}");
-        let report = ErrorReport::new(Code::LibvirtActionRefused, what, foreign_storage(&places));
+        let report = Code::LibvirtActionRefused.error(what, foreign_storage(&places));
         Err(report.steps(steps_past_foreign_storage(name, &places, &guest.allowed)))
     }
 
@@ -206,7 +204,7 @@ impl OwnStorage<'_> {
     ) -> io::Result<(Owners, io::Result<()>)> {
         static CHANGING: Guarded<()> = Guarded::new(());
         let _alone = CHANGING.lock();
-        let file = file(self.settings, &self.resource.name);
+        let file = file(self.daemon, &self.resource.name);
         // Without a record, the stores of a guest that has just failed over may all be the peer's.
         let (before, is_doubtful) = match file.read() {
             Ok(Some(owners)) => (owners, false),
@@ -230,10 +228,10 @@ impl OwnStorage<'_> {
 
     fn residence(self) -> Residence {
         match self
-            .board
+            .daemon
             .read(|board| primary_of(board, self.resource.id()))
         {
-            Some((_, primary)) if primary == self.settings.node() => Residence::Here,
+            Some((_, primary)) if primary == self.daemon.node() => Residence::Here,
             Some(_) => Residence::OnPeer,
             None => Residence::Unknown,
         }
@@ -241,19 +239,19 @@ impl OwnStorage<'_> {
 
     fn has_failed_over(self) -> bool {
         let activation =
-            (self.board).read(|board| board.known(self.resource.id()).guest.activation);
+            (&self.daemon.board).read(|board| board.known(self.resource.id()).guest.activation);
         activation.is_some_and(|activation| activation.change == PrimaryChange::Unplanned)
     }
 
     fn resource_names(self) -> Vec<String> {
-        let all = self.settings.resources().all();
+        let all = self.daemon.resources().all();
         Vec::from_iter(all.iter().map(|resource| resource.name.clone()))
     }
 }
 
 /// The key `allow-unreplicated`.
-pub(super) fn allowed(settings: &Settings, resource: &str) -> Vec<String> {
-    settings.guest_of(resource).allow_unreplicated
+pub(super) fn allowed(daemon: &Daemon, resource: &str) -> Vec<String> {
+    daemon.guest_of(resource).allow_unreplicated
 }
 
 /// The places of the stores in a definition that are no exports, for [`OwnStorage::check_hook`].
@@ -264,16 +262,14 @@ pub(crate) fn unreplicated_places(definition: &str) -> Vec<String> {
 }
 
 /// So that the record does not apply to a new resource of the same name.
-pub(crate) fn forget(settings: &Settings, resource: &str) {
-    file(settings, resource).remove().ok();
+pub(crate) fn forget(daemon: &Daemon, resource: &str) {
+    file(daemon, resource).remove().ok();
 }
 
 /// One file for each resource, which older versions ignore.
-fn file(settings: &Settings, resource: &str) -> StateFile<Owners> {
-    Kind::new(Format::new(text, parse), OnDamage::Replace, OnFull::Fail).at(
-        settings.state_dir(),
-        &format!("own-storage/{resource}.json"),
-    )
+fn file(daemon: &Daemon, resource: &str) -> StateFile<Owners> {
+    Kind::new(Format::new(text, parse), OnDamage::Replace, OnFull::Fail)
+        .at(daemon.state_dir(), &format!("own-storage/{resource}.json"))
 }
 
 fn text(owners: &Owners) -> String {
@@ -307,11 +303,10 @@ mod tests {
     #[test]
     fn the_hook_refuses_a_store_that_came_from_the_peer_also_if_the_record_is_damaged() {
         let (host, _peer) = pair();
-        let (settings, node) = (host.settings(), host.for_monitors());
-        let resource = settings.resources().all()[0].clone();
+        let daemon = host.daemon();
+        let resource = daemon.resources().all()[0].clone();
         let storage = OwnStorage {
-            settings: &settings,
-            board: &node.board,
+            daemon: &daemon,
             resource: &resource,
         };
         let start = || storage.check_hook("web", &unreplicated_places(DEFINITION));
@@ -325,7 +320,7 @@ mod tests {
                 .any(|step| step.ends_with("allow-unreplicated /srv/share")),
             "{refusal:?}"
         );
-        std::fs::write(file(&settings, &resource.name).path(), "{").unwrap();
+        std::fs::write(file(&daemon, &resource.name).path(), "{").unwrap();
         start().unwrap_err();
         storage.check_hook("web", &[]).unwrap();
     }

@@ -13,7 +13,7 @@ use crate::peer::relay::PeerClient;
 use crate::report::errors::guest_fault;
 use crate::report::progress::Voice;
 use crate::report::readiness::{Subject, migration, step};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::host_check::{HostCheck, fingerprint};
 use twinblk_host::libvirt::qemu_uid_in;
 use twinblk_host::rpc;
@@ -23,9 +23,9 @@ use twinblk_policy::guests::definition::needs::{Footprint, Need, StoreKind};
 use twinblk_policy::readiness::guest::{Finding, Guest, Lack, Remedy, Supply, assess};
 use twinblk_policy::readiness::migration::{Migration, Route};
 
-pub(crate) fn describe(settings: &Settings, domain: &str) -> Result<GuestDescription, ErrorReport> {
-    let (mut check, mut description) = (HostCheck::patient(settings), GuestDescription::default());
-    let failed = |fault| libvirt_failed(settings, &fault);
+pub(crate) fn describe(daemon: &Daemon, domain: &str) -> Result<GuestDescription, ErrorReport> {
+    let (mut check, mut description) = (HostCheck::patient(daemon), GuestDescription::default());
+    let failed = |fault| libvirt_failed(daemon, &fault);
     description.definition = check.definition(domain).map_err(failed)?;
     let mut guest = guest_of(&description).map_err(failed)?;
     for need in &guest.defined.needs {
@@ -39,7 +39,7 @@ pub(crate) fn describe(settings: &Settings, domain: &str) -> Result<GuestDescrip
         .defined
         .needs
         .retain(|it| matches!(it, Need::File { .. } | Need::PoolVolume { .. }));
-    let host = check.survey(settings, from_ref(&guest)).map_err(failed)?;
+    let host = check.survey(daemon, from_ref(&guest)).map_err(failed)?;
     for fact in host.facts_behind(&guest.defined.needs) {
         // The other host should mount a file server, and not get a copy beneath the mount point.
         if let (Need::File { path, .. }, Supply::Present | Supply::Lacking(Lack::LostAtBoot)) =
@@ -68,14 +68,14 @@ fn guest_of(description: &GuestDescription) -> Result<Guest, Fault> {
 
 /// Carries out the `agreed` remedies, and reports what is left.
 pub(crate) fn prepare(
-    settings: &Settings,
+    daemon: &Daemon,
     peers: &PeerClient,
     subject: &Subject<'_>,
     agreed: &[String],
     voice: &mut Voice<'_>,
 ) -> Result<ReadinessReport, ErrorReport> {
-    let failed = |fault| libvirt_failed(settings, &fault);
-    let mut check = HostCheck::patient(settings);
+    let failed = |fault| libvirt_failed(daemon, &fault);
+    let mut check = HostCheck::patient(daemon);
     let (mut guest, description) = if subject.home == subject.node {
         let guest = check
             .guests(&[subject.domain])
@@ -90,9 +90,9 @@ pub(crate) fn prepare(
         let description = peers.ask(rpc::describe_guest(subject.domain))?;
         (guest_of(&description).map_err(failed)?, description)
     };
-    for resource in settings.resources().all() {
+    for resource in daemon.resources().all() {
         if libvirt_guest(&resource).is_some_and(|table| table.domain == subject.domain) {
-            guest.allowed = own_storage::allowed(settings, &resource.name);
+            guest.allowed = own_storage::allowed(daemon, &resource.name);
         }
     }
     let remedies_of =
@@ -106,7 +106,7 @@ pub(crate) fn prepare(
         _ => step(remedy, subject.node),
     };
     let survey = |check: &mut HostCheck| {
-        let mut host = check.survey(settings, from_ref(&guest)).map_err(failed)?;
+        let mut host = check.survey(daemon, from_ref(&guest)).map_err(failed)?;
         // No guest is called protected on the strength of what a hook might do.
         host.has_start_hook = false;
         let mut findings = assess(&guest, &[], &host);
@@ -116,7 +116,7 @@ pub(crate) fn prepare(
         Ok::<_, ErrorReport>((findings, remedies))
     };
     let qemu_uid = || {
-        let capabilities = settings.libvirt().patient().capabilities();
+        let capabilities = daemon.libvirt().patient().capabilities();
         Ok::<_, ErrorReport>(qemu_uid_in(&capabilities?).unwrap_or(0))
     };
     if !agreed.is_empty() {
@@ -145,10 +145,13 @@ pub(crate) fn prepare(
                 _ => Ok(()),
             };
             done.map_err(|error| twinblk_host::system_error::without_device(&what, &error))?;
-            settings.libvirt().apply(remedy).map_err(|error| {
-                ErrorReport::new(Code::LibvirtFailed, what, guest_fault(&error.into())).next(
-                    format!("fix that on {}, then run the command again", subject.node),
-                )
+            daemon.libvirt().apply(remedy).map_err(|error| {
+                Code::LibvirtFailed
+                    .error(what, guest_fault(&error.into()))
+                    .next(format!(
+                        "fix that on {}, then run the command again",
+                        subject.node
+                    ))
             })?;
         }
     }
@@ -156,7 +159,7 @@ pub(crate) fn prepare(
     let is_peers = subject.home != subject.node;
     let compared = is_peers.then_some(subject.domain);
     let time = Some(Timeout::Change + Timeout::Change);
-    let comparison = Comparison::fetch(settings, peers, &check, compared.as_slice(), time)?;
+    let comparison = Comparison::fetch(daemon, peers, &check, compared.as_slice(), time)?;
     findings.extend(comparison.as_ref().and_then(|it| it.clock(&guest.defined)));
     let mut report = Assessment::of(&findings, &guest, subject, None).report;
     if is_peers {
@@ -167,7 +170,7 @@ pub(crate) fn prepare(
         .as_ref()
         .and_then(|it| it.migration(subject.domain, Route::default()))
     {
-        let found = objections(settings, &mut check, &migration, &guest, subject);
+        let found = objections(daemon, &mut check, &migration, &guest, subject);
         report.migration_blockers = Some(found.map_err(failed)?);
     }
     report.remedies = remedies.iter().map(words).collect();
@@ -179,14 +182,14 @@ pub(crate) fn prepare(
 
 /// Why the peer's guest should not be set to migrate live, in either direction.
 fn objections(
-    settings: &Settings,
+    daemon: &Daemon,
     check: &mut HostCheck,
     migration: &Migration<'_>,
     guest: &Guest,
     subject: &Subject<'_>,
 ) -> Result<Vec<Problem>, Fault> {
     let host = check.survey(
-        settings,
+        daemon,
         &[guest.clone(), migration.further_needs(&guest.defined)],
     )?;
     let [forth, back] = migration.objections(&guest.defined, &host);

@@ -14,8 +14,8 @@ use twinblk_api::{Code, Problem, Severity};
 
 use crate::report::readiness::Subject;
 use crate::state::board::{Board, GuestBoard, Presence};
+use crate::state::daemon::Daemon;
 use crate::state::guest_state::primary_of;
-use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::files::try_reflink;
 use twinblk_host::libvirt::{Libvirt, release};
@@ -72,8 +72,7 @@ pub(crate) struct TransportCheck {
 impl TransportCheck {
     pub(crate) fn problems(
         &mut self,
-        settings: &Settings,
-        board: &Board,
+        daemon: &Daemon,
         resource: &ResourceConfig,
         guest: &Guest,
     ) -> Vec<Problem> {
@@ -87,9 +86,11 @@ impl TransportCheck {
         let Some(table) = resource.guest.as_ref().filter(|_| is_used) else {
             return Vec::new();
         };
-        self.ask_qemu_version(settings);
+        self.ask_qemu_version(daemon);
         let id = resource.id();
-        let has_disk = board.engine(resource, |engine| engine.disk == DiskState::UpToDate);
+        let has_disk = daemon
+            .board
+            .engine(resource, |engine| engine.disk == DiskState::UpToDate);
         let is_private = |socket: &&String| {
             Path::new(socket)
                 .metadata()
@@ -98,8 +99,8 @@ impl TransportCheck {
         let mut disks = resource
             .volumes
             .iter()
-            .map(|volume| &volume.replica(settings.node()).disk);
-        let pid = board.read(|board| board.known(id).guest.shown.as_ref()?.pid);
+            .map(|volume| &volume.replica(daemon.node()).disk);
+        let pid = daemon.read(|board| board.known(id).guest.shown.as_ref()?.pid);
         let guest_qemu = self.guest_qemus.entry(id).or_default();
         let qemu = self.qemu.map(|installed| guest_qemu.oldest(pid, installed));
         let around = Surroundings {
@@ -107,23 +108,23 @@ impl TransportCheck {
             lacks_snapshots: has_disk && disks.any(|disk| self.can_snapshot(disk) == Some(false)),
             qemu,
         };
-        let primary = board
+        let primary = daemon
             .read(|board| primary_of(board, id))
             .filter(|_| table.replicate_state);
-        let home = primary.map_or(settings.name(), |(_, node)| settings.node_name(node));
-        let worded = |conflict| problem(settings, conflict, &resource.name, &table.domain, home);
+        let home = primary.map_or(daemon.name(), |(_, node)| daemon.node_name(node));
+        let worded = |conflict| problem(daemon, conflict, &resource.name, &table.domain, home);
         conflicts(defined, live, &around)
             .into_iter()
             .map(worded)
             .collect()
     }
 
-    fn ask_qemu_version(&mut self, settings: &Settings) {
+    fn ask_qemu_version(&mut self, daemon: &Daemon) {
         let is_recent = |at| clock::now().since(at) <= VERSION_AGE_MAX;
         if self.version_asked_at.is_some_and(is_recent) {
             return;
         }
-        let libvirt = (settings.config().node(settings.node())).map(Libvirt::for_checks);
+        let libvirt = (daemon.config().node(daemon.node())).map(Libvirt::for_checks);
         let qemu = libvirt.and_then(|it| release(&it.versions().ok()?.qemu?));
         self.qemu = qemu.or(self.qemu);
         self.version_asked_at = Some(clock::now());
@@ -153,14 +154,8 @@ impl TransportCheck {
 }
 
 /// `home` is the host on which the guest is edited.
-fn problem(
-    settings: &Settings,
-    conflict: Conflict,
-    name: &str,
-    domain: &str,
-    home: &str,
-) -> Problem {
-    let (here, typed) = (settings.name(), quoted(domain));
+fn problem(daemon: &Daemon, conflict: Conflict, name: &str, domain: &str, home: &str) -> Problem {
+    let (here, typed) = (daemon.name(), quoted(domain));
     let repair = format!("on {home}: twinadm guest transport {typed} vhost-user");
     let restart = format!("then, if it runs: twinadm restart {name}");
     let problem = match conflict {
@@ -201,7 +196,7 @@ fn problem(
             let mut problem = Problem::new(Code::NoLiveBackup, what)
                 .why("its disks cannot have snapshots, and with vhost-user its data do not pass through QEMU")
                 .steps([format!("on {home}: twinadm guest transport {typed} nbd"), restart, "or move its disks to LVM, XFS or Btrfs: twinadm help replace-disk".to_owned()]);
-            if settings.backup_of(name).plan(name).is_none() {
+            if daemon.backup_of(name).plan(name).is_none() {
                 problem.severity = Severity::Note;
             }
             problem

@@ -5,7 +5,7 @@ use twinblk_api::Status;
 
 use super::status::{Moment, StatusContext, assemble};
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 
 pub(crate) fn moment() -> Moment {
     Moment {
@@ -15,14 +15,14 @@ pub(crate) fn moment() -> Moment {
 }
 
 /// The status of one resource, or of all. It lacks placement, idle clients and the watchdog, which come from files.
-pub(crate) fn board_status(settings: &Settings, board: &Board, resource: Option<&str>) -> Status {
+pub(crate) fn board_status(daemon: &Daemon, resource: Option<&str>) -> Status {
     let moment = moment();
     let context = StatusContext {
-        config: settings.config(),
-        protocol: settings.net_protocol(),
-        resources: &settings.resources().all(),
-        node: settings.node(),
-        run_dir: settings.run_dir(),
+        config: daemon.config(),
+        protocol: daemon.net_protocol(),
+        resources: &daemon.resources().all(),
+        node: daemon.node(),
+        run_dir: daemon.run_dir(),
     };
-    board.read(|board| assemble(context, board, moment, resource))
+    daemon.read(|board| assemble(context, board, moment, resource))
 }

@@ -6,24 +6,24 @@ use tracing::Level;
 use twinblk_api::HistoryEntry;
 
 use super::transitions::Transition;
+use crate::state::daemon::Daemon;
 use crate::state::history::History;
 use crate::state::hook_state::FENCE;
-use crate::state::settings::Settings;
 use twinblk_os::log::message_ids;
 use twinblk_policy::fencing::Witness;
 use twinblk_quorum::controller::{ControllerEvent, Evidence, StepDownReason};
 
 /// Logs an event, and adds it to `history` if it is a decision.
 #[deny(clippy::wildcard_enum_match_arm)]
-pub(crate) fn note_event(settings: &Settings, history: &History, event: &ControllerEvent) {
-    let mut by = settings.name();
+pub(crate) fn note_event(daemon: &Daemon, history: &History, event: &ControllerEvent) {
+    let mut by = daemon.name();
     let (id, level, kind, view, text) = match event {
         ControllerEvent::NodeSeen { node } => {
-            let (message_id, peer) = (message_ids::NODE, settings.node_name(*node));
+            let (message_id, peer) = (message_ids::NODE, daemon.node_name(*node));
             return tracing::info!(message_id, peer, "{peer} answers");
         }
         ControllerEvent::NodeLost { node } => {
-            let (message_id, peer) = (message_ids::NODE, settings.node_name(*node));
+            let (message_id, peer) = (message_ids::NODE, daemon.node_name(*node));
             return tracing::warn!(message_id, peer, "{peer} does not answer");
         }
         ControllerEvent::Activated { resource, view } => {
@@ -36,8 +36,8 @@ pub(crate) fn note_event(settings: &Settings, history: &History, event: &Control
             (resource, Level::WARN, "secondary", None, text)
         }
         ControllerEvent::ViewChanged { resource, view } => {
-            by = settings.node_name(view.primary);
-            let text = view_words(settings, view);
+            by = daemon.node_name(view.primary);
+            let text = view_words(daemon, view);
             (resource, Level::INFO, "view", Some(view.number), text)
         }
         ControllerEvent::LeaseLapsed { resource } => {
@@ -53,7 +53,7 @@ pub(crate) fn note_event(settings: &Settings, history: &History, event: &Control
             seal,
             evidence,
         } => {
-            let peer = settings.peer_name();
+            let peer = daemon.peer_name();
             let why = match evidence {
                 Evidence::HandedOver => format!("{peer} reported that it no longer serves"),
                 Evidence::Fenced => format!("{peer} was confirmed as dead"),
@@ -94,7 +94,7 @@ pub(crate) fn note_event(settings: &Settings, history: &History, event: &Control
         }
         ControllerEvent::PeerRestart { .. } | ControllerEvent::ConsentWanted { .. } => return,
     };
-    let (resource, message_id) = (settings.resource_name(*id), message_id(kind));
+    let (resource, message_id) = (daemon.resource_name(*id), message_id(kind));
     let view = view.map(|view| view.0);
     match level {
         Level::ERROR => tracing::error!(message_id, resource, view, "{text}"),
@@ -102,13 +102,13 @@ pub(crate) fn note_event(settings: &Settings, history: &History, event: &Control
         _ => tracing::info!(message_id, resource, view, "{text}"),
     }
     let by = Some(by.to_owned());
-    note_history(settings, history, *id, kind, view, by, text);
+    note_history(daemon, history, *id, kind, view, by, text);
 }
 
 /// Logs that a state of a resource changed.
-pub(crate) fn note_transition(settings: &Settings, resource: ResourceId, transition: &Transition) {
-    let resource = settings.resource_name(resource);
-    let peer = settings.peer_name();
+pub(crate) fn note_transition(daemon: &Daemon, resource: ResourceId, transition: &Transition) {
+    let resource = daemon.resource_name(resource);
+    let peer = daemon.peer_name();
     let text = transition.sentence(peer);
     let peer = transition.of_peer.then_some(peer);
     let (message_id, old, new) = (transition.message_id, &transition.old, &transition.new);
@@ -120,7 +120,7 @@ pub(crate) fn note_transition(settings: &Settings, resource: ResourceId, transit
 
 /// Adds a decision to `history`, if its resource is configured here.
 pub(crate) fn note_history(
-    settings: &Settings,
+    daemon: &Daemon,
     history: &History,
     resource: ResourceId,
     kind: &str,
@@ -129,10 +129,10 @@ pub(crate) fn note_history(
     text: String,
 ) {
     // The arbitrator votes on thousands of resources, and nobody asks it for their history.
-    let Some(resource) = settings
+    let Some(resource) = daemon
         .resources()
         .with_id(resource)
-        .filter(|_| settings.node().is_data())
+        .filter(|_| daemon.node().is_data())
     else {
         return;
     };
@@ -147,8 +147,8 @@ pub(crate) fn note_history(
 }
 
 /// Describes a view, such as `view 7 (TookOver), Primary kvm-b: kvm-b serves instead of kvm-a, alone`.
-fn view_words(settings: &Settings, view: &View) -> String {
-    let name = |node| settings.node_name(node);
+fn view_words(daemon: &Daemon, view: &View) -> String {
+    let name = |node| daemon.node_name(node);
     let (primary, other) = (name(view.primary), name(view.primary.peer()));
     let why = match view.cause {
         ViewCause::Founded => {
@@ -171,7 +171,7 @@ fn view_words(settings: &Settings, view: &View) -> String {
         ViewCause::Forced => format!(
             "an operator made {} Primary by force: writes that it lacked are lost, and a replica that has them \
              is in split brain",
-            settings.node_name(view.primary)
+            daemon.node_name(view.primary)
         ),
         ViewCause::Resized => format!(
             "its size is now {}",
@@ -214,8 +214,8 @@ fn step_down_words(reason: StepDownReason) -> &'static str {
 }
 
 /// Raises the alarm that the peer lives, although `witness` has called it dead.
-pub(crate) fn note_alive(settings: &Settings, history: &History, witness: Witness) {
-    let peer = settings.peer_name();
+pub(crate) fn note_alive(daemon: &Daemon, history: &History, witness: Witness) {
+    let peer = daemon.peer_name();
     let text = match witness {
         Witness::Operator => format!(
             "{peer} was confirmed as dead, but has run all the time: guests may have run on both hosts, and \
@@ -227,24 +227,24 @@ pub(crate) fn note_alive(settings: &Settings, history: &History, witness: Witnes
         ),
     };
     tracing::error!(message_id = message_ids::ALARM, peer, "{text}");
-    for id in settings.resources().ids() {
-        note_local(settings, history, id, "alarm", text.clone());
+    for id in daemon.resources().ids() {
+        note_local(daemon, history, id, "alarm", text.clone());
     }
 }
 
 /// Adds what a hook did to the history of a resource.
-pub(crate) fn note_hook(settings: &Settings, history: &History, id: ResourceId, text: String) {
-    note_local(settings, history, id, "hook", text);
+pub(crate) fn note_hook(daemon: &Daemon, history: &History, id: ResourceId, text: String) {
+    note_local(daemon, history, id, "hook", text);
 }
 
 /// Adds what this node did by itself to the history of a resource.
 pub(crate) fn note_local(
-    settings: &Settings,
+    daemon: &Daemon,
     history: &History,
     id: ResourceId,
     kind: &str,
     text: String,
 ) {
-    let by = Some(settings.name().to_owned());
-    note_history(settings, history, id, kind, None, by, text);
+    let by = Some(daemon.name().to_owned());
+    note_history(daemon, history, id, kind, None, by, text);
 }

@@ -13,8 +13,8 @@ use twinblk_api::{Code, ErrorReport, GuestObstacle};
 
 use super::refusals::{MAY_TAKE_EFFECT, Names};
 use crate::state::board::BoardState;
+use crate::state::daemon::Daemon;
 use crate::state::newer_there::UNKNOWN_PLACE;
-use crate::state::settings::Settings;
 use twinblk_datapath::snapshot::AttachFailure;
 use twinblk_host::config::{ResourceConfig, duration_text};
 use twinblk_host::disk_users;
@@ -27,21 +27,21 @@ use twinblk_quorum::controller::{Blocker, Done, Order, OrderRefusal};
 const MORE_ABOUT_DISKS: &str = "more: /usr/share/doc/twinblk/recovery.md";
 
 /// The names that the controller does not know.
-pub(crate) fn names_of<'a>(settings: &'a Settings, resource: &'a ResourceConfig) -> Names<'a> {
+pub(crate) fn names_of<'a>(daemon: &'a Daemon, resource: &'a ResourceConfig) -> Names<'a> {
     Names {
         workload: resource.guest.as_ref().map_or("guest", |it| it.noun()),
-        ..names_for(settings, &resource.name)
+        ..names_for(daemon, &resource.name)
     }
 }
 
 /// The same for a resource that need not be configured.
-pub(crate) fn names_for<'a>(settings: &'a Settings, resource: &'a str) -> Names<'a> {
+pub(crate) fn names_for<'a>(daemon: &'a Daemon, resource: &'a str) -> Names<'a> {
     Names {
         workload: "guest",
         resource,
-        node: settings.name(),
-        peer: settings.peer_name(),
-        arbitrator: settings.config().arbitrator().map(|it| it.name.as_str()),
+        node: daemon.name(),
+        peer: daemon.peer_name(),
+        arbitrator: daemon.config().arbitrator().map(|it| it.name.as_str()),
     }
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn refusal_report(
         OrderRefusal::Undecided { .. } => Code::Undecided,
         _ => id.into(),
     };
-    let mut report = ErrorReport::new(code, explanation.what, explanation.why.join("; "));
+    let mut report = code.error(explanation.what, explanation.why.join("; "));
     let steps = match (id, order) {
         // How the resource could be served without the other voters does not help an operator who wants to stop
         // serving it.
@@ -161,7 +161,7 @@ pub(crate) fn order_outcome(
     let Some(result) = outcome else {
         let waited = duration_text(timeout);
         let why = format!("{MAY_TAKE_EFFECT}; there was no answer within {waited}");
-        let report = ErrorReport::new(Code::Unconfirmed, names.undecided(order), why);
+        let report = Code::Unconfirmed.error(names.undecided(order), why);
         return Err(report.next(format!("twinadm status {}", names.resource)));
     };
     result.map_err(|refusal| refusal_report(&refusal, order, names))
@@ -280,7 +280,7 @@ pub(crate) fn attach_report(
             steps_after_attach(id, failure, resource, name),
         ),
     };
-    ErrorReport::new(id, what, why).steps(steps)
+    id.error(what, why).steps(steps)
 }
 
 /// Why a connection between nodes is refused with this `status`.
@@ -656,7 +656,7 @@ pub(crate) fn directory_refusal(dir: &Path, error: &io::Error) -> ErrorReport {
         io::ErrorKind::PermissionDenied => Code::Permission,
         _ => Code::DirectoryUnusable,
     };
-    let report = ErrorReport::new(id, what, error.to_string());
+    let report = id.error(what, error.to_string());
     match error.kind() {
         io::ErrorKind::InvalidInput => {
             report.next("use a shorter path: the path of a socket has at most 107 bytes")

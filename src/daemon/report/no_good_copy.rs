@@ -7,24 +7,23 @@ use replicator::types::{NodeId, View};
 use super::errors::names_of;
 use super::refusals::Names;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::ResourceConfig;
 use twinblk_quorum::controller::{Blocker, PeerClaim};
 
 /// The steps in place of those for `blockers`, which keep this node from serving; `None` if the other node may be
 /// able to serve.
 pub(crate) fn steps_without_copy(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     resource: &ResourceConfig,
     blockers: &[Blocker],
 ) -> Option<Vec<String>> {
-    let (view, claim) = board.read(|board| {
+    let (view, claim) = daemon.read(|board| {
         let controller = board.controller_state(resource.id())?;
         Some((controller.view?, controller.peer))
     })?;
-    let is_circle = sends_to_peer(blockers) && is_unfit(settings.peer(), &view, claim);
-    is_circle.then(|| steps(&names_of(settings, resource)))
+    let is_circle = sends_to_peer(blockers) && is_unfit(daemon.peer(), &view, claim);
+    is_circle.then(|| steps(&names_of(daemon, resource)))
 }
 
 fn sends_to_peer(blockers: &[Blocker]) -> bool {

@@ -3,13 +3,13 @@
 use replicator::types::NodeId;
 use twinblk_api::{Access, Caller, Code, ErrorReport, Verb};
 
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_net::request::Asker;
 
 /// Who `asker` is to the node `target`. A request that this node forwards is judged as it will be there, which also
 /// protects a node of an older version.
-pub(super) fn caller(settings: &Settings, asker: Asker, target: NodeId) -> Caller {
-    match asker.relayed_by.unwrap_or(settings.node()) {
+pub(super) fn caller(daemon: &Daemon, asker: Asker, target: NodeId) -> Caller {
+    match asker.relayed_by.unwrap_or(daemon.node()) {
         _ if !asker.may_change => Caller::Reader,
         origin if !origin.is_data() && origin != target => Caller::Arbitrator,
         origin if origin != target => Caller::Host,
@@ -19,18 +19,18 @@ pub(super) fn caller(settings: &Settings, asker: Asker, target: NodeId) -> Calle
 
 /// Refuses a request that `asker` may not make of the node `target`.
 pub(super) fn authorize(
-    settings: &Settings,
+    daemon: &Daemon,
     command: &Verb,
     asker: Asker,
     target: NodeId,
 ) -> Result<(), ErrorReport> {
-    let (access, caller) = (command.access(), caller(settings, asker, target));
+    let (access, caller) = (command.access(), caller(daemon, asker, target));
     if access.admits(caller) {
         return Ok(());
     }
-    let name = settings.node_name(target);
+    let name = daemon.node_name(target);
     let (why, next) = match (caller, access) {
-        (Caller::Reader, _) => return Err(only_reads(settings, asker)),
+        (Caller::Reader, _) => return Err(only_reads(daemon, asker)),
         (_, Access::Daemon) => (
             "only the daemon of another host may make it",
             "use the command of which it is a step: twinadm apply, or twinadm move".to_owned(),
@@ -49,14 +49,14 @@ pub(super) fn authorize(
         ),
     };
     let what = format!("{name} does not accept this request");
-    Err(ErrorReport::new(Code::NotFromElsewhere, what, why).next(next))
+    Err(Code::NotFromElsewhere.error(what, why).next(next))
 }
 
-fn only_reads(settings: &Settings, asker: Asker) -> ErrorReport {
+fn only_reads(daemon: &Daemon, asker: Asker) -> ErrorReport {
     let by = asker.relayed_by.filter(|_| asker.doubted);
-    let Some(by) = by.map(|by| settings.node_name(by)) else {
+    let Some(by) = by.map(|by| daemon.node_name(by)) else {
         let why = format!("user {} may only read the status", asker.uid);
-        return ErrorReport::new(Code::Permission, "not permitted", why);
+        return Code::Permission.error("not permitted", why);
     };
     let why = format!(
         "the forwarding program cannot prove that it is the daemon of {by}: it has neither a port below 1024 \
@@ -64,9 +64,9 @@ fn only_reads(settings: &Settings, asker: Asker) -> ErrorReport {
     );
     let next = format!(
         "run the daemon of {by} with CAP_NET_BIND_SERVICE, or run the command on {}",
-        settings.name()
+        daemon.name()
     );
-    ErrorReport::new(Code::Permission, "not permitted", why).next(next)
+    Code::Permission.error("not permitted", why).next(next)
 }
 
 #[cfg(test)]

@@ -232,7 +232,7 @@ pub(crate) fn spawn_client(serve: impl FnOnce() -> io::Result<()> + Send + 'stat
 fn refuse_busy(stream: UnixStream) {
     let mut answers = StreamAnswers(Box::new(stream));
     let why = format!("{CLIENTS_MAX} clients are being served");
-    let report = ErrorReport::new(Code::Busy, "too many clients on the control socket", why);
+    let report = Code::Busy.error("too many clients on the control socket", why);
     // Does not block the accepting thread: the buffer of a new socket has room for one line.
     drop(answers.send(&Reply::Error(report)));
 }
@@ -288,7 +288,7 @@ pub(crate) fn converse(
         Ok(None) => Ok(()),
         Err(why) => {
             let what = "this is not a request to twinblk";
-            let report = ErrorReport::new(Code::BadRequest, what, why.to_string());
+            let report = Code::BadRequest.error(what, why.to_string());
             answers.send(&Reply::Error(report))
         }
     };

@@ -60,11 +60,11 @@ use crate::quorum::handle::QuorumHandle;
 use crate::report::progress::Voice;
 use crate::state::automation::AutomationFile;
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::fences::Fences;
 use crate::state::guest_state::StateCopies;
 use crate::state::history::History;
 use crate::state::placement::PlacementFile;
-use crate::state::settings::Settings;
 use crate::state::shards::Shards;
 use crate::state::shutdown::Shutdown;
 use crate::state::snapshot_board::SnapshotWork;
@@ -75,8 +75,7 @@ use twinblk_net::wire::Wire;
 
 /// Routes a request, and gives each command the handles that it needs.
 pub(crate) struct Dispatcher {
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) board: Board,
+    pub(crate) daemon: Arc<Daemon>,
     pub(crate) quorum: Arc<QuorumHandle>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) peers: Arc<PeerClient>,
@@ -103,8 +102,7 @@ pub(crate) struct Dispatcher {
 impl Dispatcher {
     pub(super) fn adjuster(&self) -> Adjuster<'_> {
         Adjuster {
-            settings: &self.settings,
-            board: &self.board,
+            daemon: &self.daemon,
             claims: &self.claims,
             quorum: &self.quorum,
             shards: &self.shards,
@@ -113,8 +111,7 @@ impl Dispatcher {
 
     pub(super) fn snapshots_of<'a>(&'a self, resource: &'a ResourceConfig) -> Subject<'a> {
         Subject {
-            settings: &self.settings,
-            board: &self.board,
+            daemon: &self.daemon,
             claims: &self.claims,
             snapshots: &self.snapshots,
             shards: &self.shards,
@@ -125,8 +122,7 @@ impl Dispatcher {
 
     pub(super) fn guest_states(&self) -> GuestStateSteps<'_> {
         GuestStateSteps {
-            settings: &self.settings,
-            board: &self.board,
+            daemon: &self.daemon,
             peers: &self.peers,
             history: &self.history,
             copies: &self.state_copies,
@@ -136,7 +132,7 @@ impl Dispatcher {
 
     fn switches(&self) -> Switches<'_> {
         Switches {
-            settings: &self.settings,
+            daemon: &self.daemon,
             quorum: &self.quorum,
             file: &self.automation_file,
         }
@@ -144,8 +140,7 @@ impl Dispatcher {
 
     fn operations(&self) -> Operations<'_> {
         Operations {
-            settings: &self.settings,
-            board: &self.board,
+            daemon: &self.daemon,
             shards: &self.shards,
             peers: &self.peers,
         }
@@ -153,8 +148,7 @@ impl Dispatcher {
 
     fn drain(&self) -> Drain<'_> {
         Drain {
-            settings: &self.settings,
-            board: &self.board,
+            daemon: &self.daemon,
             mover: &self.mover,
             switches: self.switches(),
         }
@@ -162,8 +156,7 @@ impl Dispatcher {
 
     fn tunnel<'a>(&'a self, resource: &'a str) -> TunnelTarget<'a> {
         TunnelTarget {
-            settings: &self.settings,
-            board: &self.board,
+            daemon: &self.daemon,
             resource,
         }
     }
@@ -175,7 +168,7 @@ impl Dispatcher {
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> io::Result<()> {
-        let (settings, board, peers) = (&*self.settings, &self.board, &*self.peers);
+        let (daemon, board, peers) = (&*self.daemon, &self.daemon.board, &*self.peers);
         let (claims, quorum, shards) = (&*self.claims, &*self.quorum, &*self.shards);
         if let Err(report) = await_first_look(board, &request.verb) {
             return answers.send(&Reply::Error(report));
@@ -184,35 +177,32 @@ impl Dispatcher {
         let resource = resource.as_deref();
         match request.verb {
             Verb::Events2 { now, .. } => {
-                stream_events(settings, board, &self.reporter, resource, now, answers)
+                stream_events(daemon, &self.reporter, resource, now, answers)
             }
             Verb::Reexec => {
                 let shutdown = &self.shutdown;
-                reexec(settings, board, claims, quorum, peers, shutdown, answers)
+                reexec(daemon, claims, quorum, peers, shutdown, answers)
             }
             Verb::AnswerNet {
                 message_bytes,
                 clear,
-            } => answer_net(settings, peers, message_bytes, clear, answers),
+            } => answer_net(daemon, peers, message_bytes, clear, answers),
             Verb::Reserve { resource, alone } => {
-                reserve(settings, board, shards, &resource, alone, asker, answers)
+                reserve(daemon, shards, &resource, alone, asker, answers)
             }
             Verb::AwaitGuest { resource, ticket } => {
-                receive_guest(settings, board, shards, &resource, ticket, answers)
+                receive_guest(daemon, shards, &resource, ticket, answers)
             }
             Verb::Tunnel {
                 resource,
                 ticket,
                 stream,
             } => self.tunnel(&resource).serve(ticket, stream, answers),
-            Verb::PauseForwarded { resources } => {
-                pause_for_peer(settings, board, &resources, answers)
-            }
-            Verb::Part { order } => make_node_part(settings, quorum, &order, asker, answers),
-            Verb::Disks { order } => provide_disks(settings, &order, asker, answers),
+            Verb::PauseForwarded { resources } => pause_for_peer(daemon, &resources, answers),
+            Verb::Part { order } => make_node_part(daemon, quorum, &order, asker, answers),
+            Verb::Disks { order } => provide_disks(daemon, &order, asker, answers),
             Verb::RemovePart { resource, step } => RemovePart {
-                settings,
-                board,
+                daemon,
                 quorum,
                 placement_file: &self.placement_file,
             }
@@ -241,10 +231,10 @@ impl Dispatcher {
             }
             Err(report) => format!("{order} refused, {}: {}", report.id, report.why),
         };
-        let (settings, history) = (&self.settings, &self.history);
-        for resource in settings.resources().all() {
+        let (daemon, history) = (&self.daemon, &self.history);
+        for resource in daemon.resources().all() {
             if only.is_none_or(|name| name == resource.name) {
-                note_command(settings, history, resource.id(), asker, text.clone());
+                note_command(daemon, history, resource.id(), asker, text.clone());
             }
         }
     }
@@ -256,40 +246,40 @@ impl Dispatcher {
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> Outcome {
-        let (settings, board, peers) = (&*self.settings, &self.board, &*self.peers);
+        let (daemon, board, peers) = (&*self.daemon, &self.daemon.board, &*self.peers);
         let (claims, quorum, reporter) = (&*self.claims, &*self.quorum, &*self.reporter);
         let (adjuster, switches) = (self.adjuster(), self.switches());
         let (history, losses) = (&*self.history, &*self.losses);
         let adjusted = |dry_run| move |changes| Reply::Adjusted { changes, dry_run };
         match verb {
-            Verb::Version => Ok(Reply::Version(version(settings))),
+            Verb::Version => Ok(Reply::Version(version(daemon))),
             Verb::Status { resource } => {
-                check_known(settings, resource.as_deref())?;
+                check_known(daemon, resource.as_deref())?;
                 if let Some(name) = resource.as_deref().filter(|_| asker.relayed_by.is_some()) {
-                    recheck_guest(settings, board, name);
+                    recheck_guest(daemon, name);
                 }
                 let status = reporter.status(resource.as_deref());
-                let status = with_operations(settings, board, status, resource.as_deref());
+                let status = with_operations(daemon, status, resource.as_deref());
                 Ok(Reply::Status(Box::new(status)))
             }
-            Verb::Quorum => show_quorum(settings, board, quorum),
-            Verb::Host => describe_host(settings, board, reporter),
-            Verb::GuestCheck { requirements } => check_guest(settings, requirements),
-            Verb::WhatIf { kill } => what_if(settings, board, quorum, reporter, &kill),
+            Verb::Quorum => show_quorum(daemon, quorum),
+            Verb::Host => describe_host(daemon, reporter),
+            Verb::GuestCheck { requirements } => check_guest(daemon, requirements),
+            Verb::WhatIf { kill } => what_if(daemon, quorum, reporter, &kill),
             Verb::End { resource } => {
-                end_resource(settings, board, claims, quorum, &resource, timeout, answers)
+                end_resource(daemon, claims, quorum, &resource, timeout, answers)
             }
             Verb::VolumeUse {
                 resource,
                 volume,
                 may_leave,
-            } => volume_use(settings, board, &resource, volume, may_leave).map(Reply::VolumeUse),
+            } => volume_use(daemon, &resource, volume, may_leave).map(Reply::VolumeUse),
             Verb::Apply {
                 resource,
                 dry_run,
                 force,
             } => Apply { adjuster, peers }.run(resource.as_deref(), dry_run, force),
-            Verb::ListFiles => list_files(settings, asker),
+            Verb::ListFiles => list_files(daemon, asker),
             Verb::FetchFiles => fetch_files(adjuster, peers, asker).map(adjusted(false)),
             Verb::Adjust { resource, dry_run } => {
                 adjust(adjuster, resource.as_deref(), dry_run).map(adjusted(dry_run))
@@ -299,38 +289,34 @@ impl Dispatcher {
             Verb::NodeResume => switches.node_resume(),
             Verb::Maintenance { on } => switches.maintenance(on),
             Verb::FreezeAutomation { on } => switches.freeze_automation(on),
-            Verb::ConfirmFenced { dead } => {
-                confirm_fenced(settings, board, &self.fences, quorum, &dead)
-            }
+            Verb::ConfirmFenced { dead } => confirm_fenced(daemon, &self.fences, quorum, &dead),
             Verb::DrillIsolate { isolated, time_ms } => drill_isolate(
-                settings,
+                daemon,
                 peers,
                 &isolated,
                 Duration::from_millis(time_ms),
                 asker,
             ),
             Verb::VoterReadmit { voter } => {
-                restore_vote(settings, board, quorum, &voter, false, timeout, answers)
+                restore_vote(daemon, quorum, &voter, false, timeout, answers)
             }
             Verb::VoterReplace { voter } => {
-                restore_vote(settings, board, quorum, &voter, true, timeout, answers)
+                restore_vote(daemon, quorum, &voter, true, timeout, answers)
             }
             Verb::BenchNet { peer, time_ms } => {
-                bench_net(settings, peers, &peer, time_ms, asker, answers)
+                bench_net(daemon, peers, &peer, time_ms, asker, answers)
             }
             Verb::Operation { request } => {
-                let calls = self
-                    .operation_calls
-                    .ok_or_else(|| holds_no_data(settings))?;
+                let calls = self.operation_calls.ok_or_else(|| holds_no_data(daemon))?;
                 (calls.answer)(self.operations(), request, timeout, asker, answers)
             }
             Verb::Content { resource, query } => {
-                let resource = find_resource(settings, &resource)?;
+                let resource = find_resource(daemon, &resource)?;
                 content::answer(self.snapshots_of(&resource), query).map(Reply::Content)
             }
-            Verb::Encryption => Ok(encryption::describe(settings)),
+            Verb::Encryption => Ok(encryption::describe(daemon)),
             Verb::Measure(subject) => {
-                measure(settings, &self.quorum, peers, &subject, asker, answers)
+                measure(daemon, &self.quorum, peers, &subject, asker, answers)
             }
             Verb::NotifySync { intent } => Ok(self.notifier.answer_sync(intent, asker)),
             Verb::NotifyRelay { receiver, message } => {
@@ -344,39 +330,39 @@ impl Dispatcher {
                 let handles = self.mover.power();
                 power::answer(handles, &self.history, &request, timeout, asker, answers)
             }
-            Verb::Readiness(step) => answer_readiness(settings, board, peers, &step, answers),
+            Verb::Readiness(step) => answer_readiness(daemon, peers, &step, answers),
             Verb::BackupEvent {
                 resource,
                 event,
                 stamp,
-            } => backup::record_event(settings, &resource, event, stamp),
+            } => backup::record_event(daemon, &resource, event, stamp),
             Verb::CheckFiles { resource, force } => {
-                check_files(settings, board, peers, resource.as_deref(), force, asker)
+                check_files(daemon, peers, resource.as_deref(), force, asker)
             }
             Verb::CheckForwarded { resource, count } => confirm_forwarded(board, &resource, count),
             Verb::ArrivePaused {
                 resource,
                 ticket,
                 paused,
-            } => set_paused(settings, &resource, ticket, paused),
+            } => set_paused(daemon, &resource, ticket, paused),
             Verb::TunnelCheck { resource } => self.tunnel(&resource).check(),
             Verb::AcceptLoss { resource } => {
-                accept_loss(settings, board, losses, peers, history, &resource, asker)
+                accept_loss(daemon, losses, peers, history, &resource, asker)
             }
             Verb::GuestPart { resource, part } => {
-                guest_part(settings, &self.quorum, resource, part, asker)
+                guest_part(daemon, &self.quorum, resource, part, asker)
             }
-            Verb::Replace(step) => answer_replace(settings, board, step, asker),
+            Verb::Replace(step) => answer_replace(daemon, step, asker),
             // The rest of the hook's time is for the answer.
             Verb::LibvirtHook(action) => within(fixed::LIBVIRT_HOOK * 3 / 5, || {
-                answer_hook(settings, board, peers, history, &action)
+                answer_hook(daemon, peers, history, &action)
             }),
             Verb::DrillScratch { time_ms } => {
-                drill_scratch(settings, peers, Duration::from_millis(time_ms), asker)
+                drill_scratch(daemon, peers, Duration::from_millis(time_ms), asker)
             }
             Verb::DrainRestarting => self.drain().run(Unmigratable::Restarts, timeout, answers),
             verb => {
-                let carry_out = self.resource_verbs.ok_or_else(|| holds_no_data(settings))?;
+                let carry_out = self.resource_verbs.ok_or_else(|| holds_no_data(daemon))?;
                 carry_out(self, verb, timeout, asker, answers)
             }
         }
@@ -391,8 +377,8 @@ impl ControlHandler for Dispatcher {
         answers: &mut dyn Answers,
     ) -> io::Result<()> {
         let voice = &mut Voice::new(answers);
-        power::route(&self.settings, &self.board, &mut request, asker, voice);
-        match route(&self.settings, &self.board, request, asker) {
+        power::route(&self.daemon, &mut request, asker, voice);
+        match route(&self.daemon, request, asker) {
             Ok((target, request)) => {
                 let serve = |request: Request, answers: &mut dyn Answers| match target {
                     None => self.carry_out_here(request, asker, answers),

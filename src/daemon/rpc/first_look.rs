@@ -40,7 +40,8 @@ fn await_guests(board: &Board, resource: Option<ResourceId>) -> Result<(), Error
     });
     looked.ok_or_else(|| {
         let why = "the hypervisor has not answered since the daemon started";
-        ErrorReport::new(Code::TimedOut, "it is not known yet which guests run", why)
+        Code::TimedOut
+            .error("it is not known yet which guests run", why)
             .next("check libvirt, then run the command again")
     })
 }

@@ -16,7 +16,7 @@ use replicator::io::clock;
 use rustls::Connection;
 
 use super::incoming_calls::CallPolicy;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::{FileKind, read_source};
 use twinblk_host::identity::authority::Authority;
 use twinblk_host::identity::files::{self, NodeKeys};
@@ -57,10 +57,10 @@ impl Issuer {
     }
 
     /// The issuer of this node.
-    pub(crate) fn of(settings: &Settings) -> Self {
+    pub(crate) fn of(daemon: &Daemon) -> Self {
         Self {
-            cluster_file: settings.config_dir().join("twinblk.toml"),
-            ..Self::new(settings.state_dir().to_owned())
+            cluster_file: daemon.config_dir().join("twinblk.toml"),
+            ..Self::new(daemon.state_dir().to_owned())
         }
     }
 

@@ -56,13 +56,13 @@ pub(crate) fn carry_out(
     asker: Asker,
     answers: &mut dyn Answers,
 ) -> Outcome {
-    let (settings, placement_file) = (&*handles.settings, &*handles.placement_file);
+    let (daemon, placement_file) = (&*handles.daemon, &*handles.placement_file);
     let resource = resource_of(handles, &verb, asker)?;
-    let local = Local::new(settings, &handles.board, &resource);
+    let local = Local::new(daemon, &resource);
     match &verb {
         Verb::Primary { force, .. } => check_first_primary(local, &handles.peers, *force, asker)?,
         Verb::Connect { peer, .. } | Verb::Disconnect { peer, .. } => {
-            check_peer(settings, peer.as_deref())?
+            check_peer(daemon, peer.as_deref())?
         }
         Verb::Attach { volume, .. }
         | Verb::Detach { volume, .. }
@@ -70,10 +70,10 @@ pub(crate) fn carry_out(
         | Verb::Unmap { volume, .. } => check_volume(&resource, *volume)?,
         _ => {}
     }
-    let choice = begin_choice(settings, placement_file, &verb, asker);
+    let choice = begin_choice(daemon, placement_file, &verb, asker);
     let mut outcome = run(handles, local, verb, timeout, asker, answers);
     if let Some(choice) = choice {
-        end_choice(settings, placement_file, &choice, timeout, &mut outcome);
+        end_choice(daemon, placement_file, &choice, timeout, &mut outcome);
     }
     outcome
 }
@@ -84,15 +84,15 @@ fn resource_of(
     verb: &Verb,
     asker: Asker,
 ) -> Result<Arc<ResourceConfig>, ErrorReport> {
-    let (settings, name) = (&*handles.settings, verb.resource().ok_or_else(misrouted)?);
+    let (daemon, name) = (&*handles.daemon, verb.resource().ok_or_else(misrouted)?);
     // To take a new resource from the files is to adjust.
     if matches!(verb, Verb::Up { .. })
-        && settings.resources().named(name).is_none()
-        && Access::Configure.admits(caller(settings, asker, settings.node()))
+        && daemon.resources().named(name).is_none()
+        && Access::Configure.admits(caller(daemon, asker, daemon.node()))
     {
         adjust(handles.adjuster(), Some(name), false)?;
     }
-    find_resource(settings, name)
+    find_resource(daemon, name)
 }
 
 fn run(
@@ -104,8 +104,7 @@ fn run(
     answers: &mut dyn Answers,
 ) -> Outcome {
     let Dispatcher {
-        settings,
-        board,
+        daemon,
         quorum,
         shards,
         peers,
@@ -127,10 +126,10 @@ fn run(
     };
     match verb {
         Verb::Why { .. } => explain(local, quorum, reporter, history, placement_file),
-        Verb::History { count, .. } => show_history(settings, history, resource, count),
+        Verb::History { count, .. } => show_history(daemon, history, resource, count),
         Verb::Up { .. } => {
             let mut outcome = up(local, claims, quorum, shards, timeout, answers);
-            end_choice_by_up(settings, board, placement_file, name, &mut outcome);
+            end_choice_by_up(daemon, placement_file, name, &mut outcome);
             outcome
         }
         Verb::Down { force, .. } => down(local, claims, quorum, shards, force, timeout, answers),
@@ -139,7 +138,7 @@ fn run(
         Verb::Connect { .. } => set_connected(local, shards, true, timeout),
         Verb::Disconnect { .. } => {
             let (what, voice) = (format!("{name} stays connected"), &mut Voice::new(answers));
-            let mut forwarded = ForwardedPause::new(settings, board);
+            let mut forwarded = ForwardedPause::new(daemon);
             forwarded.here(std::slice::from_ref(&resource.name), &what, voice)?;
             forwarded.on_peer(peers, Some(name), &what, voice)?;
             set_connected(local, shards, false, timeout)
@@ -159,8 +158,8 @@ fn run(
         Verb::VolumeDel { volume, .. } => {
             delete_volume(adjuster, replicas, snapshots, volume, timeout, answers)
         }
-        Verb::Map { volume, .. } => map(settings, mapper, peers, resource, volume),
-        Verb::Unmap { volume, force, .. } => unmap(settings, mapper, resource, volume, force),
+        Verb::Map { volume, .. } => map(daemon, mapper, peers, resource, volume),
+        Verb::Unmap { volume, force, .. } => unmap(daemon, mapper, resource, volume, force),
         Verb::RefreshGuest { volume, .. } => refresh_guest(local, shards, volume, answers),
         Verb::SuspendIo { .. } => suspend_io(local, claims, shards, timeout),
         Verb::ResumeIo { .. } => resume_io(local, claims, shards, timeout, asker),
@@ -189,7 +188,7 @@ fn run(
         } => invalidate(local, shards, &from, yes_discard, timeout),
         Verb::Secondary { force, .. } => {
             let demoted = demote(local, claims, quorum, force, timeout, answers)?;
-            if let Some(transfer) = Transfer::of(settings, board, peers, resource) {
+            if let Some(transfer) = Transfer::of(daemon, peers, resource) {
                 transfer.after_demotion();
             }
             Ok(demoted)
@@ -197,7 +196,7 @@ fn run(
         Verb::GuestState { step, .. } => handles.guest_states().run(resource, &step, asker),
         Verb::Move { to, restart, .. } => {
             let voice = &mut Voice::new(answers);
-            if !restart && to == settings.peer_name() {
+            if !restart && to == daemon.peer_name() {
                 check_copies_agree(local)?;
             }
             mover.notice_start(resource, voice);
@@ -208,7 +207,7 @@ fn run(
             mover.move_resource(stop, resource, &to, timeout, voice)
         }
         Verb::PrePromote { .. } => {
-            PrePromoteRunner::new(settings, board, &handles.pre_promote_calls, quorum, history)
+            PrePromoteRunner::new(daemon, &handles.pre_promote_calls, quorum, history)
                 .pre_promote(reporter, resource)
         }
         Verb::ReleaseGuest { ticket, view, .. } => release_guest(local, ticket, ViewNumber(view)),
@@ -219,5 +218,5 @@ fn run(
 /// A mistake in this daemon is reported to the client, and the daemon goes on serving.
 pub(super) fn misrouted() -> ErrorReport {
     let why = "the request should have been handled elsewhere: this is a bug in the daemon";
-    ErrorReport::new(Code::BadRequest, "this node cannot do this", why)
+    Code::BadRequest.error("this node cannot do this", why)
 }

@@ -12,33 +12,27 @@ use crate::commands::resync::invalidate::invalidate_remote;
 use crate::commands::role::move_resource::{as_promotion, node_that_moves};
 use crate::commands::volume::delete::has_left;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_net::request::Asker;
 
 /// The other node that must carry out the request, or `None` for this one, and the request as it must be carried out.
 pub(super) fn route(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     request: Request,
     asker: Asker,
 ) -> Result<(Option<NodeId>, Request), ErrorReport> {
-    let mut request = as_promotion(settings, board, request, asker);
-    if let Some(wanted) = check(settings, &request, asker)? {
+    let mut request = as_promotion(daemon, request, asker);
+    if let Some(wanted) = check(daemon, &request, asker)? {
         return Ok((Some(wanted), request));
     }
     // The nodes may disagree about their roles, so a request follows those only once.
     let to_peer_if = |name: &str, is_so: fn(&Snapshot) -> bool| {
-        let is_there = board.engine(&*find_resource(settings, name)?, is_so);
-        Ok::<_, ErrorReport>((is_there && asker.relayed_by.is_none()).then(|| settings.peer()))
+        let is_there = daemon.board.engine(&*find_resource(daemon, name)?, is_so);
+        Ok::<_, ErrorReport>((is_there && asker.relayed_by.is_none()).then(|| daemon.peer()))
     };
     let target = match &request.verb {
         Verb::VolumeDel { resource, volume }
-            if has_left(
-                settings,
-                board,
-                &*find_resource(settings, resource)?,
-                *volume,
-            ) =>
+            if has_left(daemon, &*find_resource(daemon, resource)?, *volume) =>
         {
             None
         }
@@ -55,20 +49,20 @@ pub(super) fn route(
             peer,
             yes_discard,
         } => {
-            request.verb = invalidate_remote(settings, resource, peer, *yes_discard, asker)?;
-            Some(settings.peer())
+            request.verb = invalidate_remote(daemon, resource, peer, *yes_discard, asker)?;
+            Some(daemon.peer())
         }
         Verb::Move {
             resource,
             to,
             passed_on,
             ..
-        } => node_that_moves(settings, board, resource, to, *passed_on)?,
-        Verb::WhatIf { kill } => left_by(settings, find_node(settings, kill)?),
+        } => node_that_moves(daemon, resource, to, *passed_on)?,
+        Verb::WhatIf { kill } => left_by(daemon, find_node(daemon, kill)?),
         _ => None,
     };
     if let Some(target) = target {
-        request.node = Some(settings.node_name(target).to_owned());
+        request.node = Some(daemon.node_name(target).to_owned());
         if let Verb::Move { passed_on, .. } = &mut request.verb {
             *passed_on = true;
         }
@@ -77,39 +71,35 @@ pub(super) fn route(
 }
 
 /// Checks that the asker may make the request. Returns the other node that the request is for, if any.
-fn check(
-    settings: &Settings,
-    request: &Request,
-    asker: Asker,
-) -> Result<Option<NodeId>, ErrorReport> {
-    let other = addressee(settings, request, asker)?;
-    let target = other.unwrap_or(settings.node());
-    authorize(settings, &request.verb, asker, target)?;
+fn check(daemon: &Daemon, request: &Request, asker: Asker) -> Result<Option<NodeId>, ErrorReport> {
+    let other = addressee(daemon, request, asker)?;
+    let target = other.unwrap_or(daemon.node());
+    authorize(daemon, &request.verb, asker, target)?;
     Ok(other)
 }
 
 /// The node that the request names, unless it is this one.
 fn addressee(
-    settings: &Settings,
+    daemon: &Daemon,
     request: &Request,
     asker: Asker,
 ) -> Result<Option<NodeId>, ErrorReport> {
     let Some(wanted) = request
         .node
         .as_deref()
-        .filter(|wanted| *wanted != settings.name())
+        .filter(|wanted| *wanted != daemon.name())
     else {
         return Ok(None);
     };
     // Two nodes that disagree about names would pass a request to each other for ever.
     if let Some(by) = asker.relayed_by {
-        let what = format!("{} does not forward a request twice", settings.name());
-        let why = format!("{} asked it for {wanted}", settings.node_name(by));
+        let what = format!("{} does not forward a request twice", daemon.name());
+        let why = format!("{} asked it for {wanted}", daemon.node_name(by));
         let next = "compare the configurations of the nodes: they must be the same";
-        return Err(ErrorReport::new(Code::BadRequest, what, why).next(next));
+        return Err(Code::BadRequest.error(what, why).next(next));
     }
-    settings.config().node_id(wanted).map(Some).ok_or_else(|| {
+    daemon.config().node_id(wanted).map(Some).ok_or_else(|| {
         let what = format!("there is no node {wanted}");
-        ErrorReport::new(Code::NoSuchNode, what, "it is not configured")
+        Code::NoSuchNode.error(what, "it is not configured")
     })
 }

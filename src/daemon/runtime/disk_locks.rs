@@ -12,16 +12,16 @@ use nix::fcntl::OFlag;
 use replicator::io::qemu_lock;
 
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_os::listeners::DISK_LOCK;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 
 /// Locks the disks and metadata of all attached replicas, and returns the descriptors with their names.
-pub(super) fn take(settings: &Settings, board: &Board) -> Vec<(String, OwnedFd)> {
-    let (node, mut paths) = (settings.node(), Vec::new());
-    for resource in settings.resources().all() {
-        let is_attached = board.read(|board| {
+pub(super) fn take(daemon: &Daemon) -> Vec<(String, OwnedFd)> {
+    let (node, mut paths) = (daemon.node(), Vec::new());
+    for resource in daemon.resources().all() {
+        let is_attached = daemon.read(|board| {
             let shard = board.shard_state(resource.id());
             shard.is_some_and(|shard| shard.devices.is_some())
         });

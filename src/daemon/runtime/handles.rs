@@ -22,6 +22,7 @@ use crate::rpc::resource_verbs::ResourceVerbs;
 use crate::state::attachments::Attachments;
 use crate::state::automation::AutomationFile;
 use crate::state::board::{Board, MonitorPublishers, Publisher, subject};
+use crate::state::daemon::{Daemon, Invocation};
 use crate::state::engine_status::EngineStatus;
 use crate::state::fences::Fences;
 use crate::state::file_status::FileStatus;
@@ -32,7 +33,6 @@ use crate::state::operations::OperationClaims;
 use crate::state::placement::PlacementFile;
 use crate::state::power::PowerState;
 use crate::state::process_status::ProcessStatus;
-use crate::state::settings::{Invocation, Settings};
 use crate::state::shards::Shards;
 use crate::state::shutdown::Shutdown;
 use crate::state::snapshot_board::SnapshotWork;
@@ -52,8 +52,7 @@ use twinblk_quorum::controller::{ControllerSettings, Timing};
 
 /// All handles of one node. Nothing below `runtime` and `arbitrator` sees this.
 pub(crate) struct Handles {
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) board: Board,
+    pub(crate) daemon: Arc<Daemon>,
     pub(crate) quorum: Arc<QuorumHandle>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) peers: Arc<PeerClient>,
@@ -135,7 +134,8 @@ impl Handles {
             state_dir: state_dir.clone(),
         };
         let (board, publishers, monitor_publishers) = Board::with_publishers();
-        let settings = Arc::new(Settings::new(
+        let daemon = Arc::new(Daemon::new(
+            board,
             invocation,
             controller.node,
             config,
@@ -145,7 +145,7 @@ impl Handles {
             WorkloadHandle::new(publishers.workload_requests),
         ));
         if program == Program::Daemon {
-            operations::store::load(&settings, &board)?;
+            operations::store::load(&daemon)?;
         }
         let shutdown = Arc::new(Shutdown::new(publishers.shutdown)?);
         let quorum = Arc::new(QuorumHandle::new(&shutdown, publishers.automation)?);
@@ -158,16 +158,14 @@ impl Handles {
         ));
         let isolation = Arc::default();
         let peers = Arc::new(PeerClient::new(
-            &settings,
-            &board,
+            &daemon,
             publishers.peer_hooks,
             security.clone(),
             &isolation,
         ));
         let claims = Arc::new(Claims::new(publishers.claims));
         let mover = Mover {
-            settings: Arc::clone(&settings),
-            board: board.clone(),
+            daemon: Arc::clone(&daemon),
             claims: Arc::clone(&claims),
             moves: Arc::new(GuestMoves::new(publishers.moves, &placement_file)),
             quorum: Arc::clone(&quorum),
@@ -175,12 +173,11 @@ impl Handles {
             peers: Arc::clone(&peers),
             placement_file: Arc::clone(&placement_file),
         };
-        let reporter = Reporter::new(&settings, &board, &placement_file, &warden);
+        let reporter = Reporter::new(&daemon, &placement_file, &warden);
         Ok(Self {
-            notifier: Notifier::open(&settings, &board, publishers.notifications, &peers),
-            mapper: Arc::new(Mapper::new(&settings, &board, publishers.mappings, &shards)),
-            settings,
-            board,
+            notifier: Notifier::open(&daemon, publishers.notifications, &peers),
+            mapper: Arc::new(Mapper::new(&daemon, publishers.mappings, &shards)),
+            daemon,
             quorum,
             shards,
             peers,
@@ -213,8 +210,7 @@ impl Handles {
 
     pub(crate) fn for_monitors(&self) -> Arc<Node> {
         Arc::new(Node {
-            settings: Arc::clone(&self.settings),
-            board: self.board.clone(),
+            daemon: Arc::clone(&self.daemon),
             peers: Arc::clone(&self.peers),
             quorum: Arc::clone(&self.quorum),
             shards: Arc::clone(&self.shards),
@@ -227,8 +223,7 @@ impl Handles {
     /// Can be called once, since a node has one controller.
     pub(crate) fn for_beacon(&self) -> BeaconHandles {
         BeaconHandles {
-            settings: Arc::clone(&self.settings),
-            board: self.board.clone(),
+            daemon: Arc::clone(&self.daemon),
             publisher: self.controller_publisher.take(),
             fences: Arc::clone(&self.fences),
             moves: Arc::clone(&self.mover.moves),
@@ -249,8 +244,7 @@ impl Handles {
     ) -> Dispatcher {
         let (resource_verbs, operation_calls) = data_node.unzip();
         Dispatcher {
-            settings: Arc::clone(&self.settings),
-            board: self.board.clone(),
+            daemon: Arc::clone(&self.daemon),
             quorum: Arc::clone(&self.quorum),
             shards: Arc::clone(&self.shards),
             peers: Arc::clone(&self.peers),

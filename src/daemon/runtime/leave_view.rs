@@ -12,7 +12,7 @@ use replicator::types::{NodeId, ResourceId, View, VoterSet};
 use crate::commands::resource::up_down::running_resources;
 use crate::commands::role::majority::votes_seen;
 use crate::state::board::{Board, BoardState};
-use crate::state::settings::{Settings, timing};
+use crate::state::daemon::{Daemon, timing};
 use crate::state::shards::Shards;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Deadline, Timeout, sleep};
@@ -54,20 +54,15 @@ fn tie(board: &BoardState, resource: ResourceId, node: NodeId) -> Tie {
 
 /// Disconnects from each Primary and waits, for a limited time, until it goes on alone. A node that `comes_back` stays
 /// in the views that can be changed without its vote: a quick restart then costs no resync.
-pub(crate) fn part_from_primaries(
-    settings: &Settings,
-    board: &Board,
-    shards: &Shards,
-    comes_back: bool,
-) {
-    let timing = timing(settings.config().quorum.timing);
+pub(crate) fn part_from_primaries(daemon: &Daemon, shards: &Shards, comes_back: bool) {
+    let timing = timing(daemon.config().quorum.timing);
     let deadline = Deadline::after(Timeout::Brief.get().max(timing.suspicion * 2));
     let tie_of = |resource: &Arc<ResourceConfig>| {
-        board.read(|board| tie(board, resource.id(), settings.node()))
+        daemon.read(|board| tie(board, resource.id(), daemon.node()))
     };
-    let mut parting = running_resources(settings, board);
+    let mut parting = running_resources(daemon);
     let is_dispensable = |resource: &Arc<ResourceConfig>| {
-        board.read(|board| votes_seen(board, resource)) > VoterSet::MAJORITY
+        daemon.read(|board| votes_seen(board, resource)) > VoterSet::MAJORITY
     };
     parting.retain(|resource| {
         tie_of(resource) != Tie::None && !(comes_back && is_dispensable(resource))
@@ -81,11 +76,11 @@ pub(crate) fn part_from_primaries(
         sleep(settled);
     }
     for resource in &parting {
-        let parted = board.wait(deadline, |board| {
-            (tie(board, resource.id(), settings.node()) != Tie::Counted).then_some(())
+        let parted = daemon.wait(deadline, |board| {
+            (tie(board, resource.id(), daemon.node()) != Tie::Counted).then_some(())
         });
         if parted.is_none() {
-            let peer = settings.peer_name();
+            let peer = daemon.peer_name();
             tracing::warn!(
                 resource = resource.name,
                 "the view still counts on this node, so {peer} may hold its guests until this node is back"

@@ -18,12 +18,11 @@ use replicator::types::{Instant, NodeId, ResourceId};
 use twinblk_api::{Code, ErrorReport, UnusedFile};
 
 use super::args::Flags;
-use super::certificate_renewal;
 use super::handles::Handles;
 use super::leave_view::part_from_primaries;
 use super::sinks::NodeSink;
 use super::start::Failure;
-use super::{disk_locks, planned_restart};
+use super::{certificate_renewal, disk_locks, planned_restart};
 use crate::Program;
 use crate::commands::guest::start_guard::start_guard;
 use crate::commands::node::adjust::{self, configured as configured_as};
@@ -82,8 +81,8 @@ use crate::rpc::incoming_calls::{CallPolicy, IncomingCalls};
 use crate::rpc::join_issuer::Issuer;
 use crate::rpc::resource_verbs;
 use crate::state::board::MonitorPublishers;
+use crate::state::daemon::timing;
 use crate::state::granted_timing::Answered;
-use crate::state::settings::timing;
 use crate::workloads::unconfirmed_restart::freeze_guests;
 use crate::workloads::{self, GuestsThread};
 use twinblk_datapath as shard;
@@ -197,7 +196,7 @@ impl Running {
         .map_err(failed("eventfd"))?;
         let node = Arc::new(node);
         node.store_status.note_loaded(id, store.records());
-        node.settings.files().note_unused(unused_files);
+        node.daemon.files().note_unused(unused_files);
         note_without_file(&node, &store);
         node.shards.engines.recall_client_errors(&flags.run_dir);
         let stored = store
@@ -205,7 +204,7 @@ impl Running {
             .filter(|(_, record)| record.newest().is_some_and(|view| !view.is_end()));
         let stored = stored.map(|(id, _)| id).collect();
         let monitor_publishers = node.monitor_publishers.take();
-        resync::recall(&node.settings, &monitor_publishers.differences);
+        resync::recall(&node.daemon, &monitor_publishers.differences);
         if let Some(nbd_tcp) = &nbd_tcp {
             node.kept_listeners.keep_tcp(&nbd_tcp.listener);
         }
@@ -232,10 +231,10 @@ impl Running {
             .map_err(failed("thread for the voter store"))?;
         // Before this node can be activated, since it finds the guardians of an earlier run.
         let guests = workloads::start(
-            &node.settings,
+            &node.daemon,
             &node.history,
             node.workload_publisher.take(),
-            start_guard(&node.settings, &node.board, &node.peers, &node.history),
+            start_guard(&node.daemon, &node.peers, &node.history),
             &node.placement_file,
             &node.warden,
             &node.mapper,
@@ -247,8 +246,7 @@ impl Running {
             node.for_monitors(),
             Arc::clone(&node.fences),
             PrePromoteRunner::new(
-                &node.settings,
-                &node.board,
+                &node.daemon,
                 &node.pre_promote_calls,
                 &node.quorum,
                 &node.history,
@@ -295,8 +293,8 @@ impl Running {
             EndReason::Stop => false,
             EndReason::Restart => true,
             EndReason::Failure(why) => {
-                let what = format!("{} ends", self.node.settings.program());
-                return Err(ErrorReport::new(Code::DaemonGone, what, why).into());
+                let what = format!("{} ends", self.node.daemon.program());
+                return Err(Code::DaemonGone.error(what, why).into());
             }
         };
         // Neither systemd nor the peer waits longer for a slow host.
@@ -306,13 +304,8 @@ impl Running {
             self.node.quorum.tell(Input::Stopping);
             self.node.notifier.announce_stop();
             // While the control socket is open: a backup needs it to remove its snapshot.
-            let (settings, board) = (&self.node.settings, &self.node.board);
-            end_backups(
-                settings,
-                board,
-                Cause::DaemonExit,
-                &mut Voice::new(&mut Nobody),
-            );
+            let daemon = &self.node.daemon;
+            end_backups(daemon, Cause::DaemonExit, &mut Voice::new(&mut Nobody));
         }
         drop(control);
         self.node.shutdown.begin_stop();
@@ -321,7 +314,7 @@ impl Running {
         }
         let node = Arc::clone(&self.node);
         let mut descriptors = match again {
-            true => disk_locks::take(&node.settings, &node.board),
+            true => disk_locks::take(&node.daemon),
             false => Vec::new(),
         };
         let ended = self.stop(again);
@@ -331,14 +324,14 @@ impl Running {
         if !ended {
             let what = format!(
                 "{} stops, and does not restart automatically",
-                node.settings.program()
+                node.daemon.program()
             );
             let why = "a disk does not answer, and a process that waits for a disk cannot start a new program";
-            return Err(ErrorReport::new(Code::DaemonGone, what, why).into());
+            return Err(Code::DaemonGone.error(what, why).into());
         }
         descriptors.extend(node.kept_listeners.take());
         Ok(End::Again {
-            program: node.settings.program_path().to_owned(),
+            program: node.daemon.program_path().to_owned(),
             sockets: descriptors,
         })
     }
@@ -346,9 +339,9 @@ impl Running {
     /// Brings up what was up before, on one thread per resource: a slow disk delays only its own.
     fn start_what_was_up(&self) -> Vec<JoinHandle<()>> {
         let mut threads = Vec::new();
-        for resource in self.node.settings.resources().all() {
+        for resource in self.node.daemon.resources().all() {
             if !claim_what_was_up(
-                &self.node.board,
+                &self.node.daemon.board,
                 &self.node.claims,
                 &self.node.shards,
                 &resource,
@@ -357,13 +350,7 @@ impl Running {
             }
             let (node, known) = (Arc::clone(&self.node), Arc::clone(&resource));
             match spawn_named("up", STACK_LEN, move || {
-                up_again(
-                    &node.settings,
-                    &node.board,
-                    &node.claims,
-                    &node.shards,
-                    &known,
-                )
+                up_again(&node.daemon, &node.claims, &node.shards, &known)
             }) {
                 Ok(thread) => threads.push(thread),
                 Err(error) => {
@@ -396,7 +383,7 @@ impl Running {
             }
             let (fatal, again) = self
                 .node
-                .board
+                .daemon
                 .read(|board| (board.fatal.clone(), board.again));
             if let Some(why) = fatal {
                 return EndReason::Failure(why);
@@ -443,12 +430,12 @@ impl Running {
         let node = &self.node;
         // `reexec` has done this while it could refuse, but a guest may have been started or resumed since.
         let scope = if again { Scope::Fragile } else { Scope::All };
-        let (settings, board) = (&node.settings, &node.board);
+        let daemon = &node.daemon;
         let what = "the daemon stops all the same";
-        let here = pause_guests(settings, board, scope, &mut || ())
+        let here = pause_guests(daemon, scope, &mut || ())
             .map(drop)
             .map_err(|failure| failure.report(what.to_owned()));
-        let mut forwarded = ForwardedPause::new(settings, board);
+        let mut forwarded = ForwardedPause::new(daemon);
         let there = within(fixed::STOP_PAUSE, || {
             forwarded.on_peer(&node.peers, None, what, &mut Voice::new(&mut Nobody))
         });
@@ -456,10 +443,10 @@ impl Running {
             tracing::error!(id = report.id.code(), "{}; {}", report.why, report.what);
         }
         if again {
-            planned_restart::announce(&node.quorum, node.settings.peer_name());
+            planned_restart::announce(&node.quorum, node.daemon.peer_name());
         }
         tracing::info!("stopping");
-        let with_guests = has_clients(settings, board);
+        let with_guests = has_clients(daemon);
         // Before any client is disconnected, so that those that come back wait for the next run.
         if again || node.kept_listeners.manager_has_some() {
             node.kept_listeners.close();
@@ -473,20 +460,20 @@ impl Running {
         }
         if !again {
             node.warden.leave();
-            hand_over_all(settings, board, &node.quorum);
+            hand_over_all(daemon, &node.quorum);
             // Wait for these hooks: the other node now takes over the addresses of what was handed over.
             self.hooks.settle();
         }
-        quiesce_all(settings, board, &node.shards);
-        part_from_primaries(settings, board, &node.shards, again);
+        quiesce_all(daemon, &node.shards);
+        part_from_primaries(daemon, &node.shards, again);
         // If the mailbox is full, the thread is stuck; the process ends either way.
         if node.quorum.requests().push(ControllerRequest::Stop).is_ok() {
             self.beacon.join().ok();
             if again {
-                freeze_guests(settings, &node.warden);
+                freeze_guests(daemon, &node.warden);
             }
         }
-        remove_all(settings, board, &node.shards, again);
+        remove_all(daemon, &node.shards, again);
         // No resource has anything left to record. Stop the store before the shards: a shard may hang as long as a
         // disk does, and the next process needs the store. If the store takes no requests, it hangs, too.
         node.quorum.store().push(StoreRequest::Stop).ok();
@@ -507,7 +494,7 @@ impl Running {
             // the leases of guests have expired by now: then all hooks are called.
             self.hooks.stop(with_guests && ended);
         }
-        node.shards.engines.save_client_errors(settings.run_dir());
+        node.shards.engines.save_client_errors(daemon.run_dir());
         node.history.flush();
         tracing::info!("stopped");
         ended
@@ -521,7 +508,7 @@ fn monitors(
     optional: Optional,
     stored: &BTreeSet<ResourceId>,
 ) -> Monitors {
-    let (settings, node) = (&handles.settings, &handles.for_monitors());
+    let (daemon, node) = (&handles.daemon, &handles.for_monitors());
     let mut all = Monitors::default();
     all.add(
         "placement",
@@ -529,10 +516,10 @@ fn monitors(
     );
     all.add("task-sync", PeerSync::new(Records::Operations));
     all.add("task-recovery", OperationRecovery::default());
-    all.add("task-watch", TaskMonitor::new(settings, &node.board));
+    all.add("task-watch", TaskMonitor::new(daemon));
     all.add(
         "resync",
-        ResyncMonitor::new(settings, &handles.resync_priorities, own.differences),
+        ResyncMonitor::new(daemon, &handles.resync_priorities, own.differences),
     );
     all.add(
         "snapshots",
@@ -551,13 +538,13 @@ fn monitors(
     all.add("drift", DriftMonitor::new(node, own.drift));
     all.add(
         "probe",
-        ProbeMonitor::new(settings, &handles.losses, own.probes),
+        ProbeMonitor::new(daemon, &handles.losses, own.probes),
     );
-    all.add("self-check", SelfCheck::new(settings, own.self_check));
+    all.add("self-check", SelfCheck::new(daemon, own.self_check));
     all.add("disks", DiskMonitor::new(own.disks));
     all.add("domains", DomainMonitor::new(own.domains));
-    all.add("backups", BackupMonitor::new(settings));
-    all.add("applied-files", AppliedFilesMonitor::new(settings));
+    all.add("backups", BackupMonitor::new(daemon));
+    all.add("applied-files", AppliedFilesMonitor::new(daemon));
     all.add("guest-state", GuestStateMonitor::new(&handles.state_copies));
     all.add("power-sync", PeerSync::new(Records::Power));
     all.add(
@@ -565,16 +552,16 @@ fn monitors(
         ClusterStopMonitor::new(&handles.automation_file),
     );
     all.add("start-order", StartOrderMonitor::new(own.start_order));
-    all.add("readiness", ReadinessMonitor::new(settings, own.readiness));
+    all.add("readiness", ReadinessMonitor::new(daemon, own.readiness));
     all.add("reconnect", ReconnectMonitor::new(own.reconnect));
     let clocks = ClockChecks::default();
     all.add("guest-clock", ClockMonitor::new(clocks.clone()));
     all.add("guest-watchdog", GuestWatchdogMonitor::default());
     all.add("held-io", HeldIoMonitor::new(own.held_io, clocks.clone()));
-    all.add("resume", ResumeMonitor::new(settings, own.resume, clocks));
+    all.add("resume", ResumeMonitor::new(daemon, own.resume, clocks));
     all.add(
         "guest-risks",
-        GuestRiskMonitor::new(settings, own.guest_risks, stored),
+        GuestRiskMonitor::new(daemon, own.guest_risks, stored),
     );
     all.add("mapping", MappingMonitor::new(&handles.mapper));
     all.add("notify", NotifyMonitor::new(&handles.notifier));
@@ -582,7 +569,7 @@ fn monitors(
     if let Some(security) = handles.security.clone() {
         all.add("keys", KeyMonitor::new(own.keys, security));
     }
-    if let Some(ping) = PingMonitor::new(settings, own.ping) {
+    if let Some(ping) = PingMonitor::new(daemon, own.ping) {
         all.add("ping", ping);
     }
     all.add(
@@ -595,7 +582,7 @@ fn monitors(
 /// Reads the keys and the configuration again, after SIGHUP.
 pub(crate) fn read_files_again(node: &Handles) {
     if let Some(security) = &node.security {
-        match security.reload(&node.settings.config().cluster) {
+        match security.reload(&node.daemon.config().cluster) {
             Ok(()) => {
                 tracing::info!("SIGHUP: new connections between nodes use the new keys");
             }
@@ -608,8 +595,7 @@ pub(crate) fn read_files_again(node: &Handles) {
         }
     }
     let adjuster = adjust::Adjuster {
-        settings: &node.settings,
-        board: &node.board,
+        daemon: &node.daemon,
         claims: &node.claims,
         quorum: &node.quorum,
         shards: &node.shards,
@@ -661,10 +647,10 @@ pub(crate) fn log_running(node: &Handles) {
     tracing::info!(
         message_id = message_ids::RUNS,
         "{} {} runs as {} of cluster {}",
-        node.settings.program(),
+        node.daemon.program(),
         twinblk_api::version::full(),
-        node.settings.name(),
-        node.settings.config().cluster
+        node.daemon.name(),
+        node.daemon.config().cluster
     );
 }
 
@@ -672,7 +658,7 @@ pub(crate) fn log_running(node: &Handles) {
 pub(crate) fn make_controller(settings: ControllerSettings) -> Result<Controller, ErrorReport> {
     Controller::new(settings, clock::now()).map_err(|error| {
         let what = "these deadlines are not safe";
-        ErrorReport::new(Code::BadValue, what, error.to_string())
+        Code::BadValue.error(what, error.to_string())
     })
 }
 
@@ -713,7 +699,7 @@ fn shard_setup(
     peer_addresses: Vec<SocketAddr>,
     nbd_sockets: NbdSockets,
 ) -> Result<ShardSetup, ErrorReport> {
-    let config = node.settings.config();
+    let config = node.daemon.config();
     let caller = Caller {
         own: own_addresses(config, settings.node).to_vec(),
         peer: peer_addresses.clone(),
@@ -722,12 +708,12 @@ fn shard_setup(
     };
     Ok(ShardSetup {
         caller: Arc::new(caller),
-        node: node.settings.node(),
+        node: node.daemon.node(),
         cluster: settings.cluster,
         listeners,
         peer_addresses,
         silent_paths: Arc::clone(node.shards.silent_paths()),
-        lease_changes: Arc::clone(&node.settings.resources().lease_changes),
+        lease_changes: Arc::clone(&node.daemon.resources().lease_changes),
         isolation: Arc::clone(&node.isolation),
         boot_id: settings.boot_id,
         incarnation: clock::random_id().map_err(failed("randomness"))?,
@@ -740,16 +726,16 @@ fn shard_setup(
 
 /// Creates the policy by which calls of the configured nodes are accepted.
 pub(crate) fn call_policy(node: &Handles) -> CallPolicy {
-    let config = node.settings.config();
+    let config = node.daemon.config();
     let host_of = |address: &SocketAddr| address.ip().to_canonical();
     let name_of = |id| config.node(id).map(|other| other.name.clone());
     CallPolicy {
-        node: node.settings.node(),
-        cluster: node.settings.cluster(),
+        node: node.daemon.node(),
+        cluster: node.daemon.cluster(),
         addresses: NodeId::ALL.map(|id| own_addresses(config, id).iter().map(host_of).collect()),
         names: NodeId::ALL.map(|id| name_of(id).unwrap_or_default()),
         security: node.security.clone(),
-        issuer: Issuer::of(&node.settings),
+        issuer: Issuer::of(&node.daemon),
     }
 }
 
@@ -775,9 +761,9 @@ fn inherited_nbd_sockets(
             awaited,
         });
     };
-    for resource in node.settings.resources().all() {
-        let path = node.settings.nbd_socket(&resource.name);
-        let awaited = node.board.read(|board| board.known(resource.id()).was_up);
+    for resource in node.daemon.resources().all() {
+        let path = node.daemon.nbd_socket(&resource.name);
+        let awaited = node.daemon.read(|board| board.known(resource.id()).was_up);
         // One of our own is wanted only if its resource was up.
         let wanted = |it: &Inherited| awaited || !it.own;
         if let Some(socket) = inherited.take_path(&path, wanted) {
@@ -785,9 +771,9 @@ fn inherited_nbd_sockets(
         }
     }
     let directory = node
-        .settings
+        .daemon
         .config()
-        .nbd_directory(node.settings.node(), node.settings.run_dir());
+        .nbd_directory(node.daemon.node(), node.daemon.run_dir());
     for (bound, socket) in inherited.take_given(&directory) {
         if let (Some(name), Some(file)) = (bound.file_stem(), bound.file_name()) {
             keep(&name.to_string_lossy(), directory.join(file), socket, false);
@@ -804,7 +790,7 @@ fn note_without_file(node: &Handles, store: &VoterStore) {
         record.up && !record.newest().is_some_and(|view| view.is_end())
     });
     let missing = was_up.filter(|(id, _)| {
-        node.settings.node().is_data() && node.settings.resources().with_id(*id).is_none()
+        node.daemon.node().is_data() && node.daemon.resources().with_id(*id).is_none()
     });
     let missing: Vec<_> = missing
         .map(|(id, _)| (id, node.history.name_of(id)))
@@ -814,7 +800,7 @@ fn note_without_file(node: &Handles, store: &VoterStore) {
             "{name} was up here, but no valid file defines it any more: it is not served"
         );
     }
-    node.settings.files().note_missing(missing);
+    node.daemon.files().note_missing(missing);
 }
 
 fn start_shards(node: &Arc<Handles>, setup: ShardSetup) -> io::Result<Vec<JoinHandle<()>>> {

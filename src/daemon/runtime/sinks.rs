@@ -42,7 +42,7 @@ impl NodeSink {
         let node = &self.node;
         if *event != Event::Changed {
             tracing::debug!(
-                resource = node.settings.resource_name(resource),
+                resource = node.daemon.resource_name(resource),
                 ?event,
                 "engine"
             );
@@ -71,7 +71,7 @@ impl NodeSink {
             node.shards.engines.count_connection(resource);
         }
         if let Some(report) = engine_adapter::report_of(event)
-            && let Some(report) = defer_add(&node.settings, &node.board, resource, report)
+            && let Some(report) = defer_add(&node.daemon, resource, report)
         {
             node.quorum.tell(Input::Engine { resource, report });
         }
@@ -84,7 +84,7 @@ impl ShardSink for NodeSink {
         match event {
             ShardEvent::Engine { resource, event } => self.engine_event(resource, &event),
             ShardEvent::Mark { resource, op, mark } => {
-                if node.board.read(|board| board.stopping) {
+                if node.daemon.read(|board| board.stopping) {
                     // The mailbox is full only if the store hangs.
                     let last = StoreRequest::LastMark { resource, mark };
                     node.quorum.store().push(last).ok();
@@ -93,7 +93,7 @@ impl ShardSink for NodeSink {
                 node.quorum.tell(Input::Engine { resource, report });
             }
             ShardEvent::OpenFailed { resource, error } => {
-                tracing::warn!(resource = node.settings.resource_name(resource), %error, "attach failed");
+                tracing::warn!(resource = node.daemon.resource_name(resource), %error, "attach failed");
                 let result = Err(AttachFailure::Open(error));
                 node.shards.attachments.end_attach(resource, result);
             }
@@ -103,12 +103,12 @@ impl ShardSink for NodeSink {
                 fd,
                 own,
             } => {
-                let name = node.settings.resource_name(resource);
+                let name = node.daemon.resource_name(resource);
                 node.kept_listeners.keep_unix(&name, &path, fd, own);
             }
             ShardEvent::Removed { resource } => {
                 node.kept_listeners
-                    .forget(&node.settings.resource_name(resource));
+                    .forget(&node.daemon.resource_name(resource));
                 // An engine that was removed before its disk answered has not reported that its replica is gone,
                 // which would then count as failed even when the next engine has it. Report it before that one can
                 // begin, and that no session is left.
@@ -121,7 +121,7 @@ impl ShardSink for NodeSink {
             }
             ShardEvent::AddFailed { resource, error } => {
                 tracing::warn!(
-                    resource = node.settings.resource_name(resource),
+                    resource = node.daemon.resource_name(resource),
                     error,
                     "the NBD socket cannot be created"
                 );
@@ -140,7 +140,7 @@ impl ShardSink for NodeSink {
     }
 
     fn tell_half_written(&self, resource: ResourceId, volume: VolumeId) {
-        let operations = self.node.settings.operations();
+        let operations = self.node.daemon.operations();
         operations.half_written.lock().insert(resource, volume);
         operations.add_news();
     }
@@ -160,11 +160,11 @@ impl ShardSink for NodeSink {
     }
 
     fn allows_fua(&self) -> bool {
-        self.node.settings.live().disk.fua
+        self.node.daemon.live().disk.fua
     }
 
     fn has_vhost_key(&self, resource: ResourceId) -> bool {
-        let config = self.node.settings.resources().with_id(resource);
+        let config = self.node.daemon.resources().with_id(resource);
         config.is_some_and(|config| config.vhost_user)
     }
 
@@ -174,11 +174,9 @@ impl ShardSink for NodeSink {
         pid: Option<i32>,
         uid: Option<u32>,
     ) -> Result<(), AccessRefusal> {
-        let settings = &self.node.settings;
-        match settings.resources().with_id(resource) {
-            Some(config) => {
-                volume_access::check_access(settings, &self.node.board, &config, pid, uid)
-            }
+        let daemon = &self.node.daemon;
+        match daemon.resources().with_id(resource) {
+            Some(config) => volume_access::check_access(daemon, &config, pid, uid),
             // It is being removed.
             None if volume_access::is_privileged(uid) => Ok(()),
             None => Err(AccessRefusal::NotTheGuest),
@@ -197,7 +195,7 @@ impl ShardSink for NodeSink {
     }
 
     fn compression(&self) -> Compression {
-        self.node.settings.live().net.compression
+        self.node.daemon.live().net.compression
     }
 
     fn tell_client_error(&self, resource: ResourceId, at: Instant, error: GuestError) {
@@ -224,7 +222,7 @@ impl ShardSink for NodeSink {
                 changed.extend(transitions.map(|transition| (resource, transition)));
             });
         for (resource, transition) in changed {
-            note_transition(&node.settings, resource, &transition);
+            note_transition(&node.daemon, resource, &transition);
         }
     }
 }
@@ -232,12 +230,12 @@ impl ShardSink for NodeSink {
 impl StoreSink for NodeSink {
     fn persisted(&self, answers: &[Persisted]) {
         // The arbitrator has no replicas, and no memory to spare.
-        if self.node.settings.node().is_data() {
+        if self.node.daemon.node().is_data() {
             let durable = answers.iter().filter(|answer| answer.ok);
             let records = durable.map(|answer| (answer.resource, &*answer.record));
             self.node
                 .store_status
-                .note_persisted(self.node.settings.node(), records);
+                .note_persisted(self.node.daemon.node(), records);
         }
         let answers = answers.iter().map(|it| (it.op, it.ok)).collect();
         self.node.quorum.persisted(answers);
@@ -249,7 +247,7 @@ impl StoreSink for NodeSink {
             "the voter store cannot be written, so this node has no vote until its disk works again"
         );
         let why = format!("writing the voter store failed: {error}");
-        if !self.node.settings.node().is_data() {
+        if !self.node.daemon.node().is_data() {
             // The arbitrator does nothing but vote. While it is still heard the data nodes count on its vote: no
             // node could take over, not even by order.
             self.node.shutdown.fatal(&why);

@@ -158,7 +158,7 @@ pub(crate) fn rehearse(program: Program, flags: &Flags) -> Result<(), Failure> {
     let predecessor = Predecessor::from_variables(|name| std::env::var(name).ok());
     if node.is_data() && predecessor.is_too_old() {
         let why = "the running daemon is older than version 0.5.0, and would not pause its guests";
-        let refusal = ErrorReport::new(Code::BadRequest, "the restart is not safe", why);
+        let refusal = Code::BadRequest.error("the restart is not safe", why);
         return Err(refusal
             .next("upgrade all nodes to version 0.5.0 first")
             .into());
@@ -269,13 +269,14 @@ fn unknown_node(program: Program, config: &Config, name: &str) -> ErrorReport {
     let what = format!("there is no [node.{}] in the configuration", key_text(name));
     let why = format!("it has {}", known.join(", "));
     let Some(like) = config.node_like(name) else {
-        return ErrorReport::new(Code::UnknownNode, what, why)
+        return Code::UnknownNode
+            .error(what, why)
             .next("name one of them with --node NAME");
     };
     let why =
         format!("{why}; a node's name must equal `uname -n` exactly, in capitals and domain, too");
     let program = program.name();
-    ErrorReport::new(Code::UnknownNode, what, why)
+    Code::UnknownNode.error( what, why)
         .next(format!("start it with --node {like}; for the service, add that to ExecStart: systemctl edit --full {program}"))
         .next(format!("or rename this host: hostnamectl set-hostname {like}"))
 }
@@ -294,12 +295,10 @@ fn own_id(program: Program, config: &Config, flags: &Flags) -> Result<NodeId, Er
     }
     let what = format!("{} does not run as {}", program.name(), flags.node);
     let why = "the configuration gives that node the other role";
-    Err(
-        ErrorReport::new(Code::ClusterShape, what, why).next(format!(
-            "start {} on that node, or name another node with --node",
-            other.name()
-        )),
-    )
+    Err(Code::ClusterShape.error(what, why).next(format!(
+        "start {} on that node, or name another node with --node",
+        other.name()
+    )))
 }
 
 /// Raises the limit of open files as far as the system allows. An NBD connection takes a descriptor, and the usual

@@ -4,11 +4,10 @@
 //! this node by which the peer could count on the lease.
 
 use std::borrow::Cow;
-use std::fs;
-use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use replicator::types::{Instant, ResourceId};
 

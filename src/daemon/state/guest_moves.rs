@@ -5,9 +5,9 @@ use std::sync::Arc;
 use replicator::types::ResourceId;
 
 use super::board::{Publisher, Step, subject};
+use super::daemon::Daemon;
 use super::guest_rules::{Departure, load_departure, store_departure};
 use super::placement::PlacementFile;
-use super::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_policy::guests::Trial;
 
@@ -65,9 +65,9 @@ impl GuestMoves {
     }
 
     /// Shows the departures that earlier processes have recorded.
-    pub(crate) fn recall_departures(&self, settings: &Settings) {
-        for resource in settings.resources().all() {
-            if let Some(departure) = load_departure(settings, &resource.name) {
+    pub(crate) fn recall_departures(&self, daemon: &Daemon) {
+        for resource in daemon.resources().all() {
+            if let Some(departure) = load_departure(daemon, &resource.name) {
                 self.publisher
                     .publish(|step| *step.departure(resource.id()) = Some(departure));
             }
@@ -77,12 +77,12 @@ impl GuestMoves {
     /// Durable if possible: a full disk must not keep a guest from leaving.
     pub(crate) fn set_departure(
         &self,
-        settings: &Settings,
+        daemon: &Daemon,
         resource: &ResourceConfig,
         departure: Option<Departure>,
     ) {
         self.publisher
             .publish(|step| *step.departure(resource.id()) = departure);
-        store_departure(settings, resource, departure);
+        store_departure(daemon, resource, departure);
     }
 }

@@ -3,7 +3,7 @@
 use replicator::types::ResourceId;
 
 use super::board::BoardState;
-use super::settings::Settings;
+use super::daemon::Daemon;
 use twinblk_host::config::ResourceConfig;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 use twinblk_policy::workloads::Separation;
@@ -42,28 +42,28 @@ fn parse(written: &str) -> Option<Departure> {
 }
 
 /// One file for each resource, which older versions ignore.
-fn file(settings: &Settings, resource: &str) -> StateFile<Departure> {
+fn file(daemon: &Daemon, resource: &str) -> StateFile<Departure> {
     let name = format!("departures/{resource}.reason");
     Kind::new(Format::new(text, parse), OnDamage::SetAside, OnFull::Fail)
-        .at(settings.state_dir(), &name)
+        .at(daemon.state_dir(), &name)
 }
 
 /// So that it does not apply to a new resource of the same name.
-pub(crate) fn forget_departure(settings: &Settings, resource: &str) {
-    file(settings, resource).remove().ok();
+pub(crate) fn forget_departure(daemon: &Daemon, resource: &str) {
+    file(daemon, resource).remove().ok();
 }
 
 /// An unknown reason counts as an operator's choice, which causes no move.
-pub(super) fn load_departure(settings: &Settings, resource: &str) -> Option<Departure> {
-    file(settings, resource).load(|| Departure::ByHand)
+pub(super) fn load_departure(daemon: &Daemon, resource: &str) -> Option<Departure> {
+    file(daemon, resource).load(|| Departure::ByHand)
 }
 
 pub(super) fn store_departure(
-    settings: &Settings,
+    daemon: &Daemon,
     resource: &ResourceConfig,
     departure: Option<Departure>,
 ) {
-    if let Err(error) = file(settings, &resource.name).set(departure.as_ref()) {
+    if let Err(error) = file(daemon, &resource.name).set(departure.as_ref()) {
         tracing::warn!(%error, resource = resource.name, "why its guest has left is kept in memory only");
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use replicator::types::{Instant, LatencyCounts};
 use twinblk_api::{LatencyStatus, LeasesStatus};
 
-use super::settings::timing;
+use super::daemon::timing;
 use twinblk_host::config::TimingProfile;
 use twinblk_quorum::controller::Timing;
 

@@ -10,7 +10,7 @@ use replicator::types::{Instant, ResourceId};
 use twinblk_api::{PowerReport, RunIntent, StopLeftovers, StopPhase};
 
 use super::board::{Board, BoardState, Publisher, Step, subject};
-use super::settings::Settings;
+use super::daemon::Daemon;
 use twinblk_os::guarded::Guarded;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
 use twinblk_policy::cluster_stop::ClusterStop;
@@ -234,38 +234,37 @@ fn change_stop(step: &mut Step<'_, subject::Power>, change: impl FnOnce(&mut Clu
 /// Reads the file. To be called before any workload can start.
 ///
 /// An unreadable file may have had a stop for any workload. So none starts until the peer or an operator has settled that.
-pub(crate) fn recall_intents(settings: &Settings) {
-    let mut workloads = settings.resources().all();
+pub(crate) fn recall_intents(daemon: &Daemon) {
+    let mut workloads = daemon.resources().all();
     workloads.retain(|resource| resource.guest.is_some());
     let unknown = (workloads.iter()).map(|resource| (resource.name.clone(), RunIntent::UNKNOWN));
-    let file = KIND.at(settings.state_dir(), FILE);
+    let file = KIND.at(daemon.state_dir(), FILE);
     if let Some(intents) = file.load(|| unknown.collect()) {
-        let publisher = &settings.power().publisher;
+        let publisher = &daemon.power().publisher;
         publisher.publish(|step| *step.intents() = RunIntents::from_file(intents));
     }
 }
 
 /// Records an operator's `stop`, durably or not at all.
-pub(crate) fn store_stop(settings: &Settings, board: &Board, resource: &str) -> io::Result<()> {
-    let _writer = settings.power().intent_writer.lock();
-    let mut intents = board.read(|board| board.power.intents.clone());
+pub(crate) fn store_stop(daemon: &Daemon, resource: &str) -> io::Result<()> {
+    let _writer = daemon.power().intent_writer.lock();
+    let mut intents = daemon.read(|board| board.power.intents.clone());
     intents.set(resource, true, clock::unix_millis());
-    store(settings, &mut intents)?;
-    settings.power().note_saved(FILE, &Ok(()));
-    publish(settings, intents);
+    store(daemon, &mut intents)?;
+    daemon.power().note_saved(FILE, &Ok(()));
+    publish(daemon, intents);
     Ok(())
 }
 
 /// Stops a workload or ends its stop, if `applies` holds once no other change is under way. See [`change_intents`].
 pub(crate) fn set_intent(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     resource: &str,
     stopped: bool,
     applies: impl FnOnce(&BoardState) -> bool,
 ) {
-    change_intents(settings, board, |intents| {
-        if board.read(applies) {
+    change_intents(daemon, |intents| {
+        if daemon.read(applies) {
             intents.set(resource, stopped, clock::unix_millis());
         }
     });
@@ -273,77 +272,64 @@ pub(crate) fn set_intent(
 
 /// Like [`set_intent`], for a guest that was shut down without a command.
 pub(crate) fn set_switched_off(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     resource: &str,
     applies: impl FnOnce(&BoardState) -> bool,
 ) {
-    change_intents(settings, board, |intents| {
-        if board.read(applies) {
+    change_intents(daemon, |intents| {
+        if daemon.read(applies) {
             intents.set_switched_off(resource, clock::unix_millis());
         }
     });
 }
 
 /// Ends the stop of a workload.
-pub(crate) fn clear_intent(settings: &Settings, board: &Board, resource: &str) {
-    set_intent(settings, board, resource, false, |it| {
-        it.power.stays_off(resource)
-    });
+pub(crate) fn clear_intent(daemon: &Daemon, resource: &str) {
+    set_intent(daemon, resource, false, |it| it.power.stays_off(resource));
 }
 
 /// Takes back [`clear_intent`].
-pub(crate) fn restore_intent(
-    settings: &Settings,
-    board: &Board,
-    resource: &str,
-    was_unknown: bool,
-) {
-    change_intents(settings, board, |intents| match was_unknown {
+pub(crate) fn restore_intent(daemon: &Daemon, resource: &str, was_unknown: bool) {
+    change_intents(daemon, |intents| match was_unknown {
         true => intents.set_unknown(resource),
         false => intents.set(resource, true, clock::unix_millis()),
     });
 }
 
-pub(crate) fn merge_intents(settings: &Settings, board: &Board, theirs: &PowerReport) {
-    change_intents(settings, board, |intents| intents.merge(theirs));
+pub(crate) fn merge_intents(daemon: &Daemon, theirs: &PowerReport) {
+    change_intents(daemon, |intents| intents.merge(theirs));
 }
 
 /// Writes the file if an earlier attempt has failed. Returns whether it is up to date.
-pub(crate) fn save_intents(settings: &Settings, board: &Board) -> bool {
-    change_intents(settings, board, |_| ())
+pub(crate) fn save_intents(daemon: &Daemon) -> bool {
+    change_intents(daemon, |_| ())
 }
 
 /// The change takes effect even if it cannot be stored: a guest that runs has to fail over. Returns whether it is stored.
-fn change_intents(
-    settings: &Settings,
-    board: &Board,
-    change: impl FnOnce(&mut RunIntents),
-) -> bool {
-    let _writer = settings.power().intent_writer.lock();
-    let before = board.read(|board| board.power.intents.clone());
+fn change_intents(daemon: &Daemon, change: impl FnOnce(&mut RunIntents)) -> bool {
+    let _writer = daemon.power().intent_writer.lock();
+    let before = daemon.read(|board| board.power.intents.clone());
     let mut intents = before.clone();
     change(&mut intents);
     if intents.is_stored() {
         return true;
     }
-    let saved = store(settings, &mut intents);
-    settings.power().note_saved(FILE, &saved);
+    let saved = store(daemon, &mut intents);
+    daemon.power().note_saved(FILE, &saved);
     if intents != before {
-        publish(settings, intents);
+        publish(daemon, intents);
     }
     saved.is_ok()
 }
 
-fn store(settings: &Settings, intents: &mut RunIntents) -> io::Result<()> {
-    KIND.at(settings.state_dir(), FILE)
-        .write(intents.current())?;
+fn store(daemon: &Daemon, intents: &mut RunIntents) -> io::Result<()> {
+    KIND.at(daemon.state_dir(), FILE).write(intents.current())?;
     intents.note_stored();
     Ok(())
 }
 
-fn publish(settings: &Settings, intents: RunIntents) {
-    settings.power().publisher.publish(|step| {
+fn publish(daemon: &Daemon, intents: RunIntents) {
+    daemon.power().publisher.publish(|step| {
         *step.intents() = intents;
         *step.news() += 1;
     });

@@ -3,7 +3,7 @@
 use twinblk_api::{Code, Problem, ReadinessReport};
 
 use super::board::{Board, BoardState, Presence};
-use super::settings::Settings;
+use super::daemon::Daemon;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 
 /// The problems of all resources that are up here, and those of which only the peer knows.
@@ -48,12 +48,9 @@ pub(crate) fn migration_blockers(board: &Board, resource: &str) -> Vec<Problem> 
 pub(crate) struct FailedMigration(StateFile<String>);
 
 impl FailedMigration {
-    pub(crate) fn of(settings: &Settings, resource: &str) -> Self {
+    pub(crate) fn of(daemon: &Daemon, resource: &str) -> Self {
         let kind = Kind::new(Format::TEXT, OnDamage::Replace, OnFull::Fail);
-        Self(kind.at(
-            settings.state_dir(),
-            &format!("failed-migration.{resource}"),
-        ))
+        Self(kind.at(daemon.state_dir(), &format!("failed-migration.{resource}")))
     }
 
     pub(crate) fn record(&self, why: &str) {

@@ -201,10 +201,10 @@ impl Cluster {
         wake_on_board_change(&handles);
 
         // The supervisor's start and `up` do this in a real daemon.
-        let (settings, board) = (&handles.settings, &handles.board);
-        recall_intents(settings);
+        let daemon = &handles.daemon;
+        recall_intents(daemon);
         for resource in &self.config.resources {
-            operations::enforce(settings, board, &handles.shards, &resource.name);
+            operations::enforce(daemon, &handles.shards, &resource.name);
         }
         Node {
             dispatcher: Arc::new(
@@ -283,7 +283,7 @@ impl Shared {
 /// The controller's mailbox serves as the one wake-up of all stand-ins.
 fn wake_on_board_change(handles: &Handles) {
     let quorum = Arc::downgrade(&handles.quorum);
-    handles.board.watch(Box::new(move || {
+    handles.daemon.board.watch(Box::new(move || {
         if let Some(quorum) = Weak::upgrade(&quorum) {
             quorum.requests().wake();
         }

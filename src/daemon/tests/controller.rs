@@ -76,9 +76,9 @@ impl Controllers {
         node: &Node,
         events: &mut Vec<String>,
     ) -> Vec<(OrderId, OrderResult)> {
-        let settings = &node.handles.settings;
+        let daemon = &node.handles.daemon;
         let mut note = |what: &str, resource| {
-            let (host, resource) = (settings.name(), settings.resource_name(resource));
+            let (host, resource) = (daemon.name(), daemon.resource_name(resource));
             events.push(format!("{host}: {what} {resource}"));
         };
         let mut replies = Vec::new();
@@ -91,7 +91,7 @@ impl Controllers {
                     ..
                 }) => {
                     note(&format!("order {what:?}"), resource);
-                    replies.push((order, self.commit(settings.node(), resource, what)));
+                    replies.push((order, self.commit(daemon.node(), resource, what)));
                 }
                 ControllerRequest::Input(Input::Engine {
                     resource,
@@ -140,11 +140,11 @@ impl Controllers {
 
     /// A real controller that has just started supplies the fields that no test depends on.
     fn why(&self, node: &Node, resource: ResourceId) -> Option<Why> {
-        let (now, settings) = (clock::now(), &node.controller_settings);
-        let fresh = Controller::new(settings.clone(), now).unwrap();
+        let (now, daemon) = (clock::now(), &node.controller_settings);
+        let fresh = Controller::new(daemon.clone(), now).unwrap();
         let view = self.resources[&resource].view;
         Some(Why {
-            active: self.serves(settings.node, resource).then_some(view),
+            active: self.serves(daemon.node, resource).then_some(view),
             view: Some(view),
             move_blockers: self.move_blocker.into_iter().collect(),
             ..fresh.why(now, resource)?
@@ -153,7 +153,7 @@ impl Controllers {
 
     /// Puts the controller's snapshots on a node's board.
     pub(super) fn publish(&self, node: &Node, network: &Network) {
-        let (id, board) = (node.handles.settings.node(), &node.handles.board);
+        let (id, board) = (node.handles.daemon.node(), &node.handles.daemon.board);
         let voters = Some(voters(id, network));
         if board.read(|board| board.node != voters) {
             board.update(|board| board.node = voters);

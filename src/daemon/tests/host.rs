@@ -25,8 +25,8 @@ use crate::operations::stalls::StallWatch;
 use crate::operations::{reconcile, undo};
 use crate::peer::relay::PeerClient;
 use crate::runtime::handles::Handles;
+use crate::state::daemon::Daemon;
 use crate::state::passage::Way;
-use crate::state::settings::Settings;
 use twinblk_host::config::MigrationConfig;
 use twinblk_net::request::Asker;
 use twinblk_policy::guests::Stop;
@@ -164,8 +164,8 @@ impl Host {
         self.cluster.state_dir(self.id).join(name)
     }
 
-    pub(crate) fn settings(&self) -> Arc<Settings> {
-        Arc::clone(&self.handles().settings)
+    pub(crate) fn daemon(&self) -> Arc<Daemon> {
+        Arc::clone(&self.handles().daemon)
     }
 
     pub(crate) fn peers(&self) -> Arc<PeerClient> {
@@ -209,6 +209,7 @@ impl Host {
             }
         }
         self.handles()
+            .daemon
             .board
             .update(|board| board.reach = vec![gateway]);
     }
@@ -225,7 +226,7 @@ impl Host {
     /// Looks for tasks without progress, as their monitor does, while this many seconds pass.
     pub(crate) fn watch_tasks(&self, seconds: u64) {
         let handles = self.handles();
-        let mut watch = StallWatch::new(&handles.settings, &handles.board);
+        let mut watch = StallWatch::new(&handles.daemon);
         for second in (0..=seconds).step_by(5) {
             watch.check(Instant::ZERO.plus(Duration::from_secs(second)));
         }
@@ -239,9 +240,7 @@ impl Host {
             replica: ReplicaId(1),
             attempt: AddId(1),
         };
-        if let Some(report) =
-            reconcile::defer_add(&handles.settings, &handles.board, resource, report)
-        {
+        if let Some(report) = reconcile::defer_add(&handles.daemon, resource, report) {
             handles.quorum.tell(Input::Engine { resource, report });
         }
     }
@@ -249,7 +248,7 @@ impl Host {
     /// A command of the daemon records that it pauses or freezes a guest, and ends without undoing that.
     pub(crate) fn leave_undo(&self, resource: &str, action: Undo) {
         let handles = self.handles();
-        drop(undo::owe(&handles.settings, &handles.board, resource, action).unwrap());
+        drop(undo::owe(&handles.daemon, resource, action).unwrap());
     }
 
     /// Runs `meanwhile` at the moment in which a snapshot has its guest frozen.
@@ -270,18 +269,15 @@ impl Host {
     /// Runs `meanwhile` while another command migrates the guest.
     pub(crate) fn during_migration<T>(&self, meanwhile: impl FnOnce() -> T) -> T {
         let handles = self.handles();
-        let resource = handles.settings.resources().named("web").unwrap();
-        let _request = ask_guest(
-            Local::new(&handles.settings, &handles.board, &resource),
-            Stop::Migrates,
-        );
+        let resource = handles.daemon.resources().named("web").unwrap();
+        let _request = ask_guest(Local::new(&handles.daemon, &resource), Stop::Migrates);
         meanwhile()
     }
 
     /// Tries once to undo what a task has left, as the recovery monitor does. A thaw would run `virsh`.
     pub(crate) fn retry_undo(&self, id: &str) {
         let handles = self.handles();
-        undo::settle(&handles.settings, &handles.board, id);
+        undo::settle(&handles.daemon, id);
     }
 }
 

@@ -1,10 +1,9 @@
 //! Connects the daemons by socket pairs. Requests and answers pass the real encoding, relay and parser.
 
-use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Weak};
-use std::thread;
+use std::{io, thread};
 
 use replicator::protocol::{ForwardPreamble, RelayPreamble};
 use twinblk_api::{Code, ErrorReport, Reply, Request, Verb};
@@ -51,10 +50,10 @@ impl Network {
 
     /// A host announces its hook in its status, and is asked only then.
     pub(super) fn publish(&self, handles: &Handles) {
-        let condition = self.conditions[handles.settings.node().index()];
+        let condition = self.conditions[handles.daemon.node().index()];
         let has_hook = matches!(condition, Peer::VetoesPromotion);
-        if (handles.board).read(|board| board.hooks.installed.pre_promote != has_hook) {
-            (handles.board).update(|board| board.hooks.installed.pre_promote = has_hook);
+        if (&handles.daemon.board).read(|board| board.hooks.installed.pre_promote != has_hook) {
+            (&handles.daemon.board).update(|board| board.hooks.installed.pre_promote = has_hook);
         }
     }
 }
@@ -105,7 +104,7 @@ impl Callee {
     /// Notes the request. Returns the answer that the host's condition dictates, if any.
     fn intercept(&self, command: &Verb) -> Option<Reply> {
         self.cluster.lock().network.received[self.index].push(command.clone());
-        let refusal = |id, why| Some(Reply::Error(ErrorReport::new(id, "refused", why)));
+        let refusal = |id: Code, why| Some(Reply::Error(id.error("refused", why)));
         match (self.condition, command) {
             (Peer::VetoesPromotion, Verb::PrePromote { .. }) => {
                 refusal(Code::HookRefused, "the hook says no")

@@ -49,8 +49,8 @@ impl Shard {
 
     /// Puts the shard's snapshots on the board.
     pub(super) fn publish(&self, handles: &Handles, controllers: &Controllers, network: &Network) {
-        let node = handles.settings.node();
-        for resource in handles.settings.resources().ids() {
+        let node = handles.daemon.node();
+        for resource in handles.daemon.resources().ids() {
             let role_of = |node| match controllers.serves(node, resource) {
                 true => Role::Primary,
                 false => Role::Secondary,
@@ -58,10 +58,10 @@ impl Shard {
             let peer_role = network.has_beacons().then(|| role_of(node.peer()));
             let condition = self.state().conditions.get(&resource).copied();
             let new = snapshot(role_of(node), peer_role, condition);
-            if (handles.board).read(|board| board.shard_state(resource) == new.as_ref()) {
+            if (&handles.daemon.board).read(|board| board.shard_state(resource) == new.as_ref()) {
                 continue;
             }
-            handles.board.update(|board| {
+            handles.daemon.board.update(|board| {
                 let known = board.resource(resource);
                 known.presence = match new {
                     Some(_) => Presence::Running,

@@ -73,10 +73,10 @@ struct Hypervisor {
 
 impl Supervisor {
     pub(super) fn new(handles: &Handles) -> Self {
-        let settings = machine_settings(handles).unwrap();
+        let daemon = machine_settings(handles).unwrap();
         let now = Instant::ZERO.plus(Duration::from_secs(3600));
         Self {
-            machine: guests::Guest::new(settings, now),
+            machine: guests::Guest::new(daemon, now),
             now,
             stop: (Stop::No, 0),
             hypervisor: Hypervisor {
@@ -129,19 +129,19 @@ impl Supervisor {
 
     /// Feeds the machine the role and the requests of commands, carries out its orders, and publishes its state.
     pub(super) fn step(&mut self, handles: &Handles, events: &mut Vec<String>) {
-        let (settings, id) = (&handles.settings, ResourceId::of_name(RESOURCE));
-        let read = |board: &BoardState, hold| (role(board, settings.node()), hold);
-        let (requests, (role, hold)) = settings.workloads().receive(id, RESOURCE, read);
+        let (daemon, id) = (&handles.daemon, ResourceId::of_name(RESOURCE));
+        let read = |board: &BoardState, hold| (role(board, daemon.node()), hold);
+        let (requests, (role, hold)) = daemon.workloads().receive(id, RESOURCE, read);
         let (now, mut orders) = (self.now, Vec::new());
-        if let Some(settings) = machine_settings(handles) {
-            self.machine.reconfigure(settings);
+        if let Some(daemon) = machine_settings(handles) {
+            self.machine.reconfigure(daemon);
         }
         self.machine.set_hold(hold);
         if requests.probe {
             self.machine.request_probe();
         }
         self.machine.set_preserves_crash(true);
-        self.machine.set_restart(restart_of(settings, RESOURCE));
+        self.machine.set_restart(restart_of(daemon, RESOURCE));
         self.machine.handle_role(now, role, &mut orders);
         let stop = (requests.stops.stop, requests.stops.serial);
         match std::mem::replace(&mut self.stop, stop) {
@@ -160,33 +160,33 @@ impl Supervisor {
             self.machine.handle_role(now, role, &mut orders);
         }
         self.perform(orders, |action| {
-            events.push(format!("{}: {action} guest", settings.name()));
+            events.push(format!("{}: {action} guest", daemon.name()));
         });
 
         let (shown, condition) = (Some(self.shown()), self.machine.condition());
-        let resource = settings.resources().named(RESOURCE);
+        let resource = daemon.resources().named(RESOURCE);
         let mut exits = handles
-            .board
+            .daemon
             .read(|board| board.known(id).guest.exits.clone());
         let has_exit = resource
             .as_ref()
             .and_then(|it| it.guest.as_ref())
             .is_some_and(|config| {
                 let log = ExitLog {
-                    settings,
+                    daemon,
                     history: &handles.history,
                     resource: id,
                     config,
                 };
                 log.follow(&mut self.machine, None, &mut exits)
             });
-        let is_new = handles.board.read(|board| {
+        let is_new = handles.daemon.read(|board| {
             let guest = &board.resources[&id].guest;
             guest.shown != shown || guest.condition != condition
         });
         let has_answer = requests.start || requests.probe;
         if is_new || has_exit || has_answer {
-            handles.board.update(|board| {
+            handles.daemon.board.update(|board| {
                 board.resource(id).guest.shown = shown;
                 board.resource(id).guest.condition = condition;
                 board.resource(id).guest.exits = exits;
@@ -248,9 +248,9 @@ impl Supervisor {
 
 /// `None` once a test has removed the guest.
 fn machine_settings(handles: &Handles) -> Option<GuestSettings> {
-    let resource = handles.settings.resources().named(RESOURCE)?;
+    let resource = handles.daemon.resources().named(RESOURCE)?;
     let (guest, timing) = (resource.guest.as_ref()?, GuestTiming::of(&Timing::DEFAULT));
-    Some(settings_of(&handles.settings, &resource, guest, timing))
+    Some(settings_of(&handles.daemon, &resource, guest, timing))
 }
 
 /// A Primary always serves, and needs no lease.

@@ -6,17 +6,17 @@ use replicator::types::ResourceId;
 
 use crate::report::decisions::note_local;
 use crate::report::exits::sentence;
+use crate::state::daemon::Daemon;
 use crate::state::exits::{ExitBoard, UnexpectedExit};
 use crate::state::history::History;
-use crate::state::settings::Settings;
 use twinblk_host::config::{GuestConfig, RestartPolicy};
 use twinblk_os::log::message_ids;
 use twinblk_policy::guests::Guest;
 use twinblk_policy::guests::exit::{Exit, Restart};
 
 /// After which exits the guest of `resource` is started again.
-pub(crate) fn restart_of(settings: &Settings, resource: &str) -> Restart {
-    match settings.guest_of(resource).restart {
+pub(crate) fn restart_of(daemon: &Daemon, resource: &str) -> Restart {
+    match daemon.guest_of(resource).restart {
         RestartPolicy::OnFailure => Restart::OnFailure,
         RestartPolicy::Always => Restart::Always,
     }
@@ -24,7 +24,7 @@ pub(crate) fn restart_of(settings: &Settings, resource: &str) -> Restart {
 
 /// Where the exits of one guest or service go.
 pub(crate) struct ExitLog<'a> {
-    pub(crate) settings: &'a Settings,
+    pub(crate) daemon: &'a Daemon,
     pub(crate) history: &'a History,
     pub(crate) resource: ResourceId,
     pub(crate) config: &'a GuestConfig,
@@ -57,15 +57,15 @@ impl ExitLog<'_> {
 
     fn record(&self, exit: Exit, failure: Option<&str>) {
         let Self {
-            settings, history, ..
+            daemon, history, ..
         } = self;
-        let text = sentence(self.config, settings.name(), exit, failure);
-        let (message_id, resource) = (message_ids::GUEST, settings.resource_name(self.resource));
+        let text = sentence(self.config, daemon.name(), exit, failure);
+        let (message_id, resource) = (message_ids::GUEST, daemon.resource_name(self.resource));
         tracing::warn!(message_id, resource, "{text}");
         let kind = match exit {
             Exit::Killed(_) => "kill",
             _ => "exit",
         };
-        note_local(settings, history, self.resource, kind, text);
+        note_local(daemon, history, self.resource, kind, text);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, MutexGuard};
 
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_os::guarded::Guarded;
 use twinblk_policy::guests::Room;
 
@@ -21,6 +21,6 @@ impl SharedRoom {
 }
 
 /// How many bytes of memory the guests of this node may have together; `None`: any number.
-pub(crate) fn guest_memory(settings: &Settings) -> Option<u64> {
-    settings.guest_memory(settings.node())
+pub(crate) fn guest_memory(daemon: &Daemon) -> Option<u64> {
+    daemon.guest_memory(daemon.node())
 }

@@ -1,12 +1,11 @@
 //! Finds a guest's process, and makes sure that it is the right one.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use nix::sys::signal::Signal;
 use replicator::io::clock;
@@ -15,7 +14,7 @@ use replicator::types::Instant;
 use twinblk_api::PIVOTED_EXTENSION;
 
 use super::service::RecordFile;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::{ResourceConfig, vhost_path};
 use twinblk_os::guarded::Guarded;
 use twinblk_os::process_stat::ProcessStat;
@@ -64,11 +63,11 @@ impl Mark {
     }
 
     /// For the guest of a resource, on either transport.
-    pub(super) fn of(settings: &Settings, resource: &ResourceConfig, domain: &str) -> Self {
+    pub(super) fn of(daemon: &Daemon, resource: &ResourceConfig, domain: &str) -> Self {
         // Guests name the path from the root, as `guest xml` prints it.
         let absolute = |socket| std::path::absolute(&socket).unwrap_or(socket);
-        Self::new(domain, &absolute(settings.nbd_socket(&resource.name)))
-            .or_vhost_socket(Some(absolute(vhost_path(resource, settings.run_dir()))))
+        Self::new(domain, &absolute(daemon.nbd_socket(&resource.name)))
+            .or_vhost_socket(Some(absolute(vhost_path(resource, daemon.run_dir()))))
     }
 
     /// Also recognises a guest that has the same disk behind this vhost-user socket.
@@ -181,11 +180,11 @@ impl Mark {
 
 /// Kills the QEMU of a resource's guest without its hypervisor or driver. Returns whether there was one.
 pub(crate) fn kill_guest(
-    settings: &Settings,
+    daemon: &Daemon,
     resource: &ResourceConfig,
     domain: &str,
 ) -> io::Result<bool> {
-    let found = Mark::of(settings, resource, domain).find()?;
+    let found = Mark::of(daemon, resource, domain).find()?;
     let killed = found.map(|(_, process)| process.signal(Signal::SIGKILL));
     Ok(killed.transpose()?.is_some())
 }

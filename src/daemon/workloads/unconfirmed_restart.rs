@@ -10,24 +10,24 @@ use replicator::types::Instant;
 use super::kill_note::KillNote;
 use super::watchdog::Warden;
 use super::{GUARDIANS, process, tracer};
+use crate::state::daemon::{Daemon, timing};
 use crate::state::guardian_links::guests_in;
-use crate::state::settings::{Settings, timing};
 use twinblk_policy::guests::ResourceRole;
 use twinblk_policy::guests::exit::Kill;
 use twinblk_quorum::controller::restart::restart_lease;
 
 /// Freezes each guest that has only an ordinary lease, and postpones its kill. Call it after the controller and the
 /// guests' thread have ended, which would undo both.
-pub(crate) fn freeze_guests(settings: &Settings, warden: &Warden) {
-    let timing = timing(settings.config().quorum.timing);
-    let guardians = settings.run_dir().join(GUARDIANS);
+pub(crate) fn freeze_guests(daemon: &Daemon, warden: &Warden) {
+    let timing = timing(daemon.config().quorum.timing);
+    let guardians = daemon.run_dir().join(GUARDIANS);
     let now = clock::now();
     let (ordinary, long) = (now.plus(timing.lease), now.plus(restart_lease(&timing)));
     let mut postponed = Vec::new();
-    for resource in settings.resources().all() {
+    for resource in daemon.resources().all() {
         // The kernel answers for the addresses of a frozen service.
         let is_guest = (resource.guest.as_ref()).is_some_and(|guest| guest.service.is_none());
-        let links = settings.resources().guards_of(resource.id());
+        let links = daemon.resources().guards_of(resource.id());
         let Some(links) = links.filter(|links| is_guest && !links.is_released()) else {
             continue;
         };
@@ -59,7 +59,7 @@ pub(super) fn may_thaw(role: ResourceRole, now: Instant) -> bool {
 
 /// Kills the frozen guests that an earlier daemon process has left, if `role` says that they are stale. This does not
 /// wait for a probe either, since a further daemon process might not know of that role (G3).
-pub(super) fn kill_superseded(settings: &Settings, resource: &str, role: ResourceRole) {
+pub(super) fn kill_superseded(daemon: &Daemon, resource: &str, role: ResourceRole) {
     let is_superseded = match role {
         ResourceRole::Primary(activation) => activation.taken > 0,
         ResourceRole::Secondary { superseded } => superseded,
@@ -67,7 +67,7 @@ pub(super) fn kill_superseded(settings: &Settings, resource: &str, role: Resourc
     if !is_superseded {
         return;
     }
-    let guardians = settings.run_dir().join(GUARDIANS);
+    let guardians = daemon.run_dir().join(GUARDIANS);
     for id in guests_in(&guardians, resource) {
         if let Some(guest) = process::hold(id).filter(|_| tracer::is_frozen(id.pid)) {
             guest.signal(Signal::SIGKILL).ok();
@@ -79,8 +79,8 @@ pub(super) fn kill_superseded(settings: &Settings, resource: &str, role: Resourc
 }
 
 /// Thaws the guests of `resource`, without asking their state machine.
-pub(super) fn thaw_guests(settings: &Settings, resource: &str) {
-    let guests = guests_in(&settings.run_dir().join(GUARDIANS), resource);
+pub(super) fn thaw_guests(daemon: &Daemon, resource: &str) {
+    let guests = guests_in(&daemon.run_dir().join(GUARDIANS), resource);
     for guest in guests.into_iter().filter_map(process::hold) {
         // Fails only if the guest has just ended.
         guest.signal(Signal::SIGCONT).ok();

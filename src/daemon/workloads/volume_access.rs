@@ -12,7 +12,7 @@ use super::hypervisor::guest_state::root_of_test;
 use super::hypervisor::qmp::listener_of;
 use super::process::is_qemu;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::ResourceConfig;
 use twinblk_os::socket_group::is_qemu_user;
 use twinblk_policy::volume_access::{AccessRefusal, LocalClient, check};
@@ -23,16 +23,15 @@ const GUEST_CGROUPS: [&str; 2] = ["/machine-qemu", ".libvirt-qemu"];
 
 /// Checks a client of the user `uid`. One that connects by TCP has no `pid`.
 pub(crate) fn check_access(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     resource: &ResourceConfig,
     pid: Option<i32>,
     uid: Option<u32>,
 ) -> Result<(), AccessRefusal> {
-    let files = DomainFiles::below(&root_of_test(settings).unwrap_or("/".into()));
+    let files = DomainFiles::below(&root_of_test(daemon).unwrap_or("/".into()));
     let client = match pid {
         _ if is_privileged(uid) => LocalClient::Privileged,
-        Some(pid) => identify(settings, &files, resource, pid, uid),
+        Some(pid) => identify(daemon, &files, resource, pid, uid),
         None if uid.is_none_or(is_qemu_user) && !files.any_has_by_tcp(&resource.name) => {
             LocalClient::ForeignGuest
         }
@@ -42,7 +41,7 @@ pub(crate) fn check_access(
     // A client on TCP may be the unmanaged guest itself.
     let has_guest = || {
         is_managed
-            || is_being_protected(board, &resource.name)
+            || is_being_protected(&daemon.board, &resource.name)
             || pid.is_some() && files.any_has(&resource.name)
     };
     check(client, || !resource.shareable && has_guest())
@@ -67,7 +66,7 @@ pub(crate) fn is_privileged(uid: Option<u32>) -> bool {
 }
 
 fn identify(
-    settings: &Settings,
+    daemon: &Daemon,
     files: &DomainFiles,
     resource: &ResourceConfig,
     pid: i32,
@@ -77,7 +76,7 @@ fn identify(
     let domains = Vec::from_iter(files.running());
     let own = Vec::from_iter(domains.iter().filter(|(process, _)| *process == pid));
     if !own.is_empty() {
-        let socket = settings.nbd_socket(&resource.name);
+        let socket = daemon.nbd_socket(&resource.name);
         let has_resource = own.iter().any(|(_, domain)| {
             table.is_some_and(|table| table.qemu.is_none() && table.domain == *domain)
                 || files.was_given(domain, &resource.name, &socket)

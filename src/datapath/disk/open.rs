@@ -15,9 +15,8 @@ use super::owner_check::{Expected, is_filled};
 use super::stamp::Change;
 use crate::api::{AttachSetup, ResourceSetup};
 use twinblk_host::config::MetaPlace;
-use twinblk_host::disk_identity;
 use twinblk_host::disk_identity::Identified;
-use twinblk_host::disk_users;
+use twinblk_host::{disk_identity, disk_users};
 
 /// The data device of each volume and the metadata area, open and locked.
 pub(crate) type Devices = (Vec<Disk>, Disk);

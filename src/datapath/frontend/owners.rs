@@ -8,9 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use replicator::types::{DataGeneration, ViewNumber};
-
-use replicator::types::VolumePlace;
+use replicator::types::{DataGeneration, ViewNumber, VolumePlace};
 
 use super::process::{ClientProcess, is_running};
 use twinblk_os::state_file;

@@ -1,11 +1,10 @@
 //! One connection to the peer: its set-up, and the frames in its stream.
 
 use replicator::io::{AlignedBuf, BufferPool, OpKey, SendQueue, Socket};
-use replicator::protocol::Message;
-use replicator::protocol::codec;
 use replicator::protocol::frame::{FrameError, HEADER_LEN, Header};
 use replicator::protocol::packing::{self, Packer, Round, Unpacker};
 use replicator::protocol::preamble::{PREAMBLE_LEN, PREAMBLE_REPLY_LEN, Preamble, VersionRange};
+use replicator::protocol::{Message, codec};
 use replicator::types::slab::Key;
 use replicator::types::{Instant, Payload, SessionId, ViewNumber};
 

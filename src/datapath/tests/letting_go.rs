@@ -6,11 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 
 use nbd_frontend::ClientCommand;
-use replicator::engine::{Action, AdminRequest, DiskCommand, Event, HeldReason, Input, Outbox};
-use replicator::engine::{Engine, Snapshot};
+use replicator::engine::{
+    Action, AdminRequest, DiskCommand, Engine, Event, HeldReason, Input, Outbox, Snapshot,
+};
 use replicator::io::{Disk, Portable};
-use replicator::types::{Activation, OpId, QuiesceId};
-use replicator::types::{BlockCount, BlockIndex, BlockRange, DiskState, InSync, Instant, NodeId};
+use replicator::types::{
+    Activation, BlockCount, BlockIndex, BlockRange, DiskState, InSync, Instant, NodeId, OpId,
+    QuiesceId,
+};
 
 use super::faulty::Faults;
 use super::rig::{Node, Register};

@@ -99,7 +99,7 @@ impl From<&Diagnostic> for ErrorReport {
                 format!("{at}: {}", diagnostic.label)
             }
         });
-        let report = Self::new(diagnostic.id, diagnostic.message.clone(), why);
+        let report = diagnostic.id.error(diagnostic.message.clone(), why);
         match &diagnostic.next {
             Some(next) => report.next(next.clone()),
             None => report,

@@ -55,9 +55,7 @@ mod tests {
 
     #[test]
     fn a_hash_within_a_string_begins_no_comment() {
-        let outside = |text: &str| {
-            first_outside_comments(text, 'ü')
-        };
+        let outside = |text: &str| first_outside_comments(text, 'ü');
         assert_eq!(outside("# ü\na = \"x\" # ü \" ü\n"), None);
         assert_eq!(outside("# ü\na = \"#ü\""), Some(11));
         assert_eq!(outside("a = \"\\\"#ü\""), Some(8));

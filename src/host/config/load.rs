@@ -1,8 +1,7 @@
 //! Reads configuration files. No other module of the configuration touches a file.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use twinblk_api::Code;
 

@@ -56,10 +56,9 @@ pub use difference::{
 };
 pub use failback::{failback_text, parse_failback};
 pub use guest::{MigrationConfig, RestartPolicy, is_no_domain_name, migration_address};
-pub use keys::{BackupConfig, DiskConfig, NotifyConfig};
 pub use keys::{
-    Config, GuestConfig, LogConfig, NetConfig, QuorumConfig, ResourceConfig, ResyncConfig,
-    VerifyConfig,
+    BackupConfig, Config, DiskConfig, GuestConfig, LogConfig, NetConfig, NotifyConfig,
+    QuorumConfig, ResourceConfig, ResyncConfig, VerifyConfig,
 };
 pub use layout::{layout_text, with_layout_of};
 pub use load::{
@@ -74,8 +73,7 @@ pub use quantity::{parse_duration, parse_rate, parse_size};
 pub use schedule::{
     Schedule, VerifySchedule, last_due, next_due, parse_schedule, shortest_interval, zone_of,
 };
-pub use service::ServiceConfig;
-pub use service::{Address, Mac, Mount, ServiceDefinition, service_of};
+pub use service::{Address, Mac, Mount, ServiceConfig, ServiceDefinition, service_of};
 use source::Span;
 pub use source::{FileKind, SourceFile, SourceSpan};
 pub use subject::{AttributeKind, CertificateSubject, NbdAllow};

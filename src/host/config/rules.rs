@@ -7,7 +7,6 @@ use std::path::{Component, Path, PathBuf};
 use replicator::types::{Failover, NodeId, ReplicationProtocol, ResourceId};
 use twinblk_api::Code;
 
-use super::ahead;
 use super::canonical::key_text;
 use super::diagnostic::Findings;
 use super::keys::{Config, NetConfig, ResourceConfig};
@@ -17,8 +16,7 @@ use super::shape::{Draft, DraftNode, DraftResource};
 use super::source::{Located, Span};
 use super::types::{NodeConfig, NodeRole, Tls};
 use super::units::{did_you_mean, is_same_host};
-use super::volumes;
-use super::{metrics, nbd};
+use super::{ahead, metrics, nbd, volumes};
 
 /// Checks the rules. `None` if a part is missing without which there is no configuration. Other errors are only added
 /// to `found`, which the caller has to check.

@@ -12,7 +12,6 @@ impl ResourceConfig {
     pub fn vhost_socket(&self, run_dir: &Path) -> Option<PathBuf> {
         self.vhost_user.then(|| vhost_path(self, run_dir))
     }
-
 }
 
 /// Path of the vhost-user socket that the daemon opens for a volume, with or without `vhost-user`. `None` if the path

@@ -19,7 +19,7 @@ use super::peers::{PeerTls, check_admission, join_client, join_server};
 use super::sealing::{DatagramKeys, Seals, TAG_LEN};
 use super::stream::SecureStream;
 use super::token::Token;
-use super::tokens::{Redeemed, TOKEN_LIFE, TOKENS_MAX, add, redeem};
+use super::tokens::{Redeemed, TOKEN_LIFE, TOKENS_MAX, add, present};
 use test_common::TestDir;
 
 const NOW: u64 = 1_800_000_000;
@@ -169,7 +169,7 @@ fn the_next_keys_take_the_place_of_the_old_ones_in_one_step() {
     assert!(!dir.join("keys.left").exists(), "the old ones are deleted");
     let again = replace(&dir);
     assert!(matches!(again, Err(KeysError::Missing(_))), "{again:?}");
-    let redeemed = redeem(&dir, token.id, &token.secret, "kvm-b", NOW).unwrap();
+    let redeemed = present(&dir, token.id, &token.secret, "kvm-b", NOW, true).unwrap();
     assert_eq!(redeemed, Redeemed::Yes);
 
     // Somebody puts the copy of the old authority's key back: nobody would trust what it signs.
@@ -250,7 +250,7 @@ fn a_token_buys_once_in_its_time_and_not_after_three_wrong_secrets() {
     let addresses = ["127.0.0.1:7790".parse().unwrap()];
     let make = |now| add(&dir, &keys, "kvm-b", &addresses, now).unwrap();
     let redeem_as =
-        |token: &Token, node, now| redeem(&dir, token.id, &token.secret, node, now).unwrap();
+        |token: &Token, node, now| present(&dir, token.id, &token.secret, node, now, true).unwrap();
     let redeem = |token: &Token, now| redeem_as(token, "kvm-b", now);
 
     let token = make(NOW);

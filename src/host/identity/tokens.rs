@@ -88,7 +88,6 @@ pub fn add(
     Ok(token)
 }
 
-
 /// Checks a token of `node`, and with `uses_up` durably invalidates it. A wrong secret counts in any case.
 ///
 /// # Errors

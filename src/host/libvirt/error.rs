@@ -124,33 +124,31 @@ impl From<LibvirtError> for ErrorReport {
     fn from(error: LibvirtError) -> Self {
         let (id, why) = (Code::LibvirtFailed, error.to_string());
         match error {
-            LibvirtError::NotRun(cause) => Self::new(id, "virsh failed", cause.to_string())
+            LibvirtError::NotRun(cause) => id.error( "virsh failed", cause.to_string())
                 .next("run this command on the host of the guest"),
             LibvirtError::NoDomain { .. } => {
-                Self::new(Code::NoSuchGuest, "libvirt has no such guest", why)
+                Code::NoSuchGuest.error( "libvirt has no such guest", why)
             }
             // Under AppArmor, libvirt 9.0 fails to release the disk that a block copy has left.
-            LibvirtError::Failed { verb, .. } if verb == "blockcopy" => Self::new(
-                id,
+            LibvirtError::Failed { verb, .. } if verb == "blockcopy" => id.error(
                 "virsh blockcopy failed",
-                why,
-            )
+                why)
             .next(
                 "if libvirt counts the new disk as in use, since this guest has used it before, \
                  shut the guest down and start it",
             ),
             LibvirtError::TimedOut { verb, .. } => {
-                Self::new(id, format!("virsh {verb} failed"), why)
+                id.error( format!("virsh {verb} failed"), why)
                     .next("check that libvirt answers: virsh list")
                     .next(format!("on a slow host, raise {SCALE_KEY}"))
             }
             LibvirtError::Unreachable { verb, .. } => {
-                Self::new(id, format!("virsh {verb} failed"), why).next(
+                id.error( format!("virsh {verb} failed"), why).next(
                     "check that libvirt runs and accepts this user, then run the command again",
                 )
             }
-            LibvirtError::Failed { verb, .. } => Self::new(id, format!("virsh {verb} failed"), why),
-            LibvirtError::Incomplete => Self::new(id, "virsh failed", why),
+            LibvirtError::Failed { verb, .. } => id.error( format!("virsh {verb} failed"), why),
+            LibvirtError::Incomplete => id.error( "virsh failed", why),
         }
     }
 }

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use replicator::types::Platform;
-
 use super::{Libvirt, LibvirtError, Listed, Result, field, words};
 use crate::wait::Timeout;
-use twinblk_policy::guests::definition::needs::{Need, cpu, hyperv, network_needs};
+use twinblk_policy::guests::definition::needs::{Need, Platform, cpu, hyperv, network_needs};
 use twinblk_policy::guests::definition::{pool_path, security_label};
 use twinblk_policy::readiness::guest::{Fact, Lack, Remedy, Supply};
 

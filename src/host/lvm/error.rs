@@ -66,7 +66,7 @@ impl LvmError {
 
 impl From<LvmError> for ErrorReport {
     fn from(error: LvmError) -> Self {
-        let report = |what: String| Self::new(Code::VolumeManager, what, error.to_string());
+        let report = |what: String| Code::VolumeManager.error(what, error.to_string());
         let failed = |program: &str| report(format!("{program} failed"));
         match &error {
             LvmError::NotRun {

@@ -9,9 +9,8 @@
 //!
 //! Invariant: the disk has a working node after each step, and [`extend`] continues from any of them.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use serde_json::{Value, json};
 use thiserror::Error;

@@ -100,10 +100,7 @@ impl RpcError {
     /// The error for an answer that cannot be read.
     pub fn garbled(why: impl Into<String>) -> Self {
         let what = "the daemon gave an unexpected answer";
-        Self::Unknown(
-            Silence::Broken,
-            ErrorReport::new(Code::BadRequest, what, why),
-        )
+        Self::Unknown(Silence::Broken, Code::BadRequest.error(what, why))
     }
 
     /// The error as users see it.
@@ -134,9 +131,7 @@ impl From<ErrorReport> for RpcError {
     fn from(report: ErrorReport) -> Self {
         match report.id {
             // Its own advice may be that of an older version.
-            Code::BadRequest => {
-                Self::Refused(ErrorReport::new(Code::BadRequest, report.what, report.why))
-            }
+            Code::BadRequest => Self::Refused(Code::BadRequest.error(report.what, report.why)),
             Code::NodeUnreachable | Code::DaemonUnreachable => {
                 Self::Unknown(Silence::Unreachable, report)
             }

@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use replicator::types::HostRequirement;
 use twinblk_api::{
     ApplyReport, CommandOutput, ConfigChange, ContentQuery, ContentReport, Event, FileState,
     GenerationStep, GuestCheckReport, GuestDescription, GuestPart, GuestStateReport,
-    GuestStateStep, HistoryReport, HostReport, KeptState, Measurement, MigrationSource, NetReport,
-    NodeIntent, NotifyDigest, OperationList, OperationRequest, PartReport, PathProbe, PowerReport,
-    PowerRequest, QuorumReport, ReadinessReport, ReadinessStep, ReplaceStep, ReplicaOrder, Reply,
-    RoomReport, SnapshotReport, SnapshotStep, Status, TestDelivery, Verb, VersionInfo, VolumeUse,
-    VoteTimes, WhatIfReport, WhyReport,
+    GuestStateStep, HistoryReport, HostReport, HostRequirement, KeptState, Measurement,
+    MigrationSource, NetReport, NodeIntent, NotifyDigest, OperationList, OperationRequest,
+    PartReport, PathProbe, PowerReport, PowerRequest, QuorumReport, ReadinessReport, ReadinessStep,
+    ReplaceStep, ReplicaOrder, Reply, RoomReport, SnapshotReport, SnapshotStep, Status,
+    TestDelivery, Verb, VersionInfo, VolumeUse, VoteTimes, WhatIfReport, WhyReport,
 };
 
 use super::{Done, Rpc, millis};

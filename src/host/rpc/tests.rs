@@ -7,7 +7,7 @@ use crate::wait::Timeout;
 
 #[test]
 fn an_error_is_refused_unsupported_or_unknown() {
-    let read = |id| version().read(Reply::Error(ErrorReport::new(id, "", "")));
+    let read = |id: Code| version().read(Reply::Error(id.error("", "")));
     assert!(matches!(read(Code::NotUp), Err(RpcError::Refused(_))));
     assert!(read(Code::BadRequest).is_err_and(|error| error.is_unsupported()));
     for id in [

@@ -60,7 +60,7 @@ pub enum Obstacle {
 impl From<SnapshotError> for ErrorReport {
     fn from(error: SnapshotError) -> Self {
         let why = error.to_string();
-        let report = |id: Code, what: String| Self::new(id, what, why.clone());
+        let report = |id: Code, what: String| id.error(what, why.clone());
         let of_lvm = |what| report(Code::VolumeManager, what);
         match error {
             SnapshotError::Lvm(error) => error.into(),

@@ -43,7 +43,7 @@ pub enum Unknown {
 impl Unknown {
     /// The error of a command that cannot continue. `what` says what has not happened.
     pub fn report(self, what: impl Into<String>) -> ErrorReport {
-        ErrorReport::new(Code::TimedOut, what, self.to_string())
+        Code::TimedOut.error(what, self.to_string())
     }
 }
 

@@ -5,14 +5,13 @@
 
 mod subject;
 
-use std::fmt;
-use std::io;
 use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use std::{fmt, io};
 
 use replicator::io::clock;
 use rustls::pki_types::pem::{self, PemObject};

@@ -248,7 +248,6 @@ pub fn sources(domain: &str) -> Result<Vec<Source>, XmlError> {
     })
 }
 
-
 /// The directory that holds the volumes of a libvirt storage pool, from the pool's XML.
 pub fn pool_path(pool: &str) -> Option<String> {
     let path = |tree: &Tree<'_>| {
@@ -537,19 +536,19 @@ mod tests {
     }
 
     /// Devices and files behind any of its disks.
-fn paths_behind(domain: &str) -> Vec<String> {
-    let paths = sources(domain)
-        .into_iter()
-        .flatten()
-        .filter_map(|source| match source {
-            Source::Path(path) => Some(path),
-            Source::Volume { .. } | Source::Export { .. } => None,
-        });
-    paths.collect()
-}
+    fn paths_behind(domain: &str) -> Vec<String> {
+        let paths = sources(domain)
+            .into_iter()
+            .flatten()
+            .filter_map(|source| match source {
+                Source::Path(path) => Some(path),
+                Source::Volume { .. } | Source::Export { .. } => None,
+            });
+        paths.collect()
+    }
 
-#[test]
-fn every_path_of_a_saved_guest_is_found() {
+    #[test]
+    fn every_path_of_a_saved_guest_is_found() {
         assert_eq!(paths_behind(DOMAIN), ["/dev/vg0/web"]);
         let two = "<source file='/a&amp;b.img'/><source protocol='nbd' name='x'/><source dev=\"/dev/sdb\"/>";
         assert_eq!(paths_behind(two), ["/a&b.img", "/dev/sdb"]);

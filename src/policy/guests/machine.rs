@@ -279,15 +279,14 @@ impl Guest {
         }
     }
 
-
     /// Acts on expired deadlines. The daemon calls [`Self::handle_role`] instead.
-#[cfg(test)]
-pub(crate) fn handle_tick(&mut self, now: Instant, out: &mut Vec<(OrderId, Order)>) {
-self.now = self.now.max(now);
-self.drive(out);
-}
+    #[cfg(test)]
+    pub(crate) fn handle_tick(&mut self, now: Instant, out: &mut Vec<(OrderId, Order)>) {
+        self.now = self.now.max(now);
+        self.drive(out);
+    }
 
-/// Makes the next probe due now, if the guest runs, or is configured to start but the last probe found that it
+    /// Makes the next probe due now, if the guest runs, or is configured to start but the last probe found that it
     /// cannot. Takes effect with the next [`Self::handle_role`].
     pub fn recheck(&mut self) {
         if self.process.is_some() || self.settings.starts && !self.can_start() {
@@ -300,7 +299,6 @@ self.drive(out);
     pub fn note_service(&mut self) {
         self.conditions.is_service = true;
     }
-
 
     /// Sets whether the peer is Primary, as far as this node knows. Takes effect with the next [`Self::handle_role`].
     pub fn set_elsewhere(&mut self, peer_is_primary: bool) {

@@ -44,9 +44,8 @@ mod scenarios;
 mod timing;
 mod watchdog;
 
-pub use facts::Hold;
 pub use facts::{
-    ActivationFacts, Arrival, Blocked, DomainState, Ended, Fault, Fence, KillReason, Order,
+    ActivationFacts, Arrival, Blocked, DomainState, Ended, Fault, Fence, Hold, KillReason, Order,
     OrderId, PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen, Shortage, State, Stop,
     StopStep,
 };

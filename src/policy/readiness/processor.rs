@@ -48,7 +48,11 @@ pub fn parse(cpuinfo: &str) -> Processor {
 
 /// The features that a guest may use on `source` and would lose on `target`, apart from those that its definition has
 /// `disabled`.
-pub(crate) fn lost_features(source: &Processor, target: &Processor, disabled: &[String]) -> Vec<String> {
+pub(crate) fn lost_features(
+    source: &Processor,
+    target: &Processor,
+    disabled: &[String],
+) -> Vec<String> {
     if target.flags.is_empty() {
         return Vec::new();
     }

@@ -190,7 +190,12 @@ impl Grant {
     }
 
     /// Answers a beacon of the peer, which is active in `view` and asks to renew its lease (R5).
-    pub(crate) fn note_beacon(&mut self, now: Instant, view: ViewNumber, timing: &Timing) -> GrantAnswer {
+    pub(crate) fn note_beacon(
+        &mut self,
+        now: Instant,
+        view: ViewNumber,
+        timing: &Timing,
+    ) -> GrantAnswer {
         if view <= self.seal {
             replicator::rare!("a beacon comes for a sealed view (R22)");
             return GrantAnswer::Refused { seal: self.seal };

@@ -179,7 +179,6 @@ impl Default for Driver {
 }
 
 /// Messages. They fail when the device has closed the connection, or does not answer within the socket's timeout.
-#[allow(clippy::missing_errors_doc, reason = "said once for all")]
 impl Driver {
     /// Negotiates on a new connection.
     pub fn connect(&mut self, socket: UnixStream) -> io::Result<()> {
@@ -261,8 +260,13 @@ impl Driver {
     }
 
     /// Adds or removes the guest's memory between two addresses.
-#[cfg(test)]
-    pub(crate) fn change_memory(&mut self, request: FrontendReq, start: u64, end: u64) -> io::Result<()> {
+    #[cfg(test)]
+    pub(crate) fn change_memory(
+        &mut self,
+        request: FrontendReq,
+        start: u64,
+        end: u64,
+    ) -> io::Result<()> {
         let (region, file) = (
             words(&[0, start, end - start, MAPPED_AT + start, start]),
             self.file.try_clone()?,
@@ -347,7 +351,7 @@ impl Driver {
     }
 
     /// Whether the device has said that its size has changed, since the last call.
-#[cfg(test)]
+    #[cfg(test)]
     pub(crate) fn take_config_change(&self) -> bool {
         let mut header = [0; HEADER_LEN];
         self.backend_channel
@@ -359,7 +363,7 @@ impl Driver {
     }
 
     /// Whether a queue has had an interrupt since the last call.
-#[cfg(test)]
+    #[cfg(test)]
     pub(crate) fn take_interrupt(&self, queue: u8) -> bool {
         rustix::io::read(&self.rings[usize::from(queue)].call, &mut [0; 8]).is_ok()
     }

@@ -1,10 +1,9 @@
 //! Each command in each state of a pair: it ends in time, with an exit code that is documented. If it refuses, it says
 //! what, why and what next, and the pair can always go on.
 
-use std::fs;
 use std::process::Command;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use serde_json::{Deserializer, Value, json};
 use test_common::TestDir;

@@ -1,12 +1,11 @@
 //! `twinadm demo` itself: each fault passes, and a corrupted disk fails.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
-use std::thread;
+use std::{fs, thread};
 
 use serde_json::Value;
 use test_common::TestDir;

@@ -92,7 +92,6 @@ fn a_limit_is_kept_to_shown_and_lifted() {
     let (began, before) = (now(), done(&cluster));
     hold_for(Duration::from_secs(3), || {});
     let (passed, copied) = (began.elapsed().as_secs_f64(), done(&cluster) - before);
-    #[allow(clippy::cast_precision_loss, reason = "a few MiB")]
     let rate = copied as f64 / passed / MIB as f64;
     assert!((0.5..1.5).contains(&rate), "{rate} MiB/s");
     cluster

@@ -1,12 +1,11 @@
 //! `node replace` and `replace-disk --pool`, between nodes that have their own files and keys.
 
-use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use nix::sys::signal::Signal;
 use test_common::files::{open_for_writing, sparse_file};

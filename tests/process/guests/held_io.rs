@@ -1,8 +1,7 @@
 //! Guests whose requests get no answer, and a libvirt that gives none.
 
-use std::fs;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use nix::sys::signal::Signal;
 use test_common::files::write_with_mode;

@@ -1,14 +1,13 @@
 //! Notifications of a whole cluster, by curl and by a sendmail that stores each mail in a file.
 
-use std::fs;
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use serde_json::{Value, json};
 use test_common::files::{edit, write_with_mode};

@@ -1,12 +1,11 @@
 //! What a replica lies on: block devices of either sector size, and a filesystem that is full.
 
-use std::fs;
 use std::io::Write;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::Signal;

@@ -85,10 +85,9 @@ impl Selector {
                 }
                 (None, volume) => format!("{name} has no volume {}", volume.unwrap_or_default()),
             };
-            return Err(
-                ErrorReport::new(Code::NoSuchPart, what, "it is not configured")
-                    .next(format!("twinadm status {name}")),
-            );
+            return Err(Code::NoSuchPart
+                .error(what, "it is not configured")
+                .next(format!("twinadm status {name}")));
         }
         status.resources.retain(fits);
         Ok(())
@@ -131,7 +130,8 @@ impl<'a> VolumeName<'a> {
         };
         let number = number.parse().map(Some).map_err(|_| {
             let why = format!("`{number}` is not a volume number");
-            ErrorReport::new(Code::BadCommandLine, format!("{text} names no volume"), why)
+            Code::BadCommandLine
+                .error(format!("{text} names no volume"), why)
                 .next("write RES or RES/VOL")
         })?;
         Ok(Self { resource, number })
@@ -155,7 +155,8 @@ impl<'a> VolumeName<'a> {
             .position(|it| number.is_none_or(|own| own == it))
             .ok_or_else(|| {
                 let what = format!("{resource} has no volume {}", number.unwrap_or(0));
-                ErrorReport::new(Code::NoSuchPart, what, "it is not configured")
+                Code::NoSuchPart
+                    .error(what, "it is not configured")
                     .next(format!("twinadm status {resource}"))
             })
     }

@@ -60,13 +60,13 @@ fn estimate(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorR
         Verb::Primary { force: false, .. } if !serves => {
             let peer = primary_there(resource)?;
             let what = format!("{node} may not become Primary for {name}");
-            let report = ErrorReport::new(Code::PeerIsPrimary, what, format!("{peer} is Primary"));
+            let report = Code::PeerIsPrimary.error(what, format!("{peer} is Primary"));
             Some(report.next(format!("twinadm move {name} {node}")))
         }
         Verb::Detach { .. } if serves && !is_away() && !is_mirrored(resource) => {
             let what = format!("{name} stays attached on {node}");
             let why = "it is Primary here, and no other disk can serve its guests";
-            let report = ErrorReport::new(Code::LastGoodCopy, what, why);
+            let report = Code::LastGoodCopy.error(what, why);
             Some(report.next(format!("twinadm wait-sync {name}")))
         }
         Verb::Move { to, .. } if serves && to != node && is_unconnected(resource) => {
@@ -74,7 +74,7 @@ fn estimate(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorR
                 format!("{name} stays on {node}"),
                 format!("{to} is not connected"),
             );
-            Some(ErrorReport::new(Code::NotUpToDate, what, why).next(format!(
+            Some(Code::NotUpToDate.error(what, why).next(format!(
                 "for the cause and its remedy: twinadm status {name}"
             )))
         }
@@ -83,7 +83,7 @@ fn estimate(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorR
                 format!("{name} is not mapped on {node}"),
                 "this node is not its Primary",
             );
-            Some(ErrorReport::new(Code::NotServedHere, what, why))
+            Some(Code::NotServedHere.error(what, why))
         }
         Verb::Resize {
             size: Some(wanted),
@@ -103,7 +103,7 @@ fn estimate(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorR
                 "{} is smaller: guests may have data beyond that",
                 size(*wanted)
             );
-            Some(ErrorReport::new(Code::WouldShrink, what, why))
+            Some(Code::WouldShrink.error(what, why))
         }
         _ => None,
     }
@@ -152,11 +152,7 @@ fn unknown_name(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<Er
             ..
         } if to != node && to != known => {
             let what = format!("there is no data node {to}");
-            return Some(ErrorReport::new(
-                Code::NoSuchNode,
-                what,
-                "it is not configured",
-            ));
+            return Some(Code::NoSuchNode.error(what, "it is not configured"));
         }
         _ => None,
     };

@@ -32,7 +32,7 @@ pub(crate) fn new_keys(
 }
 
 pub(crate) fn no_randomness(why: &str) -> ErrorReport {
-    ErrorReport::new(Code::SystemRefused, "no key can be created", why)
+    Code::SystemRefused.error("no key can be created", why)
 }
 
 pub(crate) fn random_bytes<const N: usize>() -> Result<[u8; N], ErrorReport> {
@@ -46,20 +46,20 @@ pub(crate) fn keys_report(error: &KeysError) -> ErrorReport {
     match error {
         KeysError::Missing(_) => {
             let what = "this node has no keys";
-            ErrorReport::new(Code::TlsKeysMissing, what, text)
+            Code::TlsKeysMissing.error(what, text)
         }
         KeysError::Exist(_) => {
             let what = "this node has keys already, and they are never overwritten";
-            ErrorReport::new(Code::KeysExist, what, text)
+            Code::KeysExist.error(what, text)
         }
         KeysError::System { error, .. } => {
             let id = match error.kind() {
                 io::ErrorKind::PermissionDenied => Code::Permission,
                 _ => Code::DirectoryUnusable,
             };
-            ErrorReport::new(id, "the keys cannot be read or written", text)
+            id.error("the keys cannot be read or written", text)
         }
-        _ => ErrorReport::new(Code::KeysUnusable, "the keys cannot be used", text),
+        _ => Code::KeysUnusable.error("the keys cannot be used", text),
     }
 }
 

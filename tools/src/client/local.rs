@@ -30,11 +30,9 @@ pub(crate) fn node_name(context: &Context, verb: &str) -> Result<String, ErrorRe
                 "this is {}, but the devices of {named} are on {named}",
                 daemon.node
             );
-            Err(
-                ErrorReport::new(Code::NodeUnreachable, what, why).next(format!(
-                    "on {named}: twinadm {verb} RES; or here, with the --run-dir of its daemon"
-                )),
-            )
+            Err(Code::NodeUnreachable.error(what, why).next(format!(
+                "on {named}: twinadm {verb} RES; or here, with the --run-dir of its daemon"
+            )))
         }
         _ => Ok(daemon.node),
     }
@@ -55,7 +53,8 @@ fn named_here(context: &Context, verb: &str) -> Result<String, ErrorReport> {
     let what = format!("{verb} for {named} cannot be run from here");
     let why =
         format!("this host is {host}, and no daemon answers here that could forward the command");
-    Err(ErrorReport::new(Code::NodeUnreachable, what, why)
+    Err(Code::NodeUnreachable
+        .error(what, why)
         .next(format!("on {named}: run the same command without --node")))
 }
 
@@ -66,8 +65,7 @@ fn named_here(context: &Context, verb: &str) -> Result<String, ErrorReport> {
 pub(crate) fn data_node(config: &Config, name: &str) -> Result<NodeId, ErrorReport> {
     match config.node_id(name) {
         Some(node) if node.is_data() => Ok(node),
-        Some(_) => Err(ErrorReport::new(
-            Code::ArbitratorHoldsNoData,
+        Some(_) => Err(Code::ArbitratorHoldsNoData.error(
             format!("{name} has no metadata"),
             "it is the arbitrator and holds no data",
         )),
@@ -81,10 +79,11 @@ pub(crate) fn no_such_node(config: &Config, name: &str) -> ErrorReport {
     let what = format!("no node is called {name}");
     let why = format!("the configuration has {}", names.join(", "));
     let Some(like) = config.node_like(name) else {
-        return ErrorReport::new(Code::NoSuchNode, what, why);
+        return Code::NoSuchNode.error(what, why);
     };
     let why = format!("{why}; capitals and the domain count");
-    ErrorReport::new(Code::NoSuchNode, what, why)
+    Code::NoSuchNode
+        .error(what, why)
         .next(format!("run the command again with --node {like}"))
 }
 
@@ -144,7 +143,8 @@ pub(crate) fn replicas<'c>(
 
 pub(crate) fn no_such_resource(name: &str) -> ErrorReport {
     let what = format!("no resource is called {name}");
-    ErrorReport::new(Code::NoSuchResource, what, "it is not configured")
+    Code::NoSuchResource
+        .error(what, "it is not configured")
         .next("twinadm dump shows what is configured")
 }
 
@@ -159,6 +159,7 @@ pub(crate) fn resource<'c>(
 fn no_such_volume(resource: &str, volume: Option<u16>) -> ErrorReport {
     let volume = volume.unwrap_or_default();
     let what = format!("{resource} has no volume {volume}");
-    ErrorReport::new(Code::NoSuchPart, what, "it is not configured")
+    Code::NoSuchPart
+        .error(what, "it is not configured")
         .next("twinadm dump shows what is configured")
 }

@@ -117,12 +117,12 @@ impl Conversation {
     /// The error for an answer that does not fit the request.
     pub(crate) fn nonsense(&self, why: &str) -> ErrorReport {
         let what = format!("the answer on {} is not understood", self.socket.display());
-        ErrorReport::new(Code::BadRequest, what, why)
+        Code::BadRequest.error(what, why)
     }
 
     fn gone(&self, why: &str) -> ErrorReport {
         let what = format!("the daemon behind {} went away", self.socket.display());
-        ErrorReport::new(Code::DaemonGone, what, why)
+        Code::DaemonGone.error(what, why)
     }
 
     fn silent(&self) -> ErrorReport {
@@ -130,24 +130,17 @@ impl Conversation {
             "the daemon behind {} does not answer",
             self.socket.display()
         );
-        ErrorReport::new(
-            Code::DaemonUnreachable,
-            what,
-            "it accepted the request, but sends no answer",
-        )
-        .next("check whether twinblkd is stopped or hangs, and read its log")
-        .next(slow_host_advice())
+        Code::DaemonUnreachable
+            .error(what, "it accepted the request, but sends no answer")
+            .next("check whether twinblkd is stopped or hangs, and read its log")
+            .next(slow_host_advice())
     }
 }
 
 /// Reads what the daemon sends to its worker.
 pub(crate) fn read_job<T: serde::de::DeserializeOwned>(input: impl Read) -> Result<T, ErrorReport> {
     serde_json::from_reader(input.take(JOB_LEN_MAX)).map_err(|error| {
-        ErrorReport::new(
-            Code::BadRequest,
-            "this is not a job of the daemon",
-            error.to_string(),
-        )
+        Code::BadRequest.error("this is not a job of the daemon", error.to_string())
     })
 }
 
@@ -185,7 +178,8 @@ fn unreachable_daemon(socket: &Path, error: &io::Error) -> ErrorReport {
     let why = match error.kind() {
         io::ErrorKind::PermissionDenied => {
             let what = format!("you may not use {}", socket.display());
-            return ErrorReport::new(Code::Permission, what, "permission denied")
+            return Code::Permission
+                .error(what, "permission denied")
                 .next("run it as the daemon's user, or as root")
                 .next("to let USER read the status: adduser USER twinblk");
         }
@@ -194,5 +188,5 @@ fn unreachable_daemon(socket: &Path, error: &io::Error) -> ErrorReport {
         _ => &error.to_string(),
     };
     let what = format!("no daemon answers on {}", socket.display());
-    ErrorReport::new(Code::DaemonUnreachable, what, why)
+    Code::DaemonUnreachable.error(what, why)
 }

@@ -241,7 +241,8 @@ pub(crate) fn snapshot(context: &Context, resource: Option<&str>) -> Result<Stat
     status.resources.retain(|found| found.name == name);
     if status.resources.is_empty() {
         let what = format!("no resource is called {name}");
-        let report = ErrorReport::new(Code::NoSuchResource, what, "it is not configured")
+        let report = Code::NoSuchResource
+            .error(what, "it is not configured")
             .caused_by(ErrorCause::NotConfigured);
         return Err(explained(context, name, report));
     }
@@ -275,11 +276,8 @@ pub(crate) fn only_resource(status: &Status) -> Result<&ResourceStatus, ErrorRep
 /// The error for something that an earlier step should have provided.
 pub(crate) fn missing(subject: &str) -> ErrorReport {
     let why = "something else may have changed it while this command ran";
-    ErrorReport::new(
-        Code::BadRequest,
-        format!("{subject} is missing or invalid"),
-        why,
-    )
-    .next("run the command again")
-    .next("if that fails too, report it with: twinadm support-bundle")
+    Code::BadRequest
+        .error(format!("{subject} is missing or invalid"), why)
+        .next("run the command again")
+        .next("if that fails too, report it with: twinadm support-bundle")
 }

@@ -168,7 +168,8 @@ impl Verdict {
             return Ok(());
         }
         let what = format!("the metadata of {resource} on {node} is not given up");
-        Err(ErrorReport::new(Code::LastGoodCopy, what, why)
+        Err(Code::LastGoodCopy
+            .error(what, why)
             .next(remedy)
             .next(format!("to give it up anyway: {again} --yes-lose={word}")))
     }

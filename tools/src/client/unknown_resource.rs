@@ -120,7 +120,8 @@ mod tests {
 
     fn told(name: &str, names: &[&str], node: Option<&str>) -> ErrorReport {
         let what = format!("there is no resource {name}");
-        let report = ErrorReport::new(Code::NoSuchResource, what, "it is not configured")
+        let report = Code::NoSuchResource
+            .error(what, "it is not configured")
             .caused_by(ErrorCause::NotConfigured);
         completed(name, names, node, report)
     }

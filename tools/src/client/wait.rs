@@ -83,12 +83,12 @@ fn is_reached(resource: &ResourceStatus, goal: Goal) -> bool {
 
 fn not_up(resource: &ResourceStatus) -> ErrorReport {
     let name = &resource.name;
-    ErrorReport::new(
-        Code::NotUp,
-        format!("{name} is not up here"),
-        "so there is nothing to wait for",
-    )
-    .next(format!("twinadm up {name}"))
+    Code::NotUp
+        .error(
+            format!("{name} is not up here"),
+            "so there is nothing to wait for",
+        )
+        .next(format!("twinadm up {name}"))
 }
 
 fn timed_out(resource: &ResourceStatus, goal: Goal) -> ErrorReport {
@@ -97,7 +97,7 @@ fn timed_out(resource: &ResourceStatus, goal: Goal) -> ErrorReport {
         Goal::InSync => "in sync",
     };
     let what = format!("{} is not {wanted} yet", resource.name);
-    let report = ErrorReport::new(Code::TimedOut, what, resource_line(resource));
+    let report = Code::TimedOut.error(what, resource_line(resource));
     match missing_addition(resource, goal) {
         Some(command) => report.next(command),
         None => report,

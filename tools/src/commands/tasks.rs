@@ -80,11 +80,7 @@ fn find_started<'a>(
             Some(why) => format!("it may be one of {why}"),
             None => "only the recent tasks of --start and of the console are kept".to_owned(),
         };
-        ErrorReport::new(
-            Code::NoSuchTask,
-            format!("no background task {id:?} is known"),
-            why,
-        )
+        Code::NoSuchTask.error(format!("no background task {id:?} is known"), why)
     })
 }
 
@@ -102,13 +98,8 @@ fn log(context: &Context, task: &Operation) -> Result<u8, Failure> {
 }
 
 fn cancel(context: &Context, list: OperationList, id: &str) -> Result<u8, Failure> {
-    let refused = |why: String| {
-        ErrorReport::new(
-            Code::TaskNotCancelled,
-            format!("task {id} is not cancelled"),
-            why,
-        )
-    };
+    let refused =
+        |why: String| Code::TaskNotCancelled.error(format!("task {id} is not cancelled"), why);
     if list.deliveries.iter().any(|it| it.id == id) {
         let why = "nothing runs; applied files wait for a node that does not have them yet";
         return Err(refused(why.to_owned())
@@ -121,7 +112,8 @@ fn cancel(context: &Context, list: OperationList, id: &str) -> Result<u8, Failur
             format!("task {id} is not interrupted"),
             "a start or a shutdown cannot be withdrawn",
         );
-        return Err(ErrorReport::new(Code::OperationRunning, what, why)
+        return Err(Code::OperationRunning
+            .error(what, why)
             .next("wait until it has ended: twinadm tasks")
             .into());
     }
@@ -173,7 +165,7 @@ fn find<'a>(list: &'a OperationList, id: &str) -> Result<&'a Operation, ErrorRep
         .find(|it| it.id == id)
         .ok_or_else(|| {
             let why = format!("{} has no record with that id", list.node);
-            ErrorReport::new(Code::NoSuchTask, format!("there is no task {id:?}"), why)
+            Code::NoSuchTask.error(format!("there is no task {id:?}"), why)
         })
 }
 
@@ -222,9 +214,7 @@ fn confirmed(task: &Operation, yes_lose: Option<&str>) -> Operation {
 }
 
 fn resume(context: &Context, here: &str, task: &Operation) -> Result<u8, Failure> {
-    let refused = |id: Code, why: String| {
-        ErrorReport::new(id, format!("task {} is not resumed", task.id), why)
-    };
+    let refused = |id: Code, why: String| id.error(format!("task {} is not resumed", task.id), why);
     if task.is_running() {
         return Err(refused(Code::OperationRunning, "it is running".to_owned()).into());
     }

@@ -61,13 +61,10 @@ impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Self::ReaderGone,
-            _ => ErrorReport::new(
-                Code::SystemRefused,
-                "cannot write the output",
-                error.to_string(),
-            )
-            .next("free some space, or write it to another place")
-            .into(),
+            _ => Code::SystemRefused
+                .error("cannot write the output", error.to_string())
+                .next("free some space, or write it to another place")
+                .into(),
         }
     }
 }

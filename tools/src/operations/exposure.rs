@@ -109,11 +109,10 @@ pub(crate) fn check_stays_encrypted(
         }
     };
     let what = format!("{subject} is not copied");
-    Err(
-        ErrorReport::new(Code::WouldDecrypt, what, exposure.to_string())
-            .next(step)
-            .next("or, to store it in clear text: run the same command with --yes-decrypt"),
-    )
+    Err(Code::WouldDecrypt
+        .error(what, exposure.to_string())
+        .next(step)
+        .next("or, to store it in clear text: run the same command with --yes-decrypt"))
 }
 
 #[cfg(test)]

@@ -120,7 +120,7 @@ pub(super) fn retire(
             Some(Err(cause)) => {
                 let place = path.map_or("on a server".into(), |path| path.display().to_string());
                 let what = format!("the old disk of {target} of {domain} keeps its name ({place})");
-                let report = ErrorReport::new(Code::OldDiskKeepsName, what, cause.to_string());
+                let report = Code::OldDiskKeepsName.error(what, cause.to_string());
                 let step = "its data are stale from now on: stop every job that copies it, and use twinadm backup";
                 hosts.context.tell_warning(&report.next(step));
             }

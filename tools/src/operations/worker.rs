@@ -111,5 +111,7 @@ fn recover(context: &Context, operation: &Operation) -> Result<u8, Failure> {
 
 fn unknown(work: &str) -> Failure {
     let what = format!("this version of twinadm cannot finish that {work}");
-    ErrorReport::new(Code::BadRequest, what, "a later version has begun it").into()
+    Code::BadRequest
+        .error(what, "a later version has begun it")
+        .into()
 }

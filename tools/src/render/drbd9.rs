@@ -105,7 +105,6 @@ fn kib(bytes: u64) -> u64 {
 }
 
 /// A percentage with two digits, rounded down, so that 100.0 means all of it.
-#[allow(clippy::cast_precision_loss, reason = "a percentage")]
 fn percent_in_sync(out_of_sync: u64, size: u64) -> f64 {
     if size == 0 {
         return if out_of_sync == 0 { 100.0 } else { 0.0 };

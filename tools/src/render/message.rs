@@ -79,13 +79,13 @@ mod tests {
     use super::*;
 
     fn report() -> ErrorReport {
-        ErrorReport::new(
-            Code::PeerIsPrimary,
-            "kvm-b may not become Primary for vm-web",
-            "kvm-a is Primary in view 7 and is alive: last seen 0.4 s ago",
-        )
-        .next("first step")
-        .next("second step")
+        Code::PeerIsPrimary
+            .error(
+                "kvm-b may not become Primary for vm-web",
+                "kvm-a is Primary in view 7 and is alive: last seen 0.4 s ago",
+            )
+            .next("first step")
+            .next("second step")
     }
 
     #[test]
@@ -170,7 +170,7 @@ mod tests {
             (Code::Undecided, json!(true)),
             (Code::NoQuorum, json!(null)),
         ] {
-            let line = error_json(&ErrorReport::new(code, "what", "why"));
+            let line = error_json(&code.error("what", "why"));
             let value: serde_json::Value = serde_json::from_str(&line).unwrap();
             assert_eq!(value["error"]["undecided"], flag, "{line}");
         }

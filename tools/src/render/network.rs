@@ -4,10 +4,8 @@ use twinblk_api::{Code, ErrorReport};
 
 /// The cost of hosts that reach each other only through the switch of their LAN.
 pub(crate) fn single_path() -> ErrorReport {
-    ErrorReport::new(
-        Code::SinglePath,
+    Code::SinglePath.error(
         "the hosts have only one network path between them",
         "while its switch is away, all guests are frozen and services stop; if a host's cable fails, its guests boot \
-         on the other host; if the path loses packets, writes stall",
-    )
+         on the other host; if the path loses packets, writes stall")
 }

@@ -13,12 +13,11 @@ mod chosen;
 mod switch;
 
 use std::fs::File;
-use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
-use std::thread;
+use std::{io, thread};
 
 use nix::sched::{CloneFlags, unshare};
 

@@ -41,13 +41,8 @@ fn synced() -> Status {
 
 /// Answers as a daemon with the sample would; orders are done, with a change.
 pub(crate) fn answer(request: &Request) -> Vec<Reply> {
-    let unknown = |name: &str| {
-        ErrorReport::new(
-            Code::NoSuchResource,
-            format!("no resource is called {name}"),
-            "",
-        )
-    };
+    let unknown =
+        |name: &str| Code::NoSuchResource.error(format!("no resource is called {name}"), "");
     match &request.verb {
         Verb::Status {
             resource: Some(name),
@@ -310,12 +305,9 @@ fn a_refusal_keeps_its_exit_code_and_its_words() {
     let scratch = Scratch::new();
     scratch.daemon(|request| match request.verb {
         Verb::Primary { .. } => vec![Reply::Error(
-            ErrorReport::new(
-                Code::PeerIsPrimary,
-                "kvm-b may not become Primary",
-                "kvm-a is alive",
-            )
-            .next("move it"),
+            Code::PeerIsPrimary
+                .error("kvm-b may not become Primary", "kvm-a is alive")
+                .next("move it"),
         )],
         _ => answer(request),
     });

@@ -5,7 +5,7 @@
 //! and nothing that disappears later, and nothing is answered twice. Checked at the end: everything is answered,
 //! the replicas are equal, and flushed data survives the power loss of both.
 
-use crate::types::SplitMix64;
+use crate::types::{InSync, Payload, SplitMix64};
 mod breaking;
 mod exchanging;
 
@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::pair::Shape;
 use super::*;
-use crate::types::{InSync, Payload};
 
 const BLOCKS: [u64; 10] = [0, 1, 2, 3, 1023, 1024, 1025, 5000, 9000, 16_000];
 const SHAPE: Shape = Shape {

@@ -1,8 +1,7 @@
 //! Role changes: draining, late disk operations, step-down, refusal by a seal.
 
 use super::*;
-use crate::types::ConnectionState;
-use crate::types::{InSync, Role};
+use crate::types::{ConnectionState, InSync, Role};
 
 #[test]
 fn a_takeover_waits_for_every_disk_operation_of_the_old_session() {

@@ -462,7 +462,8 @@ fn a_device_that_refuses_to_unmap_is_asked_again_later() {
     assert!(!unmaps(&rig.queue) && !rig.queue.not_unmapping().is_empty());
     // The device's limits still say that it unmaps.
     for number in rig.queue.not_unmapping() {
-rig.queue.note_unmapping(number, crate::io::unmapping::of_device(number));
-}
+        rig.queue
+            .note_unmapping(number, crate::io::unmapping::of_device(number));
+    }
     assert!(unmaps(&rig.queue) && rig.queue.not_unmapping().is_empty());
 }

@@ -30,8 +30,7 @@ mod slots;
 mod tests;
 
 pub(crate) use ageing::Ageing;
-pub(crate) use page::RawTransaction;
-pub(crate) use page::has_magic;
+pub(crate) use page::{RawTransaction, has_magic};
 pub use replay::{ReplayError, replay};
 
 use page::{Change, Content};

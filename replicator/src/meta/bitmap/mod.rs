@@ -23,9 +23,8 @@ mod page;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use page::RawHeader;
 pub use page::{BITS_PER_PAGE, BitmapPageNr};
-pub(crate) use page::{Loaded, WORDS_PER_PAGE, decode, has_magic};
+pub(crate) use page::{Loaded, RawHeader, WORDS_PER_PAGE, decode, has_magic};
 
 use core::ops::Range;
 

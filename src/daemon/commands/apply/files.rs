@@ -11,8 +11,8 @@ use crate::commands::node::adjust::{is_away, load_usable};
 use crate::peer::relay::PeerClient;
 use crate::preflight::rehearsal::rehearse_restart;
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::file_ledger::{Direction, FileStates, decide, digest, note_version};
-use crate::state::settings::Settings;
 use twinblk_host::config::{self, Config, Diagnostic, FileKind, FurtherCluster, SourceFile};
 use twinblk_host::rpc;
 use twinblk_net::request::Asker;
@@ -23,8 +23,8 @@ pub(super) const CLUSTER_FILE: &str = "twinblk.toml";
 pub(super) type Texts = BTreeMap<String, String>;
 
 /// The other nodes, the data node first.
-pub(crate) fn others(settings: &Settings) -> impl Iterator<Item = NodeId> {
-    let is_other = |id: &NodeId| *id != settings.node() && settings.config().node(*id).is_some();
+pub(crate) fn others(daemon: &Daemon) -> impl Iterator<Item = NodeId> {
+    let is_other = |id: &NodeId| *id != daemon.node() && daemon.config().node(*id).is_some();
     NodeId::ALL.into_iter().filter(is_other)
 }
 
@@ -39,15 +39,15 @@ pub(super) fn is_shared(name: &str, nodes: [NodeId; 2]) -> bool {
 }
 
 /// Reads this node's files.
-pub(super) fn read(settings: &Settings) -> Result<Texts, ErrorReport> {
-    let directory = settings.config_dir();
-    let sources = match settings.node().is_data() {
+pub(super) fn read(daemon: &Daemon) -> Result<Texts, ErrorReport> {
+    let directory = daemon.config_dir();
+    let sources = match daemon.node().is_data() {
         true => config::read_sources(directory),
         false => config::read_source(FileKind::Cluster, &directory.join(CLUSTER_FILE))
             .map(|it| vec![it])
             .map_err(|it| vec![*it]),
     };
-    let sources = sources.map_err(|found| invalid(settings, &found))?;
+    let sources = sources.map_err(|found| invalid(daemon, &found))?;
     let texts = sources.into_iter().filter_map(|file| {
         let name = Path::new(&file.path).strip_prefix(directory).ok()?;
         Some((name.to_str()?.to_owned(), file.text.replace("\r\n", "\n")))
@@ -56,16 +56,16 @@ pub(super) fn read(settings: &Settings) -> Result<Texts, ErrorReport> {
 }
 
 /// Remembers the versions that the files have now, so that a later one is known to descend from them.
-pub(crate) fn note_versions(settings: &Settings) {
+pub(crate) fn note_versions(daemon: &Daemon) {
     // The arbitrator sends nothing.
-    let Some(Ok(texts)) = settings.node().is_data().then(|| read(settings)) else {
+    let Some(Ok(texts)) = daemon.node().is_data().then(|| read(daemon)) else {
         return;
     };
-    let noted = settings.ledger().update(|nodes| {
-        for other in others(settings) {
+    let noted = daemon.ledger().update(|nodes| {
+        for other in others(daemon) {
             let files = &mut nodes[other.index()];
             let names = texts.keys();
-            for name in names.filter(|it| is_shared(it, [settings.node(), other])) {
+            for name in names.filter(|it| is_shared(it, [daemon.node(), other])) {
                 files.entry(name.clone()).or_default();
             }
             for (name, file) in files {
@@ -79,23 +79,23 @@ pub(crate) fn note_versions(settings: &Settings) {
 }
 
 /// The files that this node shares with `other`.
-pub(super) fn states(settings: &Settings, texts: &Texts, other: NodeId) -> FileStates {
-    let mut files = settings.ledger().of(other);
+pub(super) fn states(daemon: &Daemon, texts: &Texts, other: NodeId) -> FileStates {
+    let mut files = daemon.ledger().of(other);
     for (name, text) in texts {
         files.entry(name.clone()).or_default().text = Some(text.clone());
     }
-    files.retain(|name, _| is_shared(name, [settings.node(), other]));
+    files.retain(|name, _| is_shared(name, [daemon.node(), other]));
     files
 }
 
 /// Asks `other` for the files that it shares with this node.
 pub(super) fn ask_for_states(
-    settings: &Settings,
+    daemon: &Daemon,
     peers: &PeerClient,
     other: NodeId,
 ) -> Result<FileStates, ErrorReport> {
     let mut files = peers.ask_as(Asker::DAEMON, other, rpc::list_files())?;
-    files.retain(|name, _| is_shared(name, [settings.node(), other]));
+    files.retain(|name, _| is_shared(name, [daemon.node(), other]));
     Ok(files)
 }
 
@@ -137,13 +137,12 @@ pub(super) fn is_asked(resource: Option<&str>, text: Option<&String>) -> bool {
 /// Refuses files with which this node would be in another cluster, lose a resource, or fail at its next start.
 /// A file that is wrong already, and is not `concerned`, is left out as a start would do it.
 pub(super) fn check(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     texts: &Texts,
     concerned: impl Fn(&str) -> bool,
 ) -> Result<(), ErrorReport> {
-    let path_of = |name: &str| settings.config_dir().join(name).display().to_string();
-    let mut refused = load_usable(settings).map_or_else(|_| Vec::new(), |it| it.refused);
+    let path_of = |name: &str| daemon.config_dir().join(name).display().to_string();
+    let mut refused = load_usable(daemon).map_or_else(|_| Vec::new(), |it| it.refused);
     let changed = texts.iter().filter(|(name, _)| concerned(name));
     let changed = BTreeMap::from_iter(changed.map(|(name, text)| (path_of(name), text)));
     refused.retain(|file| !changed.contains_key(&file.path));
@@ -158,81 +157,81 @@ pub(super) fn check(
     });
     let sources = sources.filter(|file| refused.iter().all(|it| it.path != file.path));
     let checked = config::parse(&sources.collect::<Vec<_>>());
-    let new = checked.map_err(|found| invalid(settings, &found))?.config;
-    let what = format!("the files are not applied on {}", settings.name());
-    let is_kept = |id: &NodeId| new.node_name(*id) == settings.node_name(*id);
-    let places = [NodeId::A, NodeId::B, settings.node()];
-    if new.cluster != settings.config().cluster || !places.iter().all(is_kept) {
+    let new = checked.map_err(|found| invalid(daemon, &found))?.config;
+    let what = format!("the files are not applied on {}", daemon.name());
+    let is_kept = |id: &NodeId| new.node_name(*id) == daemon.node_name(*id);
+    let places = [NodeId::A, NodeId::B, daemon.node()];
+    if new.cluster != daemon.config().cluster || !places.iter().all(is_kept) {
         let why = "they give the cluster or one of its nodes another name";
         let next = "restore the name, or copy the file by hand and restart the daemons";
-        return Err(ErrorReport::new(Code::ClusterShape, what, why).next(next));
+        return Err(Code::ClusterShape.error(what, why).next(next));
     }
-    if concerns_other_clusters(settings, &new) {
+    if concerns_other_clusters(daemon, &new) {
         let why = "it is the arbitrator of other clusters, too, and they change its addresses, [log] target or [metrics]";
         let next = "copy the file there by hand, and restart the arbitrator";
-        return Err(ErrorReport::new(Code::ClusterShape, what, why).next(next));
+        return Err(Code::ClusterShape.error(what, why).next(next));
     }
-    let lost = settings.resources().all().into_iter().find(|it| {
+    let lost = daemon.resources().all().into_iter().find(|it| {
         let is_left_out = refused.iter().any(|file| file.resources.contains(&it.name));
-        new.resource(&it.name).is_none() && !is_left_out && !is_away(board, it, true)
+        new.resource(&it.name).is_none() && !is_left_out && !is_away(&daemon.board, it, true)
     });
     lost.map_or(Ok(()), |it| {
         let why = format!("{} is up there, but no file would define it", it.name);
-        Err(ErrorReport::new(Code::StillServed, what, why)
+        Err(Code::StillServed
+            .error(what, why)
             .next("put its definition back, then run the command again")
             .next(format!("to end the resource: twinadm remove {}", it.name)))
     })?;
     if concerned(CLUSTER_FILE) {
-        check_start(settings, board, &new)?;
+        check_start(daemon, &new)?;
     }
-    if !settings.node().is_data() {
+    if !daemon.node().is_data() {
         return Ok(());
     }
     let names = BTreeSet::from_iter(changed.values().flat_map(|it| resources_in(it)));
     replica_check::check(
-        settings,
-        board,
+        daemon,
         new.resources.iter().filter(|it| names.contains(&it.name)),
     )
 }
 
 /// Refuses files with which the next start would fail or lack something, unless it would without them, too: a host
 /// that has lost its keys must still take an urgent change.
-fn check_start(settings: &Settings, board: &Board, new: &Config) -> Result<(), ErrorReport> {
-    let setbacks = rehearse_restart(settings, board, new);
+fn check_start(daemon: &Daemon, new: &Config) -> Result<(), ErrorReport> {
+    let setbacks = rehearse_restart(daemon, new);
     if setbacks.is_empty() {
         return Ok(());
     }
-    let known = rehearse_restart(settings, board, &settings.config_in_force());
+    let known = rehearse_restart(daemon, &daemon.config_in_force());
     let Some(setback) = setbacks.into_iter().find(|it| !known.contains(it)) else {
         return Ok(());
     };
-    let (name, consequence) = (settings.name(), setback.consequence());
+    let (name, consequence) = (daemon.name(), setback.consequence());
     let what = format!("the files are not applied: {name} would {consequence} with them");
     let cause = setback.into_cause();
     let why = format!("{}: {}", cause.what, cause.why);
     Err(
-        match cause.exit == exit::CONFIG && settings.node().is_data() {
+        match cause.exit == exit::CONFIG && daemon.node().is_data() {
             // Scripts know the ids of missing keys and certificates.
             true => ErrorReport { what, why, ..cause },
             false => ErrorReport {
                 next: cause.next,
-                ..ErrorReport::new(Code::WouldNotStart, what, why)
+                ..Code::WouldNotStart.error(what, why)
             },
         },
     )
 }
 
 /// Whether `new` changes something that an arbitrator has once for all of its clusters.
-fn concerns_other_clusters(settings: &Settings, new: &Config) -> bool {
-    let (node, directory) = (settings.node(), settings.config_dir());
+fn concerns_other_clusters(daemon: &Daemon, new: &Config) -> bool {
+    let (node, directory) = (daemon.node(), daemon.config_dir());
     if node.is_data() {
         return false;
     }
-    let old = settings.config();
+    let old = daemon.config();
     let addresses = |config: &Config| config.node(node).map(|it| it.written_addresses.clone());
     let moves = addresses(old) != addresses(new);
-    if settings.is_further_cluster() {
+    if daemon.is_further_cluster() {
         return moves;
     }
     let differs =
@@ -240,8 +239,8 @@ fn concerns_other_clusters(settings: &Settings, new: &Config) -> bool {
     differs && !FurtherCluster::all(directory).is_ok_and(|it| it.is_empty())
 }
 
-fn invalid(settings: &Settings, found: &[Diagnostic]) -> ErrorReport {
-    let what = format!("the files are not valid on {}", settings.name());
+fn invalid(daemon: &Daemon, found: &[Diagnostic]) -> ErrorReport {
+    let what = format!("the files are not valid on {}", daemon.name());
     first_mistake(what, found)
 }
 
@@ -252,7 +251,7 @@ pub(crate) fn first_mistake(what: String, found: &[Diagnostic]) -> ErrorReport {
         Some(place) => format!("{}:{}: {}", place.path, place.line, it.message),
         None => it.message.clone(),
     });
-    ErrorReport::new(id, what, why)
+    id.error(what, why)
 }
 
 #[cfg(test)]

@@ -10,45 +10,43 @@ use crate::commands::node::adjust::{Adjuster, Selection, adjust_selected};
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::file_ledger::{Direction, FileStates, digest, note_agreed, note_version};
-use crate::state::settings::Settings;
-use twinblk_host::config_editor::keep_copy;
-use twinblk_host::config_editor::{ConfigEditor, EditError};
+use twinblk_host::config_editor::{ConfigEditor, EditError, keep_copy};
 use twinblk_net::request::Asker;
 
 /// Describes this node's files to the node that asks.
-pub(crate) fn list_files(settings: &Settings, asker: Asker) -> Outcome {
-    let other = asker.relayed_by.unwrap_or_else(|| settings.node());
-    let files = files::states(settings, &files::read(settings)?, other);
+pub(crate) fn list_files(daemon: &Daemon, asker: Asker) -> Outcome {
+    let other = asker.relayed_by.unwrap_or_else(|| daemon.node());
+    let files = files::states(daemon, &files::read(daemon)?, other);
     Ok(Reply::Files { files })
 }
 
 fn sender(asker: Asker) -> Result<NodeId, ErrorReport> {
     asker.relayed_by.filter(|it| it.is_data()).ok_or_else(|| {
         let (what, why) = ("no files are taken", "only a data node may send them");
-        ErrorReport::new(Code::Permission, what, why).next("twinadm apply")
+        Code::Permission.error(what, why).next("twinadm apply")
     })
 }
 
 /// Refuses as [`fetch_files`] would if the asking node applied its present files. Changes nothing.
 pub(crate) fn check_files(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     peers: &PeerClient,
     resource: Option<&str>,
     force: bool,
     asker: Asker,
 ) -> Outcome {
     let sender = sender(asker)?;
-    if settings.node().is_data() {
+    if daemon.node().is_data() {
         // Otherwise the sender would learn of a script's lock only after it has put its own files in force.
-        drop(ConfigEditor::lock(settings.config_dir()).map_err(|it| not_written(settings, it))?);
+        drop(ConfigEditor::lock(daemon.config_dir()).map_err(|it| not_written(daemon, it))?);
     }
-    let mut theirs = files::ask_for_states(settings, peers, sender)?;
-    let before = files::read(settings)?;
+    let mut theirs = files::ask_for_states(daemon, peers, sender)?;
+    let before = files::read(daemon)?;
     for name in before
         .keys()
-        .filter(|it| force && files::is_shared(it, [settings.node(), sender]))
+        .filter(|it| force && files::is_shared(it, [daemon.node(), sender]))
     {
         theirs.entry(name.clone()).or_default();
     }
@@ -63,11 +61,9 @@ pub(crate) fn check_files(
             });
         }
     }
-    let (after, _) = merge(settings, sender, &before, &theirs)?;
-    files::check(settings, board, &after, |name| {
-        is_applied(&theirs, name, &after)
-    })?;
-    done(false, format!("{} would take the files", settings.name()))
+    let (after, _) = merge(daemon, sender, &before, &theirs)?;
+    files::check(daemon, &after, |name| is_applied(&theirs, name, &after))?;
+    done(false, format!("{} would take the files", daemon.name()))
 }
 
 /// Whether `texts` has the offered version of a file.
@@ -82,10 +78,10 @@ pub(crate) fn fetch_files(
     peers: &PeerClient,
     asker: Asker,
 ) -> Result<Vec<ConfigChange>, ErrorReport> {
-    let settings = adjuster.settings;
+    let daemon = adjuster.daemon;
     let sender = sender(asker)?;
-    let theirs = files::ask_for_states(settings, peers, sender)?;
-    let (before, after) = take(settings, adjuster.board, sender, &theirs)?;
+    let theirs = files::ask_for_states(daemon, peers, sender)?;
+    let (before, after) = take(daemon, sender, &theirs)?;
     let offered = |name: &String| theirs.get(name).is_some_and(|it| it.offer.is_some());
     if after.keys().all(|name| is_applied(&theirs, name, &after)) {
         return adjust_selected(adjuster, &Selection::All, false);
@@ -97,13 +93,13 @@ pub(crate) fn fetch_files(
     };
     let mut resources = BTreeSet::from_iter(defined(&before));
     resources.retain(|it| {
-        settings
+        daemon
             .resources()
             .with_id(ResourceId::of_name(it))
             .is_some()
     });
     resources.extend(defined(&after));
-    resources.retain(|_| settings.node().is_data());
+    resources.retain(|_| daemon.node().is_data());
     let cluster = is_applied(&theirs, CLUSTER_FILE, &after);
     adjust_selected(adjuster, &Selection::Only { cluster, resources }, false)
 }
@@ -113,12 +109,12 @@ type Writes = Vec<(FileChange, bool)>;
 
 /// The files that result from the offers.
 fn merge(
-    settings: &Settings,
+    daemon: &Daemon,
     sender: NodeId,
     before: &Texts,
     theirs: &FileStates,
 ) -> Result<(Texts, Writes), ErrorReport> {
-    let ours = files::states(settings, before, sender);
+    let ours = files::states(daemon, before, sender);
     let (mut after, mut writes, mut conflicts) = (before.clone(), Vec::new(), Vec::new());
     for (name, file) in theirs {
         let own = ours.get(name).cloned().unwrap_or_default();
@@ -141,52 +137,48 @@ fn merge(
         writes.push((FileChange { name, from, to }, is_forced));
     }
     if !conflicts.is_empty() {
-        return Err(conflict(settings, sender, &conflicts));
+        return Err(conflict(daemon, sender, &conflicts));
     }
     Ok((after, writes))
 }
 
 /// Writes what is offered. Returns this node's files before and after.
 fn take(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     sender: NodeId,
     theirs: &FileStates,
 ) -> Result<(Texts, Texts), ErrorReport> {
     // First, so that no `adjust` waits for another process.
-    let editor =
-        ConfigEditor::lock(settings.config_dir()).map_err(|it| not_written(settings, it))?;
-    let alone = settings.lock_for_adjust();
-    let before = files::read(settings)?;
-    let (after, mut writes) = merge(settings, sender, &before, theirs)?;
+    let editor = ConfigEditor::lock(daemon.config_dir()).map_err(|it| not_written(daemon, it))?;
+    let alone = daemon.lock_for_adjust();
+    let before = files::read(daemon)?;
+    let (after, mut writes) = merge(daemon, sender, &before, theirs)?;
     if !writes.is_empty() {
-        files::check(settings, board, &after, |name| {
-            before.get(name) != after.get(name)
-        })?;
+        files::check(daemon, &after, |name| before.get(name) != after.get(name))?;
     }
     // After a crash in between, a resource that moves to another file is defined twice rather than not at all.
     writes.sort_by_key(|(it, _)| (it.to.is_none(), it.from.is_some()));
     for (change, is_forced) in &writes {
-        write(settings, &editor, change, *is_forced).map_err(|it| not_written(settings, it))?;
-        let from = settings.node_name(sender);
+        write(daemon, &editor, change, *is_forced).map_err(|it| not_written(daemon, it))?;
+        let from = daemon.node_name(sender);
         tracing::info!("apply: {} is now as on {from}", change.name);
     }
-    if settings.node().is_data() {
-        files::note_versions(settings);
-        note_taken(settings, sender, theirs, &after, &writes);
+    if daemon.node().is_data() {
+        files::note_versions(daemon);
+        note_taken(daemon, sender, theirs, &after, &writes);
     }
     drop(alone);
     Ok((before, after))
 }
 
 fn note_taken(
-    settings: &Settings,
+    daemon: &Daemon,
     sender: NodeId,
     theirs: &FileStates,
     texts: &Texts,
     writes: &[(FileChange, bool)],
 ) {
-    let noted = settings.ledger().update(|nodes| {
+    let noted = daemon.ledger().update(|nodes| {
         for (name, file) in theirs {
             let text = texts.get(name);
             let applied = file.offer.as_ref().map(|it| it.text.as_ref());
@@ -200,7 +192,7 @@ fn note_taken(
             own.or_default().offer = None;
         }
         // The sender may be gone when the arbitrator returns.
-        let has_arbitrator = settings.config().arbitrator().is_some();
+        let has_arbitrator = daemon.config().arbitrator().is_some();
         if has_arbitrator && writes.iter().any(|(it, _)| it.name == CLUSTER_FILE) {
             let own = nodes[NodeId::ARBITRATOR.index()].entry(CLUSTER_FILE.to_owned());
             own.or_default().offer = theirs.get(CLUSTER_FILE).and_then(|it| it.offer.clone());
@@ -212,12 +204,12 @@ fn note_taken(
 }
 
 fn write(
-    settings: &Settings,
+    daemon: &Daemon,
     editor: &ConfigEditor,
     change: &FileChange,
     is_forced: bool,
 ) -> Result<(), EditError> {
-    let path = settings.config_dir().join(&change.name);
+    let path = daemon.config_dir().join(&change.name);
     if is_forced && change.from.is_some() {
         keep_copy(editor, &path)?;
     }
@@ -227,14 +219,12 @@ fn write(
     }
 }
 
-fn not_written(settings: &Settings, error: EditError) -> ErrorReport {
-    let what = format!("{error} on {}", settings.name());
+fn not_written(daemon: &Daemon, error: EditError) -> ErrorReport {
+    let what = format!("{error} on {}", daemon.name());
     match error {
-        EditError::Io { source, .. } => ErrorReport::new(
-            Code::DirectoryUnusable,
+        EditError::Io { source, .. } => Code::DirectoryUnusable.error(
             what,
-            source.to_string(),
-        )
+            source.to_string())
         .next(
             "let the daemon there write to its configuration directory, or copy the file by hand",
         ),
@@ -246,8 +236,8 @@ fn not_written(settings: &Settings, error: EditError) -> ErrorReport {
 }
 
 /// The error for files that were edited both here and on `other`.
-pub(super) fn conflict(settings: &Settings, other: NodeId, names: &[String]) -> ErrorReport {
-    let (own, other) = (settings.name(), settings.node_name(other));
+pub(super) fn conflict(daemon: &Daemon, other: NodeId, names: &[String]) -> ErrorReport {
+    let (own, other) = (daemon.name(), daemon.node_name(other));
     let why = format!("{} was edited on both {own} and {other}", names.join(", "));
-    ErrorReport::new(Code::FilesConflict, "the files are not applied", why)
+    Code::FilesConflict.error("the files are not applied", why)
 }

@@ -12,7 +12,7 @@ use replicator::types::{BlockCount, ByteLen, DiskState, NodeId, VolumeRow};
 use twinblk_api::{Code, ErrorReport};
 
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::{ResourceConfig, VolumeConfig, layout_text, size_text};
 use twinblk_host::disk_owner::{Content, content_of, neighbours, owner_among, superblock_in};
 use twinblk_host::wait::{Timeout, Wait};
@@ -22,17 +22,16 @@ use twinblk_policy::replica_fit::{self, Disk, Facts, Metadata, Misfit, Replica};
 
 /// Refuses definitions with which a replica of this node would not attach. Only changed ones cost any I/O.
 pub(super) fn check<'a>(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     definitions: impl Iterator<Item = &'a ResourceConfig>,
 ) -> Result<(), ErrorReport> {
-    let in_force: Arc<[_]> = settings.resources().all().into();
+    let in_force: Arc<[_]> = daemon.resources().all().into();
     for new in definitions {
-        let old = settings.resources().with_id(new.id());
+        let old = daemon.resources().with_id(new.id());
         if old.as_ref().is_some_and(|old| has_same_storage(old, new)) {
             continue;
         }
-        let is_attached = board.read(|board| {
+        let is_attached = daemon.read(|board| {
             let disk = board.shard_state(new.id())?.engine.disk;
             Some(!matches!(
                 disk,
@@ -40,10 +39,10 @@ pub(super) fn check<'a>(
             ))
         });
         let survey = Survey {
-            node: settings.node(),
+            node: daemon.node(),
             old,
             new: new.clone(),
-            known: board.marks(new.id()).known,
+            known: daemon.board.marks(new.id()).known,
             is_attached,
             in_force: Arc::clone(&in_force),
         };
@@ -55,20 +54,19 @@ pub(super) fn check<'a>(
             system_error::without_device("no thread can be started".to_owned(), &error)
         })?;
         match Wait::new(Timeout::Disk).recv(&verdict).result() {
-            Ok(verdict) => verdict.map_err(|it| refusal(settings, new, &it))?,
+            Ok(verdict) => verdict.map_err(|it| refusal(daemon, new, &it))?,
             // The file may be the one that replaces the disk that hangs.
             Err(_) if is_attached == Some(false) => {}
             Err(_) => {
                 let what = format!(
                     "the file of {} cannot be checked on {}",
                     new.name,
-                    settings.name()
+                    daemon.name()
                 );
-                return Err(
-                    ErrorReport::new(Code::FileMisfit, what, "its disks do not answer")
-                        .next("run the command again")
-                        .next(detach_step(settings, new)),
-                );
+                return Err(Code::FileMisfit
+                    .error(what, "its disks do not answer")
+                    .next("run the command again")
+                    .next(detach_step(daemon, new)));
             }
         }
     }
@@ -266,16 +264,16 @@ fn len_of(path: &Path) -> Option<ByteLen> {
     file.seek(SeekFrom::End(0)).ok().map(ByteLen)
 }
 
-fn detach_step(settings: &Settings, resource: &ResourceConfig) -> String {
+fn detach_step(daemon: &Daemon, resource: &ResourceConfig) -> String {
     format!(
         "to give this replica up for a new one, first, while it is up: twinadm detach {} --node {}",
         resource.name,
-        settings.name()
+        daemon.name()
     )
 }
 
-fn refusal(settings: &Settings, new: &ResourceConfig, misfit: &Misfit) -> ErrorReport {
-    let (name, node, meta) = (&new.name, settings.name(), new.meta(settings.node()));
+fn refusal(daemon: &Daemon, new: &ResourceConfig, misfit: &Misfit) -> ErrorReport {
+    let (name, node, meta) = (&new.name, daemon.name(), new.meta(daemon.node()));
     let size = |blocks: BlockCount| size_text(blocks.bytes().0);
     let (why, step) = match misfit {
         Misfit::Volumes(row, blocks) => {
@@ -301,7 +299,7 @@ fn refusal(settings: &Settings, new: &ResourceConfig, misfit: &Misfit) -> ErrorR
             let (fault, step) = match disk {
                 Disk::Occupied(what) => (
                     format!("is another disk, and holds {what}"),
-                    Some(detach_step(settings, new)),
+                    Some(detach_step(daemon, new)),
                 ),
                 Disk::OfOtherVolume => ("belongs to another of its volumes".to_owned(), None),
                 Disk::OfResource(owner) => (format!("belongs to {owner}"), None),
@@ -315,7 +313,7 @@ fn refusal(settings: &Settings, new: &ResourceConfig, misfit: &Misfit) -> ErrorR
                 ),
             };
             let volume = &new.volumes[*at];
-            let path = volume.replica(settings.node()).disk.display();
+            let path = volume.replica(daemon.node()).disk.display();
             (
                 format!("{path}, the `disk` of volume {}, {fault}", volume.id.0),
                 step,
@@ -330,7 +328,7 @@ fn refusal(settings: &Settings, new: &ResourceConfig, misfit: &Misfit) -> ErrorR
         ),
         Misfit::NoMetadata => (
             format!("its metadata is not in {meta}"),
-            Some(detach_step(settings, new)),
+            Some(detach_step(daemon, new)),
         ),
         Misfit::ForeignMetadata => (
             format!("{meta} has the metadata of another resource or replica"),
@@ -344,12 +342,12 @@ fn refusal(settings: &Settings, new: &ResourceConfig, misfit: &Misfit) -> ErrorR
             "the file names other devices on both nodes, so no replica would be left".to_owned(),
             Some(format!(
                 "replace one node's disk at a time: disk = {{ {node} = \"NEW\", {} = \"OLD\" }}",
-                settings.peer_name()
+                daemon.peer_name()
             )),
         ),
     };
     let what = format!("the files are not applied: {name} would not attach on {node}");
-    let report = ErrorReport::new(Code::FileMisfit, what, why).next(format!(
+    let report = Code::FileMisfit.error( what, why).next(format!(
         "correct its file before a daemon restarts; this shows the changes: twinadm adjust {name} --dry-run"
     ));
     report.steps(step)

@@ -14,8 +14,8 @@ use crate::commands::Outcome;
 use crate::commands::node::adjust::{Adjuster, adjust};
 use crate::peer::relay::PeerClient;
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::file_ledger::{Direction, FileStates, digest, note_agreed};
-use crate::state::settings::Settings;
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_net::request::Asker;
 
@@ -35,19 +35,19 @@ struct Plan {
 impl Apply<'_> {
     /// Applies the file that defines `resource`, or all files. `force` also replaces what was edited on other nodes.
     pub(crate) fn run(&self, resource: Option<&str>, dry_run: bool, force: bool) -> Outcome {
-        let (settings, board) = (self.adjuster.settings, self.adjuster.board);
-        if !settings.node().is_data() {
-            let what = format!("the files of {} are not applied", settings.name());
-            let report = ErrorReport::new(Code::ArbitratorHoldsNoData, what, "it only votes");
+        let daemon = self.adjuster.daemon;
+        if !daemon.node().is_data() {
+            let what = format!("the files of {} are not applied", daemon.name());
+            let report = Code::ArbitratorHoldsNoData.error(what, "it only votes");
             return Err(report.next("edit the files on a data node, and run the command there"));
         }
-        let _alone = settings.ledger().lock_for_sending();
-        let texts = files::read(settings)?;
+        let _alone = daemon.ledger().lock_for_sending();
+        let texts = files::read(daemon)?;
         let mut changes = adjust(self.adjuster, resource, true)?;
         let is_asked = |name: &str| files::is_asked(resource, texts.get(name));
-        files::check(settings, board, &texts, is_asked)?;
+        files::check(daemon, &texts, is_asked)?;
         let mut plans = Vec::new();
-        for other in files::others(settings) {
+        for other in files::others(daemon) {
             plans.extend(self.plan(other, &texts, &is_asked, dry_run, force)?);
         }
         for plan in &plans {
@@ -59,7 +59,7 @@ impl Apply<'_> {
             self.record_offers(&plans)?;
         }
         let mut nodes = vec![NodeApplied {
-            node: settings.name().to_owned(),
+            node: daemon.name().to_owned(),
             changes,
             ..NodeApplied::default()
         }];
@@ -67,7 +67,7 @@ impl Apply<'_> {
             if plan.report.delivery == Delivery::Reached && !plan.offers.is_empty() {
                 plan.report.changes = match dry_run {
                     true => self.pending_there(&plan, resource),
-                    false => deliver(settings, board, self.peers, plan.other)?,
+                    false => deliver(daemon, self.peers, plan.other)?,
                 };
             }
             nodes.push(plan.report);
@@ -124,14 +124,14 @@ impl Apply<'_> {
         dry_run: bool,
         force: bool,
     ) -> Result<Option<Plan>, ErrorReport> {
-        let settings = self.adjuster.settings;
-        let ours = files::states(settings, texts, other);
+        let daemon = self.adjuster.daemon;
+        let ours = files::states(daemon, texts, other);
         if !ours.keys().any(|it| is_asked(it)) {
             return Ok(None);
         }
         let (delivery, theirs) = self.reach(other)?;
         let mut report = NodeApplied {
-            node: settings.node_name(other).to_owned(),
+            node: daemon.node_name(other).to_owned(),
             arbitrator: !other.is_data(),
             delivery,
             ..NodeApplied::default()
@@ -159,9 +159,9 @@ impl Apply<'_> {
             offers.push((name.clone(), FileOffer { text, replaces }));
         }
         if !conflicts.is_empty() {
-            let report = conflict(settings, other, &conflicts);
+            let report = conflict(daemon, other, &conflicts);
             if !dry_run {
-                settings.files().note_conflicts(conflicts);
+                daemon.files().note_conflicts(conflicts);
             }
             return Err(report);
         }
@@ -174,7 +174,7 @@ impl Apply<'_> {
 
     /// The files of `other`; none if it cannot be asked.
     fn reach(&self, other: NodeId) -> Result<(Delivery, FileStates), ErrorReport> {
-        let report = match files::ask_for_states(self.adjuster.settings, self.peers, other) {
+        let report = match files::ask_for_states(self.adjuster.daemon, self.peers, other) {
             Ok(theirs) => return Ok((Delivery::Reached, theirs)),
             Err(report) => report,
         };
@@ -186,8 +186,8 @@ impl Apply<'_> {
     }
 
     fn record_offers(&self, plans: &[Plan]) -> Result<(), ErrorReport> {
-        files::note_versions(self.adjuster.settings);
-        let recorded = self.adjuster.settings.ledger().update(|nodes| {
+        files::note_versions(self.adjuster.daemon);
+        let recorded = self.adjuster.daemon.ledger().update(|nodes| {
             for plan in plans {
                 for (name, offer) in &plan.offers {
                     let file = nodes[plan.other.index()].entry(name.clone()).or_default();
@@ -196,9 +196,9 @@ impl Apply<'_> {
             }
         });
         recorded.map_err(|error| {
-            let directory = self.adjuster.settings.state_dir().display();
+            let directory = self.adjuster.daemon.state_dir().display();
             let what = format!("the applied files cannot be recorded in {directory}");
-            ErrorReport::new(Code::DirectoryUnusable, what, error.to_string())
+            Code::DirectoryUnusable.error(what, error.to_string())
         })
     }
 }
@@ -218,13 +218,13 @@ fn refusal_of(node: &str, report: ErrorReport) -> ErrorReport {
         "{node} refuses them, perhaps because it runs an older version: {}: {}",
         report.what, report.why
     );
-    ErrorReport::new(Code::CannotReceiveFiles, "the files are not applied", why)
+    Code::CannotReceiveFiles.error( "the files are not applied", why)
         .next(format!("upgrade twinblk on {node}, run `twinadm reexec` there, and repeat the command; or leave the key out"))
         .next(format!("if it has this version, correct what {node} names"))
 }
 
 /// The nodes that refuse the files which they are owed.
-pub(crate) fn problems(settings: &Settings) -> Vec<Problem> {
+pub(crate) fn problems(daemon: &Daemon) -> Vec<Problem> {
     let problem = |other| {
         let ErrorReport {
             id,
@@ -232,7 +232,7 @@ pub(crate) fn problems(settings: &Settings) -> Vec<Problem> {
             why,
             next,
             ..
-        } = settings.ledger().refusal(other)?;
+        } = daemon.ledger().refusal(other)?;
         // These have problems of their own, or pass.
         let known = [
             Code::NodeUnreachable,
@@ -243,7 +243,7 @@ pub(crate) fn problems(settings: &Settings) -> Vec<Problem> {
         if known.contains(&id) {
             return None;
         }
-        let (own, other) = (settings.name(), settings.node_name(other));
+        let (own, other) = (daemon.name(), daemon.node_name(other));
         let again = format!("after a correction of the files, on {own}: twinadm apply");
         let problem = Problem::new(
             Code::FilesNotTaken,
@@ -255,46 +255,44 @@ pub(crate) fn problems(settings: &Settings) -> Vec<Problem> {
                 .steps(next.into_iter().chain([again])),
         )
     };
-    files::others(settings).filter_map(problem).collect()
+    files::others(daemon).filter_map(problem).collect()
 }
 
 /// Has `other` fetch what is offered to it, if anything, and records in which files the two agree then. Returns what it
 /// has adjusted. The caller holds the lock for sending.
 pub(crate) fn deliver(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     peers: &PeerClient,
     other: NodeId,
 ) -> Result<Vec<ConfigChange>, ErrorReport> {
-    let offered = settings.ledger().of(other);
+    let offered = daemon.ledger().of(other);
     let mut fetched = Ok(Vec::new());
     if offered.values().any(|it| it.offer.is_some()) {
         fetched = match peers.ask_as(Asker::DAEMON, other, rpc::fetch_files()) {
-            Err(RpcError::Refused(report)) => Err(refusal_of(settings.node_name(other), report)),
+            Err(RpcError::Refused(report)) => Err(refusal_of(daemon.node_name(other), report)),
             Err(RpcError::Unknown(_, report)) => Err(report),
             Ok(changes) => Ok(changes),
         };
     }
-    settings
+    daemon
         .ledger()
         .note_refusal(other, fetched.as_ref().err().cloned());
-    let compared = files::ask_for_states(settings, peers, other)
-        .and_then(|theirs| settle(settings, board, other, &theirs, fetched.is_ok()));
+    let compared = files::ask_for_states(daemon, peers, other)
+        .and_then(|theirs| settle(daemon, other, &theirs, fetched.is_ok()));
     fetched.and_then(|changes| compared.map(|()| changes))
 }
 
 /// Records which files `other` has, and shows those that are in conflict. Offers end once it `has_adjusted`.
 fn settle(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     other: NodeId,
     theirs: &FileStates,
     has_adjusted: bool,
 ) -> Result<(), ErrorReport> {
-    let texts = files::read(settings)?;
-    let shown = board.read(|board| board.file_conflicts.clone());
+    let texts = files::read(daemon)?;
+    let shown = daemon.read(|board| board.file_conflicts.clone());
     let mut conflicts = Vec::new();
-    let recorded = settings.ledger().update(|nodes| {
+    let recorded = daemon.ledger().update(|nodes| {
         for (name, file) in &mut nodes[other.index()] {
             let there = theirs.get(name).cloned().unwrap_or_default();
             let text = texts.get(name).map(String::as_str);
@@ -320,7 +318,7 @@ fn settle(
         tracing::warn!(%error, "the versions of the configuration files cannot be recorded");
     }
     if other.is_data() {
-        settings.files().note_conflicts(conflicts);
+        daemon.files().note_conflicts(conflicts);
     }
     Ok(())
 }
@@ -331,7 +329,7 @@ mod tests {
 
     #[test]
     fn a_refusal_of_a_value_keeps_its_own_cause() {
-        let refusal = ErrorReport::new(Code::BadValue, "db.toml: `size`", "no unit");
+        let refusal = Code::BadValue.error("db.toml: `size`", "no unit");
         let report = refusal_of("kvm-b", refusal);
         for cause in ["db.toml: `size`: no unit", "older version"] {
             assert!(report.why.contains(cause), "{}", report.why);

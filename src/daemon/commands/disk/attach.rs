@@ -65,7 +65,7 @@ fn claim_running<'a>(
     claims: &'a Claims,
     timeout: Duration,
 ) -> Result<Claim<'a>, ErrorReport> {
-    let claim = Claim::take(local.settings, claims, local.resource, timeout)?;
+    let claim = Claim::take(local.daemon, claims, local.resource, timeout)?;
     check_running(local)?;
     Ok(claim)
 }
@@ -96,9 +96,9 @@ pub(crate) fn make_whole(
 /// anyway.
 fn check_peer_is_no_help(local: Local<'_>) -> Result<(), ErrorReport> {
     let (name, peer) = (local.name(), local.peer_name());
-    let is_peer_lost = local.board.read(|board| {
+    let is_peer_lost = local.daemon.read(|board| {
         let node = board.node.as_ref();
-        node.is_some_and(|node| node.quorum && !node.voters[local.settings.peer().index()].seen)
+        node.is_some_and(|node| node.quorum && !node.voters[local.daemon.peer().index()].seen)
     });
     if !local.is_primary() || serves_from_peer(local) || is_only_replica(local) {
         return Ok(());
@@ -106,16 +106,17 @@ fn check_peer_is_no_help(local: Local<'_>) -> Result<(), ErrorReport> {
     let what = format!("{name} cannot be attached on {} now", local.node_name());
     if !is_peer_lost {
         let why = format!("it is Primary here, and {peer} does not serve for its failed disk yet");
-        return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
+        return Err(Code::LastGoodCopy
+            .error(what, why)
             .next(format!("once {peer} does: twinadm attach {name}"))
             .next(format!(
                 "if {peer} is lost permanently, this says what helps: twinadm status {name}"
             )));
     }
     let id = local.id();
-    if !local.board.read(|board| board.known(id).failed_intact) {
+    if !local.daemon.read(|board| board.known(id).failed_intact) {
         let why = format!("its disk may have lost unflushed writes that {peer} still has");
-        return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
+        return Err(Code::LastGoodCopy.error( what, why)
             .next(format!("bring back {peer} or the link to it; no data is lost then"))
             .next("or wait: a disk that works for 150 s is attached without them, and the guest restarts")
             .next(format!(
@@ -142,20 +143,21 @@ pub(crate) fn release_failed_disk(
     }
     let what = format!("{name} is not attached on {}", local.node_name());
     let why = "operations on the failed disk have not ended and could still change the disk";
-    Err(ErrorReport::new(Code::TimedOut, what, why)
+    Err(Code::TimedOut
+        .error(what, why)
         .next("fix the disk that does not answer")
         .next(format!("then: twinadm attach {name}")))
 }
 
 /// Whether the newest view known here counts on this node's replica alone.
 fn is_only_replica(local: Local<'_>) -> bool {
-    counts_on_only(local, local.settings.node())
+    counts_on_only(local, local.daemon.node())
 }
 
 /// Whether the newest view known here counts on the peer's replica alone. Then a Primary here serves from it, and
 /// its own disk can be exchanged.
 fn serves_from_peer(local: Local<'_>) -> bool {
-    counts_on_only(local, local.settings.peer())
+    counts_on_only(local, local.daemon.peer())
 }
 
 /// Whether the newest view that is known here has only the replica of `node` in sync.
@@ -170,7 +172,7 @@ pub(crate) fn check_no_guests_live_here(
     state: &str,
     order: &str,
 ) -> Result<(), ErrorReport> {
-    let peer_serves = peer_claim(local.board, local.resource).is_some_and(|it| it.active);
+    let peer_serves = peer_claim(&local.daemon.board, local.resource).is_some_and(|it| it.active);
     // If it is detached or has failed, no guest uses it.
     let is_whole = local.engine(|it| it.disk == DiskState::UpToDate);
     if !is_whole || !peer_serves || !is_only_replica(local) {
@@ -180,7 +182,7 @@ pub(crate) fn check_no_guests_live_here(
     let peer = local.peer_name();
     let what = format!("{name} stays {state} on {node}");
     let why = format!("{peer} has no up-to-date copy: its guests read and write this disk");
-    Err(ErrorReport::new(Code::LastGoodCopy, what, why)
+    Err(Code::LastGoodCopy.error( what, why)
         .next(format!(
             "on {peer}, once its disk works: twinadm attach {name}, then twinadm wait-sync {name}"
         ))
@@ -210,7 +212,8 @@ pub(crate) fn check_disk_is_here(local: Local<'_>) -> Result<(), ErrorReport> {
     let peer = local.peer_name();
     let what = format!("{name} stays connected on {node}");
     let why = format!("no disk here is up to date: its guests read and write that of {peer}");
-    Err(ErrorReport::new(Code::LastGoodCopy, what, why)
+    Err(Code::LastGoodCopy
+        .error(what, why)
         .next(format!("twinadm move {name} {peer}"))
         .next(format!("then: twinadm disconnect {name}")))
 }
@@ -250,7 +253,8 @@ pub(crate) fn detach(
             false => "it is Primary here, and the resync to this disk is just ending",
         };
         let peer = local.peer_name();
-        return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
+        return Err(Code::LastGoodCopy
+            .error(what, why)
             .next(format!("twinadm move {name} {peer}"))
             .next(format!("then: twinadm detach {name}")));
     }
@@ -271,11 +275,7 @@ pub(crate) fn detach(
         return done(true, message);
     }
     let what = format!("{name} is still attached on {}", local.node_name());
-    Err(ErrorReport::new(
-        Code::TimedOut,
-        what,
-        "the engine did not release the disk",
-    ))
+    Err(Code::TimedOut.error(what, "the engine did not release the disk"))
 }
 
 /// Stops a resync to the disk of this Primary, which the daemon may have begun by itself. Returns whether the disk is
@@ -294,14 +294,14 @@ fn leave_guests_to_peer(
     shards: &Shards,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
-    let board = local.board;
+    let board = &local.daemon.board;
     let deadline = Deadline::after(timeout);
     let (name, id, node) = (local.name(), local.id(), local.node_name());
     let what = format!("{name} stays attached on {node}");
     let again = format!("twinadm detach {name}");
     if local.engine(|it| it.suspension.is_some()) {
         let why = "writes are suspended (suspend-io): snapshots of this disk may be under way";
-        let report = ErrorReport::new(Code::IoSuspended, what, why);
+        let report = Code::IoSuspended.error(what, why);
         return Err(report.next(format!("twinadm resume-io {name}, then: {again}")));
     }
     check_compared(local)?;
@@ -312,10 +312,10 @@ fn leave_guests_to_peer(
         if replicas::is_result_lost(board, id) {
             let why = format!("the record of verifies is lost, so the copy of {peer} may differ");
             let next = format!("twinadm verify {name} --wait, then: {again}");
-            return Err(ErrorReport::new(Code::LastGoodCopy, what, why).next(next));
+            return Err(Code::LastGoodCopy.error(what, why).next(next));
         }
         let why = format!("the copy of {peer} differs, and guests would continue with it");
-        return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
+        return Err(Code::LastGoodCopy.error( what, why)
             .next(format!(
                 "if the copy of {node} is good: twinadm verify {name} --repair --keep {node}, then: {again}"
             ))
@@ -333,14 +333,15 @@ fn leave_guests_to_peer(
             "it is Primary here, and no other disk can serve its guests: {}",
             local.names().why(blocker)
         );
-        return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
+        return Err(Code::LastGoodCopy
+            .error(what, why)
             .next(format!("twinadm wait-sync {name}"))
             .next(format!("then: {again}")));
     }
     local.check_peer_disk(&what)?;
     let _hurried = let_peer_catch_up(local, shards, &again, deadline.left())?;
     shards.admin(local.resource, AdminRequest::Leave);
-    let peer = local.settings.peer();
+    let peer = local.daemon.peer();
     let decided = board.wait(deadline.left(), |board| {
         let view = board.controller_state(id)?.view?;
         let engine = &board.shard_state(id)?.engine;
@@ -348,9 +349,10 @@ fn leave_guests_to_peer(
         is_left.then_some(())
     });
     decided.ok_or_else(|| {
-        let peer = local.settings.node_name(peer);
+        let peer = local.daemon.node_name(peer);
         let why = format!("its guests do not use the disk of {peer} yet");
-        ErrorReport::new(Code::TimedOut, what, why)
+        Code::TimedOut
+            .error(what, why)
             .next(format!("twinadm status {name}"))
             .next(format!("then: {again}"))
     })
@@ -390,7 +392,7 @@ mod tests {
     #[test]
     fn a_primary_is_not_told_to_attach_its_disk_by_up() {
         let said = |serves| {
-            let report = ErrorReport::new(Code::DeviceInUse, "", "it is mounted");
+            let report = Code::DeviceInUse.error("", "it is mounted");
             or_another_disk(report.next("then: twinadm up vm"), "vm", serves).next
         };
         assert_eq!(said(false), ["then: twinadm up vm"]);

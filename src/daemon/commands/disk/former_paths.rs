@@ -13,8 +13,8 @@ use twinblk_api::{Code, ErrorReport, Problem};
 
 use crate::commands::local::Local;
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::guest_state::is_heard;
-use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::disk_owner::superblock_in;
 use twinblk_os::state_file::{Format, Kind, OnDamage, StateFile};
@@ -28,24 +28,24 @@ struct Record {
     previous: Paths,
 }
 
-fn file(settings: &Settings, name: &str) -> StateFile<Record> {
+fn file(daemon: &Daemon, name: &str) -> StateFile<Record> {
     Kind::private(Format::JSON, OnDamage::Replace)
-        .at(settings.state_dir(), &format!("replica-paths/{name}"))
+        .at(daemon.state_dir(), &format!("replica-paths/{name}"))
 }
 
-fn paths_of(settings: &Settings, resource: &ResourceConfig) -> Paths {
+fn paths_of(daemon: &Daemon, resource: &ResourceConfig) -> Paths {
     let volumes = resource
         .volumes
         .iter()
-        .map(|volume| (volume.id.0, volume.replica(settings.node()).clone()));
+        .map(|volume| (volume.id.0, volume.replica(daemon.node()).clone()));
     volumes
         .map(|(id, paths)| (id, paths.disk, paths.meta))
         .collect()
 }
 
 /// A failure is only logged: a full disk must not prevent an attach.
-pub(crate) fn note_attached(settings: &Settings, resource: &ResourceConfig) {
-    let (file, last) = (file(settings, &resource.name), paths_of(settings, resource));
+pub(crate) fn note_attached(daemon: &Daemon, resource: &ResourceConfig) {
+    let (file, last) = (file(daemon, &resource.name), paths_of(daemon, resource));
     let written = file.read_or(Record::default).and_then(|record| {
         let previous = record.unwrap_or_default().last;
         match last == previous {
@@ -58,30 +58,34 @@ pub(crate) fn note_attached(settings: &Settings, resource: &ResourceConfig) {
     }
 }
 
-pub(crate) fn forget(settings: &Settings, name: &str) {
-    file(settings, name).remove().ok();
+pub(crate) fn forget(daemon: &Daemon, name: &str) {
+    file(daemon, name).remove().ok();
 }
 
 /// One for each resource whose only reachable copy is at its former paths. May block on such a disk.
-pub(crate) fn problems(settings: &Settings, board: &Board) -> Vec<Problem> {
-    let resources = settings.resources().all();
+pub(crate) fn problems(daemon: &Daemon) -> Vec<Problem> {
+    let resources = daemon.resources().all();
     resources
         .iter()
-        .filter_map(|resource| problem(settings, board, resource))
+        .filter_map(|resource| problem(daemon, resource))
         .collect()
 }
 
-fn problem(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<Problem> {
-    let (known, node) = (board.marks(resource.id()).known, settings.node());
-    let is_peer_failed = board.engine(resource, |engine| {
+fn problem(daemon: &Daemon, resource: &ResourceConfig) -> Option<Problem> {
+    let (known, node) = (daemon.board.marks(resource.id()).known, daemon.node());
+    let is_peer_failed = daemon.board.engine(resource, |engine| {
         matches!(engine.peer_disk, DiskState::Failed | DiskState::Diskless)
     });
     let has_source =
-        !known.only_copy && !is_peer_failed && board.read(|board| is_heard(board, settings.peer()));
-    if has_source || board.engine(resource, |engine| engine.disk == DiskState::UpToDate) {
+        !known.only_copy && !is_peer_failed && daemon.read(|board| is_heard(board, daemon.peer()));
+    if has_source
+        || daemon
+            .board
+            .engine(resource, |engine| engine.disk == DiskState::UpToDate)
+    {
         return None;
     }
-    let record = file(settings, &resource.name).read().ok()??;
+    let record = file(daemon, &resource.name).read().ok()??;
     // The view names a new replica only once that has all data.
     let has_successor = known.last != known.named;
     let mut former = resource.clone();
@@ -95,7 +99,7 @@ fn problem(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Opt
             (paths.disk, paths.meta) = (disk.clone(), meta.clone());
         }
     }
-    let paths = paths_of(settings, &former);
+    let paths = paths_of(daemon, &former);
     if former == *resource || !paths.iter().all(|(_, disk, _)| disk.exists()) {
         return None;
     }
@@ -106,7 +110,7 @@ fn problem(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Opt
     );
     (is_whole && Some(superblock.replica) == known.named).then(|| {
         describe(
-            settings,
+            daemon,
             &resource.name,
             &paths,
             known.only_copy,
@@ -116,13 +120,13 @@ fn problem(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Opt
 }
 
 fn describe(
-    settings: &Settings,
+    daemon: &Daemon,
     name: &str,
     paths: &Paths,
     is_only_copy: bool,
     has_successor: bool,
 ) -> Problem {
-    let (node, peer) = (settings.name(), settings.peer_name());
+    let (node, peer) = (daemon.name(), daemon.peer_name());
     let (mut keys, mut disks) = (String::new(), Vec::new());
     for (id, disk, meta) in paths {
         disks.push(disk.to_string_lossy());
@@ -164,7 +168,7 @@ pub(crate) fn with_advice(local: Local<'_>, mut report: ErrorReport) -> ErrorRep
         problem.id == Code::FormerDiskNeeded && problem.resource.as_deref() == Some(local.name())
     };
     if let Some(problem) = local
-        .board
+        .daemon
         .read(|board| board.self_check.iter().find(is_about).cloned())
     {
         report.why += &format!("; {}", problem.what);

@@ -13,8 +13,8 @@ use twinblk_api::{Code, ErrorReport, GuestStatus, ResourceStatus};
 use crate::commands::role::move_resource::Mover;
 use crate::report::progress::Voice;
 use crate::state::board::{Board, BoardState};
+use crate::state::daemon::Daemon;
 use crate::state::guest_moves::GuestMoves;
-use crate::state::settings::Settings;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::wait::{Timeout, scaled};
 use twinblk_policy::guests::Stop;
@@ -32,8 +32,7 @@ const SPEAKS_AFTER: Duration = Duration::from_secs(5);
 /// A resource that an order moves away, and whose guest is waited for. While this value lives, this node would take
 /// the resource back even if it is in standby.
 pub(crate) struct Awaited<'a> {
-    settings: &'a Settings,
-    board: &'a Board,
+    daemon: &'a Daemon,
     moves: &'a GuestMoves,
     resource: Arc<ResourceConfig>,
     /// Number of this node's newest activation before the move.
@@ -121,9 +120,9 @@ impl Awaited<'_> {
             self.failed = Some(why);
         }
         let (id, before) = (self.resource.id(), self.activation);
-        let here = self.board.read(|board| here(board, id, before));
+        let here = self.daemon.read(|board| here(board, id, before));
         let is_stopped = self
-            .board
+            .daemon
             .read(|board| board.power.stays_off(&self.resource.name) || board.power.stop.is_on());
         match (here, there) {
             (Some(arrival), _) => arrival,
@@ -153,8 +152,8 @@ impl Awaited<'_> {
 
     fn report(&self, fate: &Fate) -> ErrorReport {
         let (name, domain) = (&self.resource.name, self.domain());
-        let here = self.settings.name();
-        let there = self.settings.peer_name();
+        let here = self.daemon.name();
+        let there = self.daemon.peer_name();
         let failed = match &self.failed {
             Some(why) => format!("it did not start on {there}: {why}"),
             None => format!("{there} no longer serves it"),
@@ -163,7 +162,7 @@ impl Awaited<'_> {
         let guest = self.resource.guest.as_ref();
         let command = guest.map_or_else(String::new, GuestConfig::start_command);
         let start = |node| format!("fix that on {node}, then: {command}");
-        let report = |what, why: &str| ErrorReport::new(Code::GuestNotStarted, what, why);
+        let report = |what, why: &str| Code::GuestNotStarted.error(what, why);
         match fate {
             Fate::Back => {
                 let what = format!("{name} is back on {here}, where {domain} runs");
@@ -193,7 +192,8 @@ impl Awaited<'_> {
             Fate::Unseen(why) => {
                 let what = format!("{name} is on {there}, where {domain} does not run yet");
                 let why = why.as_deref().unwrap_or("the time for waiting is over");
-                ErrorReport::new(Code::TimedOut, what, why)
+                Code::TimedOut
+                    .error(what, why)
                     .next(format!("twinadm status {name} --node {there}"))
             }
         }
@@ -219,16 +219,15 @@ fn here(board: &BoardState, resource: ResourceId, before: u64) -> Option<Arrival
 /// To be called before an order moves a resource away. `None` if the other node starts no guest, or if none runs or
 /// is about to start here: one that was off before is no failure of the move. A migration waits for its guest itself.
 pub(crate) fn await_guest<'a>(
-    settings: &'a Settings,
-    board: &'a Board,
+    daemon: &'a Daemon,
     moves: &'a GuestMoves,
     stop: Stop,
     resource: &ResourceConfig,
 ) -> Option<Awaited<'a>> {
     let guest = resource.guest.as_ref();
-    let current = settings.resources().named(&resource.name)?;
+    let current = daemon.resources().named(&resource.name)?;
     guest.filter(|it| it.start_on_failover && stop != Stop::Migrates)?;
-    let is_wanted = board.read(|board| {
+    let is_wanted = daemon.read(|board| {
         board.known(resource.id()).guest.is_wanted() && !board.power.stays_off(&resource.name)
     });
     if !is_wanted {
@@ -236,8 +235,7 @@ pub(crate) fn await_guest<'a>(
     }
     let activation = moves.begin_awaiting(resource.id());
     Some(Awaited {
-        settings,
-        board,
+        daemon,
         moves,
         resource: current,
         activation,
@@ -253,7 +251,7 @@ pub(crate) fn see_guests_start(
     mut awaited: Vec<Awaited<'_>>,
     voice: &mut Voice<'_>,
 ) -> Absent {
-    let peer = mover.settings.peer_name();
+    let peer = mover.daemon.peer_name();
     // If the other node cannot start a guest, it gives the resource back, and the guest starts here.
     let (began, mut timeout) = (clock::now(), Timeout::Change + Timeout::Change);
     let mut absent = Absent::default();
@@ -264,7 +262,7 @@ pub(crate) fn see_guests_start(
             .filter_map(|awaited| said.guest(&awaited.resource.name).map(GuestStatus::phase));
         let waited = clock::now().since(began);
         timeout = arrival_timeout(timeout, waited, phases);
-        let is_over = waited >= timeout || mover.board.read(|board| board.stopping);
+        let is_over = waited >= timeout || mover.daemon.read(|board| board.stopping);
         awaited.retain_mut(|it| {
             let there = said.resource(&it.resource.name);
             let fate = match it.look(there) {
@@ -292,7 +290,7 @@ pub(crate) fn see_guests_start(
                 format!("waiting until {} runs on {peer}", first.domain())
             });
             mover
-                .board
+                .daemon
                 .wait(ASK_EVERY, |board| board.stopping.then_some(()));
         }
     }

@@ -1,7 +1,6 @@
 //! Answers `guest protect`: could this host run a guest, and could it migrate one?
 
-use replicator::types::HostRequirement;
-use twinblk_api::{GuestCheckReport, Reply, UnmetRequirement};
+use twinblk_api::{GuestCheckReport, HostRequirement, Reply, UnmetRequirement};
 
 use crate::commands::Outcome;
 use crate::commands::checks::holds_no_data;
@@ -9,23 +8,23 @@ use crate::migration;
 use crate::peer::relay::PeerClient;
 use crate::readiness::libvirt_failed;
 use crate::report::readiness::state;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::host_check::{HostCheck, processor};
-use twinblk_host::config::migration_address;
-use twinblk_host::config::{MigrationConfig, Tls};
+use twinblk_host::config::{MigrationConfig, Tls, migration_address};
 use twinblk_host::libvirt::{Libvirt, SYSTEM_URI};
 use twinblk_policy::guests::definition::needs::Need;
 use twinblk_policy::readiness::guest::{Finding, Guest, assess};
 
-pub(crate) fn check_guest(settings: &Settings, requirements: Vec<HostRequirement>) -> Outcome {
-    if !settings.node().is_data() {
-        return Err(holds_no_data(settings));
+pub(crate) fn check_guest(daemon: &Daemon, requirements: Vec<HostRequirement>) -> Outcome {
+    if !daemon.node().is_data() {
+        return Err(holds_no_data(daemon));
     }
-    let failed = |fault| libvirt_failed(settings, &fault);
-    let (mut check, mut guest) = (HostCheck::patient(settings), Guest::default());
-    guest.defined.needs = requirements.iter().cloned().map(Need::from).collect();
+    let failed = |fault| libvirt_failed(daemon, &fault);
+    let (mut check, mut guest) = (HostCheck::patient(daemon), Guest::default());
+    let need = |HostRequirement::Identity { name, uuid }| Need::Identity { name, uuid };
+    guest.defined.needs = requirements.iter().cloned().map(need).collect();
     let host = check
-        .survey(settings, core::slice::from_ref(&guest))
+        .survey(daemon, core::slice::from_ref(&guest))
         .map_err(failed)?;
     let findings = assess(&guest, &[], &host);
     let unmet = requirements
@@ -45,13 +44,13 @@ pub(crate) fn check_guest(settings: &Settings, requirements: Vec<HostRequirement
     Ok(Reply::GuestCheck(Box::new(GuestCheckReport {
         unmet: unmet.collect(),
         cpu_model: Some(processor().name).filter(|it| !it.is_empty()),
-        migration_uris: migration_uris(settings),
+        migration_uris: migration_uris(daemon),
     })))
 }
 
-fn migration_uris(settings: &Settings) -> Vec<String> {
-    let config = settings.config();
-    let libvirt = Libvirt::of(config.node(settings.node()));
+fn migration_uris(daemon: &Daemon) -> Vec<String> {
+    let config = daemon.config();
+    let libvirt = Libvirt::of(config.node(daemon.node()));
     // The nodes of one machine have different sockets for a guest's disk, so its definition does not fit both.
     let has_tunnel =
         config.net.tls != Tls::Off && libvirt.uri() == SYSTEM_URI && !config.is_loopback();
@@ -60,7 +59,7 @@ fn migration_uris(settings: &Settings) -> Vec<String> {
 
 /// Whether this daemon reaches the libvirt of its peer in the way that a resource's guest migrates.
 pub(crate) fn reaches_peer(
-    settings: &Settings,
+    daemon: &Daemon,
     peers: &PeerClient,
     resource: &str,
     how: &MigrationConfig,
@@ -74,7 +73,7 @@ pub(crate) fn reaches_peer(
         to: format!("{to}{}no_tty=1", if to.contains('?') { '&' } else { '?' }),
         options: Vec::new(),
     };
-    settings.config().node(settings.peer()).is_some_and(|peer| {
+    daemon.config().node(daemon.peer()).is_some_and(|peer| {
         let address = migration_address(&peer.addresses);
         let uri = &migration.arguments(&peer.name, address)[0];
         Libvirt::new(uri).ping().is_ok()

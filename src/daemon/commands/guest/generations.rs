@@ -24,17 +24,13 @@ pub(crate) fn answer_generation(
     name: &str,
     step: &GenerationStep,
 ) -> Result<Reply, ErrorReport> {
-    let (resource, history) = (find_resource(handles.settings, name)?, handles.history);
-    let guest = &Transfer::of(handles.settings, handles.board, handles.peers, &resource)
-        .ok_or_else(|| {
-            let what = format!("twinblk keeps no state of the guest of {name}");
-            ErrorReport::new(
-                Code::GuestStateRefused,
-                what,
-                "its guest table lacks `replicate-state`",
-            )
+    let (resource, history) = (find_resource(handles.daemon, name)?, handles.history);
+    let guest = &Transfer::of(handles.daemon, handles.peers, &resource).ok_or_else(|| {
+        let what = format!("twinblk keeps no state of the guest of {name}");
+        Code::GuestStateRefused
+            .error(what, "its guest table lacks `replicate-state`")
             .next(format!("twinadm set {name}.guest.replicate-state true"))
-        })?;
+    })?;
     let changed = match step {
         GenerationStep::List => {
             return Ok(Reply::KeptStates {
@@ -48,10 +44,10 @@ pub(crate) fn answer_generation(
             return begin(guest, history, parts);
         }
         _ if guest.view_as_primary().is_err() => {
-            let why = format!("{} is not the Primary of {name}", guest.settings.name());
+            let why = format!("{} is not the Primary of {name}", guest.daemon.name());
             return Err(unchanged(guest, why).next(format!(
                 "repeat the command with --node {}",
-                guest.settings.peer_name()
+                guest.daemon.peer_name()
             )));
         }
         GenerationStep::Restore { copy } => restore(guest, history, copy.as_deref())?,
@@ -69,7 +65,7 @@ pub(crate) fn answer_generation(
     };
     handles.copies.note_problem(resource.id(), None);
     guest
-        .settings
+        .daemon
         .workloads()
         .send(resource.id(), WorkloadRequest::Recheck);
     Ok(match (changed, guest.send()) {
@@ -92,7 +88,7 @@ fn list(guest: &Transfer<'_>) -> Vec<KeptState> {
                 .filter(|part| unit.whole_file(*part).is_some()),
         );
         (kept.copy, kept.uuid) = (name, unit.layout.uuid);
-        guest.settings.name().clone_into(&mut kept.node);
+        guest.daemon.name().clone_into(&mut kept.node);
         Some(kept)
     };
     copies.names().into_iter().filter_map(describe).collect()
@@ -137,12 +133,12 @@ pub(super) fn fetch(
 
 fn ask<R>(guest: &Transfer<'_>, request: Rpc<R>) -> Result<R, ErrorReport> {
     if !guest
-        .board
-        .read(|board| is_heard(board, guest.settings.peer()))
+        .daemon
+        .read(|board| is_heard(board, guest.daemon.peer()))
     {
         return Err(unchanged(
             guest,
-            format!("{} does not answer", guest.settings.peer_name()),
+            format!("{} does not answer", guest.daemon.peer_name()),
         ));
     }
     guest.ask(request)
@@ -150,7 +146,7 @@ fn ask<R>(guest: &Transfer<'_>, request: Rpc<R>) -> Result<R, ErrorReport> {
 
 /// Installs a copy of either host, or without a name the recorded state.
 pub(super) fn restore(guest: &Transfer<'_>, history: &History, copy: Option<&str>) -> Outcome {
-    let (domain, node, local) = (guest.domain, guest.settings.name(), guest.local());
+    let (domain, node, local) = (guest.domain, guest.daemon.name(), guest.local());
     let state = match kept(guest, copy).map_err(|error| failed(guest, &error))? {
         Some(own) if copy.is_some() || own.nvram.is_some() || own.tpm.is_some() => Some(own),
         // A record without files may have been made only after the loss.
@@ -244,5 +240,5 @@ fn failed(guest: &Transfer<'_>, error: &StateError) -> ErrorReport {
 
 fn unchanged(guest: &Transfer<'_>, why: impl Into<String>) -> ErrorReport {
     let what = format!("the state of {} cannot be changed", guest.domain);
-    ErrorReport::new(Code::GuestStateRefused, what, why)
+    Code::GuestStateRefused.error(what, why)
 }

@@ -21,17 +21,18 @@ pub(crate) fn check_not_halted(
     let halt = |board: &BoardState| halt_of(board, local.id());
     // A script's next command may come just before the thaw.
     local
-        .board
+        .daemon
         .wait(Timeout::Brief, |board| halt(board).is_none().then_some(()));
     let (name, domain, node) = (local.name(), &guest.domain, local.node_name());
-    let why = match local.board.read(halt) {
+    let why = match local.daemon.read(halt) {
         None => return Ok(()),
         Some(Halt::Frozen) => {
             format!("{domain} is frozen until {node} knows that it still serves {name}")
         }
         Some(Halt::IoHeld) => format!("{domain} is paused while its I/O is held"),
     };
-    Err(ErrorReport::new(Code::GuestHalted, what(), why)
+    Err(Code::GuestHalted
+        .error(what(), why)
         .next(format!(
             "it continues by itself; to see what it waits for, on {node}: twinadm status {name}"
         ))

@@ -18,8 +18,8 @@ use crate::peer::relay::PeerClient;
 use crate::readiness::own_storage::{OwnStorage, unreplicated_places};
 use crate::report::decisions::note_history;
 use crate::state::board::{Board, BoardState, Presence};
+use crate::state::daemon::Daemon;
 use crate::state::history::History;
-use crate::state::settings::Settings;
 use crate::state::workload_handle::WorkloadRequest;
 use crate::workloads::hypervisor::guest_state::state_layout;
 use crate::workloads::hypervisor::saved_memory::is_restorable;
@@ -30,34 +30,32 @@ use twinblk_policy::libvirt_hook::{Facts, Refusal, Served, Verdict, decide};
 
 /// The daemon's answer.
 pub(crate) fn answer_hook(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     peers: &PeerClient,
     history: &History,
     action: &LibvirtAction,
 ) -> Outcome {
-    for resource in settings.resources().all() {
-        let Some(facts) = configured(settings.config(), settings.run_dir(), &resource, action)
-        else {
+    for resource in daemon.resources().all() {
+        let Some(facts) = configured(daemon.config(), daemon.run_dir(), &resource, action) else {
             continue;
         };
         let id = resource.id();
         let is_save_current = action.operation == LibvirtOperation::Restore
             && facts.is_named
             && is_restorable(
-                board,
-                &settings.save_watch(&resource.name),
+                &daemon.board,
+                &daemon.save_watch(&resource.name),
                 id,
                 action.run_id.as_deref(),
             );
-        let facts = board.read(|board| Facts {
+        let facts = daemon.read(|board| Facts {
             is_save_current,
-            served: served(board, id, settings.node()),
+            served: served(board, id, daemon.node()),
             is_awaited: (board.resources.get(&id)).is_some_and(|it| it.guest.incoming.is_some()),
             ..facts
         });
         if action.operation == LibvirtOperation::Prepare && facts.is_named && facts.has_volume {
-            check_not_stopped(board, || {
+            check_not_stopped(&daemon.board, || {
                 format!("twinblk refuses to start {}", action.domain)
             })
             .map_err(|report| ErrorReport {
@@ -67,10 +65,10 @@ pub(crate) fn answer_hook(
         }
         if action.operation == LibvirtOperation::Prepare
             && facts.has_volume
-            && let Some(renamed) = Renamed::find(settings, &resource)
+            && let Some(renamed) = Renamed::find(daemon, &resource)
             && renamed.new == action.domain
         {
-            return Err(renamed.start_refusal(settings.name(), facts.served == Served::Here));
+            return Err(renamed.start_refusal(daemon.name(), facts.served == Served::Here));
         }
         match decide(action.operation, facts) {
             Verdict::Allow => {
@@ -79,26 +77,25 @@ pub(crate) fn answer_hook(
                     && facts.has_volume
                 {
                     let storage = OwnStorage {
-                        settings,
-                        board,
+                        daemon,
                         resource: &resource,
                     };
                     storage.check_hook(&action.domain, &action.stores)?;
                 }
                 if let Some(layout) = boot_layout(action, facts)
-                    && let Some(guest) = Transfer::of(settings, board, peers, &resource)
+                    && let Some(guest) = Transfer::of(daemon, peers, &resource)
                 {
                     prepare_start(&guest, history, layout)?;
                 }
             }
-            Verdict::Guard => _ = settings.workloads().send(id, WorkloadRequest::Started),
+            Verdict::Guard => _ = daemon.workloads().send(id, WorkloadRequest::Started),
             Verdict::Refuse(refusal) => {
                 let report = report(refusal, &resource.name, &action.domain);
                 let text = format!("{}: {}", report.what, report.why);
-                note_history(settings, history, id, "guest", None, None, text);
-                let stays_off = board.read(|board| board.power.stays_off(&resource.name));
+                note_history(daemon, history, id, "guest", None, None, text);
+                let stays_off = daemon.read(|board| board.power.stays_off(&resource.name));
                 return Err(report.next(next_step(
-                    settings,
+                    daemon,
                     &resource,
                     &action.domain,
                     facts,
@@ -143,7 +140,8 @@ fn refusal_of_other_name(resource: &str, domain: &str) -> ErrorReport {
     let why = format!(
         "it has a volume of {resource}, whose guest has another name, and twinblkd does not answer"
     );
-    ErrorReport::new(Code::LibvirtActionRefused, what, why)
+    Code::LibvirtActionRefused
+        .error(what, why)
         .next("try again once the daemon answers")
 }
 
@@ -173,7 +171,7 @@ fn refusal_of_blank_state(
     let what = format!("twinblk refuses to start {domain}");
     let why = format!("this host lacks its {part}, and twinblkd does not answer");
     let next = format!("once the daemon runs: twinadm start {}", resource.name);
-    Some(ErrorReport::new(Code::LibvirtActionRefused, what, why).next(next))
+    Some(Code::LibvirtActionRefused.error(what, why).next(next))
 }
 
 /// What the daemon needs to know of an operation on a domain with this `definition`.
@@ -274,18 +272,18 @@ fn report(refusal: Refusal, resource: &str, domain: &str) -> ErrorReport {
         ),
     };
     let what = format!("twinblk refuses to {verb} {domain}");
-    ErrorReport::new(Code::LibvirtActionRefused, what, why)
+    Code::LibvirtActionRefused.error(what, why)
 }
 
 /// How to get the domain running on this host.
 fn next_step(
-    settings: &Settings,
+    daemon: &Daemon,
     resource: &ResourceConfig,
     domain: &str,
     facts: Facts,
     stays_off: bool,
 ) -> String {
-    let (name, here, boot) = (&resource.name, settings.name(), boot_command(domain));
+    let (name, here, boot) = (&resource.name, daemon.name(), boot_command(domain));
     let starts = (resource.guest.as_ref()).is_some_and(|it| it.start_on_failover);
     let then = match starts && !stays_off {
         true => String::new(),
@@ -295,7 +293,7 @@ fn next_step(
         Served::Here | Served::Unknown => format!("to boot it from its disks, on {here}: {boot}"),
         Served::OnPeer => format!(
             "to move it from {}, on {here}: twinadm move {name} {here}{then}",
-            settings.peer_name()
+            daemon.peer_name()
         ),
         Served::Nowhere => format!("on {here}: twinadm primary {name}{then}"),
         Served::Down => format!("first, on {here}: twinadm up {name}"),

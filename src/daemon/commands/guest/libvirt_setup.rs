@@ -9,7 +9,7 @@ use twinblk_api::{Code, ErrorReport, exit};
 
 use super::libvirt_hook::{libvirt_domain, served};
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::guest_state::root_of_test;
 use twinblk_policy::guests::definition::{Inventory, Source, allows_snapshots};
 use twinblk_policy::libvirt_hook::Served;
@@ -22,26 +22,25 @@ const PACKAGED_PROGRAM: &str = "/usr/sbin/twinblkd";
 
 const HOOK_FILE: &str = "etc/libvirt/hooks/qemu.d/twinblk";
 
-pub(crate) fn libvirt_findings(settings: &Settings) -> Vec<ErrorReport> {
-    let resources = settings.resources().all();
+pub(crate) fn libvirt_findings(daemon: &Daemon) -> Vec<ErrorReport> {
+    let resources = daemon.resources().all();
     let has_guests = resources.iter().any(|it| libvirt_domain(it).is_some());
-    let is_system = ["qemu:///system", "qemu+unix:///system"].contains(&settings.libvirt().uri());
-    let root = root_of_test(settings).or_else(|| is_system.then(|| "/".into()));
+    let is_system = ["qemu:///system", "qemu+unix:///system"].contains(&daemon.libvirt().uri());
+    let root = root_of_test(daemon).or_else(|| is_system.then(|| "/".into()));
     let Some(root) = root.filter(|_| has_guests) else {
         return Vec::new();
     };
-    Vec::from_iter(missing_hook(settings, &root.join(HOOK_FILE)))
+    Vec::from_iter(missing_hook(daemon, &root.join(HOOK_FILE)))
 }
 
 /// Notes on the protected guests of this Primary with a volume that lacks `snapshot='no'`.
 pub(crate) fn unmarked_disks(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     definitions: &BTreeMap<String, String>,
 ) -> Vec<ErrorReport> {
-    let mut resources = settings.resources().all();
+    let mut resources = daemon.resources().all();
     resources
-        .retain(|it| board.read(|board| served(board, it.id(), settings.node())) == Served::Here);
+        .retain(|it| daemon.read(|board| served(board, it.id(), daemon.node())) == Served::Here);
     let guests = resources.iter().filter_map(|it| it.guest.as_ref());
     let notes = guests.filter(|it| it.replicate_state).filter_map(|guest| {
         let (domain, definition) = definitions.get_key_value(&guest.domain)?;
@@ -53,34 +52,34 @@ pub(crate) fn unmarked_disks(
             "after a disk-only snapshot by libvirt, the guest's writes would not be replicated";
         let next = format!(
             "on {}: twinadm guest protect {}",
-            settings.name(),
+            daemon.name(),
             quoted(domain)
         );
         Some(ErrorReport {
             exit: exit::OK,
-            ..ErrorReport::new(Code::LibvirtUnguarded, what, why).next(next)
+            ..Code::LibvirtUnguarded.error(what, why).next(next)
         })
     });
     notes.collect()
 }
 
-fn missing_hook(settings: &Settings, file: &Path) -> Option<ErrorReport> {
+fn missing_hook(daemon: &Daemon, file: &Path) -> Option<ErrorReport> {
     access(file, AccessFlags::X_OK).err()?;
-    let node = settings.name();
+    let node = daemon.name();
     let what = format!("libvirt on {node} lacks twinblk's hook");
     let why = "nothing keeps `virsh restore` from loading old memory over a newer disk, which corrupts its filesystems";
     let next = format!(
         "on {node}: {} {PRINT_HOOK} {} {} | install -D /dev/stdin {}",
-        shell_word(settings.program_path()),
-        shell_word(settings.config_dir()),
-        shell_word(settings.run_dir()),
+        shell_word(daemon.program_path()),
+        shell_word(daemon.config_dir()),
+        shell_word(daemon.run_dir()),
         shell_word(file)
     );
     let reload =
         format!("then, on {node}: systemctl reload 'libvirtd*.service' 'virtqemud*.service'");
-    let mut report = ErrorReport::new(Code::LibvirtUnguarded, what, why);
+    let mut report = Code::LibvirtUnguarded.error(what, why);
     // Only a note, since nothing has installed it.
-    if settings.program_path() != Path::new(PACKAGED_PROGRAM) {
+    if daemon.program_path() != Path::new(PACKAGED_PROGRAM) {
         report.exit = exit::OK;
     }
     Some(report.next(next).next(reload))

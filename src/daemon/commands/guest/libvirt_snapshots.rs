@@ -5,14 +5,14 @@ use twinblk_api::{Code, Problem};
 
 use super::libvirt_hook::libvirt_domain;
 use super::state::GuestState;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::ResourceConfig;
 use twinblk_policy::guests::definition::omitted_volumes;
 
 /// Does not ask libvirt.
-pub(crate) fn without_volumes(settings: &Settings, resource: &ResourceConfig) -> Option<Problem> {
-    let (name, domain, node) = (&resource.name, libvirt_domain(resource)?, settings.name());
-    let all = GuestState::new(settings, name, domain).stored_snapshots();
+pub(crate) fn without_volumes(daemon: &Daemon, resource: &ResourceConfig) -> Option<Problem> {
+    let (name, domain, node) = (&resource.name, libvirt_domain(resource)?, daemon.name());
+    let all = GuestState::new(daemon, name, domain).stored_snapshots();
     let mut found = Vec::from_iter(all.map(|(snapshot, xml)| (snapshot, omitted_volumes(&xml))));
     found.retain(|(_, omitted)| !omitted.is_empty());
     found.sort();

@@ -11,7 +11,7 @@ use super::libvirt_hook::{disk_sockets, has_volume, libvirt_domain, served};
 use super::renamed::Renamed;
 use super::state::{GuestState, Stamp};
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::{Listed, Xml};
 use twinblk_policy::libvirt_hook::Served;
@@ -35,24 +35,21 @@ pub(crate) struct LostDomains {
 
 impl LostDomains {
     /// `None` if libvirt does not answer. It is not asked while each guest has its file in the usual place.
-    pub(crate) fn check(&mut self, settings: &Settings, board: &Board) -> Option<Vec<Problem>> {
-        let resources = settings.resources().all();
+    pub(crate) fn check(&mut self, daemon: &Daemon) -> Option<Vec<Problem>> {
+        let resources = daemon.resources().all();
         let guests = resources
             .iter()
             .filter_map(|it| Some((it, libvirt_domain(it)?)));
         let mut lost: Vec<_> = guests.collect();
-        let (mut found, unmixed) = (
-            unreplicated(settings, board),
-            std::mem::take(&mut self.unmixed),
-        );
+        let (mut found, unmixed) = (unreplicated(daemon), std::mem::take(&mut self.unmixed));
         lost.retain(|(resource, domain)| {
-            let state = GuestState::new(settings, &resource.name, domain);
+            let state = GuestState::new(daemon, &resource.name, domain);
             let stamp = state
                 .naming()
                 .stamp()
                 .filter(|stamp| stamp.is_settled(clock::unix_millis()));
             if (stamp.is_none() || stamp.as_ref() != unmixed.get(*domain))
-                && let Some(problem) = mix_up(settings, board, resource, domain)
+                && let Some(problem) = mix_up(daemon, resource, domain)
             {
                 found.push(problem.about(&resource.name));
                 return false;
@@ -61,7 +58,7 @@ impl LostDomains {
                 .extend(stamp.map(|stamp| ((*domain).to_owned(), stamp)));
             state.definition_stamp().is_none()
         });
-        let libvirt = settings.libvirt().best_effort();
+        let libvirt = daemon.libvirt().best_effort();
         let mut defined = match lost.is_empty() {
             true => Vec::new(),
             false => libvirt.names(Listed::Persistent).ok()?,
@@ -80,8 +77,8 @@ impl LostDomains {
         let problems = lost.into_iter().filter_map(|(resource, domain)| {
             let mut others = self.sockets.iter();
             let user =
-                others.find(|it| has_volume(settings.config(), settings.run_dir(), resource, it.1));
-            let served = board.read(|it| served(it, resource.id(), settings.node()));
+                others.find(|it| has_volume(daemon.config(), daemon.run_dir(), resource, it.1));
+            let served = daemon.read(|it| served(it, resource.id(), daemon.node()));
             let loss = match user {
                 _ if transient.iter().any(|it| it == domain) => Loss::UndefinedWhileRunning,
                 Some((name, _)) => Loss::Renamed(name),
@@ -92,27 +89,22 @@ impl LostDomains {
             };
             // A Secondary without a definition gets the Primary's, or reports that it could not take over.
             let is_news = served == Served::Here || matches!(loss, Loss::Renamed(_));
-            is_news.then(|| problem(settings, domain, &loss).about(&resource.name))
+            is_news.then(|| problem(daemon, domain, &loss).about(&resource.name))
         });
         Some(problems.chain(found).collect())
     }
 }
 
 /// Whether the guest has another name here, or shares its UEFI variables, as with a new guest that has its old name.
-fn mix_up(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-    domain: &str,
-) -> Option<Problem> {
-    let node = settings.name();
-    if let Some(renamed) = Renamed::find(settings, resource) {
+fn mix_up(daemon: &Daemon, resource: &ResourceConfig, domain: &str) -> Option<Problem> {
+    let node = daemon.name();
+    if let Some(renamed) = Renamed::find(daemon, resource) {
         let is_primary =
-            board.read(|board| served(board, resource.id(), settings.node())) == Served::Here;
-        let problem = problem(settings, domain, &Loss::Renamed(&renamed.new));
+            daemon.read(|board| served(board, resource.id(), daemon.node())) == Served::Here;
+        let problem = problem(daemon, domain, &Loss::Renamed(&renamed.new));
         return Some(problem.steps([renamed.remedy(node, is_primary)]));
     }
-    let state = GuestState::new(settings, &resource.name, domain);
+    let state = GuestState::new(daemon, &resource.name, domain);
     let nvram = state.stored_files()?.nvram?;
     let other = state.naming().other_user(&nvram)?;
     let what = format!("{other} uses the UEFI variables of {domain} on {node}");
@@ -128,19 +120,19 @@ fn mix_up(
 }
 
 /// Guests that have state files, but no `replicate-state`. It is only a note if somebody has copied the files by hand.
-fn unreplicated(settings: &Settings, board: &Board) -> Vec<Problem> {
-    let resources = settings.resources().all();
+fn unreplicated(daemon: &Daemon) -> Vec<Problem> {
+    let resources = daemon.resources().all();
     let found = resources.iter().filter_map(|resource| {
         resource
             .guest
             .as_ref()
             .filter(|guest| !guest.replicate_state)?;
-        let (name, domain, node) = (&resource.name, libvirt_domain(resource)?, settings.name());
-        let state = GuestState::new(settings, name, domain);
+        let (name, domain, node) = (&resource.name, libvirt_domain(resource)?, daemon.name());
+        let state = GuestState::new(daemon, name, domain);
         let files = state.stored_files()?;
         let needed = files.nvram.iter().chain(&files.tpm).count();
         let is_standby =
-            board.read(|board| served(board, resource.id(), settings.node())) == Served::OnPeer;
+            daemon.read(|board| served(board, resource.id(), daemon.node())) == Served::OnPeer;
         let (severity, age) = match state.file_stamps(&files).iter().flatten().count() < needed {
             true => (Severity::Warning, "blank"),
             false => (Severity::Note, "older"),
@@ -157,8 +149,8 @@ fn unreplicated(settings: &Settings, board: &Board) -> Vec<Problem> {
     found.collect()
 }
 
-fn problem(settings: &Settings, domain: &str, loss: &Loss<'_>) -> Problem {
-    let (node, peer, word) = (settings.name(), settings.peer_name(), quoted(domain));
+fn problem(daemon: &Daemon, domain: &str, loss: &Loss<'_>) -> Problem {
+    let (node, peer, word) = (daemon.name(), daemon.peer_name(), quoted(domain));
     let dump = format!("virsh dumpxml --inactive --security-info {word}");
     let (what, why, next) = match loss {
         Loss::Renamed(name) => (

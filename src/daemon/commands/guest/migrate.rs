@@ -43,8 +43,7 @@ use crate::workloads::hypervisor::{
     Confirmed, JobRecord, LiveMigration, SourceGuest, memory_timeout,
 };
 use twinblk_datapath::api::{MigrationSide, ShardCommand};
-use twinblk_host::config::migration_address;
-use twinblk_host::config::{GuestConfig, MigrationConfig, ResourceConfig};
+use twinblk_host::config::{GuestConfig, MigrationConfig, ResourceConfig, migration_address};
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
 use twinblk_os::process_stat::ProcessStat;
 use twinblk_policy::guests::condition::{Action, Condition, Transfer, Treatment, treatment};
@@ -130,7 +129,7 @@ pub(crate) fn migrate(
     let (pid, condition) = match wait_until_ready(local, guest, timeout) {
         Ok(ready) => ready,
         // Another order has moved it meanwhile.
-        Err(_) if peer_claim(local.board, resource).is_some_and(|it| it.active) => {
+        Err(_) if peer_claim(&local.daemon.board, resource).is_some_and(|it| it.active) => {
             let (name, peer) = (&resource.name, local.peer_name());
             return done(false, format!("{name} is Primary on {peer} already"));
         }
@@ -181,18 +180,18 @@ fn begin_departure<'a>(
 ) -> Result<Departure<'a>, MigrationError> {
     let local = mover.local(resource);
     // QEMU flushes the disks before it sends the last pages.
-    if !await_connections(local.board, resource.id()) {
+    if !await_connections(&local.daemon.board, resource.id()) {
         return Err(MigrationError::DiskDisconnected);
     }
     let vhost_disks = VhostDisks::of(local, &guest.domain, pid)?;
-    let target = Target::have_await(local.settings, &mover.peers, &resource.name, is_paused)?;
+    let target = Target::have_await(local.daemon, &mover.peers, &resource.name, is_paused)?;
     tell_of_migration(&mover.shards, resource, Some(MigrationSide::Source { pid }));
     Ok(Departure {
         mover,
         local,
         guest,
         pid,
-        taken: local.board.read(|board| taken(board, resource)),
+        taken: local.daemon.read(|board| taken(board, resource)),
         vhost_disks,
         before,
         hurried: None,
@@ -205,7 +204,7 @@ fn begin_departure<'a>(
 /// as `stop` says.
 pub(crate) fn migrate_or(local: Local<'_>, stop: Stop) -> Stop {
     let guest = local.guest().filter(|it| it.migration.is_some());
-    let (is_here, in_force) = local.board.read(|board| {
+    let (is_here, in_force) = local.daemon.read(|board| {
         (
             has_guest(board, local.id()),
             board.known(local.id()).guest.stop,
@@ -232,8 +231,8 @@ pub(crate) fn migrate_or(local: Local<'_>, stop: Stop) -> Stop {
 
 /// The guest's condition. The board's may be some seconds old, but knows of stops and kills, which libvirt does not.
 fn condition_now(local: Local<'_>, guest: &GuestConfig) -> Option<Condition> {
-    let settings = local.settings;
-    let (known, pid) = local.board.read(|board| {
+    let daemon = local.daemon;
+    let (known, pid) = local.daemon.read(|board| {
         let guest = &board.resources.get(&local.id())?.guest;
         guest.condition.zip(guest.shown.as_ref().map(|it| it.pid))
     })?;
@@ -242,12 +241,12 @@ fn condition_now(local: Local<'_>, guest: &GuestConfig) -> Option<Condition> {
         return Some(Condition::Exiting);
     }
     let is_halted = local
-        .board
+        .daemon
         .read(|board| halt_of(board, local.id()).is_some());
     if is_halted || matches!(known, Condition::ShuttingDown | Condition::Exiting) {
         return Some(known);
     }
-    let fresh = settings.libvirt().domain(&guest.domain).condition().ok();
+    let fresh = daemon.libvirt().domain(&guest.domain).condition().ok();
     // Somebody may have reset a crashed guest since, and it would be stopped instead of migrated.
     fresh.or((known != Condition::Crashed).then_some(known))
 }
@@ -271,7 +270,7 @@ pub(crate) fn await_old_process(local: Local<'_>, peers: &PeerClient, voice: &mu
             .pid
             .filter(|_| there.node.as_deref() == Some(local.node_name()))
     };
-    let mut wait = while_running(local.board, memory_timeout(memory_of(local))).slow();
+    let mut wait = while_running(&local.daemon.board, memory_timeout(memory_of(local))).slow();
     while lingers().is_some() && wait.pause().is_ok() {
         voice.remind_after(SPEAKS_AFTER, || {
             let (domain, peer) = (&guest.domain, local.peer_name());
@@ -311,7 +310,7 @@ fn wait_until_ready(
         shown.pid.ok_or(MigrationError::NoProcess(shown.word))
     };
     let ready = |timeout: &mut Duration| -> Result<_, MigrationError> {
-        let pid = local.board.read(process)?;
+        let pid = local.daemon.read(process)?;
         let condition = condition_now(local, guest);
         let condition = condition.ok_or(MigrationError::InTransition)?;
         match treatment(condition, Action::Move(Transfer::Live)) {
@@ -327,11 +326,11 @@ fn wait_until_ready(
         Err(MigrationError::Condition(condition))
     };
     // A pause for a restart of the daemon must not travel with the guest.
-    if local.board.read(|board| is_resuming(board, local.id())) {
-        await_connections(local.board, local.id());
+    if local.daemon.read(|board| is_resuming(board, local.id())) {
+        await_connections(&local.daemon.board, local.id());
     }
     let (began, mut timeout) = (clock::now(), timeout / 2);
-    let mut wait = while_running(local.board, FOREVER).slow();
+    let mut wait = while_running(&local.daemon.board, FOREVER).slow();
     loop {
         let result = ready(&mut timeout);
         if result.is_ok() || clock::now().since(began) >= timeout || wait.pause().is_err() {
@@ -351,10 +350,10 @@ fn check_peer_could_serve(local: Local<'_>, board: &BoardState) -> Result<(), Mi
 }
 
 fn circumstances(local: Local<'_>) -> Circumstances {
-    let (automation, moves) = local.board.read(|board| (board.automation, board.moves));
+    let (automation, moves) = local.daemon.read(|board| (board.automation, board.moves));
     Circumstances {
         automation,
-        failback: (moves == Some(local.id())).then(|| lost_addresses(local.board)),
+        failback: (moves == Some(local.id())).then(|| lost_addresses(&local.daemon.board)),
     }
 }
 
@@ -363,7 +362,8 @@ fn would_be_resumed(local: Local<'_>, guest: &GuestConfig) -> ErrorReport {
     let (here, there) = (local.node_name(), local.peer_name());
     let what = format!("{name} stays on {here}: its guest {domain} is paused");
     let why = format!("the daemon of {there} is older, and would resume it");
-    ErrorReport::new(Code::GuestNotMigrated, what, why)
+    Code::GuestNotMigrated
+        .error(what, why)
         .next(format!(
             "resume it, on {here}: virsh resume {}; then run the command again",
             quoted(domain)
@@ -376,7 +376,8 @@ fn not_migrated(local: Local<'_>, guest: &GuestConfig, why: &MigrationError) -> 
     let (here, there) = (local.node_name(), local.peer_name());
     let what =
         format!("{name} stays on {here}: its guest {domain} could not be migrated to {there}");
-    ErrorReport::new(Code::GuestNotMigrated, what, why.to_string())
+    Code::GuestNotMigrated
+        .error(what, why.to_string())
         .next(format!("fix that, then: twinadm move {name} {there}"))
         .next(format!(
             "or shut {domain} down, and start it there: twinadm move {name} {there} --restart"
@@ -390,15 +391,15 @@ impl Departure<'_> {
         how: &MigrationConfig,
         voice: &mut Voice<'_>,
     ) -> Result<Confirmed, MigrationError> {
-        let settings = self.local.settings;
-        let peer = settings.config().node(settings.peer());
+        let daemon = self.local.daemon;
+        let peer = daemon.config().node(daemon.peer());
         let peer = peer.expect("both data nodes are configured");
         let target = how.arguments(&peer.name, migration_address(&peer.addresses));
         let ended = match how.is_tunnelled() {
             true => self.send_through_tunnel(&target[1..], voice),
             false => self.send_to(&target, voice),
         };
-        let record = FailedMigration::of(settings, self.local.name());
+        let record = FailedMigration::of(daemon, self.local.name());
         match ended {
             Ok(confirmed) => {
                 record.forget();
@@ -422,7 +423,7 @@ impl Departure<'_> {
         voice: &mut Voice<'_>,
     ) -> Result<Confirmed, Unsent> {
         let tunnel = Tunnel {
-            settings: self.local.settings,
+            daemon: self.local.daemon,
             peers: &self.mover.peers,
             resource: self.local.name(),
             domain: &self.guest.domain,
@@ -445,9 +446,9 @@ impl Departure<'_> {
         let (domain, peer) = (&self.guest.domain, self.local.peer_name());
         let memory_bytes = memory_of(self.local);
         let guest = SourceGuest {
-            domain: self.local.settings.libvirt().domain(domain),
+            domain: self.local.daemon.libvirt().domain(domain),
             pid: self.pid,
-            record: JobRecord::of(self.local.settings, domain, self.pid),
+            record: JobRecord::of(self.local.daemon, domain, self.pid),
             memory_bytes,
         };
         let mut migration = LiveMigration::begin(guest, target)?;
@@ -500,7 +501,7 @@ impl Departure<'_> {
     /// Why the migration must be given up, while the guest can still go on here.
     fn check(&self) -> Result<(), MigrationError> {
         self.check_failback()?;
-        self.local.board.read(|board| {
+        self.local.daemon.read(|board| {
             self.check_still_wanted(board)?;
             self.vhost_disks.check(board, self.local.resource)?;
             let (before, now) = (self.before.automation, board.automation);
@@ -517,7 +518,7 @@ impl Departure<'_> {
             return Ok(());
         };
         // Automatic moves take turns, and this one must not keep the other guests from leaving.
-        if lost_addresses(self.local.board)
+        if lost_addresses(&self.local.daemon.board)
             .iter()
             .any(|it| !lost.contains(it))
         {
@@ -544,7 +545,7 @@ impl Departure<'_> {
         timeout: Duration,
         voice: &mut Voice<'_>,
     ) -> Result<HandedOver, MigrationError> {
-        let board = self.local.board;
+        let board = &self.local.daemon.board;
         let mut wait = Wait::new(paused_step_timeout());
         loop {
             board.read(|board| self.check_still_wanted(board))?;
@@ -572,7 +573,7 @@ impl Departure<'_> {
         is_paused: bool,
         voice: &mut Voice<'_>,
     ) -> Result<(), Unreleased> {
-        let (board, resource, before) = (self.local.board, self.local.resource, self.taken);
+        let (board, resource, before) = (&self.local.daemon.board, self.local.resource, self.taken);
         let is_taken = || board.read(|board| taken(board, resource)) != before;
         if is_taken() {
             // The guest would take them for durable (R17).
@@ -608,7 +609,8 @@ impl Departure<'_> {
         let what = format!(
             "{name} has moved to {there}, but it is not known yet whether {domain} continues there"
         );
-        ErrorReport::new(Code::TimedOut, what, why.to_string())
+        Code::TimedOut
+            .error(what, why.to_string())
             .next(format!("twinadm status {name} --node {there}"))
     }
 
@@ -625,7 +627,8 @@ impl Departure<'_> {
                 self.guest.start_command()
             ),
         };
-        ErrorReport::new(Code::GuestRestarted, what, why.to_string())
+        Code::GuestRestarted
+            .error(what, why.to_string())
             .next(next)
             .next(format!("twinadm status {name}"))
     }

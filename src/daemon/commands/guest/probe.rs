@@ -13,9 +13,9 @@ use crate::commands::power::Power;
 use crate::commands::power::exchange::exchange;
 use crate::report::progress::Voice;
 use crate::state::board::{Board, BoardState};
+use crate::state::daemon::Daemon;
 use crate::state::power::set_intent;
 use crate::state::replicas::serves;
-use crate::state::settings::Settings;
 use crate::state::workload_handle::WorkloadRequest;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
@@ -24,7 +24,7 @@ use twinblk_policy::run_intents::Receipt;
 /// Probes a guest of which no process is known. If the hypervisor does not answer, the board stays as it is.
 pub(crate) fn probe(local: Local<'_>, voice: &mut Voice<'_>) {
     let (id, workloads) = (local.id(), local.workloads());
-    let seems_off = local.board.read(|board| {
+    let seems_off = local.daemon.read(|board| {
         let guest = &board.known(id).guest;
         guest.incoming.is_none()
             && guest
@@ -55,27 +55,27 @@ pub(crate) fn probe(local: Local<'_>, voice: &mut Voice<'_>) {
             format!("checking whether {} runs", guest.domain)
         });
     });
-    if local.board.wait(wait, is_current).is_none() {
+    if local.daemon.wait(wait, is_current).is_none() {
         voice.tell(format!(
             "the hypervisor does not confirm that {} is off",
             guest.domain
         ));
     }
     if has_turn {
-        workloads.end_turn(id, local.settings.power());
+        workloads.end_turn(id, local.daemon.power());
     }
 }
 
 /// Before a move: notices a guest that was started or switched off past twinblk, and tells the peer.
 pub(crate) fn notice_start(power: Power<'_>, resource: &ResourceConfig, voice: &mut Voice<'_>) {
-    let (settings, board) = (power.settings, power.board);
-    if !board.read(|board| serves(board, resource)) {
+    let daemon = power.daemon;
+    if !daemon.read(|board| serves(board, resource)) {
         return;
     }
-    probe(Local::new(settings, board, resource), voice);
-    end_stop_if_running(settings, board, resource);
-    record_switch_off(settings, board, resource);
-    let receipt = board.read(|board| {
+    probe(Local::new(daemon, resource), voice);
+    end_stop_if_running(daemon, resource);
+    record_switch_off(daemon, resource);
+    let receipt = daemon.read(|board| {
         board
             .power
             .intents
@@ -88,7 +88,7 @@ pub(crate) fn notice_start(power: Power<'_>, resource: &ResourceConfig, voice: &
 }
 
 /// Ends the stop of a workload that somebody has started past twinblk: whatever runs has to fail over.
-pub(crate) fn end_stop_if_running(settings: &Settings, board: &Board, resource: &ResourceConfig) {
+pub(crate) fn end_stop_if_running(daemon: &Daemon, resource: &ResourceConfig) {
     let (id, name) = (resource.id(), &resource.name);
     let runs = |board: &BoardState| {
         board.power.stays_off(name)
@@ -96,7 +96,7 @@ pub(crate) fn end_stop_if_running(settings: &Settings, board: &Board, resource: 
             && serves(board, resource)
             && board.known(id).guest.shown.iter().any(|shown| shown.runs)
     };
-    if board.read(runs) {
-        set_intent(settings, board, name, false, runs);
+    if daemon.read(runs) {
+        set_intent(daemon, name, false, runs);
     }
 }

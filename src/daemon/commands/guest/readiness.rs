@@ -13,8 +13,8 @@ use crate::readiness::{HostCheck, assess_now, copy, libvirt_failed, prepare};
 use crate::report::progress::Voice;
 use crate::report::readiness::Subject;
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::guest_disks::halt_of;
-use crate::state::settings::Settings;
 use crate::workloads::hypervisor::host_check::fingerprint;
 use twinblk_host::{disk_encryption, disk_guard};
 use twinblk_net::request::Answers;
@@ -36,7 +36,7 @@ pub(crate) fn check_nothing_stays_behind(
         return Ok(());
     }
     let (name, here, domain) = (local.name(), local.node_name(), &guest.domain);
-    let report = match assess_now(local.settings, local.board, None, local.resource) {
+    let report = match assess_now(local.daemon, None, local.resource) {
         Ok(own) if own.ties.is_empty() => return Ok(()),
         Ok(own) => {
             let what = format!("{name} stays on {here}: data of {domain} would stay behind");
@@ -53,16 +53,16 @@ pub(crate) fn check_nothing_stays_behind(
         Err(_) => {
             let what = format!("{name} stays on {here}: its guest {domain} runs there");
             let why = "its disks were not checked, because libvirt has failed or not answered";
-            ErrorReport::new(Code::GuestStays, what, why).next(format!(
+            Code::GuestStays.error(what, why).next(format!(
                 "on {here}, check the load and libvirt's daemon; then run the command again"
             ))
         }
     };
-    Err(report.next(step_to_move_regardless(local.settings, name)))
+    Err(report.next(step_to_move_regardless(local.daemon, name)))
 }
 
-pub(crate) fn step_to_move_regardless(settings: &Settings, name: &str) -> String {
-    let (here, there) = (settings.name(), settings.peer_name());
+pub(crate) fn step_to_move_regardless(daemon: &Daemon, name: &str) -> String {
+    let (here, there) = (daemon.name(), daemon.peer_name());
     format!(
         "or move it regardless, on {here}: twinadm secondary {name} && twinadm primary {name} --node {there}"
     )
@@ -73,25 +73,24 @@ pub(crate) fn refusal_for(id: Code, what: String, problems: &[Problem]) -> Error
     let why = Vec::from_iter(problems.iter().map(|problem| problem.what.as_str()));
     let mut steps = Vec::from_iter(problems.iter().filter_map(|problem| problem.next.first()));
     steps.dedup();
-    let report = ErrorReport::new(id, what, why.join("; "));
+    let report = id.error(what, why.join("; "));
     report.steps(steps)
 }
 
 /// Answers [`Command::Readiness`].
 pub(crate) fn answer_readiness(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     peers: &PeerClient,
     step: &ReadinessStep,
     answers: &mut dyn Answers,
 ) -> Result<Reply, ErrorReport> {
-    if !settings.node().is_data() {
-        return Err(holds_no_data(settings));
+    if !daemon.node().is_data() {
+        return Err(holds_no_data(daemon));
     }
     match step {
         ReadinessStep::Assess { resource } => {
-            let resource = find_resource(settings, resource)?;
-            let local = Local::new(settings, board, &resource);
+            let resource = find_resource(daemon, resource)?;
+            let local = Local::new(daemon, &resource);
             // The asking node reads from the status next whether the guest could start. A domain counts as missing
             // there only when two probes have missed it.
             for _ in 0..2 {
@@ -100,10 +99,10 @@ pub(crate) fn answer_readiness(
             if resource.guest.iter().any(|guest| guest.qemu.is_some()) {
                 return Ok(Reply::Readiness(ReadinessReport::default()));
             }
-            let assessment = assess_now(settings, board, Some(peers), &resource);
+            let assessment = assess_now(daemon, Some(peers), &resource);
             Ok(Reply::Readiness(
                 assessment
-                    .map_err(|fault| libvirt_failed(settings, &fault))?
+                    .map_err(|fault| libvirt_failed(daemon, &fault))?
                     .report,
             ))
         }
@@ -114,11 +113,11 @@ pub(crate) fn answer_readiness(
         } => {
             let subject = Subject {
                 domain,
-                node: settings.name(),
+                node: daemon.name(),
                 home,
                 offers_copy: false,
             };
-            prepare::prepare(settings, peers, &subject, agreed, &mut Voice::new(answers))
+            prepare::prepare(daemon, peers, &subject, agreed, &mut Voice::new(answers))
                 .map(Reply::Readiness)
         }
         ReadinessStep::Fingerprints { paths } => Ok(Reply::Fingerprints {
@@ -126,7 +125,7 @@ pub(crate) fn answer_readiness(
         }),
         ReadinessStep::CheckUnused { paths, own } => {
             let disks = Vec::from_iter(paths.iter().map(Into::into));
-            let (libvirt, what) = (settings.libvirt().patient(), "a disk may be in use");
+            let (libvirt, what) = (daemon.libvirt().patient(), "a disk may be in use");
             disk_guard::check_unused(&libvirt, &disks, own.as_deref(), what)?;
             done(false, "nobody uses them")
         }
@@ -134,22 +133,22 @@ pub(crate) fn answer_readiness(
             is_encrypted: disk_encryption::of_place(path.as_ref()),
         }),
         ReadinessStep::Describe { domain } => {
-            prepare::describe(settings, domain).map(Reply::GuestDescription)
+            prepare::describe(daemon, domain).map(Reply::GuestDescription)
         }
         ReadinessStep::SendFile { domain, path, len } => {
-            copy::send(&prepare::describe(settings, domain)?, path, *len, answers)
+            copy::send(&prepare::describe(daemon, domain)?, path, *len, answers)
         }
         ReadinessStep::MigrationSource { domains } => {
             let mut domains: Vec<_> = domains.iter().map(String::as_str).collect();
             // The QEMU of a halted guest would delay the answer about all others.
-            for resource in settings.resources().all() {
-                if board.read(|board| halt_of(board, resource.id())).is_some() {
+            for resource in daemon.resources().all() {
+                if daemon.read(|board| halt_of(board, resource.id())).is_some() {
                     domains.retain(|domain| Some(*domain) != libvirt_domain(&resource));
                 }
             }
             // The caller's deadline limits the wait.
-            let source = HostCheck::patient(settings).describe(&domains);
-            let source = source.map_err(|fault| libvirt_failed(settings, &fault))?;
+            let source = HostCheck::patient(daemon).describe(&domains);
+            let source = source.map_err(|fault| libvirt_failed(daemon, &fault))?;
             Ok(Reply::MigrationSource(Box::new(source)))
         }
     }

@@ -22,7 +22,7 @@ use crate::commands::local::Local;
 use crate::commands::{Outcome, done};
 use crate::report::errors::guest_fault;
 use crate::state::board::{Board, BoardState, GuestBoard, Presence};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::state::shards::Shards;
 use crate::state::workload_handle::WorkloadHandle;
 use twinblk_datapath::api::MigrationSide;
@@ -76,43 +76,43 @@ impl Drop for Reception<'_> {
 /// # Errors
 /// When the source is gone.
 pub(crate) fn receive_guest(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     shards: &Shards,
     name: &str,
     ticket: u64,
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
-    let resource = match find_resource(settings, name) {
+    let resource = match find_resource(daemon, name) {
         Ok(resource) => resource,
         Err(report) => return answers.send(&Reply::Error(report)),
     };
-    let automation = board.read(|board| board.automation);
-    let _reception = match begin_reception(board, settings.workloads(), shards, &resource, ticket) {
-        Ok(reception) => reception,
-        Err(why) => return answers.send(&Reply::Error(not_received(settings, name, why))),
-    };
+    let automation = daemon.read(|board| board.automation);
+    let _reception =
+        match begin_reception(&daemon.board, daemon.workloads(), shards, &resource, ticket) {
+            Ok(reception) => reception,
+            Err(why) => return answers.send(&Reply::Error(not_received(daemon, name, why))),
+        };
     // QEMU must not open a file that is about to be replaced. No further installation begins now.
     let guest = resource.guest.as_ref();
-    if let Some(Err(error)) = guest.map(|it| GuestState::new(settings, name, &it.domain).settle()) {
-        let report = not_received(settings, name, error);
+    if let Some(Err(error)) = guest.map(|it| GuestState::new(daemon, name, &it.domain).settle()) {
+        let report = not_received(daemon, name, error);
         return answers.send(&Reply::Error(report));
     }
-    let message = format!("{} awaits the guest of {name}", settings.name());
+    let message = format!("{} awaits the guest of {name}", daemon.name());
     answers.send(&Reply::Progress { message })?;
     let mut watch = Watch {
-        source: settings.peer(),
+        source: daemon.peer(),
         automation,
         serves_since: None,
     };
     let id = resource.id();
-    while !answers.is_gone() || board.read(|board| is_released(board, id)) {
+    while !answers.is_gone() || daemon.read(|board| is_released(board, id)) {
         let is_over = |board: &BoardState| watch.is_over(board, id).then_some(());
-        if board.wait(SOURCE_LOOK, is_over).is_some() {
+        if daemon.wait(SOURCE_LOOK, is_over).is_some() {
             break;
         }
-        if let Some(pid) = board.read(|board| new_process(board, id)) {
-            let workloads = settings.workloads();
+        if let Some(pid) = daemon.read(|board| new_process(board, id)) {
+            let workloads = daemon.workloads();
             workloads.update_received(id, ticket, |received| received.pid = Some(pid));
         }
     }
@@ -132,11 +132,11 @@ fn new_process(board: &BoardState, resource: ResourceId) -> Option<i32> {
 }
 
 /// Sets whether the guest of the migration `ticket` stays paused after its release.
-pub(crate) fn set_paused(settings: &Settings, name: &str, ticket: u64, paused: bool) -> Outcome {
-    let (id, workloads) = (find_resource(settings, name)?.id(), settings.workloads());
+pub(crate) fn set_paused(daemon: &Daemon, name: &str, ticket: u64, paused: bool) -> Outcome {
+    let (id, workloads) = (find_resource(daemon, name)?.id(), daemon.workloads());
     match workloads.update_received(id, ticket, |received| received.stays_paused = paused) {
         true => done(true, "noted"),
-        false => Err(not_received(settings, name, NOT_AWAITED)),
+        false => Err(not_received(daemon, name, NOT_AWAITED)),
     }
 }
 
@@ -175,9 +175,9 @@ fn begin_reception<'a>(
 /// knows that this node follows it. This may be repeated, also after the migration: a refusal is final, and a timeout
 /// is not.
 pub(crate) fn release_guest(local: Local<'_>, ticket: u64, view: ViewNumber) -> Outcome {
-    let (settings, board) = (local.settings, local.board);
+    let daemon = local.daemon;
     let id = local.id();
-    let refused = |why: &str| not_received(settings, local.name(), why);
+    let refused = |why: &str| not_received(daemon, local.name(), why);
     let deadline = Deadline::after(Timeout::Query);
     let pending = |why: &str| {
         let what = format!(
@@ -185,20 +185,20 @@ pub(crate) fn release_guest(local: Local<'_>, ticket: u64, view: ViewNumber) -> 
             local.name(),
             local.node_name()
         );
-        ErrorReport::new(Code::TimedOut, what, why)
+        Code::TimedOut.error(what, why)
     };
     let fate = |board: &BoardState| fate_of(&board.known(id).guest, ticket);
     let activation = |board: &BoardState| activation_for(&board.known(id).guest, ticket, view);
-    match board.wait(deadline, activation) {
-        Some(Ok(number)) => settings.workloads().release_incoming(id, ticket, number),
-        Some(Err(why)) if board.read(|board| !was_taken(&board.known(id).guest, ticket)) => {
+    match daemon.wait(deadline, activation) {
+        Some(Ok(number)) => daemon.workloads().release_incoming(id, ticket, number),
+        Some(Err(why)) if daemon.read(|board| !was_taken(&board.known(id).guest, ticket)) => {
             return Err(refused(why));
         }
         // This repeats a release that has had its effect.
         Some(Err(_)) => {}
         None => return Err(pending("that node does not serve the volume")),
     }
-    match board.wait(deadline, fate) {
+    match daemon.wait(deadline, fate) {
         Some(Fate::Continues) => {
             activate_if_paused(local);
             done(true, "the guest continues")
@@ -210,11 +210,11 @@ pub(crate) fn release_guest(local: Local<'_>, ticket: u64, view: ViewNumber) -> 
 
 /// A guest that is resumed activates its disks itself.
 fn activate_if_paused(local: Local<'_>) {
-    let settings = local.settings;
+    let daemon = local.daemon;
     let received = local.read(|known| known.guest.received);
     if let Some(guest) = &local.resource.guest
         && received.is_some_and(|it| it.stays_paused)
-        && let Err(error) = settings.libvirt().domain(&guest.domain).activate_disks()
+        && let Err(error) = daemon.libvirt().domain(&guest.domain).activate_disks()
     {
         let why = guest_fault(&error.into());
         tracing::warn!(
@@ -267,9 +267,9 @@ fn received_process(guest: &GuestBoard, ticket: u64) -> Option<i32> {
     guest.received.filter(|it| it.ticket == ticket)?.pid
 }
 
-fn not_received(settings: &Settings, name: &str, why: impl Display) -> ErrorReport {
-    let what = format!("{} does not take the guest of {name}", settings.name());
-    ErrorReport::new(Code::GuestNotMigrated, what, why.to_string())
+fn not_received(daemon: &Daemon, name: &str, why: impl Display) -> ErrorReport {
+    let what = format!("{} does not take the guest of {name}", daemon.name());
+    Code::GuestNotMigrated.error(what, why.to_string())
 }
 
 /// Why no guest can be migrated here now.

@@ -10,7 +10,7 @@ use twinblk_api::{Code, Verb};
 
 use crate::commands::guest::migration_error::MigrationError;
 use crate::peer::relay::PeerClient;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::rpc::{self, Done, RpcError};
 use twinblk_host::wait::Timeout;
 use twinblk_net::request::ClientStream;
@@ -18,7 +18,7 @@ use twinblk_net::wire::Wire;
 
 /// The other node, while it awaits a guest.
 pub(super) struct Target<'a> {
-    settings: &'a Settings,
+    daemon: &'a Daemon,
     peers: &'a PeerClient,
     resource: &'a str,
     ticket: u64,
@@ -48,7 +48,7 @@ enum Answer {
 impl<'a> Target<'a> {
     /// Asks the other node to await the guest, and to leave it paused if `is_paused`.
     pub(super) fn have_await(
-        settings: &'a Settings,
+        daemon: &'a Daemon,
         peers: &'a PeerClient,
         resource: &'a str,
         is_paused: bool,
@@ -60,7 +60,7 @@ impl<'a> Target<'a> {
         };
         let awaited = peers.open(&rpc::stream(verb))?;
         let mut target = Self {
-            settings,
+            daemon,
             peers,
             resource,
             ticket,
@@ -82,7 +82,7 @@ impl<'a> Target<'a> {
 
     /// Fails if it has killed what it had of the guest. It may be about to be switched off.
     pub(super) fn check_awaits(&self) -> Result<(), MigrationError> {
-        let peer = self.settings.peer_name();
+        let peer = self.daemon.peer_name();
         match self.awaited.is_gone() {
             true => Err(MigrationError::NotAwaited(peer.to_owned())),
             false => Ok(()),
@@ -97,7 +97,7 @@ impl<'a> Target<'a> {
         is_paused: bool,
         mut wait: impl FnMut() -> Result<(), Unreleased>,
     ) -> Result<(), Unreleased> {
-        let peer = self.settings.peer_name();
+        let peer = self.daemon.peer_name();
         let (began, mut heard_at) = (clock::now(), clock::now());
         loop {
             match self.release_once(view, is_paused) {
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn only_a_final_refusal_says_that_the_guest_is_lost() {
-        let error = |id| Err(twinblk_api::ErrorReport::new(id, "what", "why").into());
+        let error = |id: Code| Err(id.error("what", "why").into());
         let refusal = || error(Code::GuestNotMigrated);
         assert_eq!(judge(refusal(), true), Answer::Lost(refusal().unwrap_err()));
         assert_eq!(judge(refusal(), false), Answer::Pending);

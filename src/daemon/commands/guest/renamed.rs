@@ -8,8 +8,8 @@ use twinblk_api::{Code, ErrorReport};
 
 use super::libvirt_hook::{disk_sockets, has_volume, libvirt_domain};
 use super::state::{GuestState, Transfer};
+use crate::state::daemon::Daemon;
 use crate::state::history::History;
-use crate::state::settings::Settings;
 use crate::workloads::hypervisor::guest_state::{InstallLock, StateError};
 use twinblk_host::config::ResourceConfig;
 
@@ -22,19 +22,18 @@ pub(crate) struct Renamed<'a> {
 
 impl<'a> Renamed<'a> {
     /// Does not ask libvirt. A new domain with the old name and the same volumes is a matter for `guest state`.
-    pub(crate) fn find(settings: &Settings, resource: &'a ResourceConfig) -> Option<Self> {
+    pub(crate) fn find(daemon: &Daemon, resource: &'a ResourceConfig) -> Option<Self> {
         let old = libvirt_domain(resource)?;
-        let stored =
-            |name: &str| GuestState::new(settings, &resource.name, name).stored_definition();
+        let stored = |name: &str| GuestState::new(daemon, &resource.name, name).stored_definition();
         let has_it = |xml: &str| {
             has_volume(
-                settings.config(),
-                settings.run_dir(),
+                daemon.config(),
+                daemon.run_dir(),
                 resource,
                 &disk_sockets(xml),
             )
         };
-        let new = GuestState::new(settings, &resource.name, old)
+        let new = GuestState::new(daemon, &resource.name, old)
             .naming()
             .other_name()?;
         has_it(&stored(&new)?).then_some(Self {
@@ -65,7 +64,9 @@ impl<'a> Renamed<'a> {
             "it was renamed, and would not be fenced while its guest table says {}",
             self.old
         );
-        ErrorReport::new(Code::LibvirtActionRefused, what, why).next(self.remedy(node, is_primary))
+        Code::LibvirtActionRefused
+            .error(what, why)
+            .next(self.remedy(node, is_primary))
     }
 }
 
@@ -81,7 +82,7 @@ pub(super) fn take_name(
         .naming()
         .rename(lock, uuid, |xml| guest.check_disk(xml).is_ok())?;
     if let Some(old) = &old {
-        let (name, node) = (guest.domain, guest.settings.name());
+        let (name, node) = (guest.domain, guest.daemon.name());
         guest.note(
             history,
             format!("{old} is renamed to {name} on {node}, as its guest table says"),

@@ -38,7 +38,7 @@ pub(crate) fn settle(
         silence = SPEAKS_EVERY;
         voice.is_unheard()
     });
-    local.board.wait(wait, is_settled);
-    await_connections(local.board, id);
+    local.daemon.wait(wait, is_settled);
+    await_connections(&local.daemon.board, id);
     Ok(())
 }

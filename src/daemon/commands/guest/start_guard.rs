@@ -15,8 +15,8 @@ use super::state::Transfer;
 use crate::peer::relay::PeerClient;
 use crate::readiness::own_storage::OwnStorage;
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::history::History;
-use crate::state::settings::Settings;
 use crate::workloads::hypervisor::guest_state::{StartGuard, StateError, state_layout, unit_of};
 use twinblk_host::wait::{self, Timeout};
 use twinblk_policy::evidence::Fact;
@@ -39,28 +39,26 @@ impl<E: Into<StateError>> From<E> for Refusal {
 
 /// The guard for the daemon's own starts, which do not rely on libvirt's hook.
 pub(crate) fn start_guard(
-    settings: &Arc<Settings>,
-    board: &Board,
+    daemon: &Arc<Daemon>,
     peers: &Arc<PeerClient>,
     history: &Arc<History>,
 ) -> StartGuard {
-    let (settings, board) = (Arc::clone(settings), board.clone());
+    let daemon = Arc::clone(daemon);
     let (peers, history) = (Arc::clone(peers), Arc::clone(history));
     Arc::new(move |id, definition| {
-        let resource = settings.resources().with_id(id);
+        let resource = daemon.resources().with_id(id);
         if let Some((resource, definition)) = resource.as_deref().zip(definition)
             && libvirt_domain(resource).is_some()
         {
             let storage = OwnStorage {
-                settings: &settings,
-                board: &board,
+                daemon: &daemon,
                 resource,
             };
             storage.check_start(definition)?;
         }
         let guest = resource
             .as_ref()
-            .and_then(|resource| Transfer::of(&settings, &board, &peers, resource));
+            .and_then(|resource| Transfer::of(&daemon, &peers, resource));
         match (guest, definition.map(state_layout)) {
             (Some(guest), Some(Ok(layout))) => {
                 prepare_start(&guest, &history, &layout).map_err(|report| {
@@ -150,13 +148,13 @@ fn complete(guest: &Transfer<'_>, history: &History, layout: &StateLayout) -> Re
 
 fn has_taken_over(guest: &Transfer<'_>) -> bool {
     let id = guest.resource.id();
-    let activation = guest.board.read(|board| board.known(id).guest.activation);
+    let activation = guest.daemon.read(|board| board.known(id).guest.activation);
     activation.is_some_and(|activation| activation.taken > 0)
 }
 
 /// On the Primary: records the present state, and returns what the next start would find wrong with it.
 pub(crate) fn record_state(guest: &Transfer<'_>) -> Result<Option<Problem>, StateError> {
-    let (domain, node) = (guest.domain, guest.settings.name());
+    let (domain, node) = (guest.domain, guest.daemon.name());
     let problem =
         |what: String| Problem::new(Code::GuestStateLost, what).about(&guest.resource.name);
     match guest.record() {
@@ -177,7 +175,7 @@ pub(crate) fn record_state(guest: &Transfer<'_>) -> Result<Option<Problem>, Stat
 fn command(guest: &Transfer<'_>) -> String {
     format!(
         "on {}: twinadm guest state {}",
-        guest.settings.name(),
+        guest.daemon.name(),
         quoted(guest.domain)
     )
 }
@@ -200,8 +198,8 @@ fn reset_step(guest: &Transfer<'_>, part: StatePart) -> String {
 fn report(guest: &Transfer<'_>, refusal: &Refusal) -> ErrorReport {
     let (name, node, peer) = (
         &guest.resource.name,
-        guest.settings.name(),
-        guest.settings.peer_name(),
+        guest.daemon.name(),
+        guest.daemon.peer_name(),
     );
     let (why, steps) = match refusal {
         Refusal::Missing(part, silence) => {
@@ -243,5 +241,5 @@ fn report(guest: &Transfer<'_>, refusal: &Refusal) -> ErrorReport {
         ),
     };
     let what = format!("twinblk refuses to start {}", guest.domain);
-    ErrorReport::new(Code::LibvirtActionRefused, what, why).steps(steps)
+    Code::LibvirtActionRefused.error(what, why).steps(steps)
 }

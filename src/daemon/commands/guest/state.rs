@@ -20,17 +20,16 @@ use crate::readiness::own_storage::OwnStorage;
 use crate::report::decisions::note_history;
 use crate::report::progress::Voice;
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::guest_state::{StateCopies, is_heard, primary_of};
 use crate::state::history::History;
 use crate::state::newer_there::NewerThere;
-use crate::state::settings::Settings;
 use crate::state::workload_handle::WorkloadRequest;
 pub(crate) use crate::workloads::hypervisor::guest_state::{GuestState, Stamp};
 use crate::workloads::hypervisor::guest_state::{
     Installed, Record, Sender, StateError, digest_of, unit_of,
 };
-use twinblk_host::config::vhost_path;
-use twinblk_host::config::{ResourceConfig, is_no_domain_name};
+use twinblk_host::config::{ResourceConfig, is_no_domain_name, vhost_path};
 use twinblk_host::rpc::{self, Rpc};
 use twinblk_host::wait::Timeout;
 use twinblk_net::request::Asker;
@@ -41,8 +40,7 @@ use twinblk_policy::guests::{Fault, Stop};
 
 /// The transfer of one guest's state.
 pub(crate) struct Transfer<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
+    pub(crate) daemon: &'a Daemon,
     pub(crate) peers: &'a PeerClient,
     pub(crate) resource: &'a ResourceConfig,
     pub(crate) domain: &'a str,
@@ -50,8 +48,7 @@ pub(crate) struct Transfer<'a> {
 
 /// The command `guest-state`.
 pub(crate) struct GuestStateSteps<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
+    pub(crate) daemon: &'a Daemon,
     pub(crate) peers: &'a PeerClient,
     pub(crate) history: &'a History,
     pub(crate) copies: &'a StateCopies,
@@ -67,8 +64,7 @@ impl GuestStateSteps<'_> {
         asker: Asker,
     ) -> Outcome {
         let Self {
-            settings,
-            board,
+            daemon,
             peers,
             history,
             copies,
@@ -81,8 +77,7 @@ impl GuestStateSteps<'_> {
         | GuestStateStep::Unmirrored { domain, .. }
         | GuestStateStep::Forget { domain }) = step;
         let transfer = Transfer {
-            settings,
-            board,
+            daemon,
             peers,
             resource,
             domain,
@@ -96,11 +91,11 @@ impl GuestStateSteps<'_> {
             GuestStateStep::Define { file, .. } => transfer.define(file),
             GuestStateStep::Pull { .. } => transfer.pull(history, copies),
             GuestStateStep::Unmirrored { target, file, .. } => {
-                let place = format!("{}, where {target} is {file}", settings.peer_name());
+                let place = format!("{}, where {target} is {file}", daemon.peer_name());
                 let is_news = newer_there.note_told(&resource.name, place.replace('\n', " "));
                 done(
                     is_news,
-                    format!("{domain} is not started on {}", settings.name()),
+                    format!("{domain} is not started on {}", daemon.name()),
                 )
             }
             GuestStateStep::Fetch { .. } if asker.relayed_by.is_some() => {
@@ -114,15 +109,13 @@ impl GuestStateSteps<'_> {
 impl<'a> Transfer<'a> {
     /// `None` unless the resource has a guest with `replicate-state`.
     pub(crate) fn of(
-        settings: &'a Settings,
-        board: &'a Board,
+        daemon: &'a Daemon,
         peers: &'a PeerClient,
         resource: &'a ResourceConfig,
     ) -> Option<Self> {
         let guest = resource.guest.as_ref().filter(|it| it.replicate_state)?;
         Some(Self {
-            settings,
-            board,
+            daemon,
             peers,
             resource,
             domain: &guest.domain,
@@ -130,22 +123,18 @@ impl<'a> Transfer<'a> {
     }
 
     pub(crate) fn local(&self) -> GuestState {
-        GuestState::new(self.settings, &self.resource.name, self.domain)
+        GuestState::new(self.daemon, &self.resource.name, self.domain)
     }
 
     fn own_storage(&self) -> OwnStorage<'a> {
         OwnStorage {
-            settings: self.settings,
-            board: self.board,
+            daemon: self.daemon,
             resource: self.resource,
         }
     }
 
     fn unrecorded(&self, error: std::io::Error) -> ErrorReport {
-        self.failure(&StateError::File(
-            self.settings.state_dir().to_owned(),
-            error,
-        ))
+        self.failure(&StateError::File(self.daemon.state_dir().to_owned(), error))
     }
 
     /// Returns once the peer has the present state.
@@ -165,8 +154,8 @@ impl<'a> Transfer<'a> {
         let checked = definition.map(|definition| self.check_disk(&definition));
         if let Some(Err(Fault::PastMirror { target, file })) = checked {
             // The peer drops its note when it hears that the guest runs from its volume, so `status` has to know first.
-            self.settings.workloads().send(id, WorkloadRequest::Recheck);
-            self.board.wait(Timeout::Query, |board| {
+            self.daemon.workloads().send(id, WorkloadRequest::Recheck);
+            self.daemon.wait(Timeout::Query, |board| {
                 let phase = board.known(id).guest.shown.as_ref().map(|it| it.phase());
                 let seems_mirrored =
                     matches!(phase, Some(GuestPhase::Running | GuestPhase::Unguarded));
@@ -185,25 +174,25 @@ impl<'a> Transfer<'a> {
     /// Refuses a move unless the peer has the present state. `stop`: what happens to the guest here.
     pub(crate) fn before_move(&self, stop: Stop, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
         let id = self.resource.id();
-        let (is_here, is_primary) = self.board.read(|board| {
+        let (is_here, is_primary) = self.daemon.read(|board| {
             let primary = primary_of(board, id).map(|(_, node)| node);
-            (has_guest(board, id), primary == Some(self.settings.node()))
+            (has_guest(board, id), primary == Some(self.daemon.node()))
         });
         // A guest that does not start here has nothing newer, and one that is forwarded may be on the peer already.
         if stop == Stop::KeptOff || !is_primary || self.resource.forward && !is_here {
             return Ok(());
         }
-        let (name, domain, peer) = (&self.resource.name, self.domain, self.settings.peer_name());
+        let (name, domain, peer) = (&self.resource.name, self.domain, self.daemon.peer_name());
         voice.remind_after(Duration::from_secs(1), || {
             format!("sending the state of {domain} to {peer}")
         });
-        let refusal = |report| move_refusal(name, self.settings.name(), peer, report);
+        let refusal = |report| move_refusal(name, self.daemon.name(), peer, report);
         self.send().map(drop).map_err(refusal)
     }
 
     /// Sends what the guest wrote while it shut down, if that is possible.
     pub(crate) fn after_demotion(&self) {
-        if self.board.read(|it| is_heard(it, self.settings.peer())) {
+        if self.daemon.read(|it| is_heard(it, self.daemon.peer())) {
             // The monitor reports a failure, and tries again.
             self.send().ok();
         }
@@ -213,7 +202,7 @@ impl<'a> Transfer<'a> {
     pub(super) fn record(&self) -> Result<Record, StateError> {
         let local = self.local();
         local.settle()?;
-        if let Some(renamed) = Renamed::find(self.settings, self.resource) {
+        if let Some(renamed) = Renamed::find(self.daemon, self.resource) {
             return Err(StateError::Renamed(renamed.new));
         }
         let definition = local
@@ -246,7 +235,7 @@ impl<'a> Transfer<'a> {
             None => local.settle().and_then(|()| local.capture()),
         };
         let state = state.map_err(|error| self.failure(&error))?;
-        let runs = self.board.read(|it| has_guest(it, self.resource.id()));
+        let runs = self.daemon.read(|it| has_guest(it, self.resource.id()));
         let is_unused = !runs && local.has_received_files(&state);
         let uses_volume = self.check_disk(state.definition.as_deref().unwrap_or_default());
         uses_volume.map_err(|fault| self.failure(&StateError::Libvirt(fault)))?;
@@ -296,7 +285,7 @@ impl<'a> Transfer<'a> {
     pub(crate) fn note(&self, history: &History, text: String) {
         tracing::warn!(resource = self.resource.name, "{text}");
         note_history(
-            self.settings,
+            self.daemon,
             history,
             self.resource.id(),
             "guest",
@@ -315,7 +304,7 @@ impl<'a> Transfer<'a> {
         if table
             .is_some_and(|it| it.domain != self.domain || !it.replicate_state && !is_undefined())
         {
-            let node = self.settings.name();
+            let node = self.daemon.name();
             let why = format!("the guest table on {node} does not have `replicate-state` for it");
             return Err(self.refusal(why));
         }
@@ -339,7 +328,7 @@ impl<'a> Transfer<'a> {
         }
         // From here on, a takeover waits with the start of the guest, and a migration with its beginning.
         let lock = local.lock().map_err(failure)?;
-        if !may_install(self.settings.peer(), view, before, self.receiver()) {
+        if !may_install(self.daemon.peer(), view, before, self.receiver()) {
             return Err(self.refusal("the resource is changing hosts"));
         }
         let (mut own, uuid) = (local.definition().map_err(failure)?, &unit.layout.uuid);
@@ -378,7 +367,7 @@ impl<'a> Transfer<'a> {
         copies: &StateCopies,
         Installed { plan, backup }: Installed,
     ) -> Reply {
-        let (id, domain, node) = (self.resource.id(), self.domain, self.settings.name());
+        let (id, domain, node) = (self.resource.id(), self.domain, self.daemon.name());
         let mut message =
             format!("{node} has the definition, UEFI variables and TPM state of {domain}");
         if let Some(backup) = &backup {
@@ -386,7 +375,7 @@ impl<'a> Transfer<'a> {
             self.note(history, message.clone());
         }
         if plan.definition != Step::Keep {
-            self.settings.workloads().send(id, WorkloadRequest::Recheck);
+            self.daemon.workloads().send(id, WorkloadRequest::Recheck);
         }
         if plan.definition == Step::BackUpAndInstall {
             copies.note_replaced(id, backup);
@@ -397,10 +386,10 @@ impl<'a> Transfer<'a> {
 
     /// Defines the guest of a backup.
     fn define(&self, file: &str) -> Outcome {
-        let (domain, node) = (self.domain, self.settings.name());
+        let (domain, node) = (self.domain, self.daemon.name());
         let failure = |error: StateError| {
             let what = format!("{domain} cannot be defined on {node}");
-            ErrorReport::new(Code::GuestStateRefused, what, error.to_string())
+            Code::GuestStateRefused.error(what, error.to_string())
         };
         let local = self.local();
         let lock = local.lock().map_err(failure)?;
@@ -415,7 +404,7 @@ impl<'a> Transfer<'a> {
             // That of a bound guest is replaced together with its disks.
             let is_unbound = self.resource.guest.is_none();
             let restored =
-                is_unbound.then(|| local.restore(self.settings, self.parts_of(report), false));
+                is_unbound.then(|| local.restore(self.daemon, self.parts_of(report), false));
             let message = match restored.transpose().map_err(failure)? {
                 Some(Some(left_out)) => format!("{domain}: {left_out}"),
                 _ => format!("{domain} is defined already"),
@@ -432,10 +421,10 @@ impl<'a> Transfer<'a> {
     }
 
     fn forget(&self) -> Outcome {
-        let (domain, node) = (self.domain, self.settings.name());
+        let (domain, node) = (self.domain, self.daemon.name());
         let refusal = |why: String| {
             let what = format!("{domain} stays defined on {node}");
-            ErrorReport::new(Code::GuestStateRefused, what, why)
+            Code::GuestStateRefused.error(what, why)
         };
         let failure = |error: StateError| refusal(error.to_string());
         if self.resource.guest.iter().any(|it| it.domain == domain) {
@@ -467,14 +456,14 @@ impl<'a> Transfer<'a> {
     }
 
     pub(super) fn view_as_primary(&self) -> Result<ViewNumber, ErrorReport> {
-        match self.board.read(|it| primary_of(it, self.resource.id())) {
-            Some((view, primary)) if primary == self.settings.node() => Ok(view),
-            _ => Err(self.refusal(format!("{} is not Primary", self.settings.name()))),
+        match self.daemon.read(|it| primary_of(it, self.resource.id())) {
+            Some((view, primary)) if primary == self.daemon.node() => Ok(view),
+            _ => Err(self.refusal(format!("{} is not Primary", self.daemon.name()))),
         }
     }
 
     fn receiver(&self) -> Receiver {
-        self.board.read(|board| {
+        self.daemon.read(|board| {
             let guest = board.resources.get(&self.resource.id()).map(|it| &it.guest);
             Receiver {
                 view: primary_of(board, self.resource.id()),
@@ -485,7 +474,7 @@ impl<'a> Transfer<'a> {
     }
 
     pub(super) fn check_private(&self) -> Result<(), ErrorReport> {
-        match self.settings.config().is_insecure() {
+        match self.daemon.config().is_insecure() {
             true => Err(self.refusal("they contain secrets, and [net] tls is \"off\"")),
             false => Ok(()),
         }
@@ -493,8 +482,8 @@ impl<'a> Transfer<'a> {
 
     /// The resource's NBD socket and first vhost-user socket on this node.
     fn sockets(&self) -> [String; 2] {
-        let (node, run_dir) = (self.settings.node(), self.settings.run_dir());
-        let nbd = (self.settings.config()).nbd_socket(node, run_dir, &self.resource.name);
+        let (node, run_dir) = (self.daemon.node(), self.daemon.run_dir());
+        let nbd = (self.daemon.config()).nbd_socket(node, run_dir, &self.resource.name);
         let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
         [nbd, vhost_path(self.resource, run_dir)].map(|it| absolute(it).display().to_string())
     }
@@ -508,7 +497,7 @@ impl<'a> Transfer<'a> {
     }
 
     pub(super) fn failure(&self, error: &StateError) -> ErrorReport {
-        self.refusal(format!("on {}: {error}", self.settings.name()))
+        self.refusal(format!("on {}: {error}", self.daemon.name()))
     }
 
     fn refusal(&self, why: impl Into<String>) -> ErrorReport {
@@ -516,14 +505,14 @@ impl<'a> Transfer<'a> {
             "the definition, UEFI variables and TPM state of {} are not replicated",
             self.domain
         );
-        ErrorReport::new(Code::GuestStateRefused, what, why)
+        Code::GuestStateRefused.error(what, why)
     }
 }
 
 /// The cause may be the peer's libvirt, and `secondary` stops the guest without asking whether the peer can start it.
 fn move_refusal(name: &str, node: &str, peer: &str, cause: ErrorReport) -> ErrorReport {
     let what = format!("{name} stays on {node}: {}", cause.what);
-    ErrorReport::new(Code::GuestStateRefused, what, cause.why)
+    Code::GuestStateRefused.error( what, cause.why)
         .next("fix that, then run the command again")
         .next(format!(
             "or, only if libvirt on {peer} answers and has the guest, reboot it with the state that {peer} has: \
@@ -564,7 +553,7 @@ mod tests {
 
     #[test]
     fn the_way_past_a_refused_move_names_its_condition_and_its_cost() {
-        let cause = ErrorReport::new(Code::GuestStateRefused, "", "libvirt does not answer");
+        let cause = Code::GuestStateRefused.error("", "libvirt does not answer");
         let step = &move_refusal("web", "kvm-a", "kvm-b", cause).next[1];
         assert!(step.contains("only if libvirt on kvm-b answers") && step.contains("reboot"));
     }

@@ -15,8 +15,7 @@ use crate::report::errors::guest_fault;
 use crate::report::progress::{Voice, WORTH_TELLING};
 use crate::state::board::{Board, BoardState, GuestBoard};
 use crate::state::workload_handle::{WorkloadHandle, WorkloadRequest};
-use twinblk_host::config::service_of;
-use twinblk_host::config::{DemoteStep, ResourceConfig};
+use twinblk_host::config::{DemoteStep, ResourceConfig, service_of};
 use twinblk_host::wait::Timeout;
 use twinblk_policy::guests::Stop;
 use twinblk_policy::guests::condition::Condition;
@@ -138,13 +137,13 @@ pub(crate) fn stop_guest(
 /// Like [`stop_guest`], but does not wait for the guest, so that others can be asked at the same time.
 pub(crate) fn ask_guest(local: Local<'_>, stop: Stop) -> GuestStopped {
     let id = local.resource.guest.is_some().then(|| local.id());
-    let watch = KillWatch::begin(local.board, local.resource);
+    let watch = KillWatch::begin(&local.daemon.board, local.resource);
     if let Some(id) = id {
         local.workloads().send(id, WorkloadRequest::BeginStop(stop));
     }
     GuestStopped {
         workloads: Arc::clone(local.workloads()),
-        board: local.board.clone(),
+        board: local.daemon.board.clone(),
         resource: id,
         watch,
     }
@@ -156,13 +155,13 @@ fn await_stop(request: &StopRequest<'_>, voice: &mut Voice<'_>) -> StopEnd {
     let asked_until = begun.plus(request.given);
     let until = asked_until.plus(stop_grace());
     loop {
-        let exit_time = request.local.board.read(|board| time_to_exit(board, id));
+        let exit_time = request.local.daemon.read(|board| time_to_exit(board, id));
         let left = until
             .plus(exit_time.unwrap_or_default())
             .since(clock::now());
         let ended = request
             .local
-            .board
+            .daemon
             .wait(left.min(voice.silence_left()), |board| {
                 let end = stop_end(&board.known(id).guest, request.wish);
                 end.or(board.stopping.then_some(StopEnd::Stays))
@@ -189,7 +188,8 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
     if service_of(resource).is_some() {
         let what = format!("{name} stays on {node}: its service has not stopped");
         let why = "a unit does not end, or a filesystem cannot be unmounted";
-        return ErrorReport::new(Code::GuestStays, what, why)
+        return Code::GuestStays
+            .error(what, why)
             .next(format!(
                 "on {node}: systemctl list-jobs; journalctl -u twinblkd"
             ))
@@ -201,7 +201,7 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
         .and_then(|shown| shown.astray.as_ref().map(guest_fault));
     if let (StopEnd::Stays, Some(why)) = (end, astray) {
         let domain = quoted(domain);
-        return ErrorReport::new(Code::GuestStays, what, why)
+        return Code::GuestStays.error( what, why)
             .next(format!(
                 "bring its data back into the volume: virsh blockcommit {domain} DISK --active --pivot"
             ))
@@ -225,7 +225,7 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
         }
         _ => &too_slow,
     };
-    let report = ErrorReport::new(Code::GuestStays, what, why);
+    let report = Code::GuestStays.error(what, why);
     if (end, stop) == (StopEnd::TimedOut, Stop::Forced) {
         // The kernel ends the process as soon as the disk that it waits for answers.
         return report.next(format!(
@@ -250,7 +250,8 @@ pub(crate) fn not_asked_report(local: Local<'_>, domain: &str, what: &str) -> Op
         .then(|| {
             let why = "it was not asked to shut down, because libvirt has failed or not answered";
             let (node, domain) = (local.node_name(), quoted(domain));
-            ErrorReport::new(Code::GuestStays, what, why)
+            Code::GuestStays
+                .error(what, why)
                 .next(format!(
                     "on {node}, check the load and libvirt's daemon; run the command again when \
                  `virsh dumpxml {domain}` answers promptly"

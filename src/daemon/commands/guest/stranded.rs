@@ -14,8 +14,8 @@ pub(crate) fn check_stranded_guests(
     local: Local<'_>,
     what: impl FnOnce() -> String,
 ) -> Result<(), ErrorReport> {
-    let libvirt = local.settings.libvirt().best_effort();
-    let uses = VolumeUse::all(local.settings, local.board).into_iter();
+    let libvirt = local.daemon.libvirt().best_effort();
+    let uses = VolumeUse::all(local.daemon).into_iter();
     let stranded = uses
         .filter(|used| used.resource.name == local.name())
         .find_map(|used| {
@@ -35,7 +35,8 @@ pub(crate) fn check_stranded_guests(
         "the unmanaged guest {} would stay on {node} without its disk, and get I/O errors",
         guest.name
     );
-    let report = ErrorReport::new(Code::GuestNotPaused, what(), why)
+    let report = Code::GuestNotPaused
+        .error(what(), why)
         .next(format!("on {node}: virsh shutdown {domain}"));
     Err(match guest.management {
         Management::Unmanaged => report.next(format!(

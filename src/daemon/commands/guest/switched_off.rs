@@ -7,9 +7,9 @@
 use std::path::Path;
 
 use crate::state::board::{Board, BoardState};
+use crate::state::daemon::Daemon;
 use crate::state::power::set_switched_off;
 use crate::state::replicas::serves;
-use crate::state::settings::Settings;
 use crate::workloads::hypervisor::SYSTEMD;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::program::Program;
@@ -17,11 +17,7 @@ use twinblk_host::wait::Timeout;
 use twinblk_policy::evidence::Fact;
 
 /// Records the stop of a guest that somebody has switched off. Returns `false` if that has to be tried again.
-pub(crate) fn record_switch_off(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> bool {
+pub(crate) fn record_switch_off(daemon: &Daemon, resource: &ResourceConfig) -> bool {
     let (id, name) = (resource.id(), &resource.name);
     let is_due = |board: &BoardState| {
         let shown = board.known(id).guest.shown.as_ref();
@@ -30,14 +26,14 @@ pub(crate) fn record_switch_off(
             && !board.power.stays_off(name)
             && !board.power.commands.contains_key(&id)
             && !board.stopping
-            && !settings.power().is_host_shutting_down()
+            && !daemon.power().is_host_shutting_down()
     };
-    if !board.read(is_due) {
+    if !daemon.read(is_due) {
         return true;
     }
     let is_stopping = is_system_stopping();
     if is_stopping == Fact::No {
-        set_switched_off(settings, board, name, is_due);
+        set_switched_off(daemon, name, is_due);
     }
     is_stopping != Fact::Unknown
 }

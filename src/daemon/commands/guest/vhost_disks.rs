@@ -27,7 +27,7 @@ impl VhostDisks {
     /// Fails unless each vhost-user disk of the process `pid` is connected. Its command line would not show which disks
     /// were plugged in or out.
     pub(super) fn of(local: Local<'_>, domain: &str, pid: i32) -> Result<Self, MigrationError> {
-        let live = local.settings.libvirt().domain(domain).xml(Xml::Live);
+        let live = local.daemon.libvirt().domain(domain).xml(Xml::Live);
         let used = VhostUse::of(&live.map_err(|error| MigrationError::Libvirt(error.into()))?);
         let volumes = local.resource.volumes.iter().enumerate();
         let disks = Vec::from_iter(volumes.filter_map(|(index, volume)| {

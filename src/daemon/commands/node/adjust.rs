@@ -27,7 +27,7 @@ use crate::preflight::resource_files::{self, Record, log_unused};
 use crate::preflight::restart_changes::of_place;
 use crate::quorum::handle::QuorumHandle;
 use crate::state::board::{Board, Presence};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::state::shards::Shards;
 use twinblk_datapath::api::{NbdAccess, ShardCommand};
 use twinblk_host::config::{
@@ -41,8 +41,7 @@ use twinblk_quorum::controller::{Configured, Input};
 /// The handles through which a configuration takes effect.
 #[derive(Clone, Copy)]
 pub(crate) struct Adjuster<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
+    pub(crate) daemon: &'a Daemon,
     pub(crate) claims: &'a Claims,
     pub(crate) quorum: &'a QuorumHandle,
     pub(crate) shards: &'a Shards,
@@ -119,7 +118,7 @@ impl Plan<'_> {
         let what = format!("{} would be used twice", twice.path.display());
         let why = format!("{} uses it, and {} would get it", twice.first, twice.second);
         let next = format!("once {} is down: twinadm adjust", twice.first);
-        Err(ErrorReport::new(Code::DeviceTwice, what, why).next(next))
+        Err(Code::DeviceTwice.error(what, why).next(next))
     }
 }
 
@@ -142,28 +141,28 @@ pub(crate) fn adjust_selected(
     selection: &Selection,
     dry_run: bool,
 ) -> Result<Vec<ConfigChange>, ErrorReport> {
-    let (settings, board) = (adjuster.settings, adjuster.board);
-    let _alone = settings.lock_for_adjust();
-    let files = read_usable(settings)?;
-    let (in_force, new) = (settings.config_in_force(), &files.checked.config);
+    let daemon = adjuster.daemon;
+    let _alone = daemon.lock_for_adjust();
+    let files = read_usable(daemon)?;
+    let (in_force, new) = (daemon.config_in_force(), &files.checked.config);
     if !dry_run {
-        publish_unused(settings, board, &files);
+        publish_unused(daemon, &files);
     }
     if selection.has(None) {
-        check_files(settings, &files, &in_force, None)?;
+        check_files(daemon, &files, &in_force, None)?;
     }
     if let Selection::Only { resources, .. } = selection {
         for name in resources {
-            check_files(settings, &files, &in_force, Some(name))?;
+            check_files(daemon, &files, &in_force, Some(name))?;
         }
     }
     let plan = plan(adjuster, &in_force, new, selection);
-    plan.check_devices(settings.node())?;
-    let changes = changes_of(settings, board, &plan);
+    plan.check_devices(daemon.node())?;
+    let changes = changes_of(daemon, &plan);
     if !dry_run {
-        if settings.node().is_data() {
-            Record::of(&files).write(settings.state_dir());
-            note_versions(settings);
+        if daemon.node().is_data() {
+            Record::of(&files).write(daemon.state_dir());
+            note_versions(daemon);
         }
         put_plan_in_force(adjuster, plan, &changes)?;
     }
@@ -179,21 +178,21 @@ pub(crate) fn adjust_selected(
         "the valid files {done} applied, with {} changes",
         changes.len()
     );
-    let report = resource_files::refusal(refused, settings.config_dir()).next(others);
+    let report = resource_files::refusal(refused, daemon.config_dir()).next(others);
     Err(report.steps(changes.iter().map(ToString::to_string)))
 }
 
-fn publish_unused(settings: &Settings, board: &Board, files: &Usable) {
+fn publish_unused(daemon: &Daemon, files: &Usable) {
     let unused = resource_files::unused(files);
-    if board.read(|board| board.unused_files != unused) {
+    if daemon.read(|board| board.unused_files != unused) {
         log_unused(&unused);
-        settings.files().note_unused(unused);
+        daemon.files().note_unused(unused);
     }
 }
 
 /// Refuses if the file of the resource that is `asked` for is wrong, or if a resource would be lost with its file.
 fn check_files(
-    settings: &Settings,
+    daemon: &Daemon,
     files: &Usable,
     in_force: &Config,
     asked: Option<&str>,
@@ -214,7 +213,7 @@ fn check_files(
         }
     };
     refused.map_or(Ok(()), |it| {
-        Err(resource_files::refusal(it, settings.config_dir()))
+        Err(resource_files::refusal(it, daemon.config_dir()))
     })
 }
 
@@ -225,7 +224,7 @@ fn plan<'a>(
     new: &'a Config,
     selection: &'a Selection,
 ) -> Plan<'a> {
-    let (settings, board) = (adjuster.settings, adjuster.board);
+    let daemon = adjuster.daemon;
     let mut plan = Plan {
         in_force,
         new,
@@ -248,8 +247,8 @@ fn plan<'a>(
             continue;
         };
         // An attach that is about to fail again must not keep a corrected path from taking effect.
-        let is_repointed = new.is_some_and(|new| one.with_paths_of(new, settings.node()) != *one)
-            && board.engine(one, |engine| {
+        let is_repointed = new.is_some_and(|new| one.with_paths_of(new, daemon.node()) != *one)
+            && daemon.board.engine(one, |engine| {
                 matches!(engine.disk, DiskState::Diskless | DiskState::Attaching)
             });
         let timeout = if is_repointed {
@@ -260,25 +259,29 @@ fn plan<'a>(
         // Nobody can bring the resource up or down while its configuration is replaced.
         let claim = Claim::take_unknown(adjuster.claims, one, timeout);
         if is_repointed {
-            board.wait_engine(one, deadline.left(), |engine| {
+            daemon.board.wait_engine(one, deadline.left(), |engine| {
                 engine.disk != DiskState::Attaching
             });
         }
         let claimed = claim.is_ok();
-        let free = claimed && is_away(board, one, new.is_none());
+        let free = claimed && is_away(&daemon.board, one, new.is_none());
         plan.claims.extend(claim);
         match (old, new) {
             _ if free => plan.list.extend(new.cloned()),
             (Some(old), Some(new)) => {
                 plan.busy.push(name);
-                if claimed && board.engine(old, |it| it.disk == DiskState::Diskless) {
+                if claimed
+                    && daemon
+                        .board
+                        .engine(old, |it| it.disk == DiskState::Diskless)
+                {
                     plan.diskless.push(name);
                 }
-                let old = &plan.with_free_paths(old, new, settings.node());
-                let new = &with_running_guest(board, old, new);
+                let old = &plan.with_free_paths(old, new, daemon.node());
+                let new = &with_running_guest(&daemon.board, old, new);
                 let live = old.with_live_values_of(new);
                 let live = live.unwrap_or_else(|| new.clone());
-                let other = with_volumes_of(board, old, new).filter(|_| claimed);
+                let other = with_volumes_of(&daemon.board, old, new).filter(|_| claimed);
                 plan.reshaped.extend(other.map(|new| (old.clone(), new)));
                 plan.list.push(live);
             }
@@ -309,12 +312,12 @@ fn with_running_guest(board: &Board, old: &ResourceConfig, new: &ResourceConfig)
 }
 
 /// What `adjust` reports about each difference that it was asked about.
-fn changes_of(settings: &Settings, board: &Board, plan: &Plan<'_>) -> Vec<ConfigChange> {
+fn changes_of(daemon: &Daemon, plan: &Plan<'_>) -> Vec<ConfigChange> {
     let differences = plan.in_force.differences(plan.new);
     differences
         .iter()
         .filter(|it| plan.selection.has(it.resource()))
-        .filter_map(|difference| change(difference, plan, settings, board))
+        .filter_map(|difference| change(difference, plan, daemon))
         .collect()
 }
 
@@ -325,43 +328,43 @@ fn put_plan_in_force(
     plan: Plan<'_>,
     changes: &[ConfigChange],
 ) -> Result<(), ErrorReport> {
-    let (settings, board) = (adjuster.settings, adjuster.board);
+    let daemon = adjuster.daemon;
     // The claims are held until the end.
     let (mut list, _claims) = (plan.list, plan.claims);
     let mut refused = Vec::new();
     for (old, new) in &plan.reshaped {
-        let disks = open_further(settings, board, old, new);
+        let disks = open_further(daemon, old, new);
         match disks.and_then(|disks| take_volumes(adjuster.shards, new, disks)) {
             Ok(()) => replace(&mut list, new),
             Err(report) => refused.push((&new.name, report)),
         }
     }
     if plan.selection.has(None) {
-        settings.set_live_keys(plan.new);
-        if plan.new.log.level != plan.in_force.log.level && !settings.is_further_cluster() {
+        daemon.set_live_keys(plan.new);
+        if plan.new.log.level != plan.in_force.log.level && !daemon.is_further_cluster() {
             log::set_level(&plan.new.log.level);
         }
     }
     let without_guest = list.iter().filter(|it| it.guest.is_none());
     let without_guest: Vec<_> = without_guest.map(ResourceConfig::id).collect();
     put_in_force(adjuster, list);
-    settings.note_adjusted();
-    board.announce();
-    board.wait(Timeout::Thread, |board| {
+    daemon.note_adjusted();
+    daemon.board.announce();
+    daemon.wait(Timeout::Thread, |board| {
         let mut known = without_guest
             .iter()
             .filter_map(|id| board.resources.get(id));
         known.all(|it| it.guest.shown.is_none()).then_some(())
     });
     if plan.selection.has(None) {
-        put_resync_in_force(settings, adjuster.shards, plan.new.resync);
+        put_resync_in_force(daemon, adjuster.shards, plan.new.resync);
     }
     log_adjusted(changes, refused)
 }
 
-fn put_resync_in_force(settings: &Settings, shards: &Shards, new: ResyncConfig) {
+fn put_resync_in_force(daemon: &Daemon, shards: &Shards, new: ResyncConfig) {
     // `parallel` needs no message: the resync monitor reads it every second.
-    if std::mem::replace(&mut *settings.resync(), new) == new {
+    if std::mem::replace(&mut *daemon.resync(), new) == new {
         return;
     }
     let policy = ResyncPolicy {
@@ -369,28 +372,28 @@ fn put_resync_in_force(settings: &Settings, shards: &Shards, new: ResyncConfig) 
         guest_latency_target: new.guest_latency_target,
         checksum_first: new.checksum_first,
     };
-    for resource in settings.resources().all() {
+    for resource in daemon.resources().all() {
         let order = ResyncOrder::Configured(policy);
         shards.admin(&resource, AdminRequest::Resync(order));
     }
 }
 
 /// The configuration that the files would give now.
-pub(crate) fn read_files(settings: &Settings) -> Result<Config, ErrorReport> {
-    Ok(read_usable(settings)?.checked.config)
+pub(crate) fn read_files(daemon: &Daemon) -> Result<Config, ErrorReport> {
+    Ok(read_usable(daemon)?.checked.config)
 }
 
 /// Loads the files as a start of this node would.
-pub(crate) fn load_usable(settings: &Settings) -> Result<Usable, Vec<config::Diagnostic>> {
-    if settings.node().is_data() {
-        return Record::read(settings.state_dir()).load(settings.config_dir());
+pub(crate) fn load_usable(daemon: &Daemon) -> Result<Usable, Vec<config::Diagnostic>> {
+    if daemon.node().is_data() {
+        return Record::read(daemon.state_dir()).load(daemon.config_dir());
     }
-    config::load_cluster(settings.config_dir())
+    config::load_cluster(daemon.config_dir())
 }
 
-fn read_usable(settings: &Settings) -> Result<Usable, ErrorReport> {
-    let files = load_usable(settings).map_err(|mistakes| {
-        let directory = settings.config_dir();
+fn read_usable(daemon: &Daemon) -> Result<Usable, ErrorReport> {
+    let files = load_usable(daemon).map_err(|mistakes| {
+        let directory = daemon.config_dir();
         let what = format!("the files in {} are not valid", directory.display());
         first_mistake(what, &mistakes).next(resource_files::check_command(directory))
     })?;
@@ -399,25 +402,18 @@ fn read_usable(settings: &Settings) -> Result<Usable, ErrorReport> {
     }
     let new = &files.checked.config;
     // Paths and preferences are kept by node id, and this process keeps the ids that it started with.
-    let same = |id: NodeId| new.node_name(id) == settings.node_name(id);
-    if ![NodeId::A, NodeId::B, settings.node()]
-        .into_iter()
-        .all(same)
-    {
+    let same = |id: NodeId| new.node_name(id) == daemon.node_name(id);
+    if ![NodeId::A, NodeId::B, daemon.node()].into_iter().all(same) {
         let what = "the files define other nodes than those that this daemon was started with";
-        let own = new.node_id(settings.name()).filter(|it| it.is_data());
-        if let Some(place) = own.filter(|place| *place != settings.node()) {
-            let harm = of_place(
-                settings.name(),
-                settings.node(),
-                new.node_name(place.peer()),
-            );
-            let report = ErrorReport::new(Code::ClusterShape, what, harm.why);
+        let own = new.node_id(daemon.name()).filter(|it| it.is_data());
+        if let Some(place) = own.filter(|place| *place != daemon.node()) {
+            let harm = of_place(daemon.name(), daemon.node(), new.node_name(place.peer()));
+            let report = Code::ClusterShape.error(what, harm.why);
             return Err(report.next(harm.next));
         }
         let why = "the nodes of a cluster cannot change while the daemon runs";
         let next = "restart the daemons, one after the other";
-        return Err(ErrorReport::new(Code::ClusterShape, what, why).next(next));
+        return Err(Code::ClusterShape.error(what, why).next(next));
     }
     Ok(files)
 }
@@ -435,15 +431,14 @@ pub(crate) fn is_away(board: &Board, resource: &ResourceConfig, removed: bool) -
 /// Whether `path` leads to the device that `resource` already has for `key` (as [`Difference::Key`] names it).
 /// If so, only the name of the device has changed.
 pub(crate) fn is_in_use(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     resource: &ResourceConfig,
     key: &str,
     path: &Path,
 ) -> bool {
-    let open = board.read(|board| board.shard_state(resource.id())?.devices.clone());
+    let open = daemon.read(|board| board.shard_state(resource.id())?.devices.clone());
     let Some(open) = open else {
-        let has = resource.device(key, settings.node());
+        let has = resource.device(key, daemon.node());
         return has.is_some_and(|has| disk_users::is_same(has, path));
     };
     // Compares device numbers, since the old path may be gone or belong to another device by now.
@@ -457,8 +452,8 @@ pub(crate) fn is_in_use(
 }
 
 fn put_in_force(adjuster: Adjuster<'_>, list: Vec<ResourceConfig>) {
-    let (settings, shards) = (adjuster.settings, adjuster.shards);
-    let configured = list.iter().map(|it| configured_now(settings, it)).collect();
+    let (daemon, shards) = (adjuster.daemon, adjuster.shards);
+    let configured = list.iter().map(|it| configured_now(daemon, it)).collect();
     let access = NbdAccess {
         has_default: list.len() == 1,
         allowed: list
@@ -467,10 +462,10 @@ fn put_in_force(adjuster: Adjuster<'_>, list: Vec<ResourceConfig>) {
             .collect(),
     };
     // First, so that the lease of a new resource exists before the controller's first command for it.
-    settings
+    daemon
         .resources()
         .put(list.into_iter().map(Arc::new).collect());
-    for resource in settings.resources().all() {
+    for resource in daemon.resources().all() {
         // Has no effect on a resource that is not up.
         shards.admin(&resource, AdminRequest::AheadTerms(resource.ahead));
         let snapshot = resource.resync_snapshot == ResyncSnapshot::Lvm;
@@ -478,11 +473,11 @@ fn put_in_force(adjuster: Adjuster<'_>, list: Vec<ResourceConfig>) {
     }
     adjuster.quorum.tell(Input::Configured(configured));
     shards.send(ShardCommand::NbdAccess(Box::new(access)));
-    adjuster.board.announce();
+    adjuster.daemon.board.announce();
 }
 
-pub(crate) fn configured_now(settings: &Settings, resource: &ResourceConfig) -> Configured {
-    configured(resource, settings.protocol_of(resource))
+pub(crate) fn configured_now(daemon: &Daemon, resource: &ResourceConfig) -> Configured {
+    configured(resource, daemon.protocol_of(resource))
 }
 
 /// Logs the changes that were applied, and the resources that refused theirs. `Err` names these.
@@ -542,22 +537,17 @@ fn blocks_min(resource: &ResourceConfig) -> u64 {
 }
 
 /// One difference and what `adjust` does about it. `None` if another difference already covers it.
-fn change(
-    difference: &Difference,
-    plan: &Plan<'_>,
-    settings: &Settings,
-    board: &Board,
-) -> Option<ConfigChange> {
+fn change(difference: &Difference, plan: &Plan<'_>, daemon: &Daemon) -> Option<ConfigChange> {
     if let Difference::Key {
         resource: Some(name),
         key,
         ..
     } = difference
         && let (Some(old), Some(new)) = (plan.in_force.resource(name), plan.new.resource(name))
-        && let old = &plan.with_free_paths(old, new, settings.node())
+        && let old = &plan.with_free_paths(old, new, daemon.node())
         && let Some((nr, own)) = old.volume_key(key)
         && nr >= old.volumes.len().min(new.volumes.len())
-        && let Some(effect) = effect_on_volumes(board, old, new)
+        && let Some(effect) = effect_on_volumes(&daemon.board, old, new)
     {
         // One line for the whole volume instead of one for each of its keys.
         return (own == "id").then(|| ConfigChange {
@@ -567,7 +557,7 @@ fn change(
             effect,
         });
     }
-    let mut change = change_of(difference, plan, settings, board);
+    let mut change = change_of(difference, plan, daemon);
     if let Some(name) = difference.resource().filter(|it| plan.busy.contains(it))
         && let (Some(old), Some(new)) = (plan.in_force.resource(name), plan.new.resource(name))
         && (old.volume_key(&change.key).is_some() || change.key == format!("{name}.layout"))
@@ -578,12 +568,7 @@ fn change(
     Some(change)
 }
 
-fn change_of(
-    difference: &Difference,
-    plan: &Plan<'_>,
-    settings: &Settings,
-    board: &Board,
-) -> ConfigChange {
+fn change_of(difference: &Difference, plan: &Plan<'_>, daemon: &Daemon) -> ConfigChange {
     let (in_force, new) = (plan.in_force, plan.new);
     let is_fixed = |name: &str, key: &str| {
         let (old, new) = (in_force.resource(name), new.resource(name));
@@ -628,7 +613,7 @@ fn change_of(
                         of_guest(plan, name, key)
                     }
                     Some(old) if old.is_live(key) => ChangeEffect::Live,
-                    Some(old) => of_device(old, plan, key, settings, board),
+                    Some(old) => of_device(old, plan, key, daemon),
                     None => ChangeEffect::WaitsForDown,
                 },
             },
@@ -656,28 +641,22 @@ fn of_guest(plan: &Plan<'_>, name: &str, key: &str) -> ChangeEffect {
 }
 
 /// What happens to a changed key that cannot be applied while its resource is up.
-fn of_device(
-    old: &ResourceConfig,
-    plan: &Plan<'_>,
-    key: &str,
-    settings: &Settings,
-    board: &Board,
-) -> ChangeEffect {
+fn of_device(old: &ResourceConfig, plan: &Plan<'_>, key: &str, daemon: &Daemon) -> ChangeEffect {
     let Some(new) = plan.new.resource(&old.name) else {
         return ChangeEffect::WaitsForDown;
     };
-    let taken = plan.with_free_paths(old, new, settings.node());
+    let taken = plan.with_free_paths(old, new, daemon.node());
     // A restart under running guests applies every key but those that name a guest's disks.
     if !matches!(old.volume_key(key), Some((_, "disk" | "meta"))) {
         return ChangeEffect::WaitsForRestart;
     }
-    if key.ends_with(".meta") && taken.meta(settings.node()) == new.meta(settings.node()) {
+    if key.ends_with(".meta") && taken.meta(daemon.node()) == new.meta(daemon.node()) {
         return ChangeEffect::Live;
     }
-    match new.device(key, settings.node()) {
+    match new.device(key, daemon.node()) {
         // Only the peer's path has changed, or no disk is attached here.
-        Some(gets) if taken.device(key, settings.node()) == Some(gets) => ChangeEffect::Live,
-        Some(gets) if is_in_use(settings, board, old, key, gets) => ChangeEffect::WaitsForRestart,
+        Some(gets) if taken.device(key, daemon.node()) == Some(gets) => ChangeEffect::Live,
+        Some(gets) if is_in_use(daemon, old, key, gets) => ChangeEffect::WaitsForRestart,
         // The old disk is still attached.
         Some(_) if key.ends_with(".disk") => ChangeEffect::WaitsForReplaceDisk,
         _ => ChangeEffect::WaitsForDown,

@@ -10,7 +10,7 @@ use twinblk_api::text::resync_line;
 use crate::operations::reconcile::is_peer_seen;
 use crate::report::progress::Voice;
 use crate::state::board::{Board, BoardState};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_policy::evacuation::{Backlog, may_end_within};
@@ -24,8 +24,7 @@ pub(super) fn is_peer_behind(board: &BoardState, resource: &ResourceConfig) -> b
 /// Waits until the peer has caught up with any of `awaited`, while that may happen by `deadline` and `is_wanted`.
 /// Returns whether it has.
 pub(super) fn await_resync(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     awaited: &[Arc<ResourceConfig>],
     deadline: Instant,
     voice: &mut Voice<'_>,
@@ -36,11 +35,11 @@ pub(super) fn await_resync(
     let mut wait = Wait::new(Timeout::Cluster).slow();
     let mut most = 0;
     loop {
-        let (backlogs, can_resync) = board.read(|board| {
-            let can_resync = is_peer_seen(settings, board) && !board.power.stop.is_on();
+        let (backlogs, can_resync) = daemon.read(|board| {
+            let can_resync = is_peer_seen(daemon, board) && !board.power.stop.is_on();
             (backlogs(board, awaited), can_resync)
         });
-        if board.read(|board| awaited.iter().any(|it| !is_peer_behind(board, it))) {
+        if daemon.read(|board| awaited.iter().any(|it| !is_peer_behind(board, it))) {
             return true;
         }
         let time_left = deadline.since(clock::now());
@@ -56,7 +55,7 @@ pub(super) fn await_resync(
         voice.remind(|| {
             let [done, total, rate] = [most - left, most, rate].map(|it| it * BLOCK_LEN);
             let status = ResyncStatus::new(done, total, Some(rate), None);
-            let peer = settings.peer_name();
+            let peer = daemon.peer_name();
             format!("waiting for {peer} to catch up: {}", resync_line(&status))
         });
         if wait.pause().is_err() {

@@ -24,7 +24,7 @@ use super::bench_stream::{Load, Span, answer, measure};
 use crate::commands::Outcome;
 use crate::peer::relay::PeerClient;
 use crate::report::progress::Voice;
-use crate::state::settings::{Settings, timing};
+use crate::state::daemon::{Daemon, timing};
 use twinblk_net::accept::ConnectionPermit;
 use twinblk_net::dial::words;
 use twinblk_net::forward::forget_at_the_end;
@@ -74,7 +74,7 @@ const PRIORITY: i32 = 2;
 /// What is measured.
 #[derive(Clone, Copy)]
 struct Way<'a> {
-    settings: &'a Settings,
+    daemon: &'a Daemon,
     peers: &'a PeerClient,
     asker: Asker,
     target: NodeId,
@@ -86,7 +86,7 @@ struct Way<'a> {
 
 /// Measures the connection to `peer` for `time_ms`, at least 1 s and at most 60 s.
 pub(crate) fn bench_net(
-    settings: &Settings,
+    daemon: &Daemon,
     peers: &PeerClient,
     peer: &str,
     time_ms: u64,
@@ -94,10 +94,10 @@ pub(crate) fn bench_net(
     answers: &mut dyn Answers,
 ) -> Outcome {
     let way = Way {
-        settings,
+        daemon,
         peers,
         asker,
-        target: other_node(settings, peer)?,
+        target: other_node(daemon, peer)?,
         path: None,
         queue_max: None,
     };
@@ -106,7 +106,7 @@ pub(crate) fn bench_net(
 
 /// Measures one path to the other host. Beacons share its queues, so these are kept far below the suspicion time.
 pub(super) fn bench_path(
-    settings: &Settings,
+    daemon: &Daemon,
     peers: &PeerClient,
     path: usize,
     time_ms: u64,
@@ -114,31 +114,31 @@ pub(super) fn bench_path(
     answers: &mut dyn Answers,
 ) -> Result<NetReport, ErrorReport> {
     let way = Way {
-        settings,
+        daemon,
         peers,
         asker,
-        target: settings.peer(),
+        target: daemon.peer(),
         path: Some(path),
-        queue_max: Some(timing(settings.config().quorum.timing).suspicion / 10),
+        queue_max: Some(timing(daemon.config().quorum.timing).suspicion / 10),
     };
     measure_way(way, time_ms, answers)
 }
 
-fn other_node(settings: &Settings, name: &str) -> Result<NodeId, ErrorReport> {
-    match settings.config().node_id(name) {
-        Some(node) if node == settings.node() => {
+fn other_node(daemon: &Daemon, name: &str) -> Result<NodeId, ErrorReport> {
+    match daemon.config().node_id(name) {
+        Some(node) if node == daemon.node() => {
             let what = format!("{name} is the node that measures");
             let why = "it can only measure the connection to another node";
-            Err(ErrorReport::new(Code::NoSuchNode, what, why)
+            Err(Code::NoSuchNode
+                .error(what, why)
                 .next("name another node: twinadm bench net PEER"))
         }
         Some(node) => Ok(node),
         None => {
             let what = format!("there is no node {name}");
-            Err(
-                ErrorReport::new(Code::NoSuchNode, what, "it is not configured")
-                    .next("twinadm quorum show lists the nodes"),
-            )
+            Err(Code::NoSuchNode
+                .error(what, "it is not configured")
+                .next("twinadm quorum show lists the nodes"))
         }
     }
 }
@@ -149,7 +149,7 @@ fn measure_way(
     answers: &mut dyn Answers,
 ) -> Result<NetReport, ErrorReport> {
     let time = Duration::from_millis(time_ms).clamp(TIME_MIN, TIME_MAX);
-    let (target, name) = (way.target, way.settings.node_name(way.target));
+    let (target, name) = (way.target, way.daemon.node_name(way.target));
     let echo_time = time / 4;
     let flood_time = time - echo_time;
     let wire = open_way(way, ECHO)?;
@@ -175,11 +175,11 @@ fn measure_way(
         address,
     };
     Ok(NetReport {
-        from: end(way.settings.name(), from),
+        from: end(way.daemon.name(), from),
         to: end(name, to),
         mtu: mtu.and_then(|mtu| u32::try_from(mtu).ok()),
         tls: way.peers.security().is_some_and(|it| it.covers_links()),
-        replicates: way.settings.node().is_data() && target.is_data(),
+        replicates: way.daemon.node().is_data() && target.is_data(),
         echo,
         throughput,
     })
@@ -213,9 +213,10 @@ fn open_way(way: Way<'_>, load: Load) -> Result<Wire, ErrorReport> {
 }
 
 fn cut(way: Way<'_>, error: &io::Error) -> ErrorReport {
-    let name = way.settings.node_name(way.target);
+    let name = way.daemon.node_name(way.target);
     let what = format!("{name} disconnected during the measurement");
-    ErrorReport::new(Code::DaemonGone, what, words(error))
+    Code::DaemonGone
+        .error(what, words(error))
         .next(format!(
             "check whether its daemon runs, and the link to {name}"
         ))
@@ -272,7 +273,7 @@ fn run(
 /// # Errors
 /// When it is gone.
 pub(crate) fn answer_net(
-    settings: &Settings,
+    daemon: &Daemon,
     peers: &PeerClient,
     message_bytes: u64,
     clear: bool,
@@ -284,16 +285,13 @@ pub(crate) fn answer_net(
         let why = format!(
             "the request is for {message_bytes} bytes, and comes from another program or version"
         );
-        let report = ErrorReport::new(Code::BadRequest, what, why);
+        let report = Code::BadRequest.error(what, why);
         return answers.send(&Reply::Error(report.next("twinadm bench net PEER")));
     }
     let Some(_permit) = ConnectionPermit::take(peers.measured(), ANSWERED_MAX) else {
-        let what = format!(
-            "{} is already answering other measurements",
-            settings.name()
-        );
+        let what = format!("{} is already answering other measurements", daemon.name());
         let why = format!("{ANSWERED_MAX} connections are open for them");
-        let report = ErrorReport::new(Code::Busy, what, why);
+        let report = Code::Busy.error(what, why);
         return answers.send(&Reply::Error(report));
     };
     let message = "messages are answered from now on".to_owned();
@@ -317,7 +315,6 @@ fn prepare(wire: &Wire) -> io::Result<()> {
     wire.socket().set_write_timeout(Some(Timeout::Thread.get()))
 }
 
-#[allow(clippy::cast_precision_loss, reason = "microseconds for people")]
 fn case(latencies: &Histogram, load: Load, streams: usize, seconds: f64) -> NetCase {
     let microseconds = |per_mille| latencies.per_mille(per_mille) as f64 / 1000.0;
     NetCase {

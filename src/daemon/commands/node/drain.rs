@@ -23,7 +23,7 @@ use crate::operations::check_unpinned;
 use crate::report::progress::Voice;
 use crate::state::automation::AutomationFile;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::rpc::RpcError;
 use twinblk_host::wait::{FOREVER, Timeout};
@@ -63,8 +63,7 @@ pub(crate) enum Unmigratable {
 
 /// The command `node drain`.
 pub(crate) struct Drain<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
+    pub(crate) daemon: &'a Daemon,
     pub(crate) mover: &'a Mover,
     pub(crate) switches: Switches<'a>,
 }
@@ -78,13 +77,13 @@ impl Drain<'_> {
         answers: &mut dyn Answers,
     ) -> Outcome {
         let standby = self.switches.change(|now| now.standby = true);
-        let mut changed = standby.map_err(|report| or_move_each(self.settings, report))?;
+        let mut changed = standby.map_err(|report| or_move_each(self.daemon, report))?;
         let view = self.mover.peers.view(None);
-        if view.fact(|peer| needs_this_node(self.settings, self.board, peer)) == Fact::Yes {
+        if view.fact(|peer| needs_this_node(self.daemon, peer)) == Fact::Yes {
             if changed {
                 self.switches.change(|now| now.standby = false)?;
             }
-            return Err(nobody_left(self.settings));
+            return Err(nobody_left(self.daemon));
         }
         let each = timeout.unwrap_or(FOREVER).min(Timeout::Commit.get());
         let drained = match view.status() {
@@ -97,12 +96,12 @@ impl Drain<'_> {
 
     /// A peer that does not answer may have been drained, and be about to shut down.
     fn keep_all(&self, silence: &RpcError) -> Drained {
-        let peer = self.settings.peer_name();
+        let peer = self.daemon.peer_name();
         let why = format!("{peer} does not answer, and may be in standby, too ({silence})");
-        let report = ErrorReport::new(Code::NotDrained, "", why).next(format!(
+        let report = Code::NotDrained.error("", why).next(format!(
             "check whether the daemon of {peer} runs, and the link to it"
         ));
-        let served = serving(self.settings, self.board).into_iter();
+        let served = serving(self.daemon).into_iter();
         Drained {
             stay: served
                 .map(|resource| (resource.name.clone(), report.clone()))
@@ -112,7 +111,7 @@ impl Drain<'_> {
     }
 
     fn report(&self, drained: &Drained, changed: bool) -> Outcome {
-        let (node, peer) = (self.settings.name(), self.settings.peer_name());
+        let (node, peer) = (self.daemon.name(), self.daemon.peer_name());
         let moved = drained.moved;
         let mut notes = String::new();
         if !drained.restarted.is_empty() {
@@ -129,15 +128,15 @@ impl Drain<'_> {
             report.why += &notes;
             Err(report)
         };
-        if let Err(mut report) = check_drains(self.settings, self.switches.file) {
+        if let Err(mut report) = check_drains(self.daemon, self.switches.file) {
             report.why += &format!("; {moved} moved to {peer} before that");
             return refuse(report);
         }
         if !drained.stay.is_empty() {
-            return refuse(still_serves(self.settings, &drained.stay, &drained.off));
+            return refuse(still_serves(self.daemon, &drained.stay, &drained.off));
         }
         if !drained.off.is_empty() {
-            return refuse(do_not_run(self.settings, &drained.off));
+            return refuse(do_not_run(self.daemon, &drained.off));
         }
         let left = match drained.cut_off.is_empty() {
             true => String::new(),
@@ -165,18 +164,18 @@ impl Drain<'_> {
         each: Duration,
         voice: &mut Voice<'_>,
     ) -> Drained {
-        let peer = self.settings.peer_name();
+        let peer = self.daemon.peer_name();
         let mut drained = Drained::default();
         let mut tried = BTreeSet::new();
         let mut awaited = Vec::new();
-        while check_drains(self.settings, self.switches.file).is_ok() {
-            let mut serving = serving(self.settings, self.board);
+        while check_drains(self.daemon, self.switches.file).is_ok() {
+            let mut serving = serving(self.daemon);
             serving.retain(|it| tried.insert(it.id()));
             if serving.is_empty() {
                 break;
             }
             for (index, resource) in serving.iter().enumerate() {
-                if check_drains(self.settings, self.switches.file).is_err() {
+                if check_drains(self.daemon, self.switches.file).is_err() {
                     break;
                 }
                 let (name, local) = (&resource.name, self.mover.local(resource));
@@ -185,12 +184,11 @@ impl Drain<'_> {
                 self.mover.notice_start(resource, voice);
                 let clients = clients_left_behind(local);
                 let drains = || {
-                    check_unpinned(self.board, name)?;
-                    check_drains(self.settings, self.switches.file)
+                    check_unpinned(&self.daemon.board, name)?;
+                    check_drains(self.daemon, self.switches.file)
                 };
                 let attempt = |stop, voice: &mut Voice<'_>| {
-                    let guest =
-                        await_guest(self.settings, self.board, &self.mover.moves, stop, resource);
+                    let guest = await_guest(self.daemon, &self.mover.moves, stop, resource);
                     let left_off = guest_left_off(local, stop);
                     drains()?;
                     self.mover.move_volume(
@@ -203,7 +201,7 @@ impl Drain<'_> {
                     )?;
                     Ok::<_, ErrorReport>((guest, left_off))
                 };
-                let watch = KillWatch::begin(self.board, resource);
+                let watch = KillWatch::begin(&self.daemon.board, resource);
                 let planned = migrate_or(local, Stop::Asked);
                 let (stop, moved) = match attempt(planned, voice) {
                     Err(report)
@@ -270,9 +268,9 @@ fn is_not_migrated(report: &ErrorReport) -> bool {
 }
 
 /// Adds the way that is left if standby cannot be recorded: a `move` does not need that.
-fn or_move_each(settings: &Settings, mut report: ErrorReport) -> ErrorReport {
-    if settings.node().is_data() {
-        let peer = settings.peer_name();
+fn or_move_each(daemon: &Daemon, mut report: ErrorReport) -> ErrorReport {
+    if daemon.node().is_data() {
+        let peer = daemon.peer_name();
         // `ErrorReport::next` would replace the general steps of this error.
         report.next.push(format!(
             "or move each resource by itself: twinadm move RES {peer}"
@@ -283,44 +281,46 @@ fn or_move_each(settings: &Settings, mut report: ErrorReport) -> ErrorReport {
 
 /// Refuses to go on once `node resume` has ended the standby: perhaps the other node should have been drained. A
 /// client that is gone changes nothing, since its connection may just have failed.
-fn check_drains(settings: &Settings, automation_file: &AutomationFile) -> Result<(), ErrorReport> {
+fn check_drains(daemon: &Daemon, automation_file: &AutomationFile) -> Result<(), ErrorReport> {
     if automation_file.now().standby {
         return Ok(());
     }
-    let node = settings.name();
+    let node = daemon.name();
     let what = format!("{node} is not drained");
     let why = "`node resume` has ended its standby meanwhile";
-    Err(ErrorReport::new(Code::NotDrained, what, why)
+    Err(Code::NotDrained
+        .error(what, why)
         .next("to see where each resource is now: twinadm status")
         .next(format!("to move one back: twinadm move RESOURCE {node}")))
 }
 
-fn serving(settings: &Settings, board: &Board) -> Vec<Arc<ResourceConfig>> {
-    let mut all = settings.resources().all();
-    all.retain(|resource| Local::new(settings, board, resource).is_primary());
+fn serving(daemon: &Daemon) -> Vec<Arc<ResourceConfig>> {
+    let mut all = daemon.resources().all();
+    all.retain(|resource| Local::new(daemon, resource).is_primary());
     all
 }
 
 /// Whether the peer is in standby, too, while either node serves something: then this node must not be drained.
-fn needs_this_node(settings: &Settings, board: &Board, peer: &Status) -> bool {
+fn needs_this_node(daemon: &Daemon, peer: &Status) -> bool {
     let mut theirs = peer.resources.iter();
     let serves = theirs.any(|it| it.role == Some(Role::Primary));
-    peer.cluster.standby && (serves || !serving(settings, board).is_empty())
+    peer.cluster.standby && (serves || !serving(daemon).is_empty())
 }
 
-fn nobody_left(settings: &Settings) -> ErrorReport {
-    let (node, peer) = (settings.name(), settings.peer_name());
+fn nobody_left(daemon: &Daemon) -> ErrorReport {
+    let (node, peer) = (daemon.name(), daemon.peer_name());
     let what = format!("{node} is not drained");
     let why = format!(
         "{peer} is in standby, too: if resources moved there, no node could take them over"
     );
-    ErrorReport::new(Code::NotDrained, what, why)
+    Code::NotDrained
+        .error(what, why)
         .next(format!("twinadm node resume {peer}"))
         .next(format!("then: twinadm node drain {node}"))
 }
 
-fn do_not_run(settings: &Settings, off: &[Failure]) -> ErrorReport {
-    let (node, peer) = (settings.name(), settings.peer_name());
+fn do_not_run(daemon: &Daemon, off: &[Failure]) -> ErrorReport {
+    let (node, peer) = (daemon.name(), daemon.peer_name());
     let what = format!(
         "{node} is in standby and serves nothing, but {peer} does not run the guests of {}",
         names(off)
@@ -331,18 +331,19 @@ fn do_not_run(settings: &Settings, off: &[Failure]) -> ErrorReport {
         true => Code::TimedOut,
         false => Code::GuestNotStarted,
     };
-    ErrorReport::new(id, what, reasons(off)).steps(first_steps(off))
+    id.error(what, reasons(off)).steps(first_steps(off))
 }
 
 /// `off`: resources that did move, but whose guests do not run on the peer.
-fn still_serves(settings: &Settings, stay: &[Failure], off: &[Failure]) -> ErrorReport {
-    let (node, peer) = (settings.name(), settings.peer_name());
+fn still_serves(daemon: &Daemon, stay: &[Failure], off: &[Failure]) -> ErrorReport {
+    let (node, peer) = (daemon.name(), daemon.peer_name());
     let mut what = format!("{node} is in standby and still serves {}", names(stay));
     if !off.is_empty() {
         what += &format!("; {peer} does not run the guests of {}", names(off));
     }
     let why = reasons(&[stay, off].concat());
-    let mut report = ErrorReport::new(Code::NotDrained, what, why)
+    let mut report = Code::NotDrained
+        .error(what, why)
         .steps(first_steps(stay))
         .next(format!("then: twinadm node drain {node}"));
     let mut unmigrated = stay.to_vec();

@@ -12,13 +12,13 @@ use twinblk_api::{
 use crate::commands::checks::asker_words;
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::rpc;
 use twinblk_net::request::Asker;
 
 /// Carried out by the node that will be cut off. It sends the same order to the others, which only note it.
 pub(crate) fn drill_isolate(
-    settings: &Settings,
+    daemon: &Daemon,
     peers: &PeerClient,
     name: &str,
     time: Duration,
@@ -26,12 +26,12 @@ pub(crate) fn drill_isolate(
 ) -> Outcome {
     let seconds = time.as_secs_f64();
     let what = || format!("{name} is not cut off");
-    let refused = |why: String| ErrorReport::new(Code::DrillRefused, what(), why);
-    if name != settings.name() {
+    let refused = |why: String| Code::DrillRefused.error(what(), why);
+    if name != daemon.name() {
         // Only the node itself can announce that it will be cut off.
         if asker
             .relayed_by
-            .is_none_or(|by| settings.node_name(by) != name)
+            .is_none_or(|by| daemon.node_name(by) != name)
         {
             return Err(refused(format!("only {name} itself can do that")));
         }
@@ -42,7 +42,7 @@ pub(crate) fn drill_isolate(
         {
             return Err(refused(format!(
                 "{} reports that another drill is running",
-                settings.name()
+                daemon.name()
             )));
         }
         let text = format!("{name} is cut off from the other nodes for {seconds} s, on purpose");
@@ -54,7 +54,7 @@ pub(crate) fn drill_isolate(
     }
     let others: Vec<NodeId> = [NodeId::A, NodeId::B]
         .into_iter()
-        .filter(|node| *node != settings.node())
+        .filter(|node| *node != daemon.node())
         .collect();
     // The first one would have to serve, so it is asked what would happen.
     let Some(&left) = others.first() else {
@@ -75,10 +75,7 @@ pub(crate) fn drill_isolate(
         return Err(refused("a drill is already running".to_owned()));
     }
     let text = format!("{name} is cut off from the other nodes for {seconds} s");
-    tracing::warn!(
-        "drill: {text}, by order of {}",
-        asker_words(settings, asker)
-    );
+    tracing::warn!("drill: {text}, by order of {}", asker_words(daemon, asker));
     done(true, text)
 }
 
@@ -86,15 +83,15 @@ pub(crate) fn drill_isolate(
 ///
 /// No other resource can be named: its guest would lose the watchdog.
 pub(crate) fn drill_scratch(
-    settings: &Settings,
+    daemon: &Daemon,
     peers: &PeerClient,
     time: Duration,
     asker: Asker,
 ) -> Outcome {
-    let (node, seconds) = (settings.name(), time.as_secs_f64());
+    let (node, seconds) = (daemon.name(), time.as_secs_f64());
     let refused = |why: String| {
         let what = format!("{QUALIFY_RESOURCE} is not cut off on {node}");
-        Err(ErrorReport::new(Code::DrillRefused, what, why))
+        Err(Code::DrillRefused.error(what, why))
     };
     if !drill_time_is_sane(time) {
         return refused(format!("a drill cannot last {seconds} s"));
@@ -107,10 +104,7 @@ pub(crate) fn drill_scratch(
         return refused("a drill is already running".to_owned());
     }
     let text = format!("{QUALIFY_RESOURCE} is cut off on {node} for {seconds} s");
-    tracing::warn!(
-        "drill: {text}, by order of {}",
-        asker_words(settings, asker)
-    );
+    tracing::warn!("drill: {text}, by order of {}", asker_words(daemon, asker));
     done(true, text)
 }
 

@@ -24,22 +24,21 @@ use crate::operations::cancel::{Cause, end_backups};
 use crate::report::progress::Voice;
 use crate::state::guest_rules::Departure;
 use crate::state::replicas::serves;
-use twinblk_host::config::ResourceConfig;
-use twinblk_host::config::service_of;
+use twinblk_host::config::{ResourceConfig, service_of};
 use twinblk_host::wait::{self, Timeout, Wait, fixed};
 use twinblk_net::request::Answers;
 use twinblk_policy::guests::Stop;
 use twinblk_policy::reception::{Load, Reason};
 
 pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
-    let (name, peer) = (node.settings.name(), node.settings.peer_name());
+    let (name, peer) = (node.daemon.name(), node.daemon.peer_name());
     let began = clock::now();
-    let is_cluster_stop = node.settings.power().note_host_shutdown();
+    let is_cluster_stop = node.daemon.power().note_host_shutdown();
     let mut voice = Voice::new(answers);
     // A cluster stop ends the backups itself.
-    let stop = is_cluster_stop.then(|| await_stop(node.settings, node.board, &mut voice));
+    let stop = is_cluster_stop.then(|| await_stop(node.daemon, &mut voice));
     // systemd unmounts their file server next, and takes the network down.
-    end_backups(node.settings, node.board, Cause::HostShutdown, &mut voice);
+    end_backups(node.daemon, Cause::HostShutdown, &mut voice);
     if let Some(stop) = stop {
         stop?;
         return done(
@@ -65,7 +64,7 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     node.switches.file.set_transient_standby(true, told);
     // A libvirt that hangs must not delay the shutdown once for each guest.
     wait::within(Timeout::Query, || {
-        for resource in node.settings.resources().all() {
+        for resource in node.daemon.resources().all() {
             node.mover.notice_start(&resource, &mut voice);
         }
     });
@@ -74,10 +73,10 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     for resource in &guests {
         node.mover
             .moves
-            .set_departure(node.settings, resource, Some(Departure::Shutdown));
+            .set_departure(node.daemon, resource, Some(Departure::Shutdown));
     }
     let watches = Vec::from_iter(
-        (guests.iter()).map(|resource| (resource, KillWatch::begin(node.board, resource))),
+        (guests.iter()).map(|resource| (resource, KillWatch::begin(&node.daemon.board, resource))),
     );
     let mut evacuation = Evacuation {
         node,
@@ -86,7 +85,7 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
         stay: Vec::new(),
     };
     let moves = || evacuation.run(&guests, began, &mut voice);
-    if let Err(report) = node.settings.power().during_evacuation(moves) {
+    if let Err(report) = node.daemon.power().during_evacuation(moves) {
         evacuation.stay.push(report.why);
     }
     let Evacuation { moved, stay, .. } = evacuation;
@@ -95,8 +94,8 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     let kills = Vec::from_iter(watches.iter().filter_map(killed));
     let count = format!("{moved} of {} guests moved to {peer}", guests.len());
     // The peer's battery may have run low meanwhile. The host must stay until the guests that it has kept are off.
-    if node.settings.power().note_host_shutdown() {
-        let stopped = await_stop(node.settings, node.board, &mut voice);
+    if node.daemon.power().note_host_shutdown() {
+        let stopped = await_stop(node.daemon, &mut voice);
         let outcome = stopped.and_then(|summary| done(true, format!("{count}; {summary}")));
         return name_kills(outcome, &kills);
     }
@@ -105,7 +104,8 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
             true,
             format!("{name} is in standby until its daemon restarts: {count}"),
         ),
-        false => Err(ErrorReport::new(Code::NotDrained, count, stay.join("; "))
+        false => Err(Code::NotDrained
+            .error(count, stay.join("; "))
             .next("the others are shut down with the host")
             .next(format!("if the host stays up: twinadm node resume {name}"))),
     };
@@ -114,17 +114,17 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
 
 /// The guests that run here, and would run on the peer. With `failover = "manual"`, people decide where that is.
 fn guests_to_move(node: &Drain<'_>) -> Vec<Arc<ResourceConfig>> {
-    let mut all = node.settings.resources().all();
+    let mut all = node.daemon.resources().all();
     all.retain(|resource| {
         let runs = node
-            .board
+            .daemon
             .read(|board| serves(board, resource) && board.known(resource.id()).guest.is_wanted());
         let mut guest = resource.guest.iter();
         let follows = guest.any(|it| it.start_on_failover || it.migration.is_some());
         // systemd stops the units of a service as soon as the shutdown begins.
         let runs =
-            runs || service_of(resource).is_some() && node.board.read(|it| serves(it, resource));
-        runs && follows && !wish_of(node.settings, resource).manual
+            runs || service_of(resource).is_some() && node.daemon.read(|it| serves(it, resource));
+        runs && follows && !wish_of(node.daemon, resource).manual
     });
     all.sort_by_key(|it| (service_of(it).is_none(), it.priority));
     all
@@ -151,7 +151,7 @@ impl Evacuation<'_> {
         let mut left = guests.to_vec();
         loop {
             let has_caught_up =
-                |it: &mut Arc<_>| !node.board.read(|board| is_peer_behind(board, it));
+                |it: &mut Arc<_>| !node.daemon.read(|board| is_peer_behind(board, it));
             self.move_all(&Vec::from_iter(left.extract_if(.., has_caught_up)), voice)?;
             let Some(slowest) = left.iter().max_by_key(|it| time_to_stop(it)) else {
                 return Ok(());
@@ -160,7 +160,7 @@ impl Evacuation<'_> {
             let reserve = time_to_stop(slowest).min(fixed::EVACUATION / 2);
             let deadline = began.plus(fixed::EVACUATION.saturating_sub(reserve));
             let is_wanted = || check_peer_stays_up(node, slowest).is_ok();
-            if !await_resync(node.settings, node.board, &left, deadline, voice, is_wanted) {
+            if !await_resync(node.daemon, &left, deadline, voice, is_wanted) {
                 // The refusals say why these stay.
                 return self.move_all(&left, voice);
             }
@@ -174,7 +174,7 @@ impl Evacuation<'_> {
         guests: &[Arc<ResourceConfig>],
         voice: &mut Voice<'_>,
     ) -> Result<(), ErrorReport> {
-        let (node, peer) = (self.node, self.node.settings.peer_name());
+        let (node, peer) = (self.node, self.node.daemon.peer_name());
         let mut restarts = Vec::new();
         for resource in guests {
             let stop = migrate_or(node.mover.local(resource), Stop::Asked);
@@ -185,7 +185,7 @@ impl Evacuation<'_> {
             match self.attempt(resource, stop, voice)? {
                 Err(report)
                     if stop == Stop::Migrates
-                        && node.board.read(|board| serves(board, resource)) =>
+                        && node.daemon.read(|board| serves(board, resource)) =>
                 {
                     let name = &resource.name;
                     voice.tell(format!("{name}: {}; restarting it on {peer}", report.why));
@@ -245,7 +245,7 @@ impl Evacuation<'_> {
         stop: Stop,
         voice: &mut Voice<'_>,
     ) -> Result<Outcome, ErrorReport> {
-        let (node, peer) = (self.node, self.node.settings.peer_name());
+        let (node, peer) = (self.node, self.node.daemon.peer_name());
         check_peer_stays_up(node, resource)?;
         let place = format!("{} of {}", self.moved + self.stay.len() + 1, self.count);
         voice.tell(format!("{place}: moving {} to {peer}", resource.name));
@@ -270,6 +270,6 @@ fn check_in_standby(node: &Drain<'_>) -> Result<(), ErrorReport> {
     let why = "`node resume` has ended the standby";
     match node.switches.file.now().standby {
         true => Ok(()),
-        false => Err(ErrorReport::new(Code::NotDrained, "the guest stays", why)),
+        false => Err(Code::NotDrained.error("the guest stays", why)),
     }
 }

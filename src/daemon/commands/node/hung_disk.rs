@@ -7,7 +7,7 @@ use replicator::engine::HeldReason;
 use replicator::types::DiskState;
 
 use crate::state::board::{Board, Presence, ResourceBoard};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_datapath::snapshot::ShardSnapshot;
 
 /// Whether the resource has operations on a disk that may never end.
@@ -23,9 +23,9 @@ fn is_held(known: &ResourceBoard) -> bool {
 }
 
 /// A disk that does not answer, with the name of its resource.
-pub(crate) fn hanging_disk(settings: &Settings, board: &Board) -> Option<String> {
-    settings.resources().all().into_iter().find_map(|resource| {
-        let failed = board.read(|board| {
+pub(crate) fn hanging_disk(daemon: &Daemon) -> Option<String> {
+    daemon.resources().all().into_iter().find_map(|resource| {
+        let failed = daemon.read(|board| {
             let known = board.resources.get(&resource.id())?;
             let place = || known.shard.as_ref().and_then(|it| it.failed_place);
             is_held(known).then(place)
@@ -34,7 +34,7 @@ pub(crate) fn hanging_disk(settings: &Settings, board: &Board) -> Option<String>
         let volumes = resource.volumes.iter().enumerate();
         let disks: Vec<_> = volumes
             .filter(|(place, _)| failed.is_none_or(|failed| failed == *place))
-            .map(|(_, volume)| volume.replica(settings.node()).disk.display().to_string())
+            .map(|(_, volume)| volume.replica(daemon.node()).disk.display().to_string())
             .collect();
         Some(format!("{} ({})", disks.join(" or "), resource.name))
     })

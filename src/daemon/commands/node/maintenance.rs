@@ -14,25 +14,25 @@ use crate::quorum::handle::QuorumHandle;
 use crate::report::errors::directory_refusal;
 use crate::state::automation::AutomationFile;
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::fences::Fences;
-use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
 use twinblk_quorum::controller::{Automation, Blocker, Order};
 
 /// The switches of this node's automation: standby, maintenance and the freeze.
 pub(crate) struct Switches<'a> {
-    pub(crate) settings: &'a Settings,
+    pub(crate) daemon: &'a Daemon,
     pub(crate) quorum: &'a QuorumHandle,
     pub(crate) file: &'a AutomationFile,
 }
 
 impl Switches<'_> {
     pub(crate) fn change(&self, change: impl FnOnce(&mut Automation)) -> Result<bool, ErrorReport> {
-        if !self.settings.node().is_data() {
-            let what = format!("{} has nothing to hand over", self.settings.name());
+        if !self.daemon.node().is_data() {
+            let what = format!("{} has nothing to hand over", self.daemon.name());
             let why = "it is the arbitrator: it serves nothing and takes nothing over";
-            return Err(ErrorReport::new(Code::ArbitratorHoldsNoData, what, why));
+            return Err(Code::ArbitratorHoldsNoData.error(what, why));
         }
         let told = |automation| self.quorum.set_automation(automation);
         let mut is_drained = false;
@@ -44,12 +44,12 @@ impl Switches<'_> {
         if is_drained && changed.is_ok() {
             self.quorum.explain_standby(None);
         }
-        changed.map_err(|error| directory_refusal(self.settings.state_dir(), &error))
+        changed.map_err(|error| directory_refusal(self.daemon.state_dir(), &error))
     }
 
     pub(crate) fn maintenance(&self, on: bool) -> Outcome {
         let changed = self.change(|now| now.maintenance = on)?;
-        let node = self.settings.name();
+        let node = self.daemon.name();
         let already = if changed { "" } else { " already" };
         done(
             changed,
@@ -65,7 +65,7 @@ impl Switches<'_> {
 
     pub(crate) fn freeze_automation(&self, on: bool) -> Outcome {
         let changed = self.change(|now| now.frozen = on)?;
-        let node = self.settings.name();
+        let node = self.daemon.name();
         let already = if changed { "" } else { " already" };
         done(
             changed,
@@ -84,9 +84,9 @@ impl Switches<'_> {
         let changed = self.change(|now| now.standby = false)?;
         let told = |automation| self.quorum.set_automation(automation);
         let changed = self.file.set_transient_standby(false, told) || changed;
-        self.settings.operations().hold_backups(None);
-        self.settings.power().cancel_host_shutdown();
-        let node = self.settings.name();
+        self.daemon.operations().hold_backups(None);
+        self.daemon.power().cancel_host_shutdown();
+        let node = self.daemon.name();
         match changed {
             true => done(true, format!("{node} can take over resources again")),
             false => done(false, format!("{node} is not in standby")),
@@ -96,45 +96,47 @@ impl Switches<'_> {
 
 /// Carries out `confirm-fenced`: the operator confirms that another node is dead.
 pub(crate) fn confirm_fenced(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     fences: &Fences,
     quorum: &QuorumHandle,
     dead: &str,
 ) -> Outcome {
     let what = format!("{dead} is not confirmed as dead");
-    match find_node(settings, dead)? {
+    match find_node(daemon, dead)? {
         NodeId::ARBITRATOR => {
             let why = "it is the arbitrator: it serves nothing, so no node waits for its end";
-            return Err(ErrorReport::new(Code::ArbitratorHoldsNoData, what, why));
+            return Err(Code::ArbitratorHoldsNoData.error(what, why));
         }
-        node if node == settings.node() => {
+        node if node == daemon.node() => {
             let why = format!("this command went to {dead} itself, which is alive");
-            let peer = settings.peer_name();
+            let peer = daemon.peer_name();
             let next =
                 format!("run it on the other node: twinadm confirm-fenced {dead} --node {peer}");
-            return Err(ErrorReport::new(Code::StillAlive, what, why).next(next));
+            return Err(Code::StillAlive.error(what, why).next(next));
         }
         _ => {}
     }
-    if !settings.node().is_data() {
+    if !daemon.node().is_data() {
         let why = format!(
             "{} gave it no lease: run this on the other data node",
-            settings.name()
+            daemon.name()
         );
-        return Err(ErrorReport::new(Code::ArbitratorHoldsNoData, what, why));
+        return Err(Code::ArbitratorHoldsNoData.error(what, why));
     }
     // The connection of a single resource shows that the node is alive.
-    let resources = settings.resources().all();
+    let resources = daemon.resources().all();
     for resource in &resources {
-        if board.engine(resource, |it| it.connection == ConnectionState::Connected) {
+        if daemon
+            .board
+            .engine(resource, |it| it.connection == ConnectionState::Connected)
+        {
             let why = format!("it is connected for {}", resource.name);
-            return Err(ErrorReport::new(Code::StillAlive, what, why));
+            return Err(Code::StillAlive.error(what, why));
         }
     }
     let mut shortened = 0_usize;
     for resource in &resources {
-        let (local, timeout) = (Local::new(settings, board, resource), Timeout::Commit.get());
+        let (local, timeout) = (Local::new(daemon, resource), Timeout::Commit.get());
         let outcome = quorum.order(resource, Order::Fenced, timeout, || true);
         match order_result(local, Order::Fenced, timeout, outcome) {
             Ok(ended) => shortened += usize::from(!ended.already),
@@ -146,12 +148,12 @@ pub(crate) fn confirm_fenced(
     let released = fences.confirm_by_operator(now);
     let shortened = shortened.max(released);
     if shortened == 0 {
-        check_none_waits(settings, board, &resources, dead)?;
+        check_none_waits(daemon, &resources, dead)?;
     }
     match shortened {
         0 => done(
             false,
-            format!("nothing on {} is waiting for {dead}", settings.name()),
+            format!("nothing on {} is waiting for {dead}", daemon.name()),
         ),
         _ => done(
             true,
@@ -165,13 +167,12 @@ pub(crate) fn confirm_fenced(
 
 /// Refuses if guests here wait for a majority of the voters: the word of an operator does not count as a vote.
 fn check_none_waits(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     resources: &[Arc<ResourceConfig>],
     dead: &str,
 ) -> Result<(), ErrorReport> {
     for resource in resources {
-        let local = Local::new(settings, board, resource);
+        let local = Local::new(daemon, resource);
         let names = local.names();
         let what = format!(
             "guests of {} still wait, even if {dead} is dead",
@@ -179,12 +180,12 @@ fn check_none_waits(
         );
         let report = match local.is_primary() {
             true if has_lease(local, Timeout::Brief.get()) => continue,
-            true => without_lease(settings, what),
+            true => without_lease(daemon, what),
             false => {
                 let Some(blocker) = lacks_votes_to_take_over(local) else {
                     continue;
                 };
-                ErrorReport::new(Code::NoQuorum, what, names.why(blocker))
+                Code::NoQuorum.error(what, names.why(blocker))
             }
         };
         let back = format!("bring back {}", names.other_voters());
@@ -199,7 +200,7 @@ fn lacks_votes_to_take_over(local: Local<'_>) -> Option<Blocker> {
         let state = known.controller.as_ref().filter(|it| it.up)?;
         state
             .view
-            .filter(|view| view.primary != local.settings.node() && !view.held)?;
+            .filter(|view| view.primary != local.daemon.node() && !view.held)?;
         let mut blockers = state.blockers.iter().copied();
         blockers.find(|it| matches!(it, Blocker::NoQuorum { .. }))
     })

@@ -16,7 +16,7 @@ use crate::commands::query::host::vote_time_max;
 use crate::peer::relay::PeerClient;
 use crate::quorum::handle::QuorumHandle;
 use crate::quorum::store::StoreRequest;
-use crate::state::settings::{Settings, timing};
+use crate::state::daemon::{Daemon, timing};
 use twinblk_net::path_probe::probe;
 use twinblk_net::request::{Answers, Asker};
 use twinblk_net::route::source_for;
@@ -28,7 +28,7 @@ const VOTES: usize = 9;
 const VOTES_TIME: Duration = Duration::from_secs(6);
 
 pub(crate) fn measure(
-    settings: &Settings,
+    daemon: &Daemon,
     quorum: &QuorumHandle,
     peers: &PeerClient,
     measurement: &Measurement,
@@ -37,29 +37,29 @@ pub(crate) fn measure(
 ) -> Result<Reply, ErrorReport> {
     match *measurement {
         Measurement::Paths => Ok(Reply::Paths {
-            paths: probe_paths(settings),
+            paths: probe_paths(daemon),
         }),
-        Measurement::Link { .. } if !settings.node().is_data() => Err(holds_no_data(settings)),
+        Measurement::Link { .. } if !daemon.node().is_data() => Err(holds_no_data(daemon)),
         Measurement::Link { path, time_ms } => {
-            let report = bench_path(settings, peers, path, time_ms, asker, answers)?;
+            let report = bench_path(daemon, peers, path, time_ms, asker, answers)?;
             Ok(Reply::Net(Box::new(report)))
         }
-        Measurement::Votes => time_votes(settings, quorum).map(Reply::Votes),
+        Measurement::Votes => time_votes(daemon, quorum).map(Reply::Votes),
     }
 }
 
 /// Probes all paths at once, since each broken one takes seconds.
-fn probe_paths(settings: &Settings) -> Vec<PathProbe> {
+fn probe_paths(daemon: &Daemon) -> Vec<PathProbe> {
     let addresses = |node| {
-        let node = settings.config().node(node);
+        let node = daemon.config().node(node);
         node.map(|it| it.addresses.clone()).unwrap_or_default()
     };
-    let (own, cluster) = (addresses(settings.node()), settings.cluster());
-    let others = NodeId::ALL.into_iter().filter(|it| *it != settings.node());
+    let (own, cluster) = (addresses(daemon.node()), daemon.cluster());
+    let others = NodeId::ALL.into_iter().filter(|it| *it != daemon.node());
     thread::scope(|scope| {
         let mut probes = Vec::new();
         for target in others {
-            let name = settings.node_name(target);
+            let name = daemon.node_name(target);
             for (path, to) in addresses(target).into_iter().enumerate() {
                 let from = source_for(&own, path, to, false);
                 let run = move || PathProbe::new(name, path, probe(cluster, target, from, to));
@@ -74,10 +74,10 @@ fn probe_paths(settings: &Settings) -> Vec<PathProbe> {
 }
 
 /// Writes all records of the real store again, with one sync, as a vote on all resources does.
-fn time_votes(settings: &Settings, quorum: &QuorumHandle) -> Result<VoteTimes, ErrorReport> {
+fn time_votes(daemon: &Daemon, quorum: &QuorumHandle) -> Result<VoteTimes, ErrorReport> {
     let failed = |why: String| {
-        let what = format!("{} cannot record a vote", settings.name());
-        ErrorReport::new(Code::VoterAiling, what, why)
+        let what = format!("{} cannot record a vote", daemon.name());
+        Code::VoterAiling.error(what, why)
     };
     let (mut seconds, end) = (Vec::new(), clock::now().plus(VOTES_TIME));
     while seconds.len() < VOTES && clock::now() < end {
@@ -95,7 +95,7 @@ fn time_votes(settings: &Settings, quorum: &QuorumHandle) -> Result<VoteTimes, E
         seconds.push(clock::now().since(begun).as_secs_f64());
     }
     let allowed = |profile| vote_time_max(&timing(profile)).as_secs_f64();
-    let seconds_max = allowed(settings.config().quorum.timing);
+    let seconds_max = allowed(daemon.config().quorum.timing);
     let slower = [TimingProfile::Default, TimingProfile::Relaxed]
         .map(|profile| (profile.word().to_owned(), allowed(profile)))
         .into_iter()

@@ -41,7 +41,7 @@ use crate::quorum::store::StoreRequest;
 use crate::readiness::transport::would_lose_disks;
 use crate::report::progress::{Voice, WORTH_TELLING};
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::state::shutdown::Shutdown;
 use twinblk_datapath::guest_memory;
 use twinblk_datapath::snapshot::NbdClient;
@@ -96,8 +96,7 @@ enum RehearsalError {
 /// Answers the client, then has the main thread restart the program: this thread ends with it, and the answer
 /// would be lost.
 pub(crate) fn reexec(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     claims: &Claims,
     quorum: &QuorumHandle,
     peers: &PeerClient,
@@ -105,21 +104,21 @@ pub(crate) fn reexec(
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
     let mut voice = Voice::new(answers);
-    let progress = || format!("{} is unmapping the memory of its guests", settings.name());
+    let progress = || format!("{} is unmapping the memory of its guests", daemon.name());
     guest_memory::prepare_for_exec(|| voice.remind_after(SPEAKS_AFTER, progress));
     // The rehearsal may need most of the client's timeout.
     voice.remind_after(WORTH_TELLING, progress);
-    let prepared = check_reexec(settings, board, claims, quorum).and_then(|passings| {
-        let progress = || format!("{} is pausing the guests that need it", settings.name());
+    let prepared = check_reexec(daemon, claims, quorum).and_then(|passings| {
+        let progress = || format!("{} is pausing the guests that need it", daemon.name());
         voice.remind_after(WORTH_TELLING, progress);
-        let mut forwarded = ForwardedPause::new(settings, board);
-        forwarded.on_peer(peers, None, &not_again(settings), &mut voice)?;
-        let paused = pause_guests(settings, board, Scope::All, &mut || {
+        let mut forwarded = ForwardedPause::new(daemon);
+        forwarded.on_peer(peers, None, &not_again(daemon), &mut voice)?;
+        let paused = pause_guests(daemon, Scope::All, &mut || {
             voice.remind_after(SPEAKS_AFTER, progress)
         });
-        let paused = paused.map_err(|failure| failure.report(not_again(settings)))?;
+        let paused = paused.map_err(|failure| failure.report(not_again(daemon)))?;
         // The rehearsal and the pauses took a while, so check again.
-        check_still_possible(settings, board)?;
+        check_still_possible(daemon)?;
         Ok((passings, forwarded, paused))
     });
     let (passings, forwarded, _paused) = match prepared {
@@ -128,114 +127,102 @@ pub(crate) fn reexec(
     };
     if !shutdown.request_restart() {
         let why = "the daemon is already about to stop";
-        let report = ErrorReport::new(Code::OrderUnderWay, not_again(settings), why);
+        let report = Code::OrderUnderWay.error(not_again(daemon), why);
         return answers.send(&Reply::Error(report));
     }
     // Kept until this process ends.
     let _held = ManuallyDrop::new((passings, forwarded));
-    tracing::info!(
-        "reexec: restarting as {}",
-        settings.program_path().display()
-    );
-    let message = format!("{} is restarting its program", settings.name());
+    tracing::info!("reexec: restarting as {}", daemon.program_path().display());
+    let message = format!("{} is restarting its program", daemon.name());
     let changed = true;
     let told = answers.send(&Reply::Done { changed, message });
     shutdown.wakeups().wake();
     told
 }
 
-fn refusal(settings: &Settings, why: String) -> ErrorReport {
-    ErrorReport::new(Code::RestartRefused, not_again(settings), why)
+fn refusal(daemon: &Daemon, why: String) -> ErrorReport {
+    Code::RestartRefused.error(not_again(daemon), why)
 }
 
-fn not_again(settings: &Settings) -> String {
-    format!(
-        "{} is not restarted on {}",
-        settings.program(),
-        settings.name()
-    )
+fn not_again(daemon: &Daemon) -> String {
+    format!("{} is not restarted on {}", daemon.program(), daemon.name())
 }
 
 fn check_reexec<'a>(
-    settings: &'a Settings,
-    board: &'a Board,
+    daemon: &'a Daemon,
     claims: &'a Claims,
     quorum: &'a QuorumHandle,
 ) -> Result<Vec<Passing<'a>>, ErrorReport> {
-    let resources = settings.resources().all();
+    let resources = daemon.resources().all();
     // Snapshots that an operator is taking depend on the writes that are held here.
     let passings = resources
         .iter()
-        .map(|resource| Local::new(settings, board, resource))
+        .map(|resource| Local::new(daemon, resource))
         .map(|local| check_not_suspended(local, claims, false))
         .collect::<Result<_, _>>()?;
     for resource in &resources {
-        check_copy_outlasts_close(Local::new(settings, board, resource), &not_again(settings))?;
+        check_copy_outlasts_close(Local::new(daemon, resource), &not_again(daemon))?;
     }
-    check_no_migration(settings, board)?;
-    check_disks(settings, board)?;
-    check_served_again(settings, board)?;
-    check_disks_return(settings, board)?;
+    check_no_migration(daemon)?;
+    check_disks(daemon)?;
+    check_served_again(daemon)?;
+    check_disks_return(daemon)?;
     // The client that gave the command waits a little longer.
     let rehearsed = within(Timeout::Brief + Timeout::Brief, || {
         // A start writes the voter store first.
         let (answer, written) = sync_channel(1);
         let begun = quorum.store().push(StoreRequest::Rehearse(answer));
         begun.map_err(|_| RehearsalError::StoreHangs)?;
-        rehearse(settings.program_path(), &Predecessor::of(settings, board))?;
+        rehearse(daemon.program_path(), &Predecessor::of(daemon))?;
         await_votes(&written, Timeout::Disk.get())
     });
-    rehearsed.map_err(|error| refusal(settings, error.to_string()))?;
-    check_changes(settings, board)?;
-    check_no_stop(settings, board)?;
+    rehearsed.map_err(|error| refusal(daemon, error.to_string()))?;
+    check_changes(daemon)?;
+    check_no_stop(daemon)?;
     Ok(passings)
 }
 
-fn check_still_possible(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
-    check_no_migration(settings, board)?;
-    check_disks(settings, board)?;
-    check_served_again(settings, board)?;
-    check_disks_return(settings, board)?;
-    check_no_stop(settings, board)
+fn check_still_possible(daemon: &Daemon) -> Result<(), ErrorReport> {
+    check_no_migration(daemon)?;
+    check_disks(daemon)?;
+    check_served_again(daemon)?;
+    check_disks_return(daemon)?;
+    check_no_stop(daemon)
 }
 
 /// Refuses while the next run would start what an operator is stopping.
-fn check_no_stop(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
-    check_not_stopped(board, || not_again(settings))?;
-    if board.read(|board| board.power.commands.is_empty()) {
+fn check_no_stop(daemon: &Daemon) -> Result<(), ErrorReport> {
+    check_not_stopped(&daemon.board, || not_again(daemon))?;
+    if daemon.read(|board| board.power.commands.is_empty()) {
         return Ok(());
     }
     let why = "a command is starting or stopping a guest or service";
-    Err(ErrorReport::new(
-        Code::OrderUnderWay,
-        not_again(settings),
-        why,
-    ))
+    Err(Code::OrderUnderWay.error(not_again(daemon), why))
 }
 
 /// Refuses while a guest is migrated live: that would be given up, and in its last moment the guest would boot.
-fn check_no_migration(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
+fn check_no_migration(daemon: &Daemon) -> Result<(), ErrorReport> {
     let migrates = |resource: &&Arc<ResourceConfig>| {
-        board.read(|board| {
+        daemon.read(|board| {
             let guest = board.resources.get(&resource.id()).map(|it| &it.guest);
             guest.is_some_and(|it| it.stop == Stop::Migrates || it.incoming.is_some())
         })
     };
-    let resources = settings.resources().all();
+    let resources = daemon.resources().all();
     let Some(resource) = resources.iter().find(migrates) else {
         return Ok(());
     };
     let why = format!("the guest of {} is being migrated", resource.name);
-    let report = refusal(settings, why);
+    let report = refusal(daemon, why);
     Err(report.next("run the command again when that has ended"))
 }
 
 /// Refuses while a guest is paused whose QEMU would not connect its vhost-user disks again.
-fn check_disks_return(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
+fn check_disks_return(daemon: &Daemon) -> Result<(), ErrorReport> {
     let is_at_risk = |resource: &&Arc<ResourceConfig>| {
-        board.read(|board| would_lose_disks(&board.known(resource.id()).guest))
+        daemon.read(|board| would_lose_disks(&board.known(resource.id()).guest))
     };
-    let resources = settings.resources().all();
+    let resources = daemon.resources().all();
     let Some(ResourceConfig { name, .. }) = resources.iter().find(is_at_risk).map(|it| &**it)
     else {
         return Ok(());
@@ -243,39 +230,39 @@ fn check_disks_return(settings: &Settings, board: &Board) -> Result<(), ErrorRep
     let why = format!(
         "the guest of {name} is paused or asleep, so its old QEMU would lose its vhost-user disks (W0663)"
     );
-    Err(refusal(settings, why)
+    Err(refusal(daemon, why)
         .next(format!("resume it: twinadm start {name}"))
         .next(format!("or shut it down: twinadm stop {name}")))
 }
 
 /// Refuses while a disk hangs. The new program begins only when the last operation of this one has ended, so no
 /// client here would be served until that disk answers.
-fn check_disks(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
+fn check_disks(daemon: &Daemon) -> Result<(), ErrorReport> {
     let probed =
-        board.read(|board| Some(board.disks.as_ref()?.silent.as_ref()?.display().to_string()));
-    let Some(disk) = hanging_disk(settings, board).or(probed) else {
+        daemon.read(|board| Some(board.disks.as_ref()?.silent.as_ref()?.display().to_string()));
+    let Some(disk) = hanging_disk(daemon).or(probed) else {
         return Ok(());
     };
     let why = format!(
         "operations on {disk} have not ended: everything that is served here would wait for that disk"
     );
-    Err(refusal(settings, why))
+    Err(refusal(daemon, why))
 }
 
 /// Refuses if a start would apply changes that `adjust` holds back while a resource is up: they would take
 /// effect under running guests.
-fn check_changes(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
+fn check_changes(daemon: &Daemon) -> Result<(), ErrorReport> {
     // The arbitrator has no resources. Files that only the newer program can read are not compared.
-    if !settings.node().is_data() {
+    if !daemon.node().is_data() {
         return Ok(());
     }
-    let Ok(files) = load_usable(settings).map(|it| it.checked) else {
+    let Ok(files) = load_usable(daemon).map(|it| it.checked) else {
         tracing::warn!(
             "reexec: this version cannot read the files, so their changes are not checked"
         );
         return Ok(());
     };
-    let harms = restart_harms(settings, board, &files.config);
+    let harms = restart_harms(daemon, &files.config);
     if harms.is_empty() {
         return Ok(());
     }
@@ -284,26 +271,26 @@ fn check_changes(settings: &Settings, board: &Board) -> Result<(), ErrorReport> 
         "a restart applies the files as they are: {}",
         why.join("; ")
     );
-    let report = refusal(settings, why);
+    let report = refusal(daemon, why);
     let report = report.steps(harms.into_iter().map(|harm| harm.next));
     Err(report.next("then: twinadm reexec"))
 }
 
 /// What a start with `files` would take away from what runs here.
-pub(crate) fn restart_harms(settings: &Settings, board: &Board, files: &Config) -> Vec<Harm> {
-    let in_force = settings.config_in_force();
+pub(crate) fn restart_harms(daemon: &Daemon, files: &Config) -> Vec<Harm> {
+    let in_force = daemon.config_in_force();
     if in_force == *files {
         return Vec::new();
     }
     let runs = |resource: &ResourceConfig| Runs {
-        up: !is_away(board, resource, true),
-        guest: board.read(|board| has_guest(board, resource.id())),
-        clients: has_local_clients(Local::new(settings, board, resource)),
-        blocks: size_in_force(board, resource),
+        up: !is_away(&daemon.board, resource, true),
+        guest: daemon.read(|board| has_guest(board, resource.id())),
+        clients: has_local_clients(Local::new(daemon, resource)),
+        blocks: size_in_force(&daemon.board, resource),
     };
     let is_in_use =
-        |resource: &_, key: &_, path: &_| adjust::is_in_use(settings, board, resource, key, path);
-    harms(&in_force, files, settings.node(), runs, is_in_use)
+        |resource: &_, key: &_, path: &_| adjust::is_in_use(daemon, resource, key, path);
+    harms(&in_force, files, daemon.node(), runs, is_in_use)
 }
 
 /// Whether a client has the resource by its own Unix socket, connected or not.
@@ -313,10 +300,10 @@ fn has_local_clients(local: Local<'_>) -> bool {
 }
 
 /// Refuses if a client that has a disk here would not get it back after the restart.
-fn check_served_again(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
-    for resource in settings.resources().all() {
-        let (local, id) = (Local::new(settings, board, &resource), resource.id());
-        let connected = board.read(|board| {
+fn check_served_again(daemon: &Daemon) -> Result<(), ErrorReport> {
+    for resource in daemon.resources().all() {
+        let (local, id) = (Local::new(daemon, &resource), resource.id());
+        let connected = daemon.read(|board| {
             let shard = board.shard_state(id);
             let secondary = shard.filter(|it| it.engine.role != Role::Primary);
             secondary.map(|it| it.nbd_clients.to_vec())
@@ -334,11 +321,11 @@ fn check_served_again(settings: &Settings, board: &Board) -> Result<(), ErrorRep
                  what they know about the data could then be outdated ({passed_on})",
                 resource.name
             );
-            let report = ErrorReport::new(Code::ClientsAttached, not_again(settings), why);
+            let report = Code::ClientsAttached.error(not_again(daemon), why);
             let report = report.next(format!(
                 "move {} to {}, or move its guest away, or stop these clients; then: twinadm reexec",
                 resource.name,
-                settings.name()
+                daemon.name()
             ));
             return Err(match idle.is_empty() {
                 true => report,
@@ -349,13 +336,14 @@ fn check_served_again(settings: &Settings, board: &Board) -> Result<(), ErrorRep
         let serves = local.is_primary();
         // A voter whose store is new answers, but has no vote. This node's own vote is not enough either, even if
         // it once decided alone: after a start it would wait for a command.
-        let seen = board.read(|board| votes_seen(board, &resource));
+        let seen = daemon.read(|board| votes_seen(board, &resource));
         if serves && seen < VoterSet::MAJORITY {
             let why = format!(
                 "it serves {}, and has no quorum to serve it again after the restart",
                 resource.name
             );
-            return Err(ErrorReport::new(Code::NoQuorum, not_again(settings), why)
+            return Err(Code::NoQuorum
+                .error(not_again(daemon), why)
                 .next("to see which voters answer: twinadm quorum show")
                 .next("bring back those that do not answer, or the link to them")
                 .next("for one whose store is new: twinadm voter readmit NODE"));
@@ -383,7 +371,7 @@ fn check_own_disk_serves(local: Local<'_>) -> Result<(), ErrorReport> {
          after the restart, and they would lose their disk ({})",
         client_names(&clients)
     );
-    let report = ErrorReport::new(Code::ClientsAttached, not_again(local.settings), why);
+    let report = Code::ClientsAttached.error(not_again(local.daemon), why);
     let report = report
         .next(format!(
             "on {}, once a disk works: twinadm attach {name}, then twinadm wait-sync {name}",

@@ -9,8 +9,8 @@ use crate::commands::checks::{asker_words, holds_no_data};
 use crate::commands::{Outcome, done};
 use crate::operations::worker;
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::guest_state::is_heard;
-use crate::state::settings::Settings;
 use twinblk_host::identity::authority::fingerprint;
 use twinblk_host::identity::files::{self, KeysError, NodeKeys};
 use twinblk_host::identity::joining::{JoinError, Joiner, join};
@@ -35,16 +35,11 @@ enum RenewalError {
     Join(#[from] JoinError),
 }
 
-pub(crate) fn answer_replace(
-    settings: &Settings,
-    board: &Board,
-    step: ReplaceStep,
-    asker: Asker,
-) -> Outcome {
-    let node = settings.name();
-    let refusal = |id, why: String| ErrorReport::new(id, format!("{node} cannot do its part"), why);
+pub(crate) fn answer_replace(daemon: &Daemon, step: ReplaceStep, asker: Asker) -> Outcome {
+    let node = daemon.name();
+    let refusal = |id: Code, why: String| id.error(format!("{node} cannot do its part"), why);
     match step {
-        ReplaceStep::FindAuthority => match has_newest_authority(settings) {
+        ReplaceStep::FindAuthority => match has_newest_authority(daemon) {
             true => done(false, format!("{node} has the CA key")),
             false => Err(refusal(
                 Code::NotTheAuthority,
@@ -52,19 +47,17 @@ pub(crate) fn answer_replace(
             )),
         },
         ReplaceStep::CheckGone { lost } => {
-            match check_gone(settings, board, settings.config().node_id(&lost)) {
+            match check_gone(daemon, daemon.config().node_id(&lost)) {
                 Ok(()) => done(false, format!("{node} does not hear {lost}")),
                 Err(error) => Err(refusal(Code::JoinRefused, error.to_string())),
             }
         }
-        ReplaceStep::RenewKeys { token } => {
-            match renew_keys(settings, board, &token, asker.relayed_by) {
-                Ok(changed) => done(changed, format!("{node} has the new keys")),
-                Err(error) => Err(refusal(Code::JoinRefused, error.to_string())),
-            }
-        }
-        ReplaceStep::CheckFree { .. } | ReplaceStep::Replica(_) if !settings.node().is_data() => {
-            Err(holds_no_data(settings))
+        ReplaceStep::RenewKeys { token } => match renew_keys(daemon, &token, asker.relayed_by) {
+            Ok(changed) => done(changed, format!("{node} has the new keys")),
+            Err(error) => Err(refusal(Code::JoinRefused, error.to_string())),
+        },
+        ReplaceStep::CheckFree { .. } | ReplaceStep::Replica(_) if !daemon.node().is_data() => {
+            Err(holds_no_data(daemon))
         }
         ReplaceStep::CheckFree { paths } => {
             match paths.iter().find(|it| it.symlink_metadata().is_ok()) {
@@ -77,54 +70,45 @@ pub(crate) fn answer_replace(
         }
         ReplaceStep::Replica(order) => {
             if !order.dry_run {
-                let by = asker_words(settings, asker);
+                let by = asker_words(daemon, asker);
                 tracing::info!(
                     resource = order.resource,
                     "creating a new replica, requested by {by}"
                 );
             }
-            worker::start(settings, &Job::Replica(order))
+            worker::start(daemon, &Job::Replica(order))
                 .and_then(worker::answer_of)
                 .map_err(|error| refusal(Code::PartFailed, format!("twinadm: {error}")))
         }
     }
 }
 
-fn has_newest_authority(settings: &Settings) -> bool {
-    let state_dir = settings.state_dir();
+fn has_newest_authority(daemon: &Daemon) -> bool {
+    let state_dir = daemon.state_dir();
     let authority = NodeKeys::open_newest(state_dir).and_then(|it| it.authority(state_dir));
     matches!(authority, Ok(Some(_)))
 }
 
-fn check_gone(
-    settings: &Settings,
-    board: &Board,
-    holder: Option<NodeId>,
-) -> Result<(), RenewalError> {
-    match holder.filter(|it| board.read(|board| is_heard(board, *it))) {
+fn check_gone(daemon: &Daemon, holder: Option<NodeId>) -> Result<(), RenewalError> {
+    match holder.filter(|it| daemon.read(|board| is_heard(board, *it))) {
         Some(holder) => Err(RenewalError::StillHeard(
-            settings.node_name(holder).to_owned(),
+            daemon.node_name(holder).to_owned(),
         )),
         None => Ok(()),
     }
 }
 
 /// Returns whether the keys are new.
-fn renew_keys(
-    settings: &Settings,
-    board: &Board,
-    token: &str,
-    asker: Option<NodeId>,
-) -> Result<bool, RenewalError> {
-    let (config, state_dir) = (settings.config(), settings.state_dir());
+fn renew_keys(daemon: &Daemon, token: &str, asker: Option<NodeId>) -> Result<bool, RenewalError> {
+    let (config, state_dir) = (daemon.config(), daemon.state_dir());
     let (mut token, keys) = (Token::parse(token)?, NodeKeys::open_newest(state_dir)?);
     let issuer = asker
-        .filter(|it| settings.node_name(*it) == token.issuer && token.cluster == keys.cluster_id)
+        .filter(|it| daemon.node_name(*it) == token.issuer && token.cluster == keys.cluster_id)
         .ok_or(RenewalError::OtherIssuer)?;
     if fingerprint(&keys.authority) == token.authority {
         return Ok(false);
     }
-    if has_newest_authority(settings) || NodeKeys::open_next(state_dir)?.is_some() {
+    if has_newest_authority(daemon) || NodeKeys::open_next(state_dir)?.is_some() {
         return Err(RenewalError::OtherAuthority);
     }
     if files::was_replaced(state_dir, &token.authority)? {
@@ -132,8 +116,8 @@ fn renew_keys(
     }
     let holder = NodeId::ALL
         .into_iter()
-        .find(|it| ![issuer, settings.node()].contains(it));
-    check_gone(settings, board, holder)?;
+        .find(|it| ![issuer, daemon.node()].contains(it));
+    check_gone(daemon, holder)?;
     // A request does not choose where this daemon connects to.
     token.addresses = config
         .node(issuer)
@@ -141,8 +125,8 @@ fn renew_keys(
         .unwrap_or_default();
     let joiner = Joiner {
         cluster: &config.cluster,
-        node: settings.name(),
-        id: settings.node(),
+        node: daemon.name(),
+        id: daemon.node(),
         issuer,
     };
     join(&token, joiner)?.write_next(state_dir, None)?;

@@ -15,8 +15,8 @@ use crate::commands::{Outcome, done};
 use crate::quorum::handle::QuorumHandle;
 use crate::report::progress::Voice;
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::guest_state::{is_heard, primary_of};
-use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
 use twinblk_net::request::Answers;
@@ -39,45 +39,44 @@ struct VoteOrder<'a> {
 /// Gives the vote of the node `name` to the voter store that it has now. With `gone` it ends the vote if there
 /// is none, so that the next store under that name gets it.
 pub(crate) fn restore_vote(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     quorum: &QuorumHandle,
     name: &str,
     gone: bool,
     timeout: Option<Duration>,
     answers: &mut dyn Answers,
 ) -> Outcome {
-    if !settings.node().is_data() {
-        let what = format!("{} cannot change votes", settings.name());
+    if !daemon.node().is_data() {
+        let what = format!("{} cannot change votes", daemon.name());
         let why = "it is the arbitrator, and only the Primary of a resource proposes who votes";
-        return Err(ErrorReport::new(Code::ArbitratorHoldsNoData, what, why));
+        return Err(Code::ArbitratorHoldsNoData.error(what, why));
     }
     let mut command = VoteOrder {
         name,
-        voter: find_node(settings, name)?,
+        voter: find_node(daemon, name)?,
         gone,
         timeout: timeout.unwrap_or(Timeout::Cluster.get()),
     };
-    let primary = |id| board.read(|board| Some(primary_of(board, id)?.1));
-    let (own, others): (Vec<_>, Vec<_>) = settings
+    let primary = |id| daemon.read(|board| Some(primary_of(board, id)?.1));
+    let (own, others): (Vec<_>, Vec<_>) = daemon
         .resources()
         .all()
         .into_iter()
-        .partition(|it| primary(it.id()) == Some(settings.node()));
+        .partition(|it| primary(it.id()) == Some(daemon.node()));
     let its_own: Vec<String> = others
         .iter()
         .filter(|it| gone && primary(it.id()) == Some(command.voter))
         .map(|it| it.name.clone())
         .collect();
     if !gone && !own.is_empty() {
-        await_voter(board, &mut command);
+        await_voter(&daemon.board, &mut command);
     }
     // No Primary will come that could propose the change.
-    let stop = check_not_stopped(board, String::new).err();
+    let stop = check_not_stopped(&daemon.board, String::new).err();
     if stop.is_some() {
         command.timeout = command.timeout.min(Timeout::Peer.get());
     }
-    let (changed, refused) = order_all(settings, board, quorum, &command, &own, answers);
+    let (changed, refused) = order_all(daemon, quorum, &command, &own, answers);
     let undecided = refused.iter().find(|(_, report)| report.is_undecided());
     if let Some((_, first)) = undecided.or(refused.first()) {
         let results = [(true, "may still change"), (false, "is not changed")];
@@ -105,11 +104,9 @@ pub(crate) fn restore_vote(
         let why = format!(
             "{name} is their Primary in the newest view, and only a Primary can revoke a vote"
         );
-        let mut report = ErrorReport::new(Code::NobodyServes, what, why)
-            .next(format!(
-                "twinadm primary {first} --node {}",
-                settings.name()
-            ))
+        let mut report = Code::NobodyServes
+            .error(what, why)
+            .next(format!("twinadm primary {first} --node {}", daemon.name()))
             .next(format!("then: twinadm voter replace {name}"));
         if changed > 0 {
             report.why += &format!("; it ended for {changed} other resources");
@@ -118,7 +115,7 @@ pub(crate) fn restore_vote(
     }
     done(
         changed > 0,
-        vote_summary(settings, &command, changed, own.len()),
+        vote_summary(daemon, &command, changed, own.len()),
     )
 }
 
@@ -140,8 +137,7 @@ fn await_voter(board: &Board, command: &mut VoteOrder<'_>) {
 /// Has the controller carry the command out for these resources. Returns how many votes changed, and the names of
 /// the resources that refused, with their reasons.
 fn order_all(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     quorum: &QuorumHandle,
     command: &VoteOrder<'_>,
     resources: &[Arc<ResourceConfig>],
@@ -164,7 +160,7 @@ fn order_all(
                 voice.remind(|| format!("waiting for {name} and a majority of voters"));
                 !voice.is_unheard()
             });
-            let local = Local::new(settings, board, resource);
+            let local = Local::new(daemon, resource);
             match order_result(local, order, timeout, outcome) {
                 Ok(ended) => changed += usize::from(!ended.already),
                 Err(report) => refused.push((resource.name.clone(), report)),
@@ -175,13 +171,8 @@ fn order_all(
 }
 
 /// The result for the client. `own`: number of resources whose Primary is this node.
-fn vote_summary(
-    settings: &Settings,
-    command: &VoteOrder<'_>,
-    changed: usize,
-    own: usize,
-) -> String {
-    let (node, name) = (settings.name(), command.name);
+fn vote_summary(daemon: &Daemon, command: &VoteOrder<'_>, changed: usize, own: usize) -> String {
+    let (node, name) = (daemon.name(), command.name);
     match (own, changed, command.gone) {
         (0, ..) => {
             format!("{node}: nothing to decide, since it is not Primary of any resource")

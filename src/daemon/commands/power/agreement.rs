@@ -20,16 +20,9 @@ use twinblk_policy::run_intents::Receipt;
 
 /// Clears the intent to stop, unless a `stop --force` has overruled this command.
 pub(super) fn withdraw_stop(power: Power<'_>, resource: &ResourceConfig) {
-    set_intent(
-        power.settings,
-        power.board,
-        &resource.name,
-        false,
-        |board| {
-            board.power.stays_off(&resource.name)
-                && !board.power.overruled.contains_key(&resource.id())
-        },
-    );
+    set_intent(power.daemon, &resource.name, false, |board| {
+        board.power.stays_off(&resource.name) && !board.power.overruled.contains_key(&resource.id())
+    });
 }
 
 /// Ends the stop of a workload, if it has one. On error the stop is still in effect.
@@ -39,33 +32,33 @@ pub(super) fn end_stop(
     timeout: Option<Duration>,
     voice: &mut Voice<'_>,
 ) -> Result<(), ErrorReport> {
-    let (settings, board) = (power.settings, power.board);
-    let (name, id, peer) = (&resource.name, resource.id(), settings.peer_name());
-    if !board.read(|board| board.power.stays_off(name)) {
+    let daemon = power.daemon;
+    let (name, id, peer) = (&resource.name, resource.id(), daemon.peer_name());
+    if !daemon.read(|board| board.power.stays_off(name)) {
         return Ok(());
     }
-    settings.workloads().send(id, WorkloadRequest::HoldOff);
-    let was_unknown = board.read(|board| board.power.intents.is_unknown(name));
+    daemon.workloads().send(id, WorkloadRequest::HoldOff);
+    let was_unknown = daemon.read(|board| board.power.intents.is_unknown(name));
     withdraw_stop(power, resource);
     let mut wait = Wait::new(timeout.unwrap_or(Timeout::Commit.get())).slow();
     let is_safe = |board: &BoardState| {
-        (!board.power.has_unheard_start(name) || !may_peer_take_over(settings, board, id))
+        (!board.power.has_unheard_start(name) || !may_peer_take_over(daemon, board, id))
             .then_some(())
     };
     while let Err(error) = exchange(power) {
-        if board.read(is_safe).is_some() {
+        if daemon.read(is_safe).is_some() {
             break;
         }
         if wait.pause().is_err() {
-            restore_intent(settings, board, name, was_unknown);
+            restore_intent(daemon, name, was_unknown);
             let why = format!(
                 "{peer} has not confirmed the start, and would leave it off after a failover ({error})"
             );
-            return Err(ErrorReport::new(Code::StartUnconfirmed, "", why)
+            return Err(Code::StartUnconfirmed.error( "", why)
                 .next(format!("fix that on {peer}, then: twinadm start {name}"))
                 .next(format!(
                     "or go on without {peer}: twinadm disconnect {name} --node {}; twinadm start {name}",
-                    settings.name()
+                    daemon.name()
                 )));
         }
         voice.remind(|| format!("waiting for {peer} to confirm the start"));
@@ -75,13 +68,13 @@ pub(super) fn end_stop(
 
 /// The end of a command's message: empty if both hosts have stored its intent. `shared`: the result of its last exchange.
 pub(super) fn caveat(power: Power<'_>, resource: &str, shared: Result<(), PeerError>) -> String {
-    let (node, peer) = (power.settings.name(), power.settings.peer_name());
+    let (node, peer) = (power.daemon.name(), power.daemon.peer_name());
     let in_memory = |host: &str, error: Option<&String>| {
         error.map_or_else(String::new, |error| {
             format!("\nwarning: {host} cannot store that, and forgets it if its daemon restarts: {error}")
         })
     };
-    power.board.read(|board| {
+    power.daemon.read(|board| {
         let (own, theirs) = (&board.power, &board.power.peer);
         let of_peer = match (own.intents.receipt(resource, theirs), shared) {
             (Receipt::InMemory, _) => in_memory(peer, theirs.unsaved_files.get(FILE)),

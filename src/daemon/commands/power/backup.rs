@@ -16,7 +16,7 @@ fn holder(board: &BoardState, resource: &ResourceConfig) -> Option<i32> {
 
 /// The backup that has reserved the resource.
 pub(super) fn reserving_backup(local: Local<'_>) -> Option<Operation> {
-    local.board.read(|board| {
+    local.daemon.read(|board| {
         // A process of another PID namespace has the id 0.
         let pid = holder(board, local.resource).filter(|it| *it > 0)?;
         let is_its_record = |it: &Operation| {
@@ -47,17 +47,17 @@ pub(super) fn end_reserving_backup(
     voice.tell(format!(
         "ending the backup that keeps {name} unused; a scheduled one is repeated"
     ));
-    cancel(local.settings, local.board, &backup.id, Cause::Start, voice)?;
-    let ended = local.board.wait(Timeout::Commit, |board| {
+    cancel(local.daemon, &backup.id, Cause::Start, voice)?;
+    let ended = local.daemon.wait(Timeout::Commit, |board| {
         (holder(board, local.resource) != backup.pid).then_some(true)
     });
     ended.ok_or_else(|| {
         let what = format!("a backup keeps {name} unused");
-        ErrorReport::new(
-            Code::OperationRunning,
-            what,
-            "it was cancelled, but its reservation has not ended yet",
-        )
-        .next("run the command again")
+        Code::OperationRunning
+            .error(
+                what,
+                "it was cancelled, but its reservation has not ended yet",
+            )
+            .next("run the command again")
     })
 }

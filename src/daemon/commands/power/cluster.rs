@@ -14,7 +14,7 @@ use crate::commands::{Outcome, done};
 use crate::operations::reconcile::is_peer_seen;
 use crate::report::progress::{SPEAKS_EVERY, Voice};
 use crate::state::board::{Board, BoardState};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
 
@@ -27,10 +27,9 @@ pub(crate) fn check_not_stopped(
     what: impl FnOnce() -> String,
 ) -> Result<(), ErrorReport> {
     match board.read(|board| board.power.stop.is_on()) {
-        true => Err(
-            ErrorReport::new(Code::PowerRefused, what(), "the cluster is stopped")
-                .next("twinadm cluster start"),
-        ),
+        true => Err(Code::PowerRefused
+            .error(what(), "the cluster is stopped")
+            .next("twinadm cluster start")),
         false => Ok(()),
     }
 }
@@ -42,11 +41,11 @@ pub(crate) fn is_on_here(board: &BoardState, resource: &ResourceConfig) -> bool 
 }
 
 /// Whether it may be on either host.
-pub(crate) fn is_on(settings: &Settings, board: &BoardState, resource: &ResourceConfig) -> bool {
+pub(crate) fn is_on(daemon: &Daemon, board: &BoardState, resource: &ResourceConfig) -> bool {
     let mut theirs = board.power.peer.workloads.iter();
     let is_there =
         theirs.any(|it| it.resource == resource.name && it.state != GuestPhase::Off.word());
-    is_on_here(board, resource) || is_there && is_peer_seen(settings, board)
+    is_on_here(board, resource) || is_there && is_peer_seen(daemon, board)
 }
 
 pub(super) fn stop(
@@ -57,7 +56,7 @@ pub(super) fn stop(
     record: impl FnOnce(&str),
     voice: &mut Voice<'_>,
 ) -> Outcome {
-    let (settings, board, began) = (it.settings, it.board, clock::now());
+    let (daemon, board, began) = (it.daemon, &it.daemon.board, clock::now());
     // The peer may have begun a stop already.
     pull(it).ok();
     let changes = !board.read(|board| board.power.stop.is_on());
@@ -66,36 +65,32 @@ pub(super) fn stop(
         return done(changes, step);
     }
     record(&step);
-    settings
+    daemon
         .power()
         .begin_cluster_stop(began, within, resume_after);
-    done(changes, await_stop(settings, board, voice)?)
+    done(changes, await_stop(daemon, voice)?)
 }
 
 /// Waits until both hosts have stopped, or the time is up, and says how that went.
-pub(crate) fn await_stop(
-    settings: &Settings,
-    board: &Board,
-    voice: &mut Voice<'_>,
-) -> Result<String, ErrorReport> {
-    let resources = settings.resources().all();
+pub(crate) fn await_stop(daemon: &Daemon, voice: &mut Voice<'_>) -> Result<String, ErrorReport> {
+    let resources = daemon.resources().all();
     let running = |board: &BoardState| {
-        let on = resources.iter().filter(|it| is_on(settings, board, it));
+        let on = resources.iter().filter(|it| is_on(daemon, board, it));
         on.filter_map(|it| Some(it.guest.as_ref()?.domain.as_str()))
             .collect::<Vec<_>>()
     };
     let is_over = |board: &BoardState| {
         let stop = &board.power.stop;
         !stop.is_on()
-            || !stop.is_under_way() && (has_peer_stopped(board) || !is_peer_seen(settings, board))
+            || !stop.is_under_way() && (has_peer_stopped(board) || !is_peer_seen(daemon, board))
     };
     loop {
-        let (deadline, names) = board.read(|board| (board.power.stop.deadline(), running(board)));
+        let (deadline, names) = daemon.read(|board| (board.power.stop.deadline(), running(board)));
         let left = deadline.plus(REPORT_DELAY).since(clock::now());
         // In one read: a second command may begin the stop anew at any moment.
-        let result = board.read(|board| {
+        let result = daemon.read(|board| {
             (left.is_zero() || is_over(board))
-                .then(|| summary(settings, board, resources.iter().map(|it| &**it)))
+                .then(|| summary(daemon, board, resources.iter().map(|it| &**it)))
         });
         if let Some(result) = result {
             return result;
@@ -109,7 +104,7 @@ pub(crate) fn await_stop(
             "waiting for {awaited}, {} s left",
             deadline.since(clock::now()).as_secs()
         ));
-        board.wait(left.min(SPEAKS_EVERY), |board| {
+        daemon.wait(left.min(SPEAKS_EVERY), |board| {
             (is_over(board) || running(board) != names).then_some(())
         });
     }
@@ -120,14 +115,13 @@ fn has_peer_stopped(board: &BoardState) -> bool {
 }
 
 fn summary<'a>(
-    settings: &Settings,
+    daemon: &Daemon,
     board: &BoardState,
     resources: impl Iterator<Item = &'a ResourceConfig>,
 ) -> Result<String, ErrorReport> {
-    let (power, node, peer) = (&board.power, settings.name(), settings.peer_name());
+    let (power, node, peer) = (&board.power, daemon.name(), daemon.peer_name());
     if !power.stop.is_on() {
-        let report = ErrorReport::new(
-            Code::PowerRefused,
+        let report = Code::PowerRefused.error(
             "the cluster is not stopped",
             "it was started again meanwhile",
         );
@@ -146,7 +140,7 @@ fn summary<'a>(
         names
     };
     let unfinished = of_both(|it| &it.unfinished);
-    let late = if !has_peer && is_peer_seen(settings, board) {
+    let late = if !has_peer && is_peer_seen(daemon, board) {
         Some(format!("{peer} has not confirmed its part"))
     } else if !unfinished.is_empty() {
         Some(format!(
@@ -164,11 +158,10 @@ fn summary<'a>(
         if !killed.is_empty() {
             why += &format!("; killed: {}", killed.join(", "));
         }
-        return Err(
-            ErrorReport::new(Code::TimedOut, "the cluster has not stopped in time", why)
-                .next("power the hosts off all the same; both may be needed for the next start")
-                .next("or: twinadm cluster start"),
-        );
+        return Err(Code::TimedOut
+            .error("the cluster has not stopped in time", why)
+            .next("power the hosts off all the same; both may be needed for the next start")
+            .next("or: twinadm cluster start"));
     }
     let is_degraded = |resource: &&ResourceConfig| {
         let view = board.controller_state(resource.id()).and_then(|it| it.view);
@@ -210,7 +203,7 @@ fn summary<'a>(
 
 pub(super) fn start(it: Power<'_>, dry_run: bool, record: impl FnOnce(&str)) -> Outcome {
     const STEP: &str = "start the cluster";
-    let changes = it.board.read(|board| board.power.stop.is_on());
+    let changes = it.daemon.read(|board| board.power.stop.is_on());
     if dry_run {
         return done(changes, STEP);
     }
@@ -218,17 +211,17 @@ pub(super) fn start(it: Power<'_>, dry_run: bool, record: impl FnOnce(&str)) -> 
         return done(false, "the cluster is not stopped");
     }
     record(STEP);
-    it.settings.power().end_cluster_stop();
+    it.daemon.power().end_cluster_stop();
     // The peer's report says whether it has started, even if it cannot store anything.
     exchange(it).ok();
-    let has_peer = it.board.read(|board| {
-        is_peer_seen(it.settings, board)
+    let has_peer = it.daemon.read(|board| {
+        is_peer_seen(it.daemon, board)
             && board.power.stop.phase_of(&board.power.peer.stop) == Some(StopPhase::Running)
     });
-    it.board.wait(Timeout::Commit, |board| {
+    it.daemon.wait(Timeout::Commit, |board| {
         (!board.power.is_stopped()).then_some(())
     });
-    let (node, peer) = (it.settings.name(), it.settings.peer_name());
+    let (node, peer) = (it.daemon.name(), it.daemon.peer_name());
     match has_peer {
         true => done(
             true,

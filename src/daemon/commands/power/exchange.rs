@@ -15,10 +15,10 @@ use twinblk_policy::guests::footprint::MemoryUse;
 use twinblk_policy::run_intents::Intents;
 
 pub(super) fn report(power: Power<'_>) -> Reply {
-    let resources = power.settings.resources().all();
+    let resources = power.daemon.resources().all();
     let mut report = PowerReport::default();
-    power.board.read(|board| {
-        report.version = (power.settings.started().to_bits(), board.generation);
+    power.daemon.read(|board| {
+        report.version = (power.daemon.started().to_bits(), board.generation);
         board.power.intents.report_in(&mut report);
         report.unsaved_files.clone_from(&board.power.unsaved);
         report.stop = board.power.stop.report(clock::now());
@@ -27,7 +27,7 @@ pub(super) fn report(power: Power<'_>) -> Reply {
             let shown = board.known(resource.id()).guest.shown.as_ref()?;
             let mut workload = WorkloadStatus::default();
             workload.resource.clone_from(&resource.name);
-            power.settings.name().clone_into(&mut workload.node);
+            power.daemon.name().clone_into(&mut workload.node);
             shown.word.clone_into(&mut workload.state);
             workload.why.clone_from(&shown.why);
             Some(workload)
@@ -36,19 +36,14 @@ pub(super) fn report(power: Power<'_>) -> Reply {
     });
     for resource in &resources {
         let name = &resource.name;
-        let shown = Local::new(power.settings, power.board, resource).guest_shown();
+        let shown = Local::new(power.daemon, resource).guest_shown();
         let shown = shown.unwrap_or_default();
-        if let Some(record) = power
-            .settings
-            .memory_uses()
-            .get(name)
-            .filter(|_| shown.runs)
-        {
+        if let Some(record) = power.daemon.memory_uses().get(name).filter(|_| shown.runs) {
             report.memory_use.insert(name.clone(), record.bytes);
         }
         // A daemon that has just started has not asked libvirt yet.
         let may_be_saved = shown.has_saved_memory || resource.guest.is_some() && !shown.looked;
-        if may_be_saved && power.settings.save_watch(name).has_current_save() {
+        if may_be_saved && power.daemon.save_watch(name).has_current_save() {
             report.saved_guests.push(name.clone());
         }
     }
@@ -58,15 +53,15 @@ pub(super) fn report(power: Power<'_>) -> Reply {
 /// Succeeds only if the peer's intents are stored: that is the acknowledgement.
 pub(super) fn refresh(power: Power<'_>) -> Result<Reply, ErrorReport> {
     let error = match ask(power, PowerRequest::Report) {
-        Ok(()) => (power.board).read(|board| board.power.unsaved.get(FILE).cloned()),
+        Ok(()) => (&power.daemon.board).read(|board| board.power.unsaved.get(FILE).cloned()),
         Err(error) => Some(error.to_string()),
     };
     let Some(error) = error else {
         return Ok(report(power));
     };
-    let node = power.settings.name();
+    let node = power.daemon.name();
     let what = format!("{node} has not stored the report of its peer: {error}");
-    Err(ErrorReport::new(Code::NodeUnreachable, what, ""))
+    Err(Code::NodeUnreachable.error(what, ""))
 }
 
 /// Merges the peer's report.
@@ -77,9 +72,9 @@ pub(super) fn pull(power: Power<'_>) -> Result<(), PeerError> {
 
 /// Has both hosts merge each other's reports. Succeeds if the peer has stored this host's intents.
 pub(crate) fn exchange(power: Power<'_>) -> Result<(), PeerError> {
-    check_seen(power).inspect_err(|_| power.settings.power().note_offered(Intents::new()))?;
+    check_seen(power).inspect_err(|_| power.daemon.power().note_offered(Intents::new()))?;
     let offered = power
-        .board
+        .daemon
         .read(|board| board.power.intents.current().clone());
     let soon = wait::Deadline::after(Timeout::Brief);
     let stored = ask(power, PowerRequest::Refresh);
@@ -87,14 +82,12 @@ pub(crate) fn exchange(power: Power<'_>) -> Result<(), PeerError> {
     if matches!(stored, Err(PeerError::NoAnswer(_))) && !soon.is_over() {
         pull(power).ok();
     }
-    power.settings.power().note_offered(offered);
+    power.daemon.power().note_offered(offered);
     stored
 }
 
 fn check_seen(power: Power<'_>) -> Result<(), PeerError> {
-    let is_seen = power
-        .board
-        .read(|board| is_peer_seen(power.settings, board));
+    let is_seen = power.daemon.read(|board| is_peer_seen(power.daemon, board));
     is_seen.then_some(()).ok_or(PeerError::Away)
 }
 
@@ -102,7 +95,7 @@ fn ask(power: Power<'_>, request: PowerRequest) -> Result<(), PeerError> {
     let theirs = power.peers.ask(rpc::power_report(request));
     let theirs = theirs.map_err(|error| PeerError::NoAnswer(error.report().what.clone()))?;
     // Before the write, so that a cluster stop waits for no disk.
-    power.settings.power().merge_peer_report(&theirs);
+    power.daemon.power().merge_peer_report(&theirs);
     for (resource, &bytes) in &theirs.memory_use {
         let record = MemoryUse {
             bytes,
@@ -110,12 +103,12 @@ fn ask(power: Power<'_>, request: PowerRequest) -> Result<(), PeerError> {
         };
         // With `forward`, a guest can run on both hosts. Their records would then replace each other for ever.
         let id = ResourceId::of_name(resource);
-        let is_here = power.board.read(|board| has_guest(board, id));
-        if !is_here && power.settings.memory_uses().set(resource, record) {
+        let is_here = power.daemon.read(|board| has_guest(board, id));
+        if !is_here && power.daemon.memory_uses().set(resource, record) {
             // The monitor stores it.
-            power.settings.power().announce();
+            power.daemon.power().announce();
         }
     }
-    merge_intents(power.settings, power.board, &theirs);
+    merge_intents(power.daemon, &theirs);
     Ok(())
 }

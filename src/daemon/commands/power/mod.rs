@@ -20,10 +20,10 @@ use crate::peer::relay::PeerClient;
 use crate::report::errors::directory_refusal;
 use crate::report::progress::Voice;
 use crate::state::board::{Board, BoardState};
+use crate::state::daemon::Daemon;
 use crate::state::history::History;
 use crate::state::power::store_stop;
 use crate::state::replicas::serves;
-use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
 use twinblk_net::request::{Answers, Asker};
@@ -31,64 +31,56 @@ use twinblk_net::request::{Answers, Asker};
 /// The handles that these commands need.
 #[derive(Clone, Copy)]
 pub(crate) struct Power<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
+    pub(crate) daemon: &'a Daemon,
     pub(crate) peers: &'a PeerClient,
 }
 
 /// Readdresses a call about a workload to the host that has it.
-pub(crate) fn route(
-    settings: &Settings,
-    board: &Board,
-    call: &mut Request,
-    asker: Asker,
-    voice: &mut Voice<'_>,
-) {
+pub(crate) fn route(daemon: &Daemon, call: &mut Request, asker: Asker, voice: &mut Voice<'_>) {
     if let Verb::Power(PowerRequest::Workload { resource, .. }) = &call.verb
-        && let Some(resource) = settings
+        && let Some(resource) = daemon
             .resources()
             .named(resource)
             .filter(|it| it.guest.is_some())
-        && settings.node().is_data()
+        && daemon.node().is_data()
         && asker.relayed_by.is_none()
     {
-        let is_known = |board: &BoardState| is_located(settings, board, &resource);
-        if !board.read(is_known) {
-            let (peer, name) = (settings.peer_name(), &resource.name);
+        let is_known = |board: &BoardState| is_located(daemon, board, &resource);
+        if !daemon.read(is_known) {
+            let (peer, name) = (daemon.peer_name(), &resource.name);
             voice.tell(format!("waiting for {peer} to say whether it has {name}"));
-            board.wait(Timeout::Peer, |board| is_known(board).then_some(()));
+            daemon.wait(Timeout::Peer, |board| is_known(board).then_some(()));
         }
-        let is_there = board.read(|board| is_on_peer(settings, board, &resource));
-        call.node = is_there.then(|| settings.peer_name().to_owned());
+        let is_there = daemon.read(|board| is_on_peer(daemon, board, &resource));
+        call.node = is_there.then(|| daemon.peer_name().to_owned());
     }
 }
 
 /// Whether this host knows where the resource is. A peer that it does not hear may have taken the resource over.
-fn is_located(settings: &Settings, board: &BoardState, resource: &ResourceConfig) -> bool {
+fn is_located(daemon: &Daemon, board: &BoardState, resource: &ResourceConfig) -> bool {
     let known = board.controller_state(resource.id());
     serves(board, resource)
         || known.is_some_and(|it| it.peer.is_some())
-        || is_on_peer(settings, board, resource)
+        || is_on_peer(daemon, board, resource)
 }
 
 /// Whether the peer serves the resource, or would without a command.
-fn is_on_peer(settings: &Settings, board: &BoardState, resource: &ResourceConfig) -> bool {
+fn is_on_peer(daemon: &Daemon, board: &BoardState, resource: &ResourceConfig) -> bool {
     let known = board.controller_state(resource.id());
     !serves(board, resource)
         && known.is_some_and(|it| {
             it.peer.is_some_and(|it| it.active)
                 || it
                     .view
-                    .is_some_and(|it| it.primary == settings.peer() && !it.held)
+                    .is_some_and(|it| it.primary == daemon.peer() && !it.held)
         })
 }
 
 /// Records a stop before the resource has a guest table, with which its Primary would boot the guest at once.
 fn keep_off(power: Power<'_>, resource: &str) -> Outcome {
-    let (settings, board) = (power.settings, power.board);
-    let name = &find_resource(settings, resource)?.name;
-    store_stop(settings, board, name)
-        .map_err(|error| directory_refusal(settings.state_dir(), &error))?;
+    let daemon = power.daemon;
+    let name = &find_resource(daemon, resource)?.name;
+    store_stop(daemon, name).map_err(|error| directory_refusal(daemon.state_dir(), &error))?;
     // The monitor repeats this.
     exchange::exchange(power).ok();
     done(true, format!("the guest of {name} stays off"))
@@ -102,18 +94,18 @@ pub(crate) fn answer(
     asker: Asker,
     answers: &mut dyn Answers,
 ) -> Result<Reply, ErrorReport> {
-    let settings = it.settings;
+    let daemon = it.daemon;
     let voice = &mut Voice::new(answers);
     let record = |resource: &ResourceConfig, text: &str| {
-        note_command(settings, history, resource.id(), asker, text.to_owned());
+        note_command(daemon, history, resource.id(), asker, text.to_owned());
     };
     let record_all = |text: &str| {
-        for resource in settings.resources().all() {
+        for resource in daemon.resources().all() {
             record(&resource, text);
         }
     };
     let outcome = match *request {
-        _ if !settings.node().is_data() => Err(holds_no_data(settings)),
+        _ if !daemon.node().is_data() => Err(holds_no_data(daemon)),
         PowerRequest::Report => return Ok(exchange::report(it)),
         PowerRequest::Refresh => return exchange::refresh(it),
         PowerRequest::Workload {
@@ -122,7 +114,7 @@ pub(crate) fn answer(
             force,
             dry_run,
         } => {
-            let resource = find_resource(settings, resource)?;
+            let resource = find_resource(daemon, resource)?;
             let workload = Workload::of(it, &resource, action, force, timeout)?;
             workload.run(dry_run, |text| record(&resource, text), voice)
         }

@@ -33,9 +33,9 @@ use crate::operations::{check_unpinned, incomplete};
 use crate::report::errors::{directory_refusal, guest_fault};
 use crate::report::progress::{SPEAKS_EVERY, Voice};
 use crate::state::board::{BoardState, GuestShown};
+use crate::state::daemon::Daemon;
 use crate::state::power::{set_intent, store_stop};
 use crate::state::replicas::serves;
-use crate::state::settings::Settings;
 use crate::state::workload_handle::WorkloadRequest;
 use crate::workloads::kill_guest;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
@@ -59,7 +59,7 @@ pub(super) struct Workload<'a> {
 }
 
 /// Excludes other such commands on the resource.
-struct Turn<'a>(&'a Settings, ResourceId);
+struct Turn<'a>(&'a Daemon, ResourceId);
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
@@ -77,17 +77,14 @@ impl<'a> Workload<'a> {
     ) -> Result<Self, ErrorReport> {
         let guest = resource.guest.as_ref().ok_or_else(|| {
             let what = format!("{} has no managed guest or service", resource.name);
-            ErrorReport::new(
-                Code::NoSuchGuest,
-                what,
-                "it has no [guest] or [service] table",
-            )
-            .next("to manage a guest, on its host: twinadm guest protect DOMAIN")
+            Code::NoSuchGuest
+                .error(what, "it has no [guest] or [service] table")
+                .next("to manage a guest, on its host: twinadm guest protect DOMAIN")
         })?;
         let timeout = timeout.map(|time| time.min(fixed::REQUEST_MAX));
         Ok(Self {
             power,
-            local: Local::new(power.settings, power.board, resource),
+            local: Local::new(power.daemon, resource),
             guest,
             action,
             force,
@@ -112,8 +109,8 @@ impl<'a> Workload<'a> {
         record: impl FnOnce(&str),
         voice: &mut Voice<'_>,
     ) -> Outcome {
-        let (settings, board) = (self.local.settings, self.local.board);
-        let (domain, node) = (&self.guest.domain, settings.name());
+        let daemon = self.local.daemon;
+        let (domain, node) = (&self.guest.domain, daemon.name());
         match self.is_forced_stop() {
             // One that is refused must overrule nothing.
             true => self.check()?,
@@ -131,14 +128,14 @@ impl<'a> Workload<'a> {
             self.check()?;
         }
         let shown = self.shown();
-        let stays_off = board.read(|board| board.power.stays_off(self.local.name()));
+        let stays_off = daemon.read(|board| board.power.stays_off(self.local.name()));
         let (verb, changes) = match self.action {
             PowerAction::Start => {
                 let runs = shown.runs && self.condition() != Some(Condition::Exiting);
                 ("start", stays_off || !runs)
             }
             PowerAction::Stop => {
-                let is_commanded = board.read(|board| {
+                let is_commanded = daemon.read(|board| {
                     let (intents, name) = (&board.power.intents, self.local.name());
                     stays_off && !intents.is_unknown(name) && !intents.is_switched_off(name)
                 });
@@ -184,9 +181,9 @@ impl<'a> Workload<'a> {
             message += &agreement::caveat(self.power, self.local.name(), shared);
         }
         if self.action == PowerAction::Stop
-            && !board.read(|board| is_located(settings, board, self.local.resource))
+            && !daemon.read(|board| is_located(daemon, board, self.local.resource))
         {
-            let (name, peer) = (self.local.name(), settings.peer_name());
+            let (name, peer) = (self.local.name(), daemon.peer_name());
             message += &format!(
                 "\nwarning: if {peer} has taken {name} over, {domain} still runs there; to stop it, on {peer}: twinadm stop {name}"
             );
@@ -210,7 +207,7 @@ impl<'a> Workload<'a> {
     fn probe(&self) {
         let id = self.local.id();
         self.local.workloads().send(id, WorkloadRequest::Probe);
-        self.local.board.wait(Timeout::Commit, |board| {
+        self.local.daemon.wait(Timeout::Commit, |board| {
             // libvirt does not answer while it waits for a process to end.
             let is_exiting = board.known(id).guest.condition == Some(Condition::Exiting);
             (is_exiting || !board.power.starts.contains(&id)).then_some(())
@@ -219,18 +216,18 @@ impl<'a> Workload<'a> {
 
     /// Waits for an earlier command. With `force`, the workload is killed for one that waits for its shutdown.
     fn take_turn(&self) -> Result<Turn<'a>, ErrorReport> {
-        let (settings, board) = (self.local.settings, self.local.board);
+        let daemon = self.local.daemon;
         let id = self.local.id();
         if self.is_forced_stop() {
-            settings.workloads().force_turn(id);
-            return Ok(Turn(settings, id));
+            daemon.workloads().force_turn(id);
+            return Ok(Turn(daemon, id));
         }
-        if self.force && board.read(|board| board.power.commands.get(&id) == Some(&true)) {
+        if self.force && daemon.read(|board| board.power.commands.get(&id) == Some(&true)) {
             let request = ask_guest(self.local, Stop::Forced);
             request.is_off_within(Timeout::Commit.get());
             self.kill.set(request.kill());
         }
-        let has_turn = settings.workloads().begin_turn(id, SPEAKS_EVERY);
+        let has_turn = daemon.workloads().begin_turn(id, SPEAKS_EVERY);
         let busy = || {
             self.refusal(
                 Code::OrderUnderWay,
@@ -245,13 +242,13 @@ impl<'a> Workload<'a> {
                 ),
             ])
         };
-        has_turn.then(|| Turn(settings, id)).ok_or_else(busy)
+        has_turn.then(|| Turn(daemon, id)).ok_or_else(busy)
     }
 
     fn check_not_on_peer(&self) -> Result<(), ErrorReport> {
-        let (settings, board) = (self.local.settings, self.local.board);
-        let (name, peer) = (self.local.name(), settings.peer_name());
-        if board.read(|board| is_on_peer(settings, board, self.local.resource)) {
+        let daemon = self.local.daemon;
+        let (name, peer) = (self.local.name(), daemon.peer_name());
+        if daemon.read(|board| is_on_peer(daemon, board, self.local.resource)) {
             let report = self.refusal(Code::OrderUnderWay, format!("{peer} has {name} now"));
             return Err(report.next("run the command again"));
         }
@@ -259,10 +256,10 @@ impl<'a> Workload<'a> {
     }
 
     fn check(&self) -> Result<(), ErrorReport> {
-        let (settings, board) = (self.local.settings, self.local.board);
-        let (name, id, peer) = (self.local.name(), self.local.id(), settings.peer_name());
+        let daemon = self.local.daemon;
+        let (name, id, peer) = (self.local.name(), self.local.id(), daemon.peer_name());
         self.check_not_on_peer()?;
-        let (stop, is_incoming) = board.read(|board| {
+        let (stop, is_incoming) = daemon.read(|board| {
             let guest = board.resources.get(&id).map(|it| &it.guest);
             guest.map_or((Stop::No, false), |it| (it.stop, it.incoming.is_some()))
         });
@@ -272,10 +269,10 @@ impl<'a> Workload<'a> {
         let is_stop = self.action == PowerAction::Stop;
         let is_harmless = is_stop && (self.force || !self.shown().here);
         if !is_harmless {
-            check_unpinned(board, name).map_err(|it| self.blocked_by(it))?;
+            check_unpinned(&daemon.board, name).map_err(|it| self.blocked_by(it))?;
         }
         pull(self.power).ok();
-        if self.local.resource.forward && board.read(|board| self.runs_on_peer(board)) {
+        if self.local.resource.forward && daemon.read(|board| self.runs_on_peer(board)) {
             let report = self.refusal(
                 Code::GuestStays,
                 format!("it runs on {peer}, apart from its volume"),
@@ -299,10 +296,10 @@ impl<'a> Workload<'a> {
     }
 
     fn check_start(&self, stop: Stop) -> Result<(), ErrorReport> {
-        let (settings, board) = (self.local.settings, self.local.board);
+        let daemon = self.local.daemon;
         let (name, shown) = (self.local.name(), self.shown());
-        check_not_stopped(board, || self.not_done())?;
-        if board
+        check_not_stopped(&daemon.board, || self.not_done())?;
+        if daemon
             .wait(Timeout::Thread, |board| {
                 serves(board, self.local.resource).then_some(())
             })
@@ -313,10 +310,10 @@ impl<'a> Workload<'a> {
                 .next(format!("twinadm why {name}"))
                 .next(format!("twinadm primary {name}")));
         }
-        if let Some(renamed) = Renamed::find(settings, self.local.resource) {
-            return Err(renamed.start_refusal(settings.name(), true));
+        if let Some(renamed) = Renamed::find(daemon, self.local.resource) {
+            return Err(renamed.start_refusal(daemon.name(), true));
         }
-        if incomplete(board, name).is_some() {
+        if incomplete(&daemon.board, name).is_some() {
             return Err(self.refusal(Code::VolumesIncomplete, format!("{name} is half written")));
         }
         // That is ended first, and then everything is checked again.
@@ -342,7 +339,7 @@ impl<'a> Workload<'a> {
                 Code::GuestStays,
                 format!("it could not be started again: {why}"),
             );
-            return Err(report.next(format!("twinadm status {name} --node {}", settings.name())));
+            return Err(report.next(format!("twinadm status {name} --node {}", daemon.name())));
         }
         // The client of a workload that is starting is its own.
         if shown.here || shown.is_made || GuestPhase::of_word(shown.word) == GuestPhase::Starting {
@@ -356,7 +353,7 @@ impl<'a> Workload<'a> {
                 )
                 .next(format!(
                     "on {}, end that client, or: twinadm unmap {name}",
-                    settings.name()
+                    daemon.name()
                 ))
             },
         )
@@ -364,8 +361,8 @@ impl<'a> Workload<'a> {
 
     /// Refuses a start that cannot restore the guest's saved memory, on whichever host that is.
     fn check_saved_memory(&self, shown: &GuestShown) -> Result<(), ErrorReport> {
-        let (settings, board) = (self.local.settings, self.local.board);
-        let (name, node, peer) = (self.local.name(), settings.name(), settings.peer_name());
+        let daemon = self.local.daemon;
+        let (name, node, peer) = (self.local.name(), daemon.name(), daemon.peer_name());
         let domain = quoted(&self.guest.domain);
         if shown.is_saved_memory_stale {
             let why = format!(
@@ -375,9 +372,9 @@ impl<'a> Workload<'a> {
                 "to discard that memory and boot it, on {node}: virsh managedsave-remove {domain} && twinadm start {name}"
             )));
         }
-        let is_saved_on_peer = board.read(|board| {
+        let is_saved_on_peer = daemon.read(|board| {
             let mut saved = board.power.peer.saved_guests.iter();
-            is_peer_seen(settings, board) && saved.any(|saved| saved == name)
+            is_peer_seen(daemon, board) && saved.any(|saved| saved == name)
         });
         if is_saved_on_peer {
             let why = format!("its memory is saved on {peer}, and a boot on {node} would lose it");
@@ -392,12 +389,12 @@ impl<'a> Workload<'a> {
     }
 
     fn stop(&self, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
-        let (settings, board) = (self.local.settings, self.local.board);
+        let daemon = self.local.daemon;
         let name = self.local.name();
         match self.force {
-            true => set_intent(settings, board, name, true, |_| true),
-            false => store_stop(settings, board, name)
-                .map_err(|error| directory_refusal(settings.state_dir(), &error))?,
+            true => set_intent(daemon, name, true, |_| true),
+            false => store_stop(daemon, name)
+                .map_err(|error| directory_refusal(daemon.state_dir(), &error))?,
         }
         exchange(self.power).ok();
         let result = self.shut_down(voice);
@@ -409,11 +406,11 @@ impl<'a> Workload<'a> {
     }
 
     fn shut_down(&self, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
-        let (settings, board) = (self.local.settings, self.local.board);
+        let daemon = self.local.daemon;
         let id = self.local.id();
         let (name, domain) = (self.local.name(), &self.guest.domain);
         if !self.force {
-            wait_until_thawed(settings, board, name).map_err(|it| self.blocked_by(it))?;
+            wait_until_thawed(daemon, name).map_err(|it| self.blocked_by(it))?;
         }
         let given = time_to_shut_down(&self.guest.on_demote);
         let (stop, timeout) = match self.force || given.is_zero() && self.timeout.is_none() {
@@ -423,12 +420,12 @@ impl<'a> Workload<'a> {
         let timeout = self.timeout.unwrap_or(timeout);
         let asked_until = clock::now().plus(timeout);
         // A guest that has powered off has obeyed, however long its process needs to end.
-        let deadline = || match board.read(|board| time_to_exit(board, id)) {
+        let deadline = || match daemon.read(|board| time_to_exit(board, id)) {
             Some(time) if self.force => asked_until.plus(time),
             Some(time) => asked_until.plus(time).plus(stop_grace()),
             None => asked_until,
         };
-        settings.workloads().send(id, WorkloadRequest::HoldOff);
+        daemon.workloads().send(id, WorkloadRequest::HoldOff);
         let request = ask_guest(self.local, stop);
         // While the hypervisor hangs, the supervisor learns of no new process, and gets no confirmation of an end.
         let asks_kernel = self.force && self.guest.service.is_none() && self.local.is_primary();
@@ -436,7 +433,7 @@ impl<'a> Workload<'a> {
             if !asks_kernel || self.shown().here {
                 return false;
             }
-            let found = kill_guest(settings, self.local.resource, domain);
+            let found = kill_guest(daemon, self.local.resource, domain);
             if matches!(found, Ok(true)) {
                 self.kill.set(Some(Kill::Forced));
             }
@@ -464,11 +461,11 @@ impl<'a> Workload<'a> {
                 ));
                 continue;
             }
-            if !board.read(|board| has_guest(board, id)) && !self.shown().is_made {
+            if !daemon.read(|board| has_guest(board, id)) && !self.shown().is_made {
                 // Only the hypervisor's confirmation is missing.
                 break;
             }
-            let (node, time) = (settings.name(), duration(timeout.as_secs()));
+            let (node, time) = (daemon.name(), duration(timeout.as_secs()));
             let report = self.refusal(
                 Code::GuestStays,
                 format!("it still runs on {node} after {time}"),
@@ -487,7 +484,7 @@ impl<'a> Workload<'a> {
     }
 
     fn start(&self, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
-        let (settings, board) = (self.local.settings, self.local.board);
+        let daemon = self.local.daemon;
         let id = self.local.id();
         let domain = &self.guest.domain;
         agreement::end_stop(self.power, self.local.resource, self.timeout, voice)
@@ -499,8 +496,8 @@ impl<'a> Workload<'a> {
             self.kill.set(Some(Kill::Crashed));
         }
         let is_overruled = |board: &BoardState| board.power.overruled.contains_key(&id);
-        if !board.read(is_overruled) {
-            settings.workloads().send(id, WorkloadRequest::Start);
+        if !daemon.read(is_overruled) {
+            daemon.workloads().send(id, WorkloadRequest::Start);
         }
         let began = clock::now();
         loop {
@@ -514,7 +511,7 @@ impl<'a> Workload<'a> {
             let left = began
                 .plus(self.timeout.unwrap_or(usual))
                 .since(clock::now());
-            let settled = board.wait(left.min(voice.silence_left()), |board| {
+            let settled = daemon.wait(left.min(voice.silence_left()), |board| {
                 use GuestPhase::{Blocked, Off, Paused, WaitingToRetry};
                 let shown = board.known(id).guest.shown.as_ref()?;
                 let is_over =
@@ -523,7 +520,7 @@ impl<'a> Workload<'a> {
                     .then(|| shown.clone())
             });
             match settled {
-                _ if board.read(is_overruled) => {
+                _ if daemon.read(is_overruled) => {
                     let report = self.refusal(
                         Code::GuestNotStarted,
                         "another command has stopped it by force",
@@ -555,7 +552,7 @@ impl<'a> Workload<'a> {
             .unwrap_or_else(|| format!("it is {}", shown.word));
         let is_fault = shown.why.is_some()
             && matches!(shown.obstacle, None | Some(GuestObstacle::SwitchedOff));
-        let report = ErrorReport::new(id, format!("{domain} does not run on {node}"), why);
+        let report = id.error(format!("{domain} does not run on {node}"), why);
         match shown.phase() {
             GuestPhase::Paused => report
                 .next(format!(
@@ -595,6 +592,6 @@ impl<'a> Workload<'a> {
     }
 
     fn refusal(&self, id: Code, why: impl Into<String>) -> ErrorReport {
-        ErrorReport::new(id, self.not_done(), why)
+        id.error(self.not_done(), why)
     }
 }

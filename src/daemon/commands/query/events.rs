@@ -10,27 +10,26 @@ use crate::commands::checks::check_known;
 use crate::operations::report::{self, records_of};
 use crate::report::current::moment;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_net::request::Answers;
 
 /// How often an idle `events2` looks whether its client is still there.
 const EVENTS_LOOK: Duration = Duration::from_secs(1);
 
 pub(crate) fn stream_events(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     reporter: &Reporter,
     resource: Option<&str>,
     now_only: bool,
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
-    if let Err(report) = check_known(settings, resource) {
+    if let Err(report) = check_known(daemon, resource) {
         return answers.send(&Reply::Error(report));
     }
     // The generation is read before the status: a change in between is only seen twice.
-    let mut seen = board.read(|board| board.generation);
+    let mut seen = daemon.read(|board| board.generation);
     let mut old = reporter.status(resource);
-    let mut old_records = records_of(board, resource);
+    let mut old_records = records_of(&daemon.board, resource);
     let millis = moment().unix_millis;
     let operations = report::existing(&old_records, millis);
     for event in Event::snapshot(&old, millis).into_iter().chain(operations) {
@@ -38,13 +37,13 @@ pub(crate) fn stream_events(
     }
     answers.send(&Reply::Event(Event::end_of_snapshot(millis)))?;
     while !now_only && !answers.is_gone() {
-        let changed = board.wait(EVENTS_LOOK, |board| {
+        let changed = daemon.wait(EVENTS_LOOK, |board| {
             (board.generation != seen).then_some(board.generation)
         });
         let Some(generation) = changed else { continue };
         seen = generation;
         let new = reporter.status(resource);
-        let (records, millis) = (records_of(board, resource), moment().unix_millis);
+        let (records, millis) = (records_of(&daemon.board, resource), moment().unix_millis);
         let operations = report::changes(&old_records, &records, millis);
         for event in Event::changes(&old, &new, millis)
             .into_iter()

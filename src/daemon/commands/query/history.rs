@@ -3,12 +3,12 @@
 use twinblk_api::{HISTORY_SCHEMA, HistoryReport, Reply};
 
 use crate::commands::Outcome;
+use crate::state::daemon::Daemon;
 use crate::state::history::History;
-use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 
 pub(crate) fn show_history(
-    settings: &Settings,
+    daemon: &Daemon,
     history: &History,
     resource: &ResourceConfig,
     count: u32,
@@ -17,7 +17,7 @@ pub(crate) fn show_history(
     let (entries, more) = history.newest(resource.id(), count);
     Ok(Reply::History(HistoryReport {
         schema: HISTORY_SCHEMA.to_owned(),
-        node: settings.name().to_owned(),
+        node: daemon.name().to_owned(),
         resource: resource.name.clone(),
         entries,
         more,

@@ -10,33 +10,33 @@ use crate::commands::Outcome;
 use crate::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::report::current::moment;
 use crate::state::board::Board;
-use crate::state::settings::{Settings, timing};
+use crate::state::daemon::{Daemon, timing};
 use twinblk_host::config::TimingProfile;
 use twinblk_quorum::controller::{NodeSnapshot, VoterRecord, VotersSnapshot};
 
-pub(crate) fn show_quorum(settings: &Settings, board: &Board, quorum: &QuorumHandle) -> Outcome {
+pub(crate) fn show_quorum(daemon: &Daemon, quorum: &QuorumHandle) -> Outcome {
     let Some(Answer::Voters(voters)) = quorum.ask(Question::Voters) else {
-        return Err(controller_silent(settings));
+        return Err(controller_silent(daemon));
     };
-    let seen = &counted(board, voters.seen.clone());
+    let seen = &counted(&daemon.board, voters.seen.clone());
     let mut resources: Vec<_> = voters
         .records
         .iter()
-        .map(|(id, record)| ballot_report(settings, *id, record))
+        .map(|(id, record)| ballot_report(daemon, *id, record))
         .collect();
     resources.sort_by(|one, other| one.resource.cmp(&other.resource));
     Ok(Reply::Quorum(Box::new(QuorumReport {
         schema: QUORUM_SCHEMA.to_owned(),
         generated: rfc3339_seconds(moment().unix_millis),
-        node: settings.name().to_owned(),
-        cluster: settings.config().cluster.clone(),
+        node: daemon.name().to_owned(),
+        cluster: daemon.config().cluster.clone(),
         quorum: seen.quorum,
         votes_seen: u8::try_from(seen.voters_seen).unwrap_or(u8::MAX),
         votes_needed: votes_needed(),
-        voters: reports_of(settings, &voters),
-        store_error: board.read(|board| board.store_error.clone()),
-        timing: timing_report(settings.config().quorum.timing),
-        outlook: outlook_now(settings, board, seen).to_owned(),
+        voters: reports_of(daemon, &voters),
+        store_error: daemon.read(|board| board.store_error.clone()),
+        timing: timing_report(daemon.config().quorum.timing),
+        outlook: outlook_now(daemon, seen).to_owned(),
         resources,
     })))
 }
@@ -59,30 +59,30 @@ fn counted(board: &Board, mut seen: NodeSnapshot) -> NodeSnapshot {
 }
 
 /// What the loss of one more of the voters in `seen` would mean.
-pub(crate) fn outlook_now(settings: &Settings, board: &Board, seen: &NodeSnapshot) -> &'static str {
-    let has_arbitrator = settings.config().arbitrator().is_some();
-    outlook(&counted(board, seen.clone()), has_arbitrator)
+pub(crate) fn outlook_now(daemon: &Daemon, seen: &NodeSnapshot) -> &'static str {
+    let has_arbitrator = daemon.config().arbitrator().is_some();
+    outlook(&counted(&daemon.board, seen.clone()), has_arbitrator)
 }
 
 /// The voters, for other reports. Empty if the controller does not answer.
-pub(crate) fn voter_reports(settings: &Settings, quorum: &QuorumHandle) -> Vec<VoterReport> {
+pub(crate) fn voter_reports(daemon: &Daemon, quorum: &QuorumHandle) -> Vec<VoterReport> {
     match quorum.ask(Question::Voters) {
-        Some(Answer::Voters(voters)) => reports_of(settings, &voters),
+        Some(Answer::Voters(voters)) => reports_of(daemon, &voters),
         _ => Vec::new(),
     }
 }
 
-fn reports_of(settings: &Settings, voters: &VotersSnapshot) -> Vec<VoterReport> {
+fn reports_of(daemon: &Daemon, voters: &VotersSnapshot) -> Vec<VoterReport> {
     let VotersSnapshot { seen, ids, .. } = voters;
     NodeId::ALL
         .into_iter()
-        .filter(|node| settings.config().node(*node).is_some())
-        .map(|node| voter_report(settings, node, seen, ids[node.index()].map(|id| id.0)))
+        .filter(|node| daemon.config().node(*node).is_some())
+        .map(|node| voter_report(daemon, node, seen, ids[node.index()].map(|id| id.0)))
         .collect()
 }
 
 fn voter_report(
-    settings: &Settings,
+    daemon: &Daemon,
     node: NodeId,
     seen: &NodeSnapshot,
     id: Option<u128>,
@@ -90,7 +90,7 @@ fn voter_report(
     let voter = seen.voters[node.index()];
     let role = if node.is_data() { "data" } else { "arbitrator" };
     VoterReport {
-        node: settings.node_name(node).to_owned(),
+        node: daemon.node_name(node).to_owned(),
         role: role.to_owned(),
         id: id.map(|id| format!("{id:032x}")),
         seen: voter.seen,
@@ -100,27 +100,27 @@ fn voter_report(
     }
 }
 
-fn ballot_report(settings: &Settings, id: ResourceId, record: &VoterRecord) -> BallotReport {
+fn ballot_report(daemon: &Daemon, id: ResourceId, record: &VoterRecord) -> BallotReport {
     let committed = record
         .committed
         .map_or(ViewNumber::NONE, |view| view.number);
     let accepted = record.acceptor.accepted;
     let voters = record.newest().map(|view| view.voters).unwrap_or_default();
     BallotReport {
-        resource: settings.resource_name(id),
+        resource: daemon.resource_name(id),
         promised: ballot_text(record.acceptor.promised),
         accepted: accepted.map(|(ballot, _)| ballot_text(ballot)),
-        accepted_view: accepted.map(|(_, view)| view_report(settings.config(), &view, committed)),
+        accepted_view: accepted.map(|(_, view)| view_report(daemon.config(), &view, committed)),
         committed_view: record.committed.map(|view| view.number.0),
-        recorded: recorded(settings, &voters),
+        recorded: recorded(daemon, &voters),
         seal: record.seal.0,
     }
 }
 
-fn recorded(settings: &Settings, voters: &VoterSet) -> Vec<String> {
+fn recorded(daemon: &Daemon, voters: &VoterSet) -> Vec<String> {
     let all = NodeId::ALL.into_iter().zip(voters.0);
     all.filter(|(_, id)| id.is_some())
-        .map(|(node, _)| settings.node_name(node).to_owned())
+        .map(|(node, _)| daemon.node_name(node).to_owned())
         .collect()
 }
 

@@ -12,28 +12,25 @@ use crate::operations::report::with_operations;
 use crate::report::current::board_status;
 use crate::report::metrics::{About, Source};
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::placement::PlacementFile;
-use crate::state::settings::Settings;
 use crate::workloads::watchdog::Warden;
 
 /// Assembles this node's status, for clients, metrics and hooks. It changes nothing.
 pub(crate) struct Reporter {
-    settings: Arc<Settings>,
-    board: Board,
+    daemon: Arc<Daemon>,
     placement_file: Arc<PlacementFile>,
     warden: Arc<Warden>,
 }
 
 impl Reporter {
     pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
+        daemon: &Arc<Daemon>,
         placement_file: &Arc<PlacementFile>,
         warden: &Arc<Warden>,
     ) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
+            daemon: Arc::clone(daemon),
             placement_file: Arc::clone(placement_file),
             warden: Arc::clone(warden),
         }
@@ -41,11 +38,11 @@ impl Reporter {
 
     /// The status of one resource, or of all.
     pub(crate) fn status(&self, resource: Option<&str>) -> Status {
-        let configured = self.settings.resources().all();
-        let mut status = board_status(&self.settings, &self.board, resource);
+        let configured = self.daemon.resources().all();
+        let mut status = board_status(&self.daemon, resource);
         for shown in &mut status.resources {
             let resource = configured.iter().find(|it| it.name == shown.name);
-            let local = resource.map(|resource| Local::new(&self.settings, &self.board, resource));
+            let local = resource.map(|resource| Local::new(&self.daemon, resource));
             shown.placement = local.and_then(|local| place_of(local, &self.placement_file));
             let idle = local.map_or_else(Vec::new, idle_clients);
             let processes = idle.iter().filter_map(|it| it.pid);
@@ -57,7 +54,7 @@ impl Reporter {
 
     /// State of the watchdog that resets this host when it hangs with running guests. `None` without guests.
     pub(crate) fn watchdog(&self) -> Option<WatchdogStatus> {
-        let mut all = self.settings.resources().all().into_iter();
+        let mut all = self.daemon.resources().all().into_iter();
         all.any(|it| it.guest.is_some())
             .then(|| self.warden.status())
             .flatten()
@@ -70,17 +67,17 @@ impl Source for Reporter {
     }
 
     fn report(&self) -> Status {
-        with_operations(&self.settings, &self.board, self.status(None), None)
+        with_operations(&self.daemon, self.status(None), None)
     }
 
     fn last_backup(&self, resource: &str) -> Option<u64> {
-        last_backup(&self.settings, resource)
+        last_backup(&self.daemon, resource)
     }
 
     fn about(&self) -> About {
         About {
-            program: self.settings.program(),
-            started: self.settings.started(),
+            program: self.daemon.program(),
+            started: self.daemon.started(),
         }
     }
 }

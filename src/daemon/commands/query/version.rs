@@ -6,25 +6,25 @@ use twinblk_api::{ConfigDigest, VersionInfo};
 
 use twinblk_host::config::Config;
 
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 
 use twinblk_host::config::canonical::Value;
 
 /// Which program answers, and what it runs with.
-pub(crate) fn version(settings: &Settings) -> VersionInfo {
+pub(crate) fn version(daemon: &Daemon) -> VersionInfo {
     VersionInfo {
-        program: settings.program().to_owned(),
+        program: daemon.program().to_owned(),
         version: twinblk_api::version::full().to_owned(),
-        node: settings.name().to_owned(),
-        started: settings.started(),
-        config: Some(config_digest(settings)),
+        node: daemon.name().to_owned(),
+        started: daemon.started(),
+        config: Some(config_digest(daemon)),
     }
 }
 
 /// Digest of the configuration that this node runs with.
-pub(crate) fn config_digest(settings: &Settings) -> ConfigDigest {
-    let config = settings.config_in_force();
-    digest_of(&config, settings.node().is_data())
+pub(crate) fn config_digest(daemon: &Daemon) -> ConfigDigest {
+    let config = daemon.config_in_force();
+    digest_of(&config, daemon.node().is_data())
 }
 
 fn digest_of(config: &Config, is_data: bool) -> ConfigDigest {

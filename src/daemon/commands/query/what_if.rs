@@ -18,15 +18,15 @@ use crate::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::report::current::moment;
 use crate::report::refusals::Names;
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::readiness;
-use crate::state::settings::Settings;
 use twinblk_quorum::controller::{Blocker, Fate, Order};
 
 /// The node that has to answer `what-if`, if it is not this one: a data node that would survive. `None` if this
 /// node can answer.
-pub(crate) fn left_by(settings: &Settings, dead: NodeId) -> Option<NodeId> {
+pub(crate) fn left_by(daemon: &Daemon, dead: NodeId) -> Option<NodeId> {
     // A data node can answer about its peer and about the arbitrator. About a data node its peer answers.
-    let can = settings.node().is_data() && dead != settings.node();
+    let can = daemon.node().is_data() && dead != daemon.node();
     let left = if dead.is_data() {
         dead.peer()
     } else {
@@ -36,24 +36,23 @@ pub(crate) fn left_by(settings: &Settings, dead: NodeId) -> Option<NodeId> {
 }
 
 pub(crate) fn what_if(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     quorum: &QuorumHandle,
     reporter: &Reporter,
     kill: &str,
 ) -> Outcome {
-    let dead = find_node(settings, kill)?;
+    let dead = find_node(daemon, kill)?;
     let Some(Answer::Fates(fates, mut seen)) = quorum.ask(Question::Fates(dead)) else {
-        return Err(controller_silent(settings));
+        return Err(controller_silent(daemon));
     };
     let gone = &mut seen.voters[dead.index()];
     seen.voters_seen -= usize::from(core::mem::replace(&mut gone.seen, false));
-    let resources = settings.resources().all();
+    let resources = daemon.resources().all();
     let mut told: Vec<_> = resources
         .iter()
         .filter_map(|resource| {
             let (_, fate) = fates.iter().find(|(id, _)| *id == resource.id())?;
-            let local = Local::new(settings, board, resource);
+            let local = Local::new(daemon, resource);
             Some(fate_report(local, reporter, kill, fate))
         })
         .collect();
@@ -61,23 +60,23 @@ pub(crate) fn what_if(
     Ok(Reply::WhatIf(Box::new(WhatIfReport {
         schema: WHAT_IF_SCHEMA.to_owned(),
         generated: rfc3339_seconds(moment().unix_millis),
-        node: settings.name().to_owned(),
+        node: daemon.name().to_owned(),
         dead: kill.to_owned(),
         resources: told,
-        outlook: outlook_now(settings, board, &seen).to_owned(),
+        outlook: outlook_now(daemon, &seen).to_owned(),
     })))
 }
 
 fn fate_report(local: Local<'_>, reporter: &Reporter, dead: &str, fate: &Fate) -> FateReport {
-    let settings = local.settings;
+    let daemon = local.daemon;
     let names = local.names();
     let now = local
-        .board
-        .read(|board| primary_now(settings, board, local.id()));
-    let now = now.map(|node| settings.node_name(node).to_owned());
+        .daemon
+        .read(|board| primary_now(daemon, board, local.id()));
+    let now = now.map(|node| daemon.node_name(node).to_owned());
     let mut told = tell(fate, &names, dead, now.as_deref());
     if told.kind == FateKind::Moves {
-        local.board.read(|board| {
+        local.daemon.read(|board| {
             // A failover boots the guest.
             let all = readiness::problems(board).into_iter();
             let unrelated = [

@@ -25,9 +25,9 @@ use crate::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::report::current::moment;
 use crate::report::no_good_copy::steps_without_copy;
 use crate::report::refusals::Names;
+use crate::state::daemon::Daemon;
 use crate::state::history::History;
 use crate::state::placement::PlacementFile;
-use crate::state::settings::Settings;
 use twinblk_host::config::Config;
 use twinblk_quorum::controller::{
     Blocker, Check, ForceLoss, Keeper, Order, PeerClaim, Precondition, Timing, Why,
@@ -48,21 +48,17 @@ pub(crate) fn explain(
     history: &History,
     placement_file: &PlacementFile,
 ) -> Outcome {
-    let (settings, board) = (local.settings, local.board);
+    let daemon = local.daemon;
     let name = local.name();
     let Some(Answer::Why(why)) = quorum.ask(Question::Why(local.id())) else {
-        return Err(controller_silent(settings));
+        return Err(controller_silent(daemon));
     };
     let Some(why) = why else {
         let what = format!("{} knows nothing about {name}", local.node_name());
-        return Err(ErrorReport::new(
-            Code::NoSuchResource,
-            what,
-            "it is not configured",
-        ));
+        return Err(Code::NoSuchResource.error(what, "it is not configured"));
     };
-    let (engine, claim) = (local.snapshot(), peer_claim(board, local.resource));
-    let mismatch = board.read(|board| {
+    let (engine, claim) = (local.snapshot(), peer_claim(&daemon.board, local.resource));
+    let mismatch = daemon.read(|board| {
         let mismatches = board.version_mismatch.iter().chain(&board.tls_mismatch);
         Vec::from_iter(mismatches.cloned()).join("; ")
     });
@@ -87,8 +83,8 @@ pub(crate) fn explain(
         preconditions: [preconditions, not_understood].concat(),
         view: why
             .view
-            .map(|view| view_report(settings.config(), &view, why.committed)),
-        voters: voter_reports(settings, quorum),
+            .map(|view| view_report(daemon.config(), &view, why.committed)),
+        voters: voter_reports(daemon, quorum),
         votes_needed: votes_needed(),
         lease: LeaseReport {
             needed: why.lease.needed,
@@ -106,7 +102,7 @@ pub(crate) fn explain(
         last_abort: why
             .last_abort
             .map(|(kind, abort)| format!("{kind}: {abort}")),
-        peer: claim.map(|claim| peer_report(settings.config(), settings.peer(), claim)),
+        peer: claim.map(|claim| peer_report(daemon.config(), daemon.peer(), claim)),
         force_loses: told.force_loses().0,
         force_loses_bytes: told.force_loses().1,
         placement: place_of(local, placement_file),
@@ -117,7 +113,7 @@ pub(crate) fn explain(
         history: history.newest(local.id(), HISTORY_SHOWN).0,
         help: match steps_without_vote(local) {
             Some(steps) => steps.to_vec(),
-            None => steps_without_copy(settings, board, local.resource, &why.order_blockers)
+            None => steps_without_copy(daemon, local.resource, &why.order_blockers)
                 .unwrap_or_else(|| told.help()),
         },
     })))
@@ -125,22 +121,19 @@ pub(crate) fn explain(
 
 pub(crate) fn told<'a>(local: Local<'a>, why: &'a Why, engine: Option<&'a Snapshot>) -> Told<'a> {
     Told {
-        config: local.settings.config(),
-        node: local.settings.node(),
+        config: local.daemon.config(),
+        node: local.daemon.node(),
         names: local.names(),
         why,
         engine,
     }
 }
 
-pub(crate) fn controller_silent(settings: &Settings) -> ErrorReport {
-    let what = format!("the controller of {} does not answer", settings.name());
-    ErrorReport::new(
-        Code::TimedOut,
-        what,
-        "its thread is busy, or the daemon is stopping",
-    )
-    .next("see the daemon's log, then try again")
+pub(crate) fn controller_silent(daemon: &Daemon) -> ErrorReport {
+    let what = format!("the controller of {} does not answer", daemon.name());
+    Code::TimedOut
+        .error(what, "its thread is busy, or the daemon is stopping")
+        .next("see the daemon's log, then try again")
 }
 
 /// A view as reports show it.

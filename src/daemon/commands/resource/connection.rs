@@ -45,5 +45,5 @@ pub(crate) fn set_connected(
         || "the engine did not answer".to_owned(),
         status::refusal_words,
     );
-    Err(ErrorReport::new(Code::Unrelated, what, why))
+    Err(Code::Unrelated.error(what, why))
 }

@@ -13,7 +13,7 @@ pub(crate) fn check_copy_outlasts_close(
     let is_only_copy = local.engine(|engine| {
         engine.disk == DiskState::UpToDate && engine.peer_disk != DiskState::UpToDate
     });
-    let unlinked = local.board.read(|board| {
+    let unlinked = local.daemon.read(|board| {
         let mut problems = board.self_check.iter();
         let is_its_disk = |problem: &&twinblk_api::Problem| {
             problem.is(Code::DiskUnlinked) && problem.resource.as_deref() == Some(local.name())
@@ -25,7 +25,8 @@ pub(crate) fn check_copy_outlasts_close(
     };
     let why = format!("{}, and it is the only up-to-date copy", problem.what);
     let (name, peer) = (local.name(), local.peer_name());
-    Err(ErrorReport::new(Code::LastGoodCopy, refused, why)
+    Err(Code::LastGoodCopy
+        .error(refused, why)
         .next(format!(
             "bring {peer} in sync first: twinadm wait-sync {name}"
         ))

@@ -66,7 +66,8 @@ pub(crate) fn check_none_idle(local: Local<'_>, what: String) -> Result<(), Erro
     }
     let (names, node) = (client_names(&idle), local.node_name());
     let why = format!("{names} has it on {node}, and will connect again");
-    Err(ErrorReport::new(Code::ClientsAttached, what, why)
+    Err(Code::ClientsAttached
+        .error(what, why)
         .next("stop that process, then run the command again")
         .next(forget_idle_clients(local)))
 }

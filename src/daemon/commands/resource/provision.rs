@@ -17,7 +17,7 @@ use crate::commands::query::why::controller_silent;
 use crate::operations::worker;
 use crate::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::report::status::in_sync_names;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_net::request::{Answers, Asker};
 
 /// Directories in /dev that belong to other devices, so no volume group is called like them.
@@ -31,32 +31,32 @@ const OF_DEVICES: [&str; 18] = [
 /// # Errors
 /// If the client is gone. What was begun is finished all the same.
 pub(crate) fn make_node_part(
-    settings: &Settings,
+    daemon: &Daemon,
     quorum: &QuorumHandle,
     order: &PartOrder,
     asker: Asker,
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
-    let own = order.disks.iter().find(|disk| disk.node == settings.name());
-    let Some(own) = own.filter(|_| settings.node().is_data()) else {
-        let what = format!("{} has no part in {}", settings.name(), order.resource);
+    let own = order.disks.iter().find(|disk| disk.node == daemon.name());
+    let Some(own) = own.filter(|_| daemon.node().is_data()) else {
+        let what = format!("{} has no part in {}", daemon.name(), order.resource);
         let why = "the command names the disks of other nodes";
-        let report = ErrorReport::new(Code::UnknownNode, what, why);
+        let report = Code::UnknownNode.error(what, why);
         return answers.send(&Reply::Error(report));
     };
     // Nodes on one machine have the same user, and nothing to protect from each other.
     if asker.relayed_by.is_some()
-        && !settings.config().is_loopback()
+        && !daemon.config().is_loopback()
         && let Err(why) = may_come_from_elsewhere(order, own)
     {
         let what = format!("a command from another node may not use {}", own.path);
         let next = match order.origin {
-            DiskOrigin::Data => format!("run the command on {}", settings.name()),
+            DiskOrigin::Data => format!("run the command on {}", daemon.name()),
             DiskOrigin::New | DiskOrigin::Named => {
                 "name a path like /dev/vg0/vm-web or /srv/images/vm-web.img".to_owned()
             }
         };
-        let report = ErrorReport::new(Code::NotFromElsewhere, what, why).next(next);
+        let report = Code::NotFromElsewhere.error(what, why).next(next);
         return answers.send(&Reply::Error(report));
     }
     let step = match order.step {
@@ -68,21 +68,21 @@ pub(crate) fn make_node_part(
     tracing::info!(
         resource = order.resource,
         "{step}, requested by {}",
-        asker_words(settings, asker)
+        asker_words(daemon, asker)
     );
     let Some(Answer::Why(why)) = quorum.ask(Question::Why(ResourceId::of_name(&order.resource)))
     else {
-        return answers.send(&Reply::Error(controller_silent(settings)));
+        return answers.send(&Reply::Error(controller_silent(daemon)));
     };
     let view = why.and_then(|why| why.view);
     let order = PartOrder {
         remembered: view.map(|view| RememberedView {
             number: view.number.0,
-            in_sync: in_sync_names(settings.config(), &view),
+            in_sync: in_sync_names(daemon.config(), &view),
         }),
         ..order.clone()
     };
-    worker::run(settings, &Job::Part(order), answers)
+    worker::run(daemon, &Job::Part(order), answers)
 }
 
 /// Has `twinadm` create or extend disks, and passes its answers on.
@@ -90,40 +90,36 @@ pub(crate) fn make_node_part(
 /// # Errors
 /// If the client is gone. What was begun is finished all the same.
 pub(crate) fn provide_disks(
-    settings: &Settings,
+    daemon: &Daemon,
     order: &DiskOrder,
     asker: Asker,
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
-    if let Err(report) = check_disk_order(settings, order, asker) {
+    if let Err(report) = check_disk_order(daemon, order, asker) {
         return answers.send(&Reply::Error(report));
     }
     if order.step == PartStep::Make {
         tracing::info!(
             resource = order.resource,
             "creating or extending disks, requested by {}",
-            asker_words(settings, asker)
+            asker_words(daemon, asker)
         );
     }
-    worker::run(settings, &Job::Disks(order.clone()), answers)
+    worker::run(daemon, &Job::Disks(order.clone()), answers)
 }
 
-fn check_disk_order(
-    settings: &Settings,
-    order: &DiskOrder,
-    asker: Asker,
-) -> Result<(), ErrorReport> {
-    if !settings.node().is_data() {
-        let what = format!("{} has no part in {}", settings.name(), order.resource);
+fn check_disk_order(daemon: &Daemon, order: &DiskOrder, asker: Asker) -> Result<(), ErrorReport> {
+    if !daemon.node().is_data() {
+        let what = format!("{} has no part in {}", daemon.name(), order.resource);
         let why = "it is the arbitrator: it votes and holds no data";
-        return Err(ErrorReport::new(Code::UnknownNode, what, why));
+        return Err(Code::UnknownNode.error(what, why));
     }
-    if asker.relayed_by.is_none() || settings.config().is_loopback() {
+    if asker.relayed_by.is_none() || daemon.config().is_loopback() {
         return Ok(());
     }
     let refused = |path: &str, why| {
         let what = format!("a command from another node may not use {path}");
-        ErrorReport::new(Code::NotFromElsewhere, what, why)
+        Code::NotFromElsewhere.error(what, why)
     };
     let mut paths = order.create.iter().map(|it| it.path.as_str());
     paths.try_for_each(|path| {

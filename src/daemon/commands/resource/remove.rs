@@ -24,10 +24,10 @@ use crate::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::readiness::own_storage;
 use crate::report::errors::{self, names_for};
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::guest_rules::forget_departure;
 use crate::state::placement::PlacementFile;
 use crate::state::power::clear_intent;
-use crate::state::settings::Settings;
 use crate::workloads::hypervisor::guest_state::GuestState;
 use twinblk_datapath::api::StampFile;
 use twinblk_host::config::name_fault;
@@ -37,8 +37,7 @@ use twinblk_quorum::controller::Order;
 
 /// This node's part of `remove`.
 pub(crate) struct RemovePart<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
+    pub(crate) daemon: &'a Daemon,
     pub(crate) quorum: &'a QuorumHandle,
     pub(crate) placement_file: &'a PlacementFile,
 }
@@ -55,10 +54,10 @@ impl RemovePart<'_> {
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> io::Result<()> {
-        if let Err(report) = check_ended(self.settings, self.quorum, name) {
+        if let Err(report) = check_ended(self.daemon, self.quorum, name) {
             return answers.send(&Reply::Error(report));
         }
-        let by = asker_words(self.settings, asker);
+        let by = asker_words(self.daemon, asker);
         let word = match step {
             RemoveStep::Erase => "erase",
             RemoveStep::Forget => "forget",
@@ -76,52 +75,50 @@ impl RemovePart<'_> {
         // The name becomes part of a path, and need not be that of a known resource.
         if step == RemoveStep::Forget && name_fault(name).is_none() {
             // A guest's state includes the secrets of its TPM.
-            GuestState::discard_copies(self.settings, name);
-            former_paths::forget(self.settings, name);
-            backup::forget(self.settings, name);
-            forget_departure(self.settings, name);
-            own_storage::forget(self.settings, name);
-            StampFile::of(self.settings.state_dir(), name).remove().ok();
-            clear_intent(self.settings, self.board, name);
-            generations::forget(self.settings, name);
+            GuestState::discard_copies(self.daemon, name);
+            former_paths::forget(self.daemon, name);
+            backup::forget(self.daemon, name);
+            forget_departure(self.daemon, name);
+            own_storage::forget(self.daemon, name);
+            StampFile::of(self.daemon.state_dir(), name).remove().ok();
+            clear_intent(self.daemon, name);
+            generations::forget(self.daemon, name);
         }
-        operations::forget(self.settings, self.board, name);
+        operations::forget(self.daemon, name);
         let resource = name.to_owned();
-        let answered = worker::run(self.settings, &Job::Remove { resource, step }, answers);
+        let answered = worker::run(self.daemon, &Job::Remove { resource, step }, answers);
         // While the resource was configured, a merge may have brought the peer's lock back.
-        operations::forget(self.settings, self.board, name);
+        operations::forget(self.daemon, name);
         answered
     }
 }
 
 /// Has a worker carry out this host's part in renaming or deleting a guest.
 pub(crate) fn guest_part(
-    settings: &Settings,
+    daemon: &Daemon,
     quorum: &QuorumHandle,
     resource: String,
     part: GuestPart,
     asker: Asker,
 ) -> Outcome {
     if matches!(part, GuestPart::Delete { dry_run: false, .. }) {
-        check_ended(settings, quorum, &resource)?;
+        check_ended(daemon, quorum, &resource)?;
         tracing::info!(
             resource,
             "deleting its guest and its disks, requested by {}",
-            asker_words(settings, asker)
+            asker_words(daemon, asker)
         );
     }
-    let answer =
-        worker::start(settings, &Job::Guest { resource, part }).and_then(worker::answer_of);
+    let answer = worker::start(daemon, &Job::Guest { resource, part }).and_then(worker::answer_of);
     answer.map_err(|error| {
-        let what = format!("twinadm could not do the part of {}", settings.name());
-        ErrorReport::new(Code::PartFailed, what, error.to_string())
+        let what = format!("twinadm could not do the part of {}", daemon.name());
+        Code::PartFailed.error(what, error.to_string())
     })
 }
 
 /// Ends the resource for all voters, even if only the voters still know it.
 pub(crate) fn end_resource(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     claims: &Claims,
     quorum: &QuorumHandle,
     name: &str,
@@ -130,9 +127,9 @@ pub(crate) fn end_resource(
 ) -> Outcome {
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     let id = ResourceId::of_name(name);
-    let resource = match find_resource(settings, name) {
+    let resource = match find_resource(daemon, name) {
         Ok(resource) => Some(resource),
-        Err(report) => match remembers(settings, quorum, id)? {
+        Err(report) => match remembers(daemon, quorum, id)? {
             true => None,
             false => return Err(report),
         },
@@ -140,15 +137,15 @@ pub(crate) fn end_resource(
     // Keeps other orders from bringing it up meanwhile.
     let _claim = match &resource {
         Some(resource) => {
-            let claim = Claim::take(settings, claims, resource, timeout)?;
-            check_unused(Local::new(settings, board, resource))?;
+            let claim = Claim::take(daemon, claims, resource, timeout)?;
+            check_unused(Local::new(daemon, resource))?;
             Some(claim)
         }
         None => None,
     };
     let order = quorum.begin_order_about(id, Order::End, timeout);
     let outcome = quorum.end_order(order, || !asker.is_gone());
-    let ended = errors::order_outcome(outcome, Order::End, timeout, names_for(settings, name))?;
+    let ended = errors::order_outcome(outcome, Order::End, timeout, names_for(daemon, name))?;
     done(
         !ended.already,
         format!("{name} has ended: no node serves it any more"),
@@ -156,14 +153,10 @@ pub(crate) fn end_resource(
 }
 
 /// Whether this node's voter knows a view of the resource.
-fn remembers(
-    settings: &Settings,
-    quorum: &QuorumHandle,
-    id: ResourceId,
-) -> Result<bool, ErrorReport> {
+fn remembers(daemon: &Daemon, quorum: &QuorumHandle, id: ResourceId) -> Result<bool, ErrorReport> {
     match quorum.ask(Question::Why(id)) {
         Some(Answer::Why(why)) => Ok(why.is_some_and(|it| it.view.is_some())),
-        _ => Err(controller_silent(settings)),
+        _ => Err(controller_silent(daemon)),
     }
 }
 
@@ -183,27 +176,30 @@ fn check_unused(local: Local<'_>) -> Result<(), ErrorReport> {
         "{clients} NBD clients are attached on {}",
         local.node_name()
     );
-    Err(ErrorReport::new(Code::ClientsAttached, what, why)
+    Err(Code::ClientsAttached
+        .error(what, why)
         .next("shut them down, then run the command again"))
 }
 
 /// Refuses unless this node's voter knows that the resource has ended. Waits for that news for a while.
-fn check_ended(settings: &Settings, quorum: &QuorumHandle, name: &str) -> Result<(), ErrorReport> {
+fn check_ended(daemon: &Daemon, quorum: &QuorumHandle, name: &str) -> Result<(), ErrorReport> {
     let id = ResourceId::of_name(name);
     // The next beacon of the other node repeats a committed view.
     let mut wait = Wait::new(Timeout::Peer);
-    while settings.node().is_data() {
-        if !remembers(settings, quorum, id)? {
+    while daemon.node().is_data() {
+        if !remembers(daemon, quorum, id)? {
             return Ok(());
         }
         if wait.pause().is_err() {
             break;
         }
     }
-    let what = format!("{name} is not removed from {}", settings.name());
-    let why = match settings.node() {
+    let what = format!("{name} is not removed from {}", daemon.name());
+    let why = match daemon.node() {
         NodeId::ARBITRATOR => "it is the arbitrator, and has no part of it",
         _ => "as far as this node knows, the resource has not ended",
     };
-    Err(ErrorReport::new(Code::StillServed, what, why).next(format!("twinadm remove {name}")))
+    Err(Code::StillServed
+        .error(what, why)
+        .next(format!("twinadm remove {name}")))
 }

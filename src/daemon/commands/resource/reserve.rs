@@ -13,7 +13,7 @@ use super::connection::set_connected;
 use crate::commands::checks::{check_running, find_resource};
 use crate::commands::local::Local;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::state::shards::Shards;
 use twinblk_datapath::api::ShardCommand;
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
@@ -52,19 +52,18 @@ impl Drop for Reserved<'_> {
 /// # Errors
 /// When the client is gone.
 pub(crate) fn reserve(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     shards: &Shards,
     name: &str,
     alone: bool,
     asker: Asker,
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
-    let resource = match find_resource(settings, name) {
+    let resource = match find_resource(daemon, name) {
         Ok(resource) => resource,
         Err(report) => return answers.send(&Reply::Error(report)),
     };
-    let local = Local::new(settings, board, &resource);
+    let local = Local::new(daemon, &resource);
     let reserved = match begin_reservation(local, shards, alone, asker) {
         Ok(reserved) => reserved,
         Err(report) => return answers.send(&Reply::Error(report)),
@@ -83,9 +82,9 @@ fn begin_reservation<'a>(
 ) -> Result<Reserved<'a>, ErrorReport> {
     check_running(local)?;
     let name = local.name();
-    let refused = |id, why: String| {
+    let refused = |id: Code, why: String| {
         let what = format!("{name} cannot be reserved for one process");
-        ErrorReport::new(id, what, why)
+        id.error(what, why)
     };
     let Some(pid) = asker.pid else {
         let why = format!(

@@ -47,7 +47,7 @@ pub(crate) fn suspend_io(
     let mut passing = pass(claims, local.resource, Way::Suspending, false).ok_or_else(|| {
         let what = format!("writes to {name} are not suspended");
         let why = "a command is running that ends an earlier suspension or the role as Primary";
-        ErrorReport::new(Code::OrderUnderWay, what, why)
+        Code::OrderUnderWay.error(what, why)
     })?;
     let is_settled = |it: &Snapshot| it.suspension == Some(Suspension::Settled);
     if local.engine(is_settled) {
@@ -73,7 +73,7 @@ pub(crate) fn suspend_io(
     check_serves(local)?;
     if !has_lease(local, Duration::ZERO) {
         let what = format!("writes to {name} are not suspended, but they wait already");
-        return Err(without_lease(local.settings, what));
+        return Err(without_lease(local.daemon, what));
     }
     let then = match is_last {
         true => "they continue",
@@ -81,13 +81,15 @@ pub(crate) fn suspend_io(
     };
     let what = format!("writes to {name} are not suspended: {then}");
     let why = "earlier writes are still not durable on every replica in sync";
-    Err(ErrorReport::new(Code::TimedOut, what, why).next(format!("twinadm status {name}")))
+    Err(Code::TimedOut
+        .error(what, why)
+        .next(format!("twinadm status {name}")))
 }
 
 /// Lets writes go on, and waits for that: until then the engine may still report that they are suspended.
 pub(crate) fn withdraw_suspension(local: Local<'_>, shards: &Shards) {
     shards.admin(local.resource, AdminRequest::ResumeIo);
-    local.board.wait(Timeout::Commit, |board| {
+    local.daemon.wait(Timeout::Commit, |board| {
         let shard = board.shard_state(local.id());
         shard
             .is_none_or(|it| it.engine.suspension.is_none())
@@ -127,7 +129,7 @@ pub(crate) fn resume_io(
     }
     // Until this has ended, no `suspend-io` may find that writes are suspended already.
     let _passing = pass(claims, local.resource, Way::Leaving, true);
-    let by = asker_words(local.settings, asker);
+    let by = asker_words(local.daemon, asker);
     claims.note_resumed_by(local.id(), Some(by));
     shards.admin(local.resource, AdminRequest::ResumeIo);
     // Without a lease, the peer may have taken over and served guests, also while the snapshots were taken.
@@ -144,14 +146,14 @@ pub(crate) fn resume_io(
         let (node, peer) = (local.node_name(), local.peer_name());
         let what = format!("writes to {name} may have continued before this command");
         let why = format!("{node} has lost its lease, and {peer} may have taken over");
-        let report = ErrorReport::new(Code::NoQuorum, what, why);
+        let report = Code::NoQuorum.error(what, why);
         return Err(report
             .next("discard the snapshots taken since suspend-io")
             .next(format!("twinadm status {name}")));
     }
     let what = format!("no answer about the writes to {name}");
     let why = "the engine did not accept the command in time";
-    Err(ErrorReport::new(Code::TimedOut, what, why))
+    Err(Code::TimedOut.error(what, why))
 }
 
 /// Refuses unless this node is Primary: guests write only there, so only there can writes be held.
@@ -201,7 +203,7 @@ pub(crate) fn check_not_suspended<'a>(
     let what = format!("{} stays Primary on {}", local.name(), local.node_name());
     let why = "writes are suspended (suspend-io), but the next Primary would let them continue";
     let next = format!("twinadm resume-io {}, then try again", local.name());
-    Err(ErrorReport::new(Code::IoSuspended, what, why).next(next))
+    Err(Code::IoSuspended.error(what, why).next(next))
 }
 
 /// Like [`check_not_suspended`] without force, but waits for a snapshot, which suspends writes only for a moment.
@@ -216,13 +218,13 @@ pub(crate) fn pass_after_snapshot<'a>(
     let deadline = Deadline::after(3 * Timeout::Storage.get());
     loop {
         match check() {
-            Err(_) if local.board.read(is_taking) && !deadline.is_over() => {}
+            Err(_) if local.daemon.read(is_taking) && !deadline.is_over() => {}
             // The snapshot may have ended just now.
             result => return result.or_else(|_| check()),
         }
         voice.tell(format!("waiting for a snapshot of {}", local.name()));
         local
-            .board
+            .daemon
             .wait(SPEAKS_EVERY, |board| (!is_taking(board)).then_some(()));
     }
 }
@@ -235,7 +237,7 @@ fn not_suspended(resource: &ResourceConfig, resumed_by: Option<String>) -> Error
         None => "they were not suspended, or a new role or a restart ended that".to_owned(),
     };
     let why = format!("{ended}, and guests have written since");
-    ErrorReport::new(Code::NotSuspended, what, why)
+    Code::NotSuspended.error(what, why)
 }
 
 #[cfg(test)]

@@ -30,14 +30,13 @@ use crate::quorum::handle::QuorumHandle;
 use crate::report::errors;
 use crate::report::progress::{Voice, WORTH_TELLING};
 use crate::state::board::{Board, BoardState, Presence};
+use crate::state::daemon::Daemon;
 use crate::state::replicas;
-use crate::state::settings::Settings;
 use crate::state::shards::Shards;
 use twinblk_datapath::api::{AttachSetup, ResourceSetup, ShardCommand, StampFile};
 use twinblk_datapath::snapshot::{AttachFailure, NbdClient, ShardSnapshot};
-use twinblk_host::config::served_vhost_socket;
 use twinblk_host::config::{
-    OnNoQuorum, ResourceConfig, ResyncConfig, ResyncSnapshot, VolumeConfig,
+    OnNoQuorum, ResourceConfig, ResyncConfig, ResyncSnapshot, VolumeConfig, served_vhost_socket,
 };
 use twinblk_host::disk_owner::neighbours;
 use twinblk_host::wait::{Timeout, Wait, fixed};
@@ -69,18 +68,18 @@ impl<'a> Claim<'a> {
     /// Takes the claim, waiting at most `patience` while another order has it. Refuses if `adjust` has changed or
     /// removed the resource since it was looked up.
     pub(crate) fn take(
-        settings: &Settings,
+        daemon: &Daemon,
         claims: &'a Claims,
         resource: &ResourceConfig,
         patience: Duration,
     ) -> Result<Self, ErrorReport> {
         let claim = Self::take_unknown(claims, resource, patience)?;
-        match settings.resources().with_id(resource.id()) {
+        match daemon.resources().with_id(resource.id()) {
             Some(known) if resource.with_live_values_of(&known).is_none() => Ok(claim),
             Some(_) => {
                 let what = format!("the configuration of {} has just changed", resource.name);
                 let why = "`adjust` applied its files in the meantime";
-                Err(ErrorReport::new(Code::OrderUnderWay, what, why))
+                Err(Code::OrderUnderWay.error(what, why))
             }
             None => Err(no_such_resource(&resource.name)),
         }
@@ -97,7 +96,7 @@ impl<'a> Claim<'a> {
         }
         let what = format!("another command is changing {}", resource.name);
         let why = "only one command at a time can bring a resource up or down";
-        Err(ErrorReport::new(Code::OrderUnderWay, what, why))
+        Err(Code::OrderUnderWay.error(what, why))
     }
 
     /// Takes over a claim that is already set, as by [`claim_what_was_up`].
@@ -126,7 +125,7 @@ pub(crate) fn down(
 ) -> Outcome {
     let mut voice = Voice::new(answers);
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
-    let _claim = Claim::take(local.settings, claims, local.resource, timeout)?;
+    let _claim = Claim::take(local.daemon, claims, local.resource, timeout)?;
     let _passing = check_not_suspended(local, claims, force)?;
     if !force {
         check_no_guests_live_here(local, "up", "down")?;
@@ -173,7 +172,7 @@ pub(crate) fn up(
     asker: &dyn Answers,
 ) -> Outcome {
     let timeout = timeout.unwrap_or(Timeout::Change.get());
-    let claim = Claim::take(local.settings, claims, local.resource, timeout)?;
+    let claim = Claim::take(local.daemon, claims, local.resource, timeout)?;
     let changed;
     wait_left(local, timeout)?;
     if check_running(local).is_err() {
@@ -181,7 +180,7 @@ pub(crate) fn up(
         add(local, shards)?;
         if let Err(report) = attach_disk(local, shards, timeout) {
             // Otherwise the daemon goes on trying, as it did before this order.
-            if !is_retried(local.board, local.id()) {
+            if !is_retried(&local.daemon.board, local.id()) {
                 remove(local, shards, Timeout::Cluster.get())?;
             }
             return Err(report);
@@ -189,7 +188,7 @@ pub(crate) fn up(
     } else {
         changed = make_whole(local, shards, timeout)?;
     }
-    let held_by = held_by(local.board, local.resource);
+    let held_by = held_by(&local.daemon.board, local.resource);
     let outcome = quorum.order(local.resource, Order::Up, timeout, || !asker.is_gone());
     if matches!(outcome, Some(Err(OrderRefusal::UnknownResource))) {
         // The voter store has no room for this resource: remove what was just added.
@@ -214,14 +213,14 @@ fn tell_of_hold(local: Local<'_>, holder: NodeId) -> String {
     let name = local.name();
     // It had served from its peer's disk, and gets a resync only from a Primary.
     if counts_on_only(local, holder.peer()) {
-        let peer = local.settings.node_name(holder.peer());
+        let peer = local.daemon.node_name(holder.peer());
         return format!(
             ", but an operator holds it, and only {peer} has the data; to serve it: twinadm primary {name} --node \
              {peer}"
         );
     }
-    if holder != local.settings.node() {
-        let holder = local.settings.node_name(holder);
+    if holder != local.daemon.node() {
+        let holder = local.daemon.node_name(holder);
         return format!(", but an operator holds it until: twinadm up {name} --node {holder}");
     }
     match is_lifted(local) {
@@ -243,7 +242,7 @@ pub(crate) fn held_by(board: &Board, resource: &ResourceConfig) -> Option<NodeId
 
 /// Whether the voters record, within `Timeout::Peer`, that the hold is over.
 fn is_lifted(local: Local<'_>) -> bool {
-    let lifted = local.board.wait(Timeout::Peer, |board| {
+    let lifted = local.daemon.wait(Timeout::Peer, |board| {
         let view = board.known(local.id()).controller.as_ref()?.view?;
         (!view.held).then_some(())
     });
@@ -277,13 +276,12 @@ pub(crate) fn leave_down(claims: &Claims, shards: &Shards, resource: &ResourceCo
 /// yet, that is logged and the resource comes up without it: it votes and learns, and `monitors::reattach` retries
 /// until it succeeds or an operator takes over. The same goes for an NBD socket that cannot be created.
 pub(crate) fn up_again(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     claims: &Claims,
     shards: &Shards,
     resource: &ResourceConfig,
 ) {
-    let local = Local::new(settings, board, resource);
+    let local = Local::new(daemon, resource);
     let _claim = Claim::inherited(claims, resource);
     // The engine connects on its own. An explicit order to connect would clear a refusal by the peer.
     let Err(failure) = add_and_attach(local, shards) else {
@@ -332,28 +330,28 @@ fn add(local: Local<'_>, shards: &Shards) -> Result<(), ErrorReport> {
     let terms = terms_of(local);
     shards.attachments.begin_add(id);
     // Held until the command is sent, so that a change of these settings reaches the new engine.
-    let resync = local.settings.resync();
+    let resync = local.daemon.resync();
     let setup = setup_of(local, terms, &resync);
     shards.send(ShardCommand::Add(Box::new(setup)));
     drop(resync);
     // Before a disk is attached, and so before any client can be served.
     lock::import_file(local, shards);
-    operations::enforce(local.settings, local.board, shards, local.name());
+    operations::enforce(local.daemon, shards, local.name());
     // An `adjust` at the same moment may have sent its change before this engine existed.
     let now = terms_of(local);
     if now != terms {
         shards.admin(local.resource, AdminRequest::Protocol(now.0));
         shards.admin(local.resource, AdminRequest::AheadTerms(now.1));
     }
-    let known = local.settings.resources().with_id(id);
+    let known = local.daemon.resources().with_id(id);
     let snapshot = known.as_deref().unwrap_or(local.resource).resync_snapshot;
     shards.admin(
         local.resource,
         AdminRequest::SnapshotFirst(snapshot == ResyncSnapshot::Lvm),
     );
-    let waits = ResyncOrder::Wait(resyncs_take_turns(local.settings));
+    let waits = ResyncOrder::Wait(resyncs_take_turns(local.daemon));
     shards.admin(local.resource, AdminRequest::Resync(waits));
-    let added = local.board.wait(Timeout::Cluster, |board| {
+    let added = local.daemon.wait(Timeout::Cluster, |board| {
         let known = board.known(id);
         match &known.add_failed {
             Some(error) => Some(Err(error.clone())),
@@ -369,9 +367,9 @@ fn add(local: Local<'_>, shards: &Shards) -> Result<(), ErrorReport> {
 
 /// Settings that `adjust` may have changed since the resource was looked up: this order waited for others.
 fn terms_of(local: Local<'_>) -> (ReplicationProtocol, AheadTerms) {
-    let known = local.settings.resources().with_id(local.id());
+    let known = local.daemon.resources().with_id(local.id());
     let now = known.as_deref().unwrap_or(local.resource);
-    (local.settings.protocol_of(now), now.ahead)
+    (local.daemon.protocol_of(now), now.ahead)
 }
 
 /// What the shard needs to know of a resource.
@@ -380,17 +378,17 @@ fn setup_of(
     (protocol, ahead): (ReplicationProtocol, AheadTerms),
     resync: &ResyncConfig,
 ) -> ResourceSetup {
-    let (settings, resource) = (local.settings, local.resource);
+    let (daemon, resource) = (local.daemon, local.resource);
     ResourceSetup {
         resource: local.id(),
         name: resource.name.clone(),
         row: resource.row(),
         nbd_socket: local.nbd_socket(),
-        vhost_socket: served_vhost_socket(resource, settings.run_dir(), resource.row().first()),
+        vhost_socket: served_vhost_socket(resource, daemon.run_dir(), resource.row().first()),
         nbd_allow: resource.nbd_allow.clone(),
-        lease: settings.resources().lease(local.id()).unwrap_or_default(),
-        save_watch: settings.save_watch(&resource.name),
-        peer_timeout: settings.config().net.timeout,
+        lease: daemon.resources().lease(local.id()).unwrap_or_default(),
+        save_watch: daemon.save_watch(&resource.name),
+        peer_timeout: daemon.config().net.timeout,
         disk_timeout: resource
             .volumes
             .first()
@@ -400,7 +398,7 @@ fn setup_of(
         resync_rate: resync.max_rate.resync_rate(),
         guest_latency_target: resync.guest_latency_target,
         checksum_first: resync.checksum_first,
-        error_without_quorum: settings.config().quorum.on_no_quorum == OnNoQuorum::IoError,
+        error_without_quorum: daemon.config().quorum.on_no_quorum == OnNoQuorum::IoError,
         forward: resource.forward,
         read_only_export: resource.read_only_export,
         shareable: resource.shareable,
@@ -416,9 +414,9 @@ fn add_refusal(local: Local<'_>, error: Option<String>) -> ErrorReport {
     );
     let Some(error) = error else {
         let why = "the event loop does not answer";
-        return ErrorReport::new(Code::TimedOut, what, why);
+        return Code::TimedOut.error(what, why);
     };
-    let report = ErrorReport::new(Code::DirectoryUnusable, what, error);
+    let report = Code::DirectoryUnusable.error(what, error);
     let socket = local.nbd_socket();
     match socket.as_os_str().len() > SOCKET_PATH_MAX {
         true => report
@@ -433,20 +431,20 @@ pub(crate) fn attach_disk(
     shards: &Shards,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
-    let (settings, resource) = (local.settings, local.resource);
+    let (daemon, resource) = (local.daemon, local.resource);
     // The process that held a busy device may still be exiting (R14).
     let mut busy = Wait::new(Timeout::Thread).slow();
     loop {
         match attach_once(local, shards, timeout)? {
             Ok(()) => {
                 shards.attachments.set_detached(local.name(), false);
-                former_paths::note_attached(settings, resource);
+                former_paths::note_attached(daemon, resource);
                 return Ok(());
             }
             Err(AttachFailure::Open(error)) if error.is_transient() && busy.pause().is_ok() => {}
             Err(failure) => {
                 let report =
-                    errors::attach_report(&failure, resource, settings.node(), local.node_name());
+                    errors::attach_report(&failure, resource, daemon.node(), local.node_name());
                 let report = former_paths::with_advice(local, report);
                 let has_other_volumes = matches!(
                     failure,
@@ -471,23 +469,23 @@ fn attach_once(
     shards: &Shards,
     timeout: Duration,
 ) -> Result<Result<(), AttachFailure>, ErrorReport> {
-    let (settings, resource) = (local.settings, local.resource);
+    let (daemon, resource) = (local.daemon, local.resource);
     let id = local.id();
     let Some(first) = resource.volumes.first() else {
         return Ok(Ok(()));
     };
-    let disk = |volume: &VolumeConfig| volume.replica(settings.node()).disk.clone();
-    let others = settings.resources().all();
+    let disk = |volume: &VolumeConfig| volume.replica(daemon.node()).disk.clone();
+    let others = daemon.resources().all();
     shards.attachments.begin_attach(id);
     shards.send(ShardCommand::Attach {
         resource: id,
         setup: Box::new(AttachSetup {
             disks: resource.volumes.iter().map(disk).collect(),
-            meta: resource.meta(settings.node()),
+            meta: resource.meta(daemon.node()),
             options: first.options,
-            stored: local.board.marks(id),
-            stamp: StampFile::of(settings.state_dir(), local.name()),
-            neighbours: neighbours(others.iter().map(|it| &**it), settings.node(), local.name()),
+            stored: local.daemon.board.marks(id),
+            stamp: StampFile::of(daemon.state_dir(), local.name()),
+            neighbours: neighbours(others.iter().map(|it| &**it), daemon.node(), local.name()),
         }),
     });
     let ended = shards.attachments.await_attach(id, timeout);
@@ -495,7 +493,7 @@ fn attach_once(
     ended.ok_or_else(|| {
         let what = format!("{} is not attached on {}", local.name(), local.node_name());
         let why = "opening the disk and reading its metadata takes too long";
-        ErrorReport::new(Code::TimedOut, what, why)
+        Code::TimedOut.error(what, why)
     })
 }
 
@@ -511,7 +509,7 @@ fn remove(local: Local<'_>, shards: &Shards, timeout: Duration) -> Result<(), Er
 /// those of a new instance (R14).
 fn wait_left(local: Local<'_>, timeout: Duration) -> Result<(), ErrorReport> {
     let id = local.id();
-    let left = local.board.wait(timeout, |board| {
+    let left = local.daemon.wait(timeout, |board| {
         (board.known(id).presence != Presence::Leaving).then_some(())
     });
     left.ok_or_else(|| still_leaving(local))
@@ -520,7 +518,8 @@ fn wait_left(local: Local<'_>, timeout: Duration) -> Result<(), ErrorReport> {
 fn still_leaving(local: Local<'_>) -> ErrorReport {
     let name = local.name();
     let what = format!("{name} is not down on {} yet", local.node_name());
-    ErrorReport::new(Code::TimedOut, what, errors::STILL_LEAVING)
+    Code::TimedOut
+        .error(what, errors::STILL_LEAVING)
         .next("fix the disk that does not answer; the rest is then done automatically")
         .next(format!("then: twinadm up {name}"))
 }
@@ -564,15 +563,15 @@ fn end_leaving(
 }
 
 /// Whether a guest or another NBD client will wait for this daemon while it is stopped.
-pub(crate) fn has_clients(settings: &Settings, board: &Board) -> bool {
-    let is_connected = board.read(|board| {
+pub(crate) fn has_clients(daemon: &Daemon) -> bool {
+    let is_connected = daemon.read(|board| {
         board.resources.iter().any(|(id, known)| {
             let shard = known.shard.as_ref();
             shard.is_some_and(|it| !it.nbd_clients.is_empty()) || has_guest(board, *id)
         })
     });
-    let mut running = running_resources(settings, board).into_iter();
-    is_connected || running.any(|it| !idle_clients(Local::new(settings, board, &it)).is_empty())
+    let mut running = running_resources(daemon).into_iter();
+    is_connected || running.any(|it| !idle_clients(Local::new(daemon, &it)).is_empty())
 }
 
 /// Before an orderly stop: hands each resource that nothing uses here to the peer, if the peer can take it.
@@ -580,29 +579,27 @@ pub(crate) fn has_clients(settings: &Settings, board: &Board) -> bool {
 /// client's reconnect delay. A resource is not handed to a copy that nobody has compared yet or that is known
 /// to differ. Resources whose guests are off are handed over, too: when the host shuts down, libvirt stops all
 /// guests before this daemon.
-pub(crate) fn hand_over_all(settings: &Settings, board: &Board, quorum: &QuorumHandle) {
-    let idle = running_resources(settings, board)
-        .into_iter()
-        .filter(|resource| {
-            let id = resource.id();
-            let may_go = board.read(|board| {
-                let known = board.resources.get(&id);
-                let shard = board.shard_state(id);
-                let serves_here =
-                    |it: &ShardSnapshot| it.nbd_clients.iter().any(NbdClient::needs_this_node);
-                shard.is_some_and(|it| {
-                    it.engine.role == Role::Primary
-                        && it.engine.equality != Equality::Assumed
-                        && !serves_here(it)
-                }) && !known.is_some_and(replicas::differs)
-                    && !has_guest(board, id)
-            });
-            // A guest that is between two connections keeps its disk here, too.
-            may_go && idle_clients(Local::new(settings, board, resource)).is_empty()
+pub(crate) fn hand_over_all(daemon: &Daemon, quorum: &QuorumHandle) {
+    let idle = running_resources(daemon).into_iter().filter(|resource| {
+        let id = resource.id();
+        let may_go = daemon.read(|board| {
+            let known = board.resources.get(&id);
+            let shard = board.shard_state(id);
+            let serves_here =
+                |it: &ShardSnapshot| it.nbd_clients.iter().any(NbdClient::needs_this_node);
+            shard.is_some_and(|it| {
+                it.engine.role == Role::Primary
+                    && it.engine.equality != Equality::Assumed
+                    && !serves_here(it)
+            }) && !known.is_some_and(replicas::differs)
+                && !has_guest(board, id)
         });
+        // A guest that is between two connections keeps its disk here, too.
+        may_go && idle_clients(Local::new(daemon, resource)).is_empty()
+    });
     let begun: Vec<_> = idle
         .map(|resource| {
-            let patience = board.read(|board| hand_over_patience(board, resource.id()));
+            let patience = daemon.read(|board| hand_over_patience(board, resource.id()));
             let order = quorum.begin_order(&resource, Order::HandOver, patience);
             (resource, order)
         })
@@ -610,12 +607,14 @@ pub(crate) fn hand_over_all(settings: &Settings, board: &Board, quorum: &QuorumH
     for (resource, order) in begun {
         match quorum.end_order(order, || true) {
             Some(Ok(done)) if !done.already => {
-                let peer = settings.peer_name();
+                let peer = daemon.peer_name();
                 tracing::info!(resource = resource.name, "handed over to {peer}");
                 // Hooks go by the role on the board.
-                board.wait_engine(&resource, Timeout::Brief, |engine| {
-                    engine.role != Role::Primary
-                });
+                daemon
+                    .board
+                    .wait_engine(&resource, Timeout::Brief, |engine| {
+                        engine.role != Role::Primary
+                    });
             }
             Some(Ok(_)) => {}
             _ => tracing::info!(resource = resource.name, "not handed over in time"),
@@ -625,14 +624,14 @@ pub(crate) fn hand_over_all(settings: &Settings, board: &Board, quorum: &QuorumH
 
 /// First half of an orderly stop: makes everything acknowledged durable and holds new requests. The controller
 /// still runs, so that a lease or a view without the peer can be waited for.
-pub(crate) fn quiesce_all(settings: &Settings, board: &Board, shards: &Shards) {
-    let running = running_resources(settings, board);
+pub(crate) fn quiesce_all(daemon: &Daemon, shards: &Shards) {
+    let running = running_resources(daemon);
     for resource in &running {
         shards.admin(resource, AdminRequest::Quiesce(QuiesceId::LAST));
     }
     let ids: Vec<_> = running.iter().map(|resource| resource.id()).collect();
     // By then a peer that hangs is dropped, and acknowledged writes survive a kill anyway.
-    let unflushed = await_flushes(board, &ids, Timeout::Thread.get());
+    let unflushed = await_flushes(&daemon.board, &ids, Timeout::Thread.get());
     for resource in running.iter().filter(|it| unflushed.contains(&it.id())) {
         tracing::warn!(
             resource = resource.name,
@@ -644,8 +643,8 @@ pub(crate) fn quiesce_all(settings: &Settings, board: &Board, shards: &Shards) {
 /// Second half of an orderly stop, after the controller has ended: it must not take the closing sessions for a
 /// lost peer and remove it from the view, since that peer should take over. Nothing is recorded as `down`, so
 /// all resources come up again at the next start, and a Primary in the view is Primary again.
-pub(crate) fn remove_all(settings: &Settings, board: &Board, shards: &Shards, comes_back: bool) {
-    let running = running_resources(settings, board);
+pub(crate) fn remove_all(daemon: &Daemon, shards: &Shards, comes_back: bool) {
+    let running = running_resources(daemon);
     for resource in &running {
         begin_to_leave(shards, resource, comes_back);
     }
@@ -653,16 +652,16 @@ pub(crate) fn remove_all(settings: &Settings, board: &Board, shards: &Shards, co
     let detached_by = clock::now().plus(Timeout::Disk.get());
     let gone_by = detached_by.plus(Timeout::Thread.get());
     for resource in running {
-        let local = Local::new(settings, board, &resource);
+        let local = Local::new(daemon, &resource);
         if let Err(report) = end_leaving(local, shards, detached_by, gone_by) {
             tracing::warn!(resource = resource.name, "{} ({})", report.what, report.why);
         }
     }
 }
 
-pub(crate) fn running_resources(settings: &Settings, board: &Board) -> Vec<Arc<ResourceConfig>> {
-    let all = settings.resources().all().into_iter();
-    all.filter(|resource| check_running(Local::new(settings, board, resource)).is_ok())
+pub(crate) fn running_resources(daemon: &Daemon) -> Vec<Arc<ResourceConfig>> {
+    let all = daemon.resources().all().into_iter();
+    all.filter(|resource| check_running(Local::new(daemon, resource)).is_ok())
         .collect()
 }
 

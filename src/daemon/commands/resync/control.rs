@@ -11,8 +11,8 @@ use crate::commands::checks::check_running;
 use crate::commands::local::Local;
 use crate::commands::{Outcome, done};
 use crate::state::board::{Publisher, subject};
+use crate::state::daemon::Daemon;
 use crate::state::replicas::is_target;
-use crate::state::settings::Settings;
 use crate::state::shards::Shards;
 use twinblk_host::config::size_text;
 use twinblk_host::wait::Timeout;
@@ -60,7 +60,9 @@ pub(crate) fn set_resync_rate(
     let rate = rate.ok_or_else(|| {
         let what = format!("the speed of resyncs of {name} is not changed");
         let why = "with a rate of 0, a resync would never end; to pause it, use pause-sync";
-        ErrorReport::new(Code::BadRequest, what, why).next(format!("twinadm pause-sync {name}"))
+        Code::BadRequest
+            .error(what, why)
+            .next(format!("twinadm pause-sync {name}"))
     })?;
     let speed = match rate {
         ResyncRate::Unlimited => "as fast as disks and link allow".to_owned(),
@@ -111,14 +113,14 @@ fn order_resync(
     }
     let what = format!("no answer about the resyncs of {}", local.name());
     let why = "the engine did not accept the command in time";
-    Err(ErrorReport::new(Code::TimedOut, what, why))
+    Err(Code::TimedOut.error(what, why))
 }
 
 /// Whether a resync into this node may have to wait for others. Then each one asks for its turn before it begins,
 /// so that its replica stays whole until then.
-pub(crate) fn resyncs_take_turns(settings: &Settings) -> bool {
-    let parallel = usize::try_from(settings.resync().parallel).unwrap_or(usize::MAX);
-    settings.resources().all().len() > parallel
+pub(crate) fn resyncs_take_turns(daemon: &Daemon) -> bool {
+    let parallel = usize::try_from(daemon.resync().parallel).unwrap_or(usize::MAX);
+    daemon.resources().all().len() > parallel
 }
 
 /// Remembers which resyncs into this node go before the others.

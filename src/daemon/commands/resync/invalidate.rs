@@ -16,8 +16,8 @@ use crate::commands::local::Local;
 use crate::commands::volume::resize::engine_silent;
 use crate::commands::{Outcome, done};
 use crate::state::board::BoardState;
+use crate::state::daemon::Daemon;
 use crate::state::guest_state::is_heard;
-use crate::state::settings::Settings;
 use crate::state::shards::Shards;
 use twinblk_host::config::{ResourceConfig, size_text};
 use twinblk_host::wait::Timeout;
@@ -66,19 +66,19 @@ pub(crate) fn invalidate(
     yes_discard: Option<u64>,
     timeout: Option<Duration>,
 ) -> Outcome {
-    check_peer(local.settings, Some(from))?;
+    check_peer(local.daemon, Some(from))?;
     check_running(local)?;
     let known = known(local).ok_or_else(|| engine_silent(local.resource))?;
     if is_copying_all(&known.engine) {
         let message = format!("all of {} is being copied from {from}", local.name());
         return done(false, format!("{message} already"));
     }
-    check_may_invalidate(local.settings, local.resource, from, &known)?;
-    check_discard(local.settings, local.resource, from, &known, yes_discard)?;
-    let Some(_sole) = Sole::of(&local.settings.resources().invalidating, local.id()) else {
+    check_may_invalidate(local.daemon, local.resource, from, &known)?;
+    check_discard(local.daemon, local.resource, from, &known, yes_discard)?;
+    let Some(_sole) = Sole::of(&local.daemon.resources().invalidating, local.id()) else {
         let why = "another client is waiting for the same command".to_owned();
-        let what = refusing(local.settings, local.name(), from);
-        return Err(ErrorReport::new(Code::OrderUnderWay, what, why));
+        let what = refusing(local.daemon, local.name(), from);
+        return Err(Code::OrderUnderWay.error(what, why));
     };
     let before = known.engine.invalidations;
     let given_up = |it: &Snapshot| it.invalidations > before;
@@ -120,7 +120,7 @@ fn check_kept(
         )
     };
     let next = format!("twinadm status {name}");
-    Err(ErrorReport::new(Code::TimedOut, what, why).next(next))
+    Err(Code::TimedOut.error(what, why).next(next))
 }
 
 /// Collects what decides about the order. A peer that has just started gets time for its first word about the
@@ -128,9 +128,9 @@ fn check_kept(
 fn known(local: Local<'_>) -> Option<Known> {
     let told = |known: &Known| known.peer.is_some() || !known.peer_seen;
     let patient = local
-        .board
+        .daemon
         .wait(Timeout::Brief, |board| known_to(local, board).filter(told));
-    patient.or_else(|| local.board.read(|board| known_to(local, board)))
+    patient.or_else(|| local.daemon.read(|board| known_to(local, board)))
 }
 
 fn known_to(local: Local<'_>, board: &BoardState) -> Option<Known> {
@@ -139,20 +139,20 @@ fn known_to(local: Local<'_>, board: &BoardState) -> Option<Known> {
         engine: known.shard.as_ref()?.engine.clone(),
         view: known.controller.as_ref().and_then(|it| it.view),
         peer: known.controller.as_ref().and_then(|it| it.peer),
-        peer_seen: is_heard(board, local.settings.peer()),
+        peer_seen: is_heard(board, local.daemon.peer()),
     })
 }
 
 fn check_may_invalidate(
-    settings: &Settings,
+    daemon: &Daemon,
     resource: &ResourceConfig,
     from: &str,
     known: &Known,
 ) -> Result<(), ErrorReport> {
-    let (name, node) = (&resource.name, settings.name());
+    let (name, node) = (&resource.name, daemon.name());
     let engine = &known.engine;
-    let refuse = |id, why: String| ErrorReport::new(id, refusing(settings, name, from), why);
-    require(settings, name, preconditions::invalidate(engine.role))?;
+    let refuse = |id: Code, why: String| id.error(refusing(daemon, name, from), why);
+    require(daemon, name, preconditions::invalidate(engine.role))?;
     if !is_attached(engine) {
         let why = format!("no disk is attached on {node}");
         return Err(refuse(Code::NotAttached, why));
@@ -161,16 +161,16 @@ fn check_may_invalidate(
         let why = format!("no node was ever Primary for {name}: there is nothing to copy");
         return Err(refuse(Code::NoPrimary, why).next(format!("twinadm primary {name}")));
     };
-    if view.in_sync == InSync::only(settings.node()) {
+    if view.in_sync == InSync::only(daemon.node()) {
         let why = format!(
             "{node} has the only up-to-date copy (view {})",
             view.number.0
         );
         return Err(refuse(Code::LastGoodCopy, why));
     }
-    check_not_new(engine, refusing(settings, name, from), name, [node, from])?;
+    check_not_new(engine, refusing(daemon, name, from), name, [node, from])?;
     let connected = engine.connection == ConnectionState::Connected;
-    let named = view.in_sync.contains(settings.node());
+    let named = view.in_sync.contains(daemon.node());
     if !connected && (named || !known.peer_seen) {
         let why = format!("{from} is not connected, but its copy should replace this one");
         return Err(refuse(Code::NodeUnreachable, why).next(format!("twinadm wait-connect {name}")));
@@ -204,7 +204,7 @@ fn check_may_invalidate(
 /// Refuses to throw away writes that only this replica may have, unless the operator accepts that. A replica that
 /// the view left out and that was not overwritten since has them in its marked blocks.
 fn check_discard(
-    settings: &Settings,
+    daemon: &Daemon,
     resource: &ResourceConfig,
     from: &str,
     known: &Known,
@@ -220,47 +220,46 @@ fn check_discard(
     let (name, size) = (&resource.name, size_text(bytes));
     let why = format!(
         "{} has {size} ({blocks} blocks of 4 KiB) that {from} may never have had",
-        settings.name()
+        daemon.name()
     );
     let discard = format!("twinadm invalidate {name} --from {from} --yes-discard={size}");
-    Err(
-        ErrorReport::new(Code::WouldDiscard, refusing(settings, name, from), why)
-            .caused_by(ErrorCause::WouldDiscard { bytes })
-            .next(format!("look first: twinadm split-brain show {name}"))
-            .next(format!("to discard this data: {discard}")),
-    )
+    Err(Code::WouldDiscard
+        .error(refusing(daemon, name, from), why)
+        .caused_by(ErrorCause::WouldDiscard { bytes })
+        .next(format!("look first: twinadm split-brain show {name}"))
+        .next(format!("to discard this data: {discard}")))
 }
 
-fn refusing(settings: &Settings, name: &str, from: &str) -> String {
+fn refusing(daemon: &Daemon, name: &str, from: &str) -> String {
     format!(
         "refusing `invalidate {name} --from {from}` on {}",
-        settings.name()
+        daemon.name()
     )
 }
 
 /// Turns `invalidate-remote` into the `invalidate` that is passed on to the peer.
 pub(crate) fn invalidate_remote(
-    settings: &Settings,
+    daemon: &Daemon,
     resource: &str,
     peer: &str,
     yes_discard: Option<u64>,
     asker: Asker,
 ) -> Result<Verb, ErrorReport> {
-    let resource = find_resource(settings, resource)?;
-    check_peer(settings, Some(peer))?;
+    let resource = find_resource(daemon, resource)?;
+    check_peer(daemon, Some(peer))?;
     if asker.relayed_by.is_some() {
-        let what = format!("{} does not forward a request twice", settings.name());
+        let what = format!("{} does not forward a request twice", daemon.name());
         let why = format!("{peer} has to run the command itself");
         let next = format!(
             "twinadm invalidate {} --from {} --node {peer}",
             resource.name,
-            settings.name()
+            daemon.name()
         );
-        return Err(ErrorReport::new(Code::BadRequest, what, why).next(next));
+        return Err(Code::BadRequest.error(what, why).next(next));
     }
     Ok(Verb::Invalidate {
         resource: resource.name.clone(),
-        from: settings.name().to_owned(),
+        from: daemon.name().to_owned(),
         yes_discard,
     })
 }
@@ -280,7 +279,7 @@ fn check_not_new(
     let why = format!(
         "the replica on {node} is new: nothing of {name} was copied to it yet, so there is nothing to discard"
     );
-    Err(ErrorReport::new(Code::NoDataHere, what, why)
+    Err(Code::NoDataHere.error( what, why)
         .next(format!(
             "it gets the data without this command; to see what it waits for: twinadm status {name} --node {node}"
         ))
@@ -346,8 +345,8 @@ mod tests {
     #[test]
     fn unknown_never_permits_invalidating_a_replica() {
         let (_, host) = crate::tests::pair();
-        let settings = host.settings();
-        let resource = find_resource(&settings, "data").unwrap();
+        let daemon = host.daemon();
+        let resource = find_resource(&daemon, "data").unwrap();
         test_common::assert_unknown_never_permits(
             |[
                 is_peer_in_sync,
@@ -369,7 +368,7 @@ mod tests {
                     if both {
                         InSync::BOTH
                     } else {
-                        InSync::only(settings.node())
+                        InSync::only(daemon.node())
                     }
                 });
                 let known = Known {
@@ -386,8 +385,8 @@ mod tests {
                     }),
                 };
                 let accepted = is_loss_accepted.map(|all| u64::from(all) * BLOCK_LEN);
-                check_may_invalidate(&settings, &resource, "kvm-a", &known).is_ok()
-                    && check_discard(&settings, &resource, "kvm-a", &known, accepted).is_ok()
+                check_may_invalidate(&daemon, &resource, "kvm-a", &known).is_ok()
+                    && check_discard(&daemon, &resource, "kvm-a", &known, accepted).is_ok()
             },
         );
     }

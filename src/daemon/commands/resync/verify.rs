@@ -10,8 +10,8 @@ use crate::commands::checks::{check_mirrored, check_running, find_node, require}
 use crate::commands::local::Local;
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
+use crate::state::daemon::Daemon;
 use crate::state::replicas::is_lost;
-use crate::state::settings::Settings;
 use crate::state::shards::Shards;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
@@ -38,7 +38,7 @@ pub(crate) fn verify(
 ) -> Outcome {
     check_running(local)?;
     if let Compare::Repair(Some(keep)) = &work {
-        find_node(local.settings, keep)?;
+        find_node(local.daemon, keep)?;
     }
     match work {
         Compare::Stop => stop_verify(local, shards, timeout),
@@ -57,13 +57,13 @@ fn check_good_copy(
     let peer = local.peer_name();
     let refuse = |why: String| {
         let what = format!("{name} is not repaired");
-        ErrorReport::new(Code::WouldDiscard, what, why)
+        Code::WouldDiscard.error(what, why)
     };
     let other_way = format!(
         "if {peer}'s copy is the good one: twinadm move {name} {peer}, then run this command there"
     );
     match keep {
-        Some(_) => require(local.settings, name, preconditions::repair(keep, own)),
+        Some(_) => require(local.daemon, name, preconditions::repair(keep, own)),
         None if found_by_peer(peers, local.resource) => {
             let why = format!(
                 "{peer} may know of differences from when it was Primary, and {own}'s blocks would now be \
@@ -128,7 +128,7 @@ fn start_verify(
             true => format!("a repair that keeps the copy of {own} is running"),
             false => "a verify with another purpose is running".to_owned(),
         };
-        let report = ErrorReport::new(Code::OrderUnderWay, refusing(name), why);
+        let report = Code::OrderUnderWay.error(refusing(name), why);
         return Err(report
             .next(format!("twinadm verify {name} --stop"))
             .next("then run the command again"));
@@ -157,13 +157,13 @@ fn start_verify(
 
 /// Adds to a refusal of the Primary how both replicas become up to date. One without a disk never does by itself.
 pub(crate) fn until_in_sync(
-    settings: &Settings,
+    daemon: &Daemon,
     report: ErrorReport,
     resource: &ResourceConfig,
     engine: &Snapshot,
 ) -> ErrorReport {
     let unmet = Unmet::NotInSync(PairWork::Verify, [engine.disk, engine.peer_disk]);
-    report.steps(unmet.advice(&resource.name, settings.peer_name()))
+    report.steps(unmet.advice(&resource.name, daemon.peer_name()))
 }
 
 fn await_verify(
@@ -188,7 +188,7 @@ fn refusing(name: &str) -> String {
 fn no_answer(resource: &ResourceConfig) -> ErrorReport {
     let what = format!("no answer about a verify of {}", resource.name);
     let why = "the engine did not accept the command in time";
-    ErrorReport::new(Code::TimedOut, what, why)
+    Code::TimedOut.error(what, why)
 }
 
 #[cfg(test)]

@@ -10,36 +10,32 @@ use crate::commands::checks::{find_resource, note_command};
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
 use crate::state::board::{Board, Publisher, subject};
+use crate::state::daemon::Daemon;
 use crate::state::history::History;
 use crate::state::replicas::serves;
-use crate::state::settings::Settings;
 use twinblk_host::rpc;
 use twinblk_net::request::Asker;
 
 pub(crate) fn accept_loss(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     losses: &AcceptedLosses,
     peers: &PeerClient,
     history: &History,
     name: &str,
     asker: Asker,
 ) -> Outcome {
-    let resource = find_resource(settings, name)?;
+    let resource = find_resource(daemon, name)?;
     let id = resource.id();
-    let lossy = board.read(|board| {
+    let lossy = daemon.read(|board| {
         Some((
             board.resources.get(&id)?.unaccepted_loss()?,
             serves(board, &resource),
         ))
     });
     let not_served = || {
-        ErrorReport::new(
-            Code::NobodyServes,
-            format!("{name} stays marked lossy"),
-            "no node serves it",
-        )
-        .next(format!("twinadm why {name}"))
+        Code::NobodyServes
+            .error(format!("{name} stays marked lossy"), "no node serves it")
+            .next(format!("twinadm why {name}"))
     };
     match lossy {
         None => done(false, format!("{name} is not marked lossy")),
@@ -47,44 +43,37 @@ pub(crate) fn accept_loss(
             losses.accept(id, view.number);
             let text = format!("{name} is no longer marked lossy");
             let entry = format!("primary --accept-loss: {text}");
-            note_command(settings, history, id, asker, entry);
+            note_command(daemon, history, id, asker, entry);
             done(true, text)
         }
-        Some((view, false)) if view.primary == settings.peer() && asker.relayed_by.is_none() => {
+        Some((view, false)) if view.primary == daemon.peer() && asker.relayed_by.is_none() => {
             let resource = name.to_owned();
             let reply = peers.ask(rpc::verb(Verb::AcceptLoss { resource }))?;
-            follow_accepted_losses(settings, board, losses, peers);
+            follow_accepted_losses(daemon, losses, peers);
             Ok(reply.into())
         }
-        Some((view, false)) if view.primary == settings.peer() => {
+        Some((view, false)) if view.primary == daemon.peer() => {
             let what = format!("{name} stays marked lossy");
-            Err(
-                ErrorReport::new(Code::NobodyServes, what, "that node is not its Primary").next(
-                    format!(
-                        "twinadm primary {name} --accept-loss --node {}",
-                        settings.peer_name()
-                    ),
-                ),
-            )
+            Err(Code::NobodyServes
+                .error(what, "that node is not its Primary")
+                .next(format!(
+                    "twinadm primary {name} --accept-loss --node {}",
+                    daemon.peer_name()
+                )))
         }
         Some(_) => Err(not_served()),
     }
 }
 
 /// Learns which losses were accepted on the peer. Asks only while a view of the peer is shown as lossy here.
-pub(crate) fn follow_accepted_losses(
-    settings: &Settings,
-    board: &Board,
-    losses: &AcceptedLosses,
-    peers: &PeerClient,
-) {
-    let lossy: Vec<_> = board.read(|board| {
+pub(crate) fn follow_accepted_losses(daemon: &Daemon, losses: &AcceptedLosses, peers: &PeerClient) {
+    let lossy: Vec<_> = daemon.read(|board| {
         let views = board
             .resources
             .iter()
             .filter_map(|(id, it)| Some((*id, it.unaccepted_loss()?)));
         views
-            .filter(|(_, view)| view.primary == settings.peer())
+            .filter(|(_, view)| view.primary == daemon.peer())
             .collect()
     });
     if lossy.is_empty() {
@@ -92,7 +81,7 @@ pub(crate) fn follow_accepted_losses(
     }
     let theirs = peers.view(None);
     for (id, view) in lossy {
-        let shown = theirs.resource(&settings.resource_name(id));
+        let shown = theirs.resource(&daemon.resource_name(id));
         if shown.is_some_and(|it| {
             it.role == Some(Role::Primary) && it.view == Some(view.number.0) && !it.lossy
         }) {

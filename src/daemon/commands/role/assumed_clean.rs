@@ -36,7 +36,7 @@ pub(crate) fn check_said_equal(local: Local<'_>) -> Result<(), ErrorReport> {
     let (why, next) = match equality {
         Equality::Known | Equality::Assumed => return Ok(()),
         Equality::SaidOfOne(said) => {
-            let said = local.settings.node_name(said);
+            let said = local.daemon.node_name(said);
             let other = if said == node { peer } else { node };
             let why = format!(
                 "{said} was set up as if both disks were equal (--assume-clean), but {other} was not, or a guest \
@@ -70,7 +70,7 @@ pub(crate) fn check_said_equal(local: Local<'_>) -> Result<(), ErrorReport> {
          node: twinadm primary {name} --force"
     );
     let what = format!("{node} may not become Primary for {name}");
-    let report = ErrorReport::new(Code::EqualityDoubtful, what, why);
+    let report = Code::EqualityDoubtful.error(what, why);
     let next = next.into_iter().chain([overwrites]);
     Err(report.steps(next))
 }
@@ -87,7 +87,8 @@ pub(crate) fn check_compared(local: Local<'_>) -> Result<(), ErrorReport> {
     let why = format!(
         "{peer}'s copy was only declared equal (create-md --assume-clean), and was not compared yet"
     );
-    Err(ErrorReport::new(Code::NotCompared, what, why)
+    Err(Code::NotCompared
+        .error(what, why)
         .next(format!("twinadm verify {name} --wait"))
         .next("then run this command again"))
 }
@@ -98,11 +99,11 @@ fn meet(local: Local<'_>) -> Option<Equality> {
         Meeting::Awaited | Meeting::Unlikely => None,
     };
     // The last beacon may be older than the command.
-    let soon = local.board.wait(Timeout::Brief.get() / 2, over);
-    let patient = || match local.board.read(|board| meeting(local, board)) {
+    let soon = local.daemon.wait(Timeout::Brief.get() / 2, over);
+    let patient = || match local.daemon.read(|board| meeting(local, board)) {
         // Only a replica that was declared equal waits for a peer that seems not to have the resource up.
         Meeting::Unlikely if !local.engine(|it| it.equality == Equality::Assumed) => None,
-        _ => local.board.wait(Timeout::Thread, over),
+        _ => local.daemon.wait(Timeout::Thread, over),
     };
     soon.or_else(patient)
 }
@@ -116,7 +117,7 @@ fn meeting(local: Local<'_>, board: &BoardState) -> Meeting {
     let greets = shard.engine.connection == ConnectionState::Connecting;
     match controller.peer {
         _ if controller.view.is_some() => Meeting::Over(Equality::Known),
-        _ if !greets || !is_heard(board, local.settings.peer()) => {
+        _ if !greets || !is_heard(board, local.daemon.peer()) => {
             Meeting::Over(shard.engine.equality)
         }
         Some(peer) if peer.up => Meeting::Awaited,

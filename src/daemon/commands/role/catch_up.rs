@@ -71,7 +71,8 @@ pub(crate) fn let_peer_catch_up<'a>(
         LAG_MAX.as_secs(),
         patience.as_secs()
     );
-    Err(ErrorReport::new(Code::TimedOut, what, why)
+    Err(Code::TimedOut
+        .error(what, why)
         .next(format!("give it more time: {command} --timeout 5m"))
         .next(format!(
             "to see how far behind it is: lag_seconds in twinadm status {name} --json"

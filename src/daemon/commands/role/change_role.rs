@@ -22,7 +22,7 @@ use crate::operations::claims::Claims;
 use crate::quorum::handle::QuorumHandle;
 use crate::report::errors;
 use crate::report::progress::Voice;
-use crate::state::settings::{Settings, timing};
+use crate::state::daemon::{Daemon, timing};
 use twinblk_datapath::snapshot::NbdClient;
 use twinblk_host::config::service_of;
 use twinblk_host::wait::{Deadline, Timeout, Wait};
@@ -40,7 +40,9 @@ pub(crate) fn promote(
     answers: &mut dyn Answers,
 ) -> Outcome {
     check_running(local)?;
-    check_not_stopped(local.board, || format!("{} is not promoted", local.name()))?;
+    check_not_stopped(&local.daemon.board, || {
+        format!("{} is not promoted", local.name())
+    })?;
     check_said_equal(local)?;
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     let deadline = Deadline::after(timeout);
@@ -70,7 +72,7 @@ pub(crate) fn promote(
     } else if !has_lease(local, timeout) {
         // A guest that is started now would hang.
         let what = format!("{name} is Primary on {node}, but its requests are held now");
-        return Err(without_lease(local.settings, what));
+        return Err(without_lease(local.daemon, what));
     }
     if !serves {
         let what = format!("{name} does not serve on {node}");
@@ -78,15 +80,17 @@ pub(crate) fn promote(
             "view {} is committed, but the engine has not started to serve",
             ended.view
         );
-        return Err(
-            ErrorReport::new(Code::Unconfirmed, what, why).next(format!("twinadm why {name}"))
-        );
+        return Err(Code::Unconfirmed
+            .error(what, why)
+            .next(format!("twinadm why {name}")));
     }
     match ended.already {
         true => done(false, format!("{name} is Primary on {node} already")),
         false => {
             let (id, view) = (local.id(), ended.view);
-            let missing = local.board.read(|board| errors::what_is_missing(board, id));
+            let missing = local
+                .daemon
+                .read(|board| errors::what_is_missing(board, id));
             let text = format!("{name} is Primary on {node} in view {view}{missing}");
             done(true, text)
         }
@@ -96,7 +100,7 @@ pub(crate) fn promote(
 /// Waits until a new Primary answers guests, for which its peer must have connected again and granted a lease.
 /// If the peer is gone, the view leaves it out by then.
 fn wait_first_lease(local: Local<'_>, timeout: Duration) {
-    let suspicion = timing(local.settings.config().quorum.timing).suspicion;
+    let suspicion = timing(local.daemon.config().quorum.timing).suspicion;
     let patience = (suspicion + Timeout::Brief).min(timeout);
     let waits = |held| matches!(held, Some(HeldReason::Lease | HeldReason::Peer));
     local.wait_engine(patience, |engine| !waits(engine.held));
@@ -106,7 +110,7 @@ fn wait_first_lease(local: Local<'_>, timeout: Duration) {
 /// the end of its lease; the controller does.
 pub(crate) fn has_lease(local: Local<'_>, patience: Duration) -> bool {
     let id = local.id();
-    let has_one = local.board.wait(patience, |board| {
+    let has_one = local.daemon.wait(patience, |board| {
         let lapsed = board.controller_state(id)?.lease_lapsed;
         let held = board.shard_state(id)?.engine.held;
         (!lapsed && held != Some(HeldReason::Lease)).then_some(())
@@ -115,12 +119,12 @@ pub(crate) fn has_lease(local: Local<'_>, patience: Duration) -> bool {
 }
 
 /// The refusal of a command that is of no use without a lease.
-pub(crate) fn without_lease(settings: &Settings, what: String) -> ErrorReport {
+pub(crate) fn without_lease(daemon: &Daemon, what: String) -> ErrorReport {
     let why = format!(
         "{} has no lease, because it cannot reach a majority of the voters",
-        settings.name()
+        daemon.name()
     );
-    ErrorReport::new(Code::NoQuorum, what, why)
+    Code::NoQuorum.error(what, why)
 }
 
 /// What stands in the way of `primary`, for the progress line; empty if nothing is known.
@@ -200,7 +204,7 @@ pub(crate) fn clients_leave(
     let has_mounts = service_of(local.resource).is_some_and(|it| !it.mounts.is_empty());
     let mut has_service = false;
     let idle = loop {
-        let left = local.board.wait(until, |board| {
+        let left = local.daemon.wait(until, |board| {
             let known = board.resources.get(&local.id());
             let shard = board.shard_state(local.id());
             let shard = shard.filter(|it| order == Order::Down || it.engine.role == Role::Primary);
@@ -244,12 +248,13 @@ pub(crate) fn clients_leave(
     let what = format!("{} {stays} on {}", local.name(), local.node_name());
     if !idle.is_empty() {
         let why = format!("{} has it, and will connect again", client_names(&idle));
-        return Err(ErrorReport::new(Code::ClientsAttached, what, why)
+        return Err(Code::ClientsAttached
+            .error(what, why)
             .next("stop that process, or use --force")
             .next(forget_idle_clients(local)));
     }
     let why = format!("NBD clients are attached: {}", client_names(&clients));
-    Err(ErrorReport::new(Code::ClientsAttached, what, why))
+    Err(Code::ClientsAttached.error(what, why))
 }
 
 pub(crate) fn client_names(clients: &[NbdClient]) -> String {

@@ -11,7 +11,7 @@ pub(crate) fn check_copies_agree(local: Local<'_>) -> Result<(), ErrorReport> {
         return Ok(());
     }
     let (name, here, peer) = (local.name(), local.node_name(), local.peer_name());
-    let (why, mend) = match replicas::is_result_lost(local.board, local.id()) {
+    let (why, mend) = match replicas::is_result_lost(&local.daemon.board, local.id()) {
         true => (
             format!("the record of verifies is lost, so the copy of {peer} may differ"),
             format!("compare them: twinadm verify {name} --wait"),
@@ -23,11 +23,10 @@ pub(crate) fn check_copies_agree(local: Local<'_>) -> Result<(), ErrorReport> {
             ),
         ),
     };
-    Err(
-        ErrorReport::new(Code::LastGoodCopy, format!("{name} stays on {here}"), why)
-            .next(mend)
-            .next(format!(
-                "or, to choose the copy of {peer}: twinadm move {name} {peer} --restart"
-            )),
-    )
+    Err(Code::LastGoodCopy
+        .error(format!("{name} stays on {here}"), why)
+        .next(mend)
+        .next(format!(
+            "or, to choose the copy of {peer}: twinadm move {name} {peer} --restart"
+        )))
 }

@@ -14,8 +14,8 @@ use crate::commands::local::Local;
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
 use crate::state::board::{Board, Presence};
+use crate::state::daemon::{Daemon, timing};
 use crate::state::guest_state::is_heard;
-use crate::state::settings::{Settings, timing};
 use crate::state::shards::Shards;
 use twinblk_datapath::offline_metadata::change_superblock;
 use twinblk_host::config::{MetaPlace, ResourceConfig, size_text};
@@ -47,23 +47,22 @@ pub(crate) fn check_first_primary(
     force: bool,
     asker: Asker,
 ) -> Result<(), ErrorReport> {
-    let settings = local.settings;
-    let peer = settings.peer();
+    let daemon = local.daemon;
+    let peer = daemon.peer();
     if local.view().is_some() || check_running(local).is_err() {
         return Ok(());
     }
-    let heard = local.board.wait(Timeout::Brief.get() / 2, |board| {
-        is_heard(board, settings.peer()).then_some(())
+    let heard = local.daemon.wait(Timeout::Brief.get() / 2, |board| {
+        is_heard(board, daemon.peer()).then_some(())
     });
     let ask = |gives_way| peers.ask_as(asker, peer, rpc::room(local.name(), None, gives_way));
     let there = match heard {
-        Some(()) => peer_disks(ask(false), || still_hears_peer(settings, local.board)),
+        Some(()) => peer_disks(ask(false), || still_hears_peer(daemon)),
         None => PeerDisks::Absent,
     };
-    let here = new_disks(settings, local.resource);
+    let here = new_disks(daemon, local.resource);
     let decided = first_promotion::decide(here.as_deref(), &there, force);
-    if decided.map_err(|it| refused_first(settings, local.name(), it))? == Approval::OverwritesPeer
-    {
+    if decided.map_err(|it| refused_first(daemon, local.name(), it))? == Approval::OverwritesPeer {
         // Without an answer the peer refuses to have its data overwritten, and `status` says what to do.
         ask(true).ok();
     }
@@ -72,27 +71,27 @@ pub(crate) fn check_first_primary(
 
 /// Whether the peer, which did not answer, is alive all the same. One that has just died still counts as seen, so
 /// this waits until it would be lost.
-fn still_hears_peer(settings: &Settings, board: &Board) -> bool {
-    let patience = timing(settings.config().quorum.timing).suspicion + Timeout::Brief.get();
-    let lost = board.wait(patience, |board| {
-        (!is_heard(board, settings.peer())).then_some(())
+fn still_hears_peer(daemon: &Daemon) -> bool {
+    let patience = timing(daemon.config().quorum.timing).suspicion + Timeout::Brief.get();
+    let lost = daemon.wait(patience, |board| {
+        (!is_heard(board, daemon.peer())).then_some(())
     });
     lost.is_none()
 }
 
 /// Lets the data of the peer, which becomes the first Primary, be copied over those on this node's new disks.
 pub(crate) fn give_way(local: Local<'_>, shards: &Shards) -> Outcome {
-    let settings = local.settings;
+    let daemon = local.daemon;
     let (name, node) = (local.name(), local.node_name());
     match local.presence() {
         Presence::Away => {
             let names = local.resource.replica_ids();
             let change = |it: &mut Superblock| {
-                if it.node == settings.node() && names.contains(&it.resource) {
+                if it.node == daemon.node() && names.contains(&it.resource) {
                     it.give_way();
                 }
             };
-            change_superblock(&local.resource.meta(settings.node()), change).map_err(|error| {
+            change_superblock(&local.resource.meta(daemon.node()), change).map_err(|error| {
                 let what = format!("the metadata of {name} on {node} cannot be changed");
                 twinblk_host::system_error::report(what, &error)
             })?;
@@ -104,12 +103,9 @@ pub(crate) fn give_way(local: Local<'_>, shards: &Shards) -> Outcome {
 
 /// What is on this node's disks of a new resource. Empty if the replica is not new or was declared equal; `None`
 /// if a disk does not answer in time.
-pub(crate) fn new_disks(settings: &Settings, resource: &ResourceConfig) -> Option<Vec<NewDisk>> {
-    let replicas = resource
-        .volumes
-        .iter()
-        .map(|it| it.replica(settings.node()));
-    let meta = resource.meta(settings.node());
+pub(crate) fn new_disks(daemon: &Daemon, resource: &ResourceConfig) -> Option<Vec<NewDisk>> {
+    let replicas = resource.volumes.iter().map(|it| it.replica(daemon.node()));
+    let meta = resource.meta(daemon.node());
     let disks: Vec<_> = replicas.map(|it| it.disk.clone()).collect();
     let (found, told) = mpsc::channel();
     // Fails if the caller has given up waiting for a disk that hung.
@@ -119,8 +115,8 @@ pub(crate) fn new_disks(settings: &Settings, resource: &ResourceConfig) -> Optio
     Wait::new(Timeout::Disk).recv(&told).known()
 }
 
-fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> ErrorReport {
-    let (node, peer) = (settings.name(), settings.peer_name());
+fn refused_first(daemon: &Daemon, name: &str, refusal: Refusal<'_>) -> ErrorReport {
+    let (node, peer) = (daemon.name(), daemon.peer_name());
     let what = format!("{node} does not become the first Primary of {name}");
     let said = |it: &NewDisk, on: &str| {
         let content = it.content.as_deref().unwrap_or("something");
@@ -128,7 +124,7 @@ fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> Error
     };
     let primary = format!("twinadm primary {name}");
     let not_yet = |id: Code, why: String| {
-        ErrorReport::new(id, format!("{what} yet"), why).next(format!("try again: {primary}")).next(format!(
+        id.error( format!("{what} yet"), why).next(format!("try again: {primary}")).next(format!(
 "if the data of {node} is good, and that of the other node may be lost: {primary} --force"))
     };
     match refusal {
@@ -151,7 +147,7 @@ fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> Error
                 "{disk} of {on} was all zeroes when it was attached, but was written to since: this data would \
                  not be copied"
             );
-            ErrorReport::new(Code::DataElsewhere, what, why)
+            Code::DataElsewhere.error( what, why)
                 .next(format!(
                     "on {on}, so that the disk is checked again: twinadm down {name}; twinadm up {name}"
                 ))
@@ -162,7 +158,8 @@ fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> Error
                 "{}, but no data is recognised on the disk here, which would be copied over it",
                 said(there, peer)
             );
-            ErrorReport::new(Code::DataElsewhere, what, why)
+            Code::DataElsewhere
+                .error(what, why)
                 .next(format!("on {peer}: twinadm up {name}"))
                 .next(format!("then, on {peer}: {primary}"))
                 .next(format!(
@@ -176,7 +173,7 @@ fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> Error
                 said(here, node),
                 said(there, peer)
             );
-            ErrorReport::new(Code::DataElsewhere, what, why)
+            Code::DataElsewhere.error( what, why)
                 .next(format!(
                     "if the data of {node} is good, and that of {peer} may be lost: {primary} --force"
                 ))
@@ -193,7 +190,7 @@ fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> Error
                 size_text(there.volume_bytes)
             );
             let (bytes, disk) = (here.volume_bytes, quoted(&there.disk));
-            ErrorReport::new(Code::DataElsewhere, what, why)
+            Code::DataElsewhere.error( what, why)
                 .next(format!(
                     "on {peer}: lvextend -L {bytes}b {disk} (a file: truncate -s {bytes} {disk})"
                 ))
@@ -277,7 +274,7 @@ mod tests {
     }
 
     fn error(id: Code) -> Result<RoomReport, RpcError> {
-        let report = ErrorReport::new(id, "vm-web is not up on kvm-b", "its disk hangs");
+        let report = id.error("vm-web is not up on kvm-b", "its disk hangs");
         Err(report.into())
     }
 

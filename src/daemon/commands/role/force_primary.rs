@@ -14,9 +14,9 @@ use crate::commands::query::why::{self, controller_silent};
 use crate::commands::role::change_role::promote;
 use crate::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::state::board::{Board, ResourceBoard};
+use crate::state::daemon::{Daemon, timing};
 use crate::state::guest_state::is_heard;
 use crate::state::history::History;
-use crate::state::settings::{Settings, timing};
 use twinblk_host::config::ResourceConfig;
 use twinblk_net::request::Answers;
 use twinblk_quorum::controller::{Blocker, ForceLoss, Keeper, Order, Why};
@@ -80,7 +80,7 @@ pub(crate) fn force_primary(
     }
     // A node that has just died still seems alive, and then there may be no majority. The order would wait in
     // vain, so it waits only until that is clear, and then says what force would lose.
-    let grant = timing(local.settings.config().quorum.timing).grant;
+    let grant = timing(local.daemon.config().quorum.timing).grant;
     let patience = match quorum.ask(Question::Why(local.id())) {
         Some(Answer::Why(Some(why))) if why.view.is_some() => patience(
             &why.order_blockers,
@@ -119,12 +119,12 @@ pub(crate) fn forced_order(
         let (name, node) = (local.name(), local.node_name());
         let what = format!("{name} cannot be served from {node}, not even by force");
         let why = format!("{node} only has data of a removed resource that had the same name");
-        return Err(ErrorReport::new(Code::Unrelated, what, why).next(format!(
+        return Err(Code::Unrelated.error(what, why).next(format!(
             "to see what to do with it: twinadm status {name} --node {node}"
         )));
     }
     let Some(Answer::Why(Some(why))) = quorum.ask(Question::Why(local.id())) else {
-        return Err(controller_silent(local.settings));
+        return Err(controller_silent(local.daemon));
     };
     // Whether the order can do without force is decided by the controller.
     if is_confirmed(local.name(), why.view.map(|view| view.number), yes_lose) {
@@ -139,16 +139,16 @@ pub(crate) fn forced_order(
 }
 
 fn would_lose(local: Local<'_>, history: &History, why: &Why) -> ErrorReport {
-    let settings = local.settings;
+    let daemon = local.daemon;
     let (name, node) = (local.name(), local.node_name());
     let peer = local.peer_name();
     let engine = local.snapshot();
     let kept = local.read(|known| known.snapshot.clone());
     let told = why::told(local, why, engine.as_ref());
     let mut reasons = vec![format!("this would lose {}", told.force_loses().0)];
-    reasons.push(peer_words(settings, local.board, why));
+    reasons.push(peer_words(daemon, why));
     if let Some(view) = &why.view {
-        let counts = view.in_sync.contains(settings.node());
+        let counts = view.in_sync.contains(daemon.node());
         let state = if counts { "in sync" } else { "outdated" };
         reasons.push(format!(
             "{node} is {state} in view {}{}",
@@ -166,7 +166,7 @@ fn would_lose(local: Local<'_>, history: &History, why: &Why) -> ErrorReport {
             "there is no quorum: {node} would promote itself alone, even if {peer} has taken over meanwhile"
         ));
     }
-    if why.force_loss(settings.node()) == ForceLoss::Nothing {
+    if why.force_loss(daemon.node()) == ForceLoss::Nothing {
         reasons.push(format!(
             "but it may cause a split brain, which ends only when you discard the data of {peer}"
         ));
@@ -175,11 +175,11 @@ fn would_lose(local: Local<'_>, history: &History, why: &Why) -> ErrorReport {
         reasons.push("its guests lose their disk for a moment, and must be restarted".to_owned());
     }
     let what = format!("refusing `primary {name} --force` on {node}");
-    let mut report = ErrorReport::new(Code::WouldLose, what, reasons.join("; "));
+    let mut report = Code::WouldLose.error(what, reasons.join("; "));
     let see_peer =
         format!("to lose nothing, see what {peer} has: twinadm status {name} --node {peer}");
-    let peer_answers = local.board.read(|board| is_heard(board, settings.peer()));
-    let instead = match why.force_loss(settings.node()) {
+    let peer_answers = local.daemon.read(|board| is_heard(board, daemon.peer()));
+    let instead = match why.force_loss(daemon.node()) {
         ForceLoss::Replica(
             Blocker::PeerKeptMore { ahead: true, .. }
             | Blocker::PeerKeptMore {
@@ -217,17 +217,15 @@ fn would_lose(local: Local<'_>, history: &History, why: &Why) -> ErrorReport {
 }
 
 /// Whether the peer may be serving, as far as this node can tell.
-fn peer_words(settings: &Settings, board: &Board, why: &Why) -> String {
-    let peer = settings.peer();
-    let name = settings.node_name(peer);
-    let seen = board.read(|board| {
+fn peer_words(daemon: &Daemon, why: &Why) -> String {
+    let peer = daemon.peer();
+    let name = daemon.node_name(peer);
+    let seen = daemon.read(|board| {
         let voter = board.node.as_ref().map(|node| node.voters[peer.index()]);
         voter.map(|voter| (voter.seen, voter.last_seen))
     });
     let alone = why.view.is_some_and(|view| {
-        view.primary == peer
-            && !view.in_sync.contains(settings.node())
-            && peer != NodeId::ARBITRATOR
+        view.primary == peer && !view.in_sync.contains(daemon.node()) && peer != NodeId::ARBITRATOR
     });
     let serves = if alone {
         "it can serve alone, and may be doing so"
@@ -269,7 +267,8 @@ mod tests {
     #[test]
     fn a_refused_force_keeps_the_advice_to_force_another_verb() {
         let create = "then: twinadm create-md web --force";
-        let refusal = ErrorReport::new(Code::Unrelated, "what", "why")
+        let refusal = Code::Unrelated
+            .error("what", "why")
             .next("to keep this data: twinadm primary web --force")
             .next(create);
         assert_eq!(without_own_command(refusal, "web").next, [create]);

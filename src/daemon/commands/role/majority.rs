@@ -22,7 +22,7 @@ pub(crate) fn check_majority(local: Local<'_>, order: Order) -> Result<(), Error
     if local.resource.guest.is_none() {
         return Ok(());
     }
-    let may_begin = local.board.wait(Timeout::Peer, |board| {
+    let may_begin = local.daemon.wait(Timeout::Peer, |board| {
         let controller = board.controller_state(local.id());
         let serves = controller.is_some_and(|it| it.activated);
         let seen = votes_seen(board, local.resource);
@@ -34,7 +34,7 @@ pub(crate) fn check_majority(local: Local<'_>, order: Order) -> Result<(), Error
     if may_begin.is_some() {
         return Ok(());
     }
-    let seen = local.board.read(|board| votes_seen(board, local.resource));
+    let seen = local.daemon.read(|board| votes_seen(board, local.resource));
     let refusal = OrderRefusal::Blocked {
         blockers: vec![Blocker::NoQuorum { seen }],
         waited: Timeout::Peer.get(),

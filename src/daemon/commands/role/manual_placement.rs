@@ -14,12 +14,11 @@ use crate::commands::node::adjust::configured_now;
 use crate::report::errors::directory_refusal;
 use crate::report::placement;
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::placement::{Chosen, Mark, PlacementFile};
 use crate::state::readiness::{FailedMigration, migration_blockers};
 use crate::state::replicas::{is_result_lost, serves};
-use crate::state::settings::Settings;
-use twinblk_host::config::ResourceConfig;
-use twinblk_host::config::service_of;
+use twinblk_host::config::{ResourceConfig, service_of};
 use twinblk_host::wait::Timeout;
 use twinblk_net::request::Asker;
 use twinblk_policy::guests::Trial;
@@ -29,15 +28,15 @@ use twinblk_quorum::controller::placement::reach::{Seen, lost};
 /// Records the choice of an order by hand against the preference, before it is carried out: it holds from now
 /// on, whatever happens to this process. `None` for any other order.
 pub(crate) fn begin_choice(
-    settings: &Settings,
+    daemon: &Daemon,
     placement_file: &PlacementFile,
     verb: &Verb,
     asker: Asker,
 ) -> Option<Choice> {
     let (name, chosen) = match verb {
         Verb::Move { resource, to, .. } => {
-            let to = settings.config().node_id(to)?;
-            let chosen = match to == settings.node() {
+            let to = daemon.config().node_id(to)?;
+            let chosen = match to == daemon.node() {
                 true => Chosen::Here,
                 false => Chosen::Away,
             };
@@ -46,10 +45,10 @@ pub(crate) fn begin_choice(
         Verb::Primary { resource, .. } => (resource, Chosen::Here),
         _ => return None,
     };
-    let resource = settings.resources().named(name)?;
+    let resource = daemon.resources().named(name)?;
     let against = match chosen {
-        Chosen::Away => settings.node(),
-        Chosen::Here | Chosen::Unknown => settings.peer(),
+        Chosen::Away => daemon.node(),
+        Chosen::Here | Chosen::Unknown => daemon.peer(),
     };
     if resource.prefer != Some(against) {
         return None;
@@ -57,7 +56,7 @@ pub(crate) fn begin_choice(
     let mark = Mark {
         chosen,
         unix_seconds: clock::unix_millis() / 1000,
-        by: asker_words(settings, asker),
+        by: asker_words(daemon, asker),
     };
     let before = placement_file.mark(name);
     placement_file.begin(name, mark);
@@ -72,7 +71,7 @@ pub(crate) fn begin_choice(
 /// whose client left, may have been carried out or still be. The placement monitor forgets the choice if the
 /// resource is on its preferred node after that.
 pub(crate) fn end_choice(
-    settings: &Settings,
+    daemon: &Daemon,
     placement_file: &PlacementFile,
     choice: &Choice,
     timeout: Option<Duration>,
@@ -87,10 +86,10 @@ pub(crate) fn end_choice(
             .saturating_add(Timeout::Thread.get()),
     };
     placement_file.end(name, clock::now().plus(patience));
-    let Some(resource) = settings.resources().named(name) else {
+    let Some(resource) = daemon.resources().named(name) else {
         return;
     };
-    let wish = wish_of(settings, &resource);
+    let wish = wish_of(daemon, &resource);
     let goes_back = wish.failback != Failback::Never && !wish.manual;
     if let Ok(Reply::Done { message, changed }) = outcome
         && (*changed || choice.is_new)
@@ -99,11 +98,11 @@ pub(crate) fn end_choice(
         // That the resource stays there is news, even if it was there already.
         *changed = true;
         let preferred = match choice.chosen {
-            Chosen::Away => settings.node(),
-            Chosen::Here | Chosen::Unknown => settings.peer(),
+            Chosen::Away => daemon.node(),
+            Chosen::Here | Chosen::Unknown => daemon.peer(),
         };
-        let preferred = settings.node_name(preferred);
-        let node = settings.name();
+        let preferred = daemon.node_name(preferred);
+        let node = daemon.name();
         *message += &format!(
             "; it goes back to {preferred} automatically only after: twinadm up {name} --node {node}"
         );
@@ -118,8 +117,7 @@ pub(crate) fn end_choice(
 /// `up` ends an order by hand that overrides a preference. It also lets this node try the guest again that it
 /// could not start, unless the resource is here now.
 pub(crate) fn end_choice_by_up(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     placement_file: &PlacementFile,
     name: &str,
     outcome: &mut Outcome,
@@ -128,17 +126,17 @@ pub(crate) fn end_choice_by_up(
         return;
     };
     let trial = placement_file.trial(name);
-    let resource = settings.resources().named(name);
+    let resource = daemon.resources().named(name);
     let guest = resource.as_ref().and_then(|it| it.guest.as_ref());
     let noun = guest.map_or("guest", |it| it.noun());
-    let is_here = resource.is_some_and(|it| board.read(|board| serves(board, &it)));
+    let is_here = resource.is_some_and(|it| daemon.read(|board| serves(board, &it)));
     if trial.failed.is_some() && !is_here {
         let failed = None;
         placement_file.note_trial(name, &Trial { failed, ..trial });
         *changed = true;
         *message += &format!(", and its {noun} may be started here again");
     }
-    if FailedMigration::of(settings, name).forget() {
+    if FailedMigration::of(daemon, name).forget() {
         *changed = true;
         *message += ", and its failed migration is dismissed";
     }
@@ -149,18 +147,18 @@ pub(crate) fn end_choice_by_up(
         }
         Ok(false) => {}
         Err(error) => {
-            *outcome = Err(directory_refusal(settings.state_dir(), &error));
+            *outcome = Err(directory_refusal(daemon.state_dir(), &error));
         }
     }
 }
 
-pub(crate) fn wish_of(settings: &Settings, resource: &ResourceConfig) -> Wish {
+pub(crate) fn wish_of(daemon: &Daemon, resource: &ResourceConfig) -> Wish {
     Wish {
         prefer: resource.prefer,
         failback: resource.failback,
         hold_down: resource.hold_down,
         priority: resource.priority,
-        manual: configured_now(settings, resource).failover == Failover::Manual,
+        manual: configured_now(daemon, resource).failover == Failover::Manual,
     }
 }
 
@@ -176,14 +174,14 @@ pub(crate) fn place_of(
         failed.map(|why| format!("{why}; once that is fixed, on that node: twinadm up {name}"));
     let obstacle = local.read(|known| Some(known.guest.readiness.obstacles.first()?.what.clone()));
     let shown = local.read(|known| known.placement);
-    let automation = local.board.read(|board| board.automation);
+    let automation = local.daemon.read(|board| board.automation);
     let can_start = local.guest_shown().is_some_and(|guest| guest.can_start);
-    let blockers = migration_blockers(local.board, name);
+    let blockers = migration_blockers(&local.daemon.board, name);
     let mark = placement_file.mark(local.name());
     let went = placement_file.went(name);
     Some(placement::tell(&placement::Told {
         names: local.names(),
-        is_preferred: prefer == local.settings.node(),
+        is_preferred: prefer == local.daemon.node(),
         mark: mark.as_ref(),
         automation,
         guest_fails: match local.resource.guest.is_some() && !can_start {
@@ -193,8 +191,8 @@ pub(crate) fn place_of(
         },
         migration_blocker: blockers.first().map(|it| it.what.as_str()),
         went: &went,
-        is_verify_lost: is_result_lost(local.board, local.id()),
-        failback: &placement::wish_text(&wish_of(local.settings, local.resource)),
+        is_verify_lost: is_result_lost(&local.daemon.board, local.id()),
+        failback: &placement::wish_text(&wish_of(local.daemon, local.resource)),
         shown,
         now: clock::now(),
         unix_seconds: clock::unix_millis() / 1000,

@@ -47,15 +47,14 @@ use crate::report::errors;
 use crate::report::errors::guest_fault;
 use crate::report::progress::Voice;
 use crate::state::board::{Board, BoardState};
+use crate::state::daemon::{Daemon, timing};
 use crate::state::guest_moves::GuestMoves;
 use crate::state::guest_rules::Departure;
 use crate::state::placement::PlacementFile;
 use crate::state::replicas;
-use crate::state::settings::{Settings, timing};
 use crate::state::shards::Shards;
 use crate::state::workload_handle::WorkloadRequest;
-use twinblk_host::config::service_of;
-use twinblk_host::config::{GuestConfig, ResourceConfig, Workloads};
+use twinblk_host::config::{GuestConfig, ResourceConfig, Workloads, service_of};
 use twinblk_host::wait::Timeout;
 use twinblk_net::request::Asker;
 use twinblk_policy::guests::Stop;
@@ -75,8 +74,7 @@ pub(crate) struct HandedOver {
 
 /// Hands resources to the peer, for `move`, `node drain` and automatic placement.
 pub(crate) struct Mover {
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) board: Board,
+    pub(crate) daemon: Arc<Daemon>,
     pub(crate) claims: Arc<Claims>,
     pub(crate) moves: Arc<GuestMoves>,
     pub(crate) quorum: Arc<QuorumHandle>,
@@ -99,7 +97,7 @@ pub(crate) struct Prepared<'a> {
 
 impl Mover {
     pub(crate) fn local<'a>(&'a self, resource: &'a ResourceConfig) -> Local<'a> {
-        Local::new(&self.settings, &self.board, resource)
+        Local::new(&self.daemon, resource)
     }
 
     /// See [`notice_start`]. A command calls this before it chooses how to stop the guest.
@@ -109,8 +107,7 @@ impl Mover {
 
     pub(crate) fn power(&self) -> Power<'_> {
         Power {
-            settings: &self.settings,
-            board: &self.board,
+            daemon: &self.daemon,
             peers: &self.peers,
         }
     }
@@ -125,24 +122,25 @@ impl Mover {
         voice: &mut Voice<'_>,
     ) -> Outcome {
         let (local, name) = (self.local(resource), &resource.name);
-        check_not_stopped(&self.board, || format!("{name} was not moved to {to}"))?;
-        if successor(&self.settings, to)? == self.settings.node() {
+        check_not_stopped(&self.daemon.board, || {
+            format!("{name} was not moved to {to}")
+        })?;
+        if successor(&self.daemon, to)? == self.daemon.node() {
             // This node is the target: either it serves by now, or no node does.
-            return match who_serves(local) == Some(self.settings.node()) {
+            return match who_serves(local) == Some(self.daemon.node()) {
                 true => done(false, format!("{name} is Primary on {to} already")),
-                false => Err(nobody_serves(&self.settings, resource, to)),
+                false => Err(nobody_serves(&self.daemon, resource, to)),
             };
         }
-        let awaited = await_guest(&self.settings, &self.board, &self.moves, stop, resource);
-        let watch = KillWatch::begin(&self.board, resource);
+        let awaited = await_guest(&self.daemon, &self.moves, stop, resource);
+        let watch = KillWatch::begin(&self.daemon.board, resource);
         let mut outcome = self.move_volume(Reason::Move, stop, resource, timeout, voice, || Ok(()));
         let kill = watch.kill();
         if let (Ok(Reply::Done { changed: true, .. }), Some(guest)) = (&outcome, &resource.guest) {
-            let all = self.settings.resources().all();
+            let all = self.daemon.resources().all();
             let partners = Workloads::of(all.iter().map(|it| &**it)).partners(&guest.domain);
             let departure = (!partners.is_empty()).then_some(Departure::ByHand);
-            self.moves
-                .set_departure(&self.settings, resource, departure);
+            self.moves.set_departure(&self.daemon, resource, departure);
         }
         if let (Ok(Reply::Done { changed, message }), Some(awaited)) = (&mut outcome, awaited)
             && *changed
@@ -174,7 +172,7 @@ impl Mover {
         let local = self.local(resource);
         let clients = clients_left_behind(local);
         let guest = guest_left_off(local, stop);
-        let to = self.settings.peer_name();
+        let to = self.daemon.peer_name();
         let mut outcome = self.move_stopping(reason, stop, resource, timeout, voice, still);
         if let Ok(Reply::Done { changed, message }) = &mut outcome
             && *changed
@@ -189,11 +187,11 @@ impl Mover {
             }
         }
         if let (Err(report), Some(guest)) = (&mut outcome, &guest)
-            && !self.board.read(|board| has_guest(board, resource.id()))
+            && !self.daemon.read(|board| has_guest(board, resource.id()))
         {
             // It was shut down for the move, and is not started here again either.
-            let node = match who_serves(local) == Some(self.settings.node()) {
-                true => self.settings.name(),
+            let node = match who_serves(local) == Some(self.daemon.node()) {
+                true => self.daemon.name(),
                 false => to,
             };
             report.why += &starts_by_hand(slice::from_ref(guest), node);
@@ -210,9 +208,9 @@ impl Mover {
         timeout: Option<Duration>,
         voice: &mut Voice<'_>,
     ) -> Result<Prepared<'a>, ErrorReport> {
-        let (settings, board, peers) = (&*self.settings, &self.board, &*self.peers);
+        let (daemon, board, peers) = (&*self.daemon, &self.daemon.board, &*self.peers);
         let local = self.local(resource);
-        let (id, name, to) = (resource.id(), &resource.name, settings.peer_name());
+        let (id, name, to) = (resource.id(), &resource.name, daemon.peer_name());
         let refused = || format!("{name} was not moved to {to}");
         check_not_stopped(board, refused)?;
         check_running(local)?;
@@ -227,7 +225,7 @@ impl Mover {
         // Before the waits, so that a drain of the peer during them is noticed.
         destination.check(Load::Volume)?;
         let passing = pass_after_snapshot(local, &self.claims, voice)?;
-        wait_until_thawed(settings, board, name)?;
+        wait_until_thawed(daemon, name)?;
         await_old_process(local, peers, voice);
         let timeout = timeout.unwrap_or(Timeout::Commit.get());
         check_movable(local, &self.quorum, timeout)?;
@@ -253,7 +251,7 @@ impl Mover {
         // A guest that is blocked here for a file on the peer goes back to the definition that has that file.
         let is_newer_there = self.placement_file.newer_there().place(name).is_some()
             && local.guest_shown().is_none_or(|it| !it.here);
-        let transfer = Transfer::of(settings, board, peers, resource).filter(|_| !is_newer_there);
+        let transfer = Transfer::of(daemon, peers, resource).filter(|_| !is_newer_there);
         destination.confirm(load, voice, |voice| {
             send_state(transfer.as_ref(), stop, voice)
         })?;
@@ -287,8 +285,8 @@ impl Mover {
                 .check(Load::Volume)
                 .and_then(|()| still())
         };
-        let refused = || format!("{name} was not moved to {}", self.settings.peer_name());
-        let mut forwarded = ForwardedPause::new(&self.settings, &self.board);
+        let refused = || format!("{name} was not moved to {}", self.daemon.peer_name());
+        let mut forwarded = ForwardedPause::new(&self.daemon);
         forwarded.on_peer(&self.peers, Some(name), &refused(), voice)?;
         // The guest may have powered off during these checks. It then moves without a migration, but is never killed.
         let stop = match stop {
@@ -323,24 +321,16 @@ fn send_state(
 
 /// Turns a move of a held resource into `primary` on the node it goes to: an operator demoted the Primary, so
 /// there is none to move from.
-pub(crate) fn as_promotion(
-    settings: &Settings,
-    board: &Board,
-    request: Request,
-    asker: Asker,
-) -> Request {
+pub(crate) fn as_promotion(daemon: &Daemon, request: Request, asker: Asker) -> Request {
     let Verb::Move { resource, to, .. } = &request.verb else {
         return request;
     };
-    let here = request
-        .node
-        .as_deref()
-        .is_none_or(|it| it == settings.name());
-    let known = settings.resources().named(resource);
-    let held = known.is_some_and(|it| held_by(board, &it).is_some());
-    let possible = settings.config().node_id(to).is_some_and(NodeId::is_data);
+    let here = request.node.as_deref().is_none_or(|it| it == daemon.name());
+    let known = daemon.resources().named(resource);
+    let held = known.is_some_and(|it| held_by(&daemon.board, &it).is_some());
+    let possible = daemon.config().node_id(to).is_some_and(NodeId::is_data);
     // A request is passed on only once.
-    let reachable = asker.relayed_by.is_none() || to == settings.name();
+    let reachable = asker.relayed_by.is_none() || to == daemon.name();
     if !(here && held && possible && reachable) {
         return request;
     }
@@ -357,59 +347,56 @@ pub(crate) fn as_promotion(
 
 /// The node that has to carry out this move, if it is the other one. `None` if this node answers.
 pub(crate) fn node_that_moves(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     name: &str,
     to: &str,
     passed_on: bool,
 ) -> Result<Option<NodeId>, ErrorReport> {
-    let successor = successor(settings, to)?;
+    let successor = successor(daemon, to)?;
     let mover = successor.peer();
-    if mover == settings.node() {
+    if mover == daemon.node() {
         return Ok(None);
     }
-    if !settings.node().is_data() {
+    if !daemon.node().is_data() {
         return Ok(Some(mover));
     }
-    let resource = &*find_resource(settings, name)?;
-    check_not_stopped(board, || format!("{} was not moved to {to}", resource.name))?;
+    let resource = &*find_resource(daemon, name)?;
+    check_not_stopped(&daemon.board, || {
+        format!("{} was not moved to {to}", resource.name)
+    })?;
     if passed_on {
         return Ok(None);
     }
-    match who_serves(Local::new(settings, board, resource)) {
+    match who_serves(Local::new(daemon, resource)) {
         Some(serves) => Ok((serves == mover).then_some(mover)),
-        None => Err(nobody_serves(settings, resource, to)),
+        None => Err(nobody_serves(daemon, resource, to)),
     }
 }
 
 /// The node that serves, as far as this one knows. Waits a moment, since the news of a beacon may not be on the
 /// board yet.
 fn who_serves(local: Local<'_>) -> Option<NodeId> {
-    let primary = |board: &BoardState| primary_now(local.settings, board, local.id());
-    local.board.wait(Timeout::Brief.get() / 4, primary)
+    let primary = |board: &BoardState| primary_now(local.daemon, board, local.id());
+    local.daemon.wait(Timeout::Brief.get() / 4, primary)
 }
 
-pub(crate) fn primary_now(
-    settings: &Settings,
-    board: &BoardState,
-    id: ResourceId,
-) -> Option<NodeId> {
+pub(crate) fn primary_now(daemon: &Daemon, board: &BoardState, id: ResourceId) -> Option<NodeId> {
     let shard = board.shard_state(id);
     if shard.is_some_and(|shard| shard.engine.role == Role::Primary) {
-        return Some(settings.node());
+        return Some(daemon.node());
     }
     let claim = board.controller_state(id)?.peer?;
-    claim.active.then(|| settings.peer())
+    claim.active.then(|| daemon.peer())
 }
 
 /// Finds the data node named `to`.
-fn successor(settings: &Settings, to: &str) -> Result<NodeId, ErrorReport> {
-    match find_node(settings, to)? {
+fn successor(daemon: &Daemon, to: &str) -> Result<NodeId, ErrorReport> {
+    match find_node(daemon, to)? {
         node if node.is_data() => Ok(node),
         _ => {
             let what = format!("{to} cannot be Primary");
             let why = "it is the arbitrator: it votes and holds no data";
-            let report = ErrorReport::new(Code::ArbitratorHoldsNoData, what, why);
+            let report = Code::ArbitratorHoldsNoData.error(what, why);
             Err(report.next("name a data node"))
         }
     }
@@ -420,17 +407,17 @@ pub(crate) fn peer_claim(board: &Board, resource: &ResourceConfig) -> Option<Pee
     board.read(|board| board.controller_state(id)?.peer)
 }
 
-fn nobody_serves(settings: &Settings, resource: &ResourceConfig, to: &str) -> ErrorReport {
+fn nobody_serves(daemon: &Daemon, resource: &ResourceConfig, to: &str) -> ErrorReport {
     let name = &resource.name;
     let what = format!("{name} was not moved to {to}");
     let (one, other) = (NodeId::A, NodeId::B);
     let why = format!(
         "neither {} nor {} is Primary now, as far as {} knows",
-        settings.node_name(one),
-        settings.node_name(other),
-        settings.name()
+        daemon.node_name(one),
+        daemon.node_name(other),
+        daemon.name()
     );
-    let report = ErrorReport::new(Code::NobodyServes, what, why);
+    let report = Code::NobodyServes.error(what, why);
     report
         .next(format!("twinadm why {name} {to}"))
         .next(format!(
@@ -451,14 +438,14 @@ fn check_movable(
     // A peer that the view leaves out only for a moment is waited for while the guest still runs.
     quorum.tell(Input::PeerNeeded(local.id()));
     let patience = (Timeout::Peer + Timeout::Peer).min(timeout / LEAVE_SHARE);
-    local.board.wait(patience, |board| {
+    local.daemon.wait(patience, |board| {
         let controller = board.controller_state(local.id());
         let blocker = controller.and_then(|it| it.move_blocker);
         let returns = matches!(blocker, Some(Blocker::PeerNotInSync { returns: true, .. }));
         (!returns).then_some(())
     });
     let Some(Answer::Why(Some(why))) = quorum.ask(Question::Why(local.id())) else {
-        return Err(controller_silent(local.settings));
+        return Err(controller_silent(local.daemon));
     };
     let hopeless = |blocker: &Blocker| !blocker.may_pass();
     if why.active.is_none() {
@@ -476,7 +463,7 @@ fn check_movable(
 
 /// Refuses to move a guest if the other host lacks data that it wrote last.
 fn check_all_mirrored(local: Local<'_>) -> Result<(), ErrorReport> {
-    let (runs, left_out) = local.board.read(|board| {
+    let (runs, left_out) = local.daemon.read(|board| {
         let known = board.resources.get(&local.id());
         let left_out = known.and_then(|it| it.guest.left_out());
         (had_guest(board, local.id()), left_out.map(guest_fault))
@@ -496,7 +483,7 @@ fn check_all_mirrored(local: Local<'_>) -> Result<(), ErrorReport> {
                 "start {domain} by `virsh start`, then: virsh blockcommit {domain} DISK --active --pivot"
             ),
         };
-        return Err(ErrorReport::new(Code::GuestStays, what, why)
+        return Err(Code::GuestStays.error( what, why)
             .next(format!("bring its data back into the volume: {merge}"))
             .next(format!(
                 "or give that data up: twinadm stop {name}, then: twinadm guest bind {domain} DISK --into {name}; \
@@ -507,16 +494,16 @@ fn check_all_mirrored(local: Local<'_>) -> Result<(), ErrorReport> {
 }
 
 /// Has a guest that could not be started here checked again, because the other node asks about its resource.
-pub(crate) fn recheck_guest(settings: &Settings, board: &Board, name: &str) {
-    let Some(id) = settings.resources().named(name).map(|it| it.id()) else {
+pub(crate) fn recheck_guest(daemon: &Daemon, name: &str) {
+    let Some(id) = daemon.resources().named(name).map(|it| it.id()) else {
         return;
     };
-    let cannot_start = board.read(|board| {
+    let cannot_start = daemon.read(|board| {
         let shown = board.known(id).guest.shown.as_ref();
         shown.is_some_and(|it| !it.can_start && !it.here && it.shortage.is_none())
     });
     if cannot_start {
-        settings.workloads().send(id, WorkloadRequest::Recheck);
+        daemon.workloads().send(id, WorkloadRequest::Recheck);
     }
 }
 
@@ -532,7 +519,7 @@ pub(crate) fn guest_left_off(local: Local<'_>, stop: Stop) -> Option<GuestConfig
 /// Names the NBD clients that lose the volume by a move, connected or not. Not among them are clients that the
 /// peer forwards, and the guest of `[guest]`, which is started on the other node.
 pub(crate) fn clients_left_behind(local: Local<'_>) -> Option<String> {
-    let (mut clients, guest) = local.board.read(|board| {
+    let (mut clients, guest) = local.daemon.read(|board| {
         let known = board.resources.get(&local.id())?;
         let guest = known.guest.shown.as_ref().and_then(|it| it.pid);
         Some((known.shard.as_ref()?.nbd_clients.to_vec(), guest))
@@ -551,13 +538,13 @@ pub(crate) fn hand_over(
     voice: &mut Voice<'_>,
 ) -> Result<HandedOver, ErrorReport> {
     let (name, to) = (local.name(), local.peer_name());
-    let (differs, ran) = local.board.read(|board| {
+    let (differs, ran) = local.daemon.read(|board| {
         let known = board.resources.get(&local.id());
         known.map_or((false, false), |it| (replicas::differs(it), it.guest.ran))
     });
     // Once the Primary has stepped down, it waits for its successor or for its own return. That time is added
     // to the order's.
-    let after = timing(local.settings.config().quorum.timing).grant * 3;
+    let after = timing(local.daemon.config().quorum.timing).grant * 3;
     let before = timeout.saturating_sub(after).max(timeout / LEAVE_SHARE);
     let mut order = mover
         .quorum
@@ -583,10 +570,10 @@ pub(crate) fn see_successor_serve(local: Local<'_>, handed: &HandedOver) -> Outc
         return done(false, format!("{name} is Primary on {to} already"));
     }
     let serves = local.wait_engine(Timeout::Brief, |engine| engine.peer_role == Role::Primary)
-        || peer_claim(local.board, local.resource).is_some_and(|claim| claim.active);
+        || peer_claim(&local.daemon.board, local.resource).is_some_and(|claim| claim.active);
     // Operators move a resource to choose the other copy. One who did not intend that should know.
     let other = match differs {
-        true if replicas::is_result_lost(local.board, local.id()) => {
+        true if replicas::is_result_lost(&local.daemon.board, local.id()) => {
             format!("; the two copies may differ, and guests now use that of {to}")
         }
         true => format!("; the two copies differ, and guests now use that of {to}"),
@@ -601,7 +588,7 @@ pub(crate) fn see_successor_serve(local: Local<'_>, handed: &HandedOver) -> Outc
             let what = format!("{name} left {from}, but {to} does not serve it yet");
             let why =
                 format!("view {view} names {to} Primary, but {to} has not reported that it serves");
-            let report = ErrorReport::new(Code::Unconfirmed, what, why);
+            let report = Code::Unconfirmed.error(what, why);
             Err(report.next(format!("twinadm status {name} --node {to}")))
         }
     }

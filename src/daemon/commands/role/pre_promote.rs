@@ -20,9 +20,9 @@ use crate::report::decisions::note_hook;
 use crate::report::errors::names_of;
 use crate::report::progress::Voice;
 use crate::state::board::{Board, BoardState, Publisher, subject};
+use crate::state::daemon::Daemon;
 use crate::state::history::History;
 use crate::state::hook_state::PRE_PROMOTE;
-use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::rpc::RpcError;
 use twinblk_host::{rpc, wait};
@@ -84,8 +84,7 @@ impl PrePromoteCalls {
 
 /// Runs the hook for the controller's questions, each on a thread of its own.
 pub(crate) struct PrePromoteRunner {
-    settings: Arc<Settings>,
-    board: Board,
+    daemon: Arc<Daemon>,
     calls: Arc<PrePromoteCalls>,
     quorum: Arc<QuorumHandle>,
     history: Arc<History>,
@@ -93,15 +92,13 @@ pub(crate) struct PrePromoteRunner {
 
 impl PrePromoteRunner {
     pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
+        daemon: &Arc<Daemon>,
         calls: &Arc<PrePromoteCalls>,
         quorum: &Arc<QuorumHandle>,
         history: &Arc<History>,
     ) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
+            daemon: Arc::clone(daemon),
             calls: Arc::clone(calls),
             quorum: Arc::clone(quorum),
             history: Arc::clone(history),
@@ -110,7 +107,7 @@ impl PrePromoteRunner {
 
     /// Starts the hook for the controller's open questions.
     pub(crate) fn ask_pre_promote(self: &Arc<Self>, status: &Arc<Status>) {
-        for (id, question) in self.board.read(BoardState::due_questions) {
+        for (id, question) in self.daemon.read(BoardState::due_questions) {
             self.calls.begin(id, question);
             let answer = move |node: &Self, agrees| {
                 let question = question.number;
@@ -131,8 +128,8 @@ impl PrePromoteRunner {
 
     /// Answers a Primary that is about to move the resource here.
     pub(crate) fn pre_promote(&self, reporter: &Reporter, resource: &ResourceConfig) -> Outcome {
-        let (id, name, node) = (resource.id(), &resource.name, self.settings.name());
-        if !self.board.read(|board| board.hooks.installed.pre_promote) {
+        let (id, name, node) = (resource.id(), &resource.name, self.daemon.name());
+        if !self.daemon.read(|board| board.hooks.installed.pre_promote) {
             return done(false, format!("{node} has no hook {NAME}"));
         }
         let refusal = self.refusal(id, Occasion::Move, &reporter.status(Some(name)));
@@ -144,21 +141,21 @@ impl PrePromoteRunner {
         let what = format!("{name} was not moved to {node}");
         let why = format!(
             "{}: {words}",
-            names_of(&self.settings, resource).why(Blocker::HookRefused)
+            names_of(&self.daemon, resource).why(Blocker::HookRefused)
         );
-        let peer = self.settings.peer_name();
+        let peer = self.daemon.peer_name();
         let fix = format!("fix what it names, then: twinadm move {name} {node}");
         let bypass = format!(
             "or go on without asking it: twinadm secondary {name} --node {peer} && twinadm primary {name} --force \
              --node {node}"
         );
-        Err(ErrorReport::new(Code::HookRefused, what, why).steps([fix, bypass]))
+        Err(Code::HookRefused.error(what, why).steps([fix, bypass]))
     }
 
     /// Runs the hook. Returns its words if it refuses.
     fn refusal(&self, id: ResourceId, occasion: Occasion, status: &Status) -> Option<String> {
-        let (resource, reason) = (self.settings.resource_name(id), occasion.word());
-        if is_scratch(&self.board, &resource) {
+        let (resource, reason) = (self.daemon.resource_name(id), occasion.word());
+        if is_scratch(&self.daemon.board, &resource) {
             return None;
         }
         let subject = Subject {
@@ -166,12 +163,7 @@ impl PrePromoteRunner {
             resource: Some(&resource),
             reason,
         };
-        let words = match ask_hook(
-            &self.settings,
-            subject,
-            status,
-            wait::fixed::PRE_PROMOTE_HOOK,
-        ) {
+        let words = match ask_hook(&self.daemon, subject, status, wait::fixed::PRE_PROMOTE_HOOK) {
             Said::No(words) => words,
             Said::Yes => {
                 tracing::info!(resource, "the hook {NAME} agrees ({reason})");
@@ -185,15 +177,15 @@ impl PrePromoteRunner {
         if self.calls.note_refusal(id, &words) {
             let text = format!("the hook {NAME} refuses ({reason}): {words}");
             tracing::warn!(resource, "{text}");
-            note_hook(&self.settings, &self.history, id, text);
+            note_hook(&self.daemon, &self.history, id, text);
         }
         Some(words)
     }
 
     fn note_no_answer(&self, id: ResourceId, why: &str) {
         let text = format!("the hook {NAME} gave no answer, which counts as yes: {why}");
-        tracing::warn!(resource = self.settings.resource_name(id), "{text}");
-        note_hook(&self.settings, &self.history, id, text);
+        tracing::warn!(resource = self.daemon.resource_name(id), "{text}");
+        note_hook(&self.daemon, &self.history, id, text);
     }
 }
 
@@ -206,7 +198,7 @@ pub(super) fn ask_peer_hook(
 ) -> Result<(), RpcError> {
     // Sites without the hook send no message for this.
     let may_ask = |board: &BoardState| board.hooks.may_ask();
-    if !local.board.read(may_ask) || !local.is_primary() {
+    if !local.daemon.read(may_ask) || !local.is_primary() {
         return Ok(());
     }
     let (name, to) = (local.name(), local.peer_name());
@@ -226,7 +218,7 @@ pub(super) fn ask_peer_hook(
 
 /// Has the controller carry out the next order for the resource without asking.
 pub(crate) fn waive_hook(local: Local<'_>, quorum: &QuorumHandle) {
-    if local.board.read(|board| board.hooks.installed.pre_promote) {
+    if local.daemon.read(|board| board.hooks.installed.pre_promote) {
         reply(quorum, local.id(), Reply::Waived);
     }
 }

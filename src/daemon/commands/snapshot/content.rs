@@ -80,11 +80,11 @@ fn served_digests(
     let name = format!("{}/{volume}", resource.name);
     let size = report.sizes.iter().find(|(number, _)| *number == volume);
     let Some(&(_, size_bytes)) = size.filter(|_| subject.local().is_primary()) else {
-        let what = format!("{} cannot read {name}", subject.settings.name());
+        let what = format!("{} cannot read {name}", subject.daemon.name());
         let why = "it does not serve that volume";
-        return Err(ErrorReport::new(Code::NoPrimary, what, why));
+        return Err(Code::NoPrimary.error(what, why));
     };
-    let device = subject.board.read(|board| {
+    let device = subject.daemon.read(|board| {
         let mapped = board.known(resource.id()).mapped.get(&VolumeId(volume))?;
         Some(PathBuf::from(&mapped.device))
     });
@@ -98,7 +98,7 @@ fn served_digests(
         size_bytes,
         offsets,
     };
-    local::ask_worker(subject.settings, &job, Timeout::Storage.get())
+    local::ask_worker(subject.daemon, &job, Timeout::Storage.get())
 }
 
 fn record_check(
@@ -132,7 +132,7 @@ fn grow_snapshot(
         announced_bytes,
     });
     let job = Job::GrowSnapshots(requests.collect());
-    local::ask_worker(subject.settings, &job, Timeout::Storage.get())
+    local::ask_worker(subject.daemon, &job, Timeout::Storage.get())
 }
 
 /// The record of a usable snapshot.
@@ -145,8 +145,8 @@ fn recorded(
     let info = subject.records().snapshot(name)?;
     let info = info.filter(|info| info.state.is_usable() && is_meant(info));
     info.ok_or_else(|| {
-        let what = format!("{} has no such snapshot {name}", subject.settings.name());
-        ErrorReport::new(Code::NoSuchSnapshot, what, "it was removed meanwhile")
+        let what = format!("{} has no such snapshot {name}", subject.daemon.name());
+        Code::NoSuchSnapshot.error(what, "it was removed meanwhile")
     })
 }
 
@@ -165,7 +165,7 @@ fn open(it: Subject<'_>, snapshot: Option<String>, volume: u16) -> Result<RawIma
             own.map(|it| (PathBuf::from(it.path), it.size_bytes))
         }
         None => {
-            let is_current = it.board.engine(it.resource, |it| {
+            let is_current = it.daemon.board.engine(it.resource, |it| {
                 it.disk == DiskState::UpToDate && !is_target(it)
             });
             is_current.then(|| attached_disk(it, volume)).transpose()?
@@ -174,29 +174,25 @@ fn open(it: Subject<'_>, snapshot: Option<String>, volume: u16) -> Result<RawIma
     let (path, size) = found.ok_or_else(|| {
         let what = format!(
             "{} cannot read {}/{volume}",
-            it.settings.name(),
+            it.daemon.name(),
             it.resource.name
         );
-        ErrorReport::new(Code::NotUpToDate, what, "its copy is missing or incomplete")
+        Code::NotUpToDate.error(what, "its copy is missing or incomplete")
     })?;
     RawImage::open(&path, size).map_err(unreadable(&path))
 }
 
 /// Path and size of a volume. Refuses unless the path still leads to the disk that the shard has open.
 pub(super) fn attached_disk(it: Subject<'_>, volume: u16) -> Result<(PathBuf, u64), ErrorReport> {
-    let (name, node) = (&it.resource.name, it.settings.name());
+    let (name, node) = (&it.resource.name, it.daemon.name());
     let place = it.resource.volumes.iter().position(|it| it.id.0 == volume);
     let Some((place, (_, size))) = place.zip(it.sizes().into_iter().find(|it| it.0 == volume))
     else {
         let what = format!("{name} has no volume {volume} on {node}");
-        return Err(ErrorReport::new(
-            Code::NoSuchPart,
-            what,
-            "the files of the nodes differ",
-        ));
+        return Err(Code::NoSuchPart.error(what, "the files of the nodes differ"));
     };
-    let path = &it.resource.volumes[place].replica(it.settings.node()).disk;
-    let open = it.board.read(|board| {
+    let path = &it.resource.volumes[place].replica(it.daemon.node()).disk;
+    let open = it.daemon.read(|board| {
         board
             .shard_state(it.resource.id())?
             .devices
@@ -214,7 +210,8 @@ pub(super) fn attached_disk(it: Subject<'_>, volume: u16) -> Result<(PathBuf, u6
         Ok(_) => return Ok((path.clone(), size)),
     };
     let what = format!("{} on {node} does not hold {name}/{volume}", path.display());
-    Err(ErrorReport::new(Code::SnapshotFailed, what, why)
+    Err(Code::SnapshotFailed
+        .error(what, why)
         .next(format!("on {node}: twinadm status {name}")))
 }
 
@@ -245,6 +242,6 @@ fn space(disk: &Path, size: u64) -> Result<Option<PoolSpace>, ErrorReport> {
 fn unreadable(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
     move |error| {
         let what = format!("{} cannot be read", path.display());
-        ErrorReport::new(Code::SnapshotFailed, what, error.to_string())
+        Code::SnapshotFailed.error(what, error.to_string())
     }
 }

@@ -70,9 +70,8 @@ fn next_id(it: Subject<'_>) -> Result<String, ErrorReport> {
         .records()
         .last_number()?
         .max(theirs.map_or(0, |it| it.snapshot_number));
-    let random = clock::random_id().map_err(|error| {
-        ErrorReport::new(Code::SystemRefused, "no random id", error.to_string())
-    })?;
+    let random = clock::random_id()
+        .map_err(|error| Code::SystemRefused.error("no random id", error.to_string()))?;
     Ok(snapshot_id(last.saturating_add(1), random))
 }
 
@@ -134,12 +133,12 @@ impl Creation<'_> {
         let (it, name) = (self.it, &self.it.resource.name);
         let engine = it.local().snapshot().filter(|it| it.role == Role::Primary);
         let Some(engine) = engine else {
-            let why = format!("{} is not Primary", it.settings.name());
+            let why = format!("{} is not Primary", it.daemon.name());
             let next = format!("if no node is: twinadm primary {name}");
             return Err(refusal(it, Code::NoPrimary, why).next(next));
         };
         it.check_no_overlay(format!("no snapshot of {name} is taken"))?;
-        if operations::incomplete(it.board, name).is_some() {
+        if operations::incomplete(&it.daemon.board, name).is_some() {
             let why = "its content is being replaced";
             return Err(
                 refusal(it, Code::SnapshotFailed, why).next(format!("twinadm status {name}"))
@@ -157,17 +156,17 @@ impl Creation<'_> {
         // The guest reads the Primary's replica, as long as that is up to date.
         let is_peer_suspect = up_to_date(engine)[0]
             && it
-                .board
+                .daemon
                 .read(|board| board.resources.get(&it.resource.id()).is_some_and(differs));
-        let nodes = [it.settings.node(), it.settings.peer()].into_iter();
+        let nodes = [it.daemon.node(), it.daemon.peer()].into_iter();
         for (node, is_up_to_date) in nodes.zip(up_to_date(engine)) {
-            let name = it.settings.node_name(node);
+            let name = it.daemon.node_name(node);
             if matches!(hosts, SnapshotHosts::Only(only) if only != name) {
                 continue;
             }
             let step = SnapshotStep::Prepare(info.clone(), self.new.room);
             let prepared = match is_up_to_date {
-                true if is_peer_suspect && node != it.settings.node() => Err(replicas_differ(it)),
+                true if is_peer_suspect && node != it.daemon.node() => Err(replicas_differ(it)),
                 true => it.ask(node, step, None),
                 false => {
                     let why = format!("{name} is away, or its replica is not in sync");
@@ -200,13 +199,13 @@ impl Creation<'_> {
             "the snapshot lacks the UEFI variables and TPM state of {}",
             guest.domain
         );
-        if it.resource.forward && !it.board.read(|board| has_guest(board, it.resource.id())) {
+        if it.resource.forward && !it.daemon.read(|board| has_guest(board, it.resource.id())) {
             voice.tell(format!(
                 "{lacks}: it does not run on the Primary, so those may be outdated"
             ));
             return false;
         }
-        let local = GuestState::new(it.settings, &it.resource.name, &guest.domain);
+        let local = GuestState::new(it.daemon, &it.resource.name, &guest.domain);
         let parts = match local.settle().and_then(|()| local.capture()) {
             Ok(parts) => parts,
             Err(error) => {
@@ -214,7 +213,7 @@ impl Creation<'_> {
                 return false;
             }
         };
-        let vhost_socket = vhost_path(it.resource, it.settings.run_dir());
+        let vhost_socket = vhost_path(it.resource, it.daemon.run_dir());
         let state = GuestStateReport {
             view: engine.view.0,
             definition: parts.definition.unwrap_or_default(),
@@ -290,15 +289,15 @@ impl Creation<'_> {
 }
 
 fn replicas_differ(it: Subject<'_>) -> ErrorReport {
-    let (name, node) = (&it.resource.name, it.settings.name());
-    if is_result_lost(it.board, it.resource.id()) {
+    let (name, node) = (&it.resource.name, it.daemon.name());
+    if is_result_lost(&it.daemon.board, it.resource.id()) {
         let why = "the record of verifies is lost, so the replicas may differ".to_owned();
         let next = format!("twinadm verify {name} --wait");
         return refusal(it, Code::ReplicasDiffer, why).next(next);
     }
     let why = format!(
         "a verify has found that the replica of {} is not what the guest reads",
-        it.settings.peer_name()
+        it.daemon.peer_name()
     );
     refusal(it, Code::ReplicasDiffer, why)
         .next(format!("if the copy of {node} is the good one: twinadm verify {name} --repair --keep {node} --wait"))
@@ -317,5 +316,5 @@ fn suspended_by_other(it: Subject<'_>) -> ErrorReport {
 
 fn refusal(it: Subject<'_>, id: Code, why: impl Into<String>) -> ErrorReport {
     let what = format!("no snapshot of {} is taken", it.resource.name);
-    ErrorReport::new(id, what, why)
+    id.error(what, why)
 }

@@ -21,7 +21,7 @@ pub(super) fn while_frozen(
     voice: &mut Voice<'_>,
     take: impl FnOnce() -> Result<(), ErrorReport>,
 ) -> Result<Consistency, ErrorReport> {
-    let is_here = it.board.read(|board| has_guest(board, it.resource.id()));
+    let is_here = it.daemon.read(|board| has_guest(board, it.resource.id()));
     let Some(domain) = it.domain().filter(|_| is_here).map(|it| &it.domain) else {
         return take().map(|()| Consistency::Crash);
     };
@@ -29,18 +29,18 @@ pub(super) fn while_frozen(
         let what = format!("the filesystems of {domain} cannot be frozen");
         let next =
             "check the agent in the guest, or take a crash-consistent snapshot with --no-freeze";
-        ErrorReport::new(Code::SnapshotFailed, what, why)
+        Code::SnapshotFailed
+            .error(what, why)
             .caused_by(ErrorCause::NotFrozen)
             .next(next)
     };
-    let guest = it.settings.libvirt().domain(domain);
+    let guest = it.daemon.libvirt().domain(domain);
     let has_agent = guest.can_ask_agent(Action::Snapshot);
     if !has_agent.map_err(|error| refusal(cause(&error.into())))? {
         return take().map(|()| Consistency::Crash);
     }
     let thaw = Undo::new(UndoAction::Thaw, domain);
-    let debt = operations::owe(it.settings, it.board, &it.resource.name, thaw)
-        .map_err(|it| refusal(it.why))?;
+    let debt = operations::owe(it.daemon, &it.resource.name, thaw).map_err(|it| refusal(it.why))?;
     let taken = match guest.freeze(timeout) {
         Ok(()) => take(),
         // A thaw could spoil the snapshot of whoever has frozen it.

@@ -5,7 +5,7 @@ use twinblk_api::{ContentQuery, ErrorReport, Generations};
 
 use super::Subject;
 use super::records::{self, Records};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 
 /// Call it once the volume has left the view, and before its number is free. Repeating it does no harm.
 pub(crate) fn note_removal(subject: Subject<'_>, volume: u16) -> Result<(), ErrorReport> {
@@ -47,8 +47,8 @@ pub(super) fn merge(subject: Subject<'_>, other: &Generations) -> Result<Generat
 }
 
 /// A resource that is created again gets the volumes of its backups by their numbers.
-pub(crate) fn forget(settings: &Settings, resource: &str) {
-    if let Err(report) = Records::new(settings, resource).set_generations(None) {
+pub(crate) fn forget(daemon: &Daemon, resource: &str) {
+    if let Err(report) = Records::new(daemon, resource).set_generations(None) {
         tracing::warn!(resource, why = report.why, "{}", report.what);
     }
 }

@@ -16,7 +16,7 @@ use super::records::{self, Records};
 use super::{Subject, lock, step_done};
 use crate::commands::{Outcome, done};
 use crate::operations::{store, worker};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::duration_text;
 use twinblk_host::program::NO_TIMEOUT;
 use twinblk_host::wait::Timeout;
@@ -25,20 +25,20 @@ use twinblk_net::request::Asker;
 
 /// All copies with their present state.
 pub(crate) fn inspect(
-    settings: &Settings,
+    daemon: &Daemon,
     resource: &str,
     timeout: Duration,
 ) -> Result<Vec<SnapshotInfo>, ErrorReport> {
-    let all = Records::new(settings, resource).snapshots()?;
+    let all = Records::new(daemon, resource).snapshots()?;
     if all.is_empty() {
         return Ok(all);
     }
-    run(settings, resource, StorageStep::Inspect, all, None, timeout)
+    run(daemon, resource, StorageStep::Inspect, all, None, timeout)
 }
 
 /// Like [`inspect`], and has `status` report at once what is invalid.
 pub(super) fn list(it: Subject<'_>, timeout: Duration) -> Result<Vec<SnapshotInfo>, ErrorReport> {
-    let all = inspect(it.settings, &it.resource.name, timeout)?;
+    let all = inspect(it.daemon, &it.resource.name, timeout)?;
     if all.iter().any(|it| it.state == SnapshotState::Invalid) {
         it.note_records_changed();
     }
@@ -51,17 +51,17 @@ pub(super) fn prepare(
     room: Option<u64>,
     timeout: Duration,
 ) -> Outcome {
-    let (resource, node) = (&it.resource.name, it.settings.name());
+    let (resource, node) = (&it.resource.name, it.daemon.name());
     let (name, id) = (info.name.clone(), info.id.clone());
     let check_free = || match it.records().snapshot(&name)? {
         None => Ok(()),
         Some(_) => {
             let what = format!("{resource} has a snapshot {name} already");
-            Err(
-                ErrorReport::new(Code::SnapshotExists, what, format!("it is on {node}")).next(
-                    format!("choose another name, or: twinadm snapshot remove {resource} {name}"),
-                ),
-            )
+            Err(Code::SnapshotExists
+                .error(what, format!("it is on {node}"))
+                .next(format!(
+                    "choose another name, or: twinadm snapshot remove {resource} {name}"
+                )))
         }
     };
     check_free()?;
@@ -70,7 +70,7 @@ pub(super) fn prepare(
     }
     info.state = SnapshotState::Incomplete;
     let step = StorageStep::Plan;
-    let planned = run(it.settings, resource, step, vec![info], room, timeout)?;
+    let planned = run(it.daemon, resource, step, vec![info], room, timeout)?;
     let lock = records::lock();
     check_free()?;
     for info in &planned {
@@ -82,7 +82,7 @@ pub(super) fn prepare(
     if volumes.any(|it| it.kind == SnapshotKind::Reflink) {
         let step = StorageStep::Stage;
         let staged = run(
-            it.settings,
+            it.daemon,
             resource,
             step,
             planned,
@@ -101,7 +101,7 @@ pub(super) fn take(
     timeout: Duration,
 ) -> Outcome {
     let (own, step) = (vec![prepared(it, info)?], StorageStep::Take);
-    run(it.settings, &it.resource.name, step, own, room, timeout)?;
+    run(it.daemon, &it.resource.name, step, own, room, timeout)?;
     // A disk may have been exchanged since the snapshot was prepared.
     for volume in &info.volumes {
         attached_disk(it, volume.volume)?;
@@ -137,8 +137,8 @@ fn prepared(it: Subject<'_>, info: &SnapshotInfo) -> Result<SnapshotInfo, ErrorR
     let own = own.filter(|own| own.id == info.id && own.state == SnapshotState::Incomplete);
     own.ok_or_else(|| {
         let what = format!("the snapshot {} is not taken", info.name);
-        let why = format!("it was removed on {} meanwhile", it.settings.name());
-        ErrorReport::new(Code::SnapshotFailed, what, why)
+        let why = format!("it was removed on {} meanwhile", it.daemon.name());
+        Code::SnapshotFailed.error(what, why)
     })
 }
 
@@ -150,23 +150,22 @@ pub(super) fn remove(it: Subject<'_>, name: &str, id: Option<&str>, timeout: Dur
             && it.resource == *resource
             && it.subject == name
     };
-    if store::records(it.board).iter().any(is_reader) {
+    if store::records(&it.daemon.board).iter().any(is_reader) {
         let what = format!("the snapshot {name} is not removed");
-        return Err(
-            ErrorReport::new(Code::OperationRunning, what, "it is being cloned")
-                .next("wait until that has ended: twinadm tasks"),
-        );
+        return Err(Code::OperationRunning
+            .error(what, "it is being cloned")
+            .next("wait until that has ended: twinadm tasks"));
     }
     let origin = lock::replacement(it).map(|it| it.origin);
     if matches!(origin, Some(ContentOrigin::Snapshot { name: needed }) if needed == name)
-        && inspect(it.settings, resource, timeout)?
+        && inspect(it.daemon, resource, timeout)?
             .iter()
             .any(|it| it.name == name && it.state.is_usable())
     {
         let what = format!("the snapshot {name} is not removed");
         let why = format!("{resource} is being rolled back to it");
         let next = format!("wait until that has ended: twinadm status {resource}");
-        return Err(ErrorReport::new(Code::NotReplaced, what, why).next(next));
+        return Err(Code::NotReplaced.error(what, why).next(next));
     }
     let lock = records::lock();
     let own = records.snapshot(name)?;
@@ -181,7 +180,7 @@ pub(super) fn remove(it: Subject<'_>, name: &str, id: Option<&str>, timeout: Dur
         remove_unrecorded(it, name)?;
     }
     let (id, step) = (info.id.clone(), StorageStep::Remove);
-    let removed = run(it.settings, resource, step, vec![info], None, timeout).and_then(|_| {
+    let removed = run(it.daemon, resource, step, vec![info], None, timeout).and_then(|_| {
         let _lock = records::lock();
         match records.snapshot(name)? {
             Some(own) if own.id == id => records.remove_snapshot(name),
@@ -194,16 +193,12 @@ pub(super) fn remove(it: Subject<'_>, name: &str, id: Option<&str>, timeout: Dur
 
 /// Removes the reflinks of a snapshot whose record is damaged. A logical volume is ours only by the id in that record.
 fn remove_unrecorded(it: Subject<'_>, name: &str) -> Result<(), ErrorReport> {
-    let (node, suffix) = (it.settings.name(), format!(".snap.{name}"));
+    let (node, suffix) = (it.daemon.name(), format!(".snap.{name}"));
     let refusal = |why: String| {
-        ErrorReport::new(
-            Code::SnapshotFailed,
-            format!("the snapshot {name} is not removed on {node}"),
-            why,
-        )
+        Code::SnapshotFailed.error(format!("the snapshot {name} is not removed on {node}"), why)
     };
     for volume in &it.resource.volumes {
-        let disk = &volume.replica(it.settings.node()).disk;
+        let disk = &volume.replica(it.daemon.node()).disk;
         let copy = files::with_suffix(disk, &suffix);
         if let Some(file) = disk.canonicalize().ok().filter(|it| it.is_file()) {
             files::remove(&files::with_suffix(&file, &suffix))
@@ -224,7 +219,7 @@ pub(super) fn guest_state(it: Subject<'_>, name: &str, asker: Asker) -> Outcome 
         Some((taking, state)) if taking == name => Some(state),
         _ => it.records().guest_state(name)?.map(Box::new),
     };
-    let is_private = asker.relayed_by.is_none() || !it.settings.config().is_insecure();
+    let is_private = asker.relayed_by.is_none() || !it.daemon.config().is_insecure();
     match state.filter(|_| is_private) {
         Some(state) => Ok(Reply::GuestState(state)),
         None => done(false, "it has no state of a guest"),
@@ -233,16 +228,16 @@ pub(super) fn guest_state(it: Subject<'_>, name: &str, asker: Asker) -> Outcome 
 
 /// Has `twinadm` carry out a job that answers with a [`ContentReport`]. After `timeout` it goes on alone.
 pub(crate) fn ask_worker(
-    settings: &Settings,
+    daemon: &Daemon,
     job: &Job,
     timeout: Duration,
 ) -> Result<ContentReport, ErrorReport> {
     let failed = |id: Code, why: String| {
-        let what = format!("{}: twinadm could not work on a snapshot", settings.name());
-        ErrorReport::new(id, what, why)
+        let what = format!("{}: twinadm could not work on a snapshot", daemon.name());
+        id.error(what, why)
     };
     let broken = |why: String| failed(Code::SnapshotFailed, why);
-    let mut running = worker::start(settings, job).map_err(|error| broken(error.to_string()))?;
+    let mut running = worker::start(daemon, job).map_err(|error| broken(error.to_string()))?;
     if !running.ends_within(timeout) {
         let why = format!("it has taken longer than {}", duration_text(timeout));
         return Err(failed(Code::TimedOut, why));
@@ -256,25 +251,25 @@ pub(crate) fn ask_worker(
 /// Has `twinadm` carry out a step. After `timeout` it goes on alone: LVM must not be killed while it has suspended a
 /// volume.
 fn run(
-    settings: &Settings,
+    daemon: &Daemon,
     resource: &str,
     step: StorageStep,
     snapshots: Vec<SnapshotInfo>,
     room: Option<u64>,
     timeout: Duration,
 ) -> Result<Vec<SnapshotInfo>, ErrorReport> {
-    let node = settings.name();
+    let node = daemon.name();
     let failed = |why: String| {
         let what = format!("{node}: twinadm could not work on the snapshots of {resource}");
-        ErrorReport::new(Code::SnapshotFailed, what, why)
+        Code::SnapshotFailed.error(what, why)
     };
     let order = StorageOrder {
         step,
         snapshots,
         room,
-        lock: Records::new(settings, resource).dir().display().to_string(),
+        lock: Records::new(daemon, resource).dir().display().to_string(),
     };
-    let mut running = worker::start(settings, &Job::Storage(order))
+    let mut running = worker::start(daemon, &Job::Storage(order))
         .map_err(|error| failed(format!("it cannot be run: {error}")))?;
     let ended = running
         .ends_within(timeout)
@@ -282,7 +277,7 @@ fn run(
         .ok_or_else(|| {
             let what = format!("{node}: the storage of {resource} does not answer");
             let why = format!("it has taken longer than {}", duration_text(timeout));
-            ErrorReport::new(Code::TimedOut, what, why).next(format!(
+            Code::TimedOut.error(what, why).next(format!(
                 "check LVM and the disks on {node}, or give a longer --timeout"
             ))
         })?;

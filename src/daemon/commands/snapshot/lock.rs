@@ -17,7 +17,7 @@ use twinblk_host::wait::{self, Timeout};
 
 /// The operation that locks the resource here.
 pub(super) fn replacement(it: Subject<'_>) -> Option<Replacement> {
-    let lock = operations::incomplete(it.board, &it.resource.name)?;
+    let lock = operations::incomplete(&it.daemon.board, &it.resource.name)?;
     let origin = match lock.kind {
         OperationKind::Rollback => ContentOrigin::Snapshot { name: lock.subject },
         _ => ContentOrigin::External {
@@ -65,12 +65,12 @@ fn arguments(command: &str) -> Vec<String> {
 
 /// Takes over the file `replacement` of a resource that the shard has just been given.
 pub(crate) fn import_file(local: Local<'_>, shards: &Shards) {
-    let records = Records::new(local.settings, local.name());
+    let records = Records::new(local.daemon, local.name());
     let Some(found) = records.released_replacement().transpose() else {
         return;
     };
     let operation = operation(local.resource, found.as_ref().ok().map(|it| &it.origin));
-    match operations::import(local.settings, local.board, shards, operation) {
+    match operations::import(local.daemon, shards, operation) {
         // If it stays, the next start finds no marker, and unlocks the resource.
         Ok(()) => drop(records.remove_released_replacement()),
         Err(report) => {
@@ -97,7 +97,7 @@ pub(super) fn follow_primary(it: Subject<'_>) -> Outcome {
     let theirs = wait::within(Timeout::Peer, || it.ask_peer(request))?;
     let _lock = records::lock();
     if theirs.replacement.is_none() && theirs.is_in_sync && replacement(it) == Some(own) {
-        operations::complete(it.settings, it.board, it.shards, &it.resource.name)?;
+        operations::complete(it.daemon, it.shards, &it.resource.name)?;
     }
     step_done()
 }

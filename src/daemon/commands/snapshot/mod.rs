@@ -42,7 +42,7 @@ use crate::report::current::board_status;
 use crate::report::errors::guest_fault;
 use crate::report::progress::Nobody;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::state::shards::Shards;
 use crate::state::snapshot_board::{SnapshotBoard, SnapshotWork};
 use twinblk_host::config::{GuestConfig, ResourceConfig};
@@ -54,8 +54,7 @@ use twinblk_net::request::{Answers, Asker};
 /// A resource, and the handles that its snapshots need.
 #[derive(Clone, Copy)]
 pub(crate) struct Subject<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
+    pub(crate) daemon: &'a Daemon,
     pub(crate) claims: &'a Claims,
     pub(crate) snapshots: &'a SnapshotWork,
     pub(crate) shards: &'a Shards,
@@ -130,22 +129,22 @@ fn check_name(it: Subject<'_>, name: &str) -> Result<(), ErrorReport> {
 }
 
 fn refuse(it: Subject<'_>, id: Code, why: &str) -> Result<(), ErrorReport> {
-    let what = format!("{} refuses a step of a snapshot", it.settings.name());
-    Err(ErrorReport::new(id, what, why))
+    let what = format!("{} refuses a step of a snapshot", it.daemon.name());
+    Err(id.error(what, why))
 }
 
 impl<'a> Subject<'a> {
     fn local(self) -> Local<'a> {
-        Local::new(self.settings, self.board, self.resource)
+        Local::new(self.daemon, self.resource)
     }
 
     pub(crate) fn records(self) -> Records {
-        Records::new(self.settings, &self.resource.name)
+        Records::new(self.daemon, &self.resource.name)
     }
 
     pub(crate) fn read<T>(self, look: impl Fn(&SnapshotBoard) -> T) -> T {
         let id = self.resource.id();
-        self.board.read(|board| look(&board.known(id).snapshots))
+        self.daemon.read(|board| look(&board.known(id).snapshots))
     }
 
     /// Has the monitors look at the records again.
@@ -170,17 +169,18 @@ impl<'a> Subject<'a> {
             .filter(|shown| shown.is_past_mirror());
         let overlay = shown.and_then(|shown| shown.astray.as_ref().map(guest_fault));
         overlay.map_or(Ok(()), |why| {
-            Err(ErrorReport::new(Code::GuestStays, what, why)
+            Err(Code::GuestStays
+                .error(what, why)
                 .next("merge that file first: /usr/share/doc/twinblk/troubleshooting.md"))
         })
     }
 
     fn is_in_sync(self) -> bool {
-        (self.board).engine(self.resource, |it| up_to_date(it) == [true, true])
+        (&self.daemon.board).engine(self.resource, |it| up_to_date(it) == [true, true])
     }
 
     pub(crate) fn is_connected(self) -> bool {
-        (self.board).engine(self.resource, |it| {
+        (&self.daemon.board).engine(self.resource, |it| {
             it.connection == ConnectionState::Connected
         })
     }
@@ -190,9 +190,9 @@ impl<'a> Subject<'a> {
     }
 
     fn report(self) -> SnapshotReport {
-        let (settings, name) = (self.settings, &self.resource.name);
+        let (daemon, name) = (self.daemon, &self.resource.name);
         let replacement = lock::replacement(self);
-        let socket = (settings.config()).nbd_socket(settings.node(), settings.run_dir(), name);
+        let socket = (daemon.config()).nbd_socket(daemon.node(), daemon.run_dir(), name);
         let socket = std::path::absolute(&socket).unwrap_or(socket);
         SnapshotReport {
             snapshots: Vec::new(),
@@ -206,7 +206,7 @@ impl<'a> Subject<'a> {
 
     /// Number and bytes of the volumes that are served.
     fn sizes(self) -> Vec<(u16, u64)> {
-        let status = board_status(self.settings, self.board, Some(&self.resource.name));
+        let status = board_status(self.daemon, Some(&self.resource.name));
         let volumes = status.resources.iter().flat_map(|it| &it.volumes);
         let sizes = volumes.filter_map(|it| Some((it.volume, it.size_bytes?)));
         sizes.filter(|(_, size)| *size > 0).collect()
@@ -216,7 +216,7 @@ impl<'a> Subject<'a> {
     fn ask(self, node: NodeId, step: SnapshotStep, timeout: Option<Duration>) -> Outcome {
         let request = rpc::snapshot_step(&self.resource.name, step.clone()).with_time(timeout);
         let time = request.time();
-        if node == self.settings.node() {
+        if node == self.daemon.node() {
             return snapshot(self, step, Some(time), Asker::DAEMON, &mut Nobody);
         }
         // Writes may be suspended meanwhile, so the way to the peer gets no time of its own.
@@ -226,7 +226,7 @@ impl<'a> Subject<'a> {
     fn ask_peer<R>(self, request: Rpc<R>) -> Result<R, ErrorReport> {
         self.peers.ask(request).map_err(|error| match error {
             RpcError::Unknown(Silence::TimedOut, report) => {
-                ErrorReport::new(Code::TimedOut, report.what, "its daemon or its LVM hangs")
+                Code::TimedOut.error(report.what, "its daemon or its LVM hangs")
             }
             error => error.into(),
         })

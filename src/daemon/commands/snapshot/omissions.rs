@@ -18,13 +18,13 @@ use twinblk_policy::guests::definition::{Inventory, Source, XmlError};
 use twinblk_policy::readiness::guest::{Finding, assess};
 
 pub(super) fn find(subject: Subject<'_>) -> Result<Vec<OmittedStorage>, ErrorReport> {
-    let (settings, resource) = (subject.settings, subject.resource);
+    let (daemon, resource) = (subject.daemon, subject.resource);
     let Some(guest) = subject.domain() else {
         return Ok(Vec::new());
     };
     let found = find_here(subject, &guest.domain);
-    let mut found = found.map_err(|fault| libvirt_failed(settings, &fault))?;
-    let runs_here = subject.board.read(|board| has_guest(board, resource.id()));
+    let mut found = found.map_err(|fault| libvirt_failed(daemon, &fault))?;
+    let runs_here = subject.daemon.read(|board| has_guest(board, resource.id()));
     if resource.forward && !runs_here && subject.local().is_primary() && subject.is_connected() {
         found.extend(subject.query_peer(ContentQuery::Omissions)?.omissions);
     }
@@ -32,8 +32,8 @@ pub(super) fn find(subject: Subject<'_>) -> Result<Vec<OmittedStorage>, ErrorRep
 }
 
 fn find_here(subject: Subject<'_>, domain: &str) -> Result<BTreeSet<OmittedStorage>, Fault> {
-    let settings = subject.settings;
-    let libvirt = settings.libvirt().patient();
+    let daemon = subject.daemon;
+    let libvirt = daemon.libvirt().patient();
     let mut definitions = libvirt.definitions(&[domain], [Xml::Next, Xml::Live])?;
     let unreadable = |error| Fault::Said(format!("its definition cannot be read: {error}"));
     let (mut found, mut has_directory) = (BTreeSet::new(), false);
@@ -46,10 +46,10 @@ fn find_here(subject: Subject<'_>, domain: &str) -> Result<BTreeSet<OmittedStora
     }
     if has_directory {
         // A directory of a file server is no data of the guest, and only the host can tell.
-        let mut check = HostCheck::patient(settings);
+        let mut check = HostCheck::patient(daemon);
         let guest = check.guests(&[domain])?.pop().flatten();
         let guest = guest.ok_or(Fault::NoDomain)?;
-        let host = check.survey(settings, from_ref(&guest))?;
+        let host = check.survey(daemon, from_ref(&guest))?;
         for finding in assess(&guest, &[], &host) {
             if let Finding::NotReplicated { store, .. } = finding
                 && store.kind == StoreKind::Directory

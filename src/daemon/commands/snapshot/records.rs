@@ -18,7 +18,7 @@ use twinblk_api::{
     SnapshotState, snapshot_order,
 };
 
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_os::state_file::{Format, Kind, OnDamage, StateFile};
 
 const GENERATIONS: &str = "generations";
@@ -38,10 +38,10 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    pub(crate) fn new(settings: &Settings, resource: &str) -> Self {
-        let dir = settings.state_dir().join("snapshots").join(resource);
+    pub(crate) fn new(daemon: &Daemon, resource: &str) -> Self {
+        let dir = daemon.state_dir().join("snapshots").join(resource);
         Self {
-            state_dir: settings.state_dir().to_owned(),
+            state_dir: daemon.state_dir().to_owned(),
             resource: resource.to_owned(),
             dir,
         }
@@ -172,6 +172,6 @@ impl Records {
 fn failed(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
     move |error| {
         let what = format!("{} cannot be read or written", path.display());
-        ErrorReport::new(Code::SnapshotFailed, what, error.to_string())
+        Code::SnapshotFailed.error(what, error.to_string())
     }
 }

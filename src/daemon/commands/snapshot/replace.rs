@@ -21,7 +21,7 @@ pub(super) fn check_guest(it: Subject<'_>, has_guest_files: bool) -> Result<(), 
     let Some(guest) = it.domain().filter(|_| has_guest_files) else {
         return Ok(());
     };
-    let present = GuestState::new(it.settings, &it.resource.name, &guest.domain).capture();
+    let present = GuestState::new(it.daemon, &it.resource.name, &guest.domain).capture();
     present.map(drop).map_err(|error| {
         let why = format!(
             "the UEFI variables and TPM state of {} cannot be restored: {error}",
@@ -55,7 +55,10 @@ fn prepare_peer(it: Subject<'_>) -> Outcome {
 /// A FLUSH is not enough: with `flush-sync = false` it does not wait for the peer. An operator's `suspend-io` stays.
 pub(super) fn sync(it: Subject<'_>) -> Outcome {
     let timeout = Some(Timeout::Change.get());
-    let is_operators = it.board.engine(it.resource, |it| it.suspension.is_some());
+    let is_operators = it
+        .daemon
+        .board
+        .engine(it.resource, |it| it.suspension.is_some());
     suspend_io(it.local(), it.claims, it.shards, timeout)?;
     if is_operators {
         return step_done();
@@ -72,24 +75,20 @@ pub(super) fn restore_guest(it: Subject<'_>, file: Option<&str>) -> Outcome {
             "the UEFI variables and TPM state of {} are not restored",
             guest.domain
         );
-        ErrorReport::new(Code::GuestStateRefused, what, why)
+        Code::GuestStateRefused.error(what, why)
     };
     let read = |file| Ok(serde_json::from_str(&state_file::read(Path::new(file))?)?);
     let state: std::io::Result<Option<GuestStateReport>> = file.map(read).transpose();
     let state = state.map_err(|error| failed(error.to_string()))?;
     let transfer = Transfer {
-        settings: it.settings,
-        board: it.board,
+        daemon: it.daemon,
         peers: it.peers,
         resource: it.resource,
         domain: &guest.domain,
     };
     let saved = state.map(|state| transfer.parts_of(state));
-    let restored = (transfer.local()).restore(
-        it.settings,
-        saved.unwrap_or_default(),
-        guest.replicate_state,
-    );
+    let restored =
+        (transfer.local()).restore(it.daemon, saved.unwrap_or_default(), guest.replicate_state);
     let left_out = restored.map_err(|error| failed(error.to_string()))?;
     // The peer's libvirt must not keep the guest down. A monitor repeats the transfer, and reports a failure.
     send_guest_state(it).ok();
@@ -98,16 +97,16 @@ pub(super) fn restore_guest(it: Subject<'_>, file: Option<&str>) -> Outcome {
 
 /// A peer that is not in sync cannot take over, and gets the state when it returns.
 fn send_guest_state(it: Subject<'_>) -> Outcome {
-    let transfer = Transfer::of(it.settings, it.board, it.peers, it.resource);
+    let transfer = Transfer::of(it.daemon, it.peers, it.resource);
     let transfer = transfer.filter(|_| it.is_in_sync());
     transfer.map_or_else(step_done, |it| it.send())
 }
 
 pub(super) fn end(it: Subject<'_>) -> Outcome {
-    operations::complete(it.settings, it.board, it.shards, &it.resource.name)?;
+    operations::complete(it.daemon, it.shards, &it.resource.name)?;
     // The peer's monitor would do that a moment later, but the next command may need it already.
     if it.is_connected() {
-        it.ask(it.settings.peer(), SnapshotStep::Follow, None).ok();
+        it.ask(it.daemon.peer(), SnapshotStep::Follow, None).ok();
     }
     step_done()
 }

@@ -21,19 +21,19 @@ use twinblk_policy::guests::Stop;
 
 /// Reserves the resource for the asking process, until that closes its connection or is killed.
 pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) -> Outcome {
-    let (board, id, name) = (it.board, it.resource.id(), &it.resource.name);
+    let (board, id, name) = (&it.daemon.board, it.resource.id(), &it.resource.name);
     let is_primary = board.engine(it.resource, |it| it.role == Role::Primary);
     if is_primary && asker.relayed_by.is_some() {
         let why = "the command runs on another host than its Primary";
-        let next = format!("run the command on {}", it.settings.name());
+        let next = format!("run the command on {}", it.daemon.name());
         return Err(refusal(it, Code::NoPrimary, why).next(next));
     }
     let Some(pid) = asker.pid.filter(|_| is_primary) else {
         let next = match board.engine(it.resource, |it| it.peer_role == Role::Primary) {
-            true if asker.relayed_by == Some(it.settings.peer()) => {
+            true if asker.relayed_by == Some(it.daemon.peer()) => {
                 "run the command without --node".to_owned()
             }
-            true => format!("run the command on {}", it.settings.peer_name()),
+            true => format!("run the command on {}", it.daemon.peer_name()),
             false => {
                 format!("run the command on the Primary; if there is none: twinadm primary {name}")
             }
@@ -130,10 +130,10 @@ fn reserve_shard(it: Subject<'_>, pid: i32) -> bool {
 
 /// Refuses if a process of this host has the resource, although it may have no connection now.
 pub(super) fn check_unused(it: Subject<'_>) -> Result<(), ErrorReport> {
-    let (id, node) = (it.resource.id(), it.settings.name());
+    let (id, node) = (it.resource.id(), it.daemon.name());
     let is_off = |board: &BoardState| (!has_guest(board, id)).then_some(());
     if let Some(guest) = &it.resource.guest
-        && it.board.wait(Timeout::Peer, is_off).is_none()
+        && it.daemon.wait(Timeout::Peer, is_off).is_none()
     {
         let why = match guest.service {
             Some(_) => format!("its service runs on {node}"),
@@ -152,8 +152,8 @@ pub(super) fn check_unused(it: Subject<'_>) -> Result<(), ErrorReport> {
 
 /// Whether the asker runs a recorded rollback or restore of the resource.
 pub(super) fn is_replacing(it: Subject<'_>, asker: Asker) -> bool {
-    store::records(it.board).iter().any(|record| {
-        let is_own = record.node == it.settings.name() && record.pid == asker.pid;
+    store::records(&it.daemon.board).iter().any(|record| {
+        let is_own = record.node == it.daemon.name() && record.pid == asker.pid;
         is_own
             && record.is_running()
             && record.kind.replaces_content()
@@ -163,5 +163,5 @@ pub(super) fn is_replacing(it: Subject<'_>, asker: Asker) -> bool {
 
 pub(super) fn refusal(it: Subject<'_>, id: Code, why: impl Into<String>) -> ErrorReport {
     let what = format!("{} is not available for this command", it.resource.name);
-    ErrorReport::new(id, what, why)
+    id.error(what, why)
 }

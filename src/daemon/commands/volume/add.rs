@@ -26,18 +26,16 @@ use crate::commands::node::adjust::{Adjuster, adjust};
 use crate::commands::{Outcome, done};
 use crate::report::errors;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::state::shards::Shards;
 use twinblk_datapath::api::ShardCommand;
 use twinblk_datapath::snapshot::AttachFailure;
-use twinblk_host::config::with_layout_of;
-use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
+use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text, with_layout_of};
 use twinblk_host::disk_owner::{Facts, Ownership, is_blank, neighbours, owner_among};
-use twinblk_host::disk_users;
 use twinblk_host::libvirt::LibvirtError;
 use twinblk_host::libvirt::defined::defined_with;
 use twinblk_host::wait::{Timeout, Unknown, Wait};
-use twinblk_host::{disk_identity, rpc};
+use twinblk_host::{disk_identity, disk_users, rpc};
 use twinblk_net::request::Answers;
 
 /// Lets the volume join, on the Primary.
@@ -49,20 +47,24 @@ pub(crate) fn add_volume(
     timeout: Option<Duration>,
     answers: &mut dyn Answers,
 ) -> Outcome {
-    let (settings, board, name) = (adjuster.settings, adjuster.board, replicas.local.name());
+    let (daemon, board, name) = (
+        adjuster.daemon,
+        &adjuster.daemon.board,
+        replicas.local.name(),
+    );
     let label = format!("{name}/{volume}");
     let has = |it: &ResourceConfig| it.volumes.iter().any(|it| it.id == VolumeId(volume));
     // The files may have other disks or fewer volumes than are in force. Other differences that cannot be applied
     // do not matter.
     let adjusted = adjust(adjuster, Some(name), false);
-    if !has(&*find_resource(settings, name)?) {
+    if !has(&*find_resource(daemon, name)?) {
         adjusted?;
     }
-    let resource = &*find_resource(settings, name)?;
+    let resource = &*find_resource(daemon, name)?;
     if !has(resource) {
-        return Err(not_known(settings, resource, volume));
+        return Err(not_known(daemon, resource, volume));
     }
-    let local = Local::new(settings, board, resource);
+    let local = Local::new(daemon, resource);
     let replicas = Replicas { local, ..replicas };
     check_running(local)?;
     let engine = snapshot_of(local)?;
@@ -76,7 +78,7 @@ pub(crate) fn add_volume(
     let is_change = |it: Segment| !row.starts().contains(&(it.volume, it.start));
     if row.tombstone(place).is_some() || row.waiting(total).any(is_change) {
         let why = "a volume is being enlarged or removed, and that command has not finished";
-        let report = ErrorReport::new(Code::OrderUnderWay, what, why);
+        let report = Code::OrderUnderWay.error(what, why);
         return Err(report.next("run that command again"));
     }
     // If the daemon was started since, its volumes are those of the files, and were never compared with the
@@ -108,7 +110,7 @@ pub(crate) fn add_volume(
         .end
         .is_some_and(|end| end != replicator::engine::GrowEnd::Done)
     {
-        return grown_outcome(settings, &growing, &report, 0);
+        return grown_outcome(daemon, &growing, &report, 0);
     }
     let joined: Vec<_> = row
         .waiting(total)
@@ -126,15 +128,14 @@ pub(crate) fn add_volume(
 /// Opens the disks of the volumes that `new` has beyond `old`. Refuses if they would not begin where the
 /// resource ends.
 pub(crate) fn open_further(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     old: &ResourceConfig,
     new: &ResourceConfig,
 ) -> Result<Vec<Disk>, ErrorReport> {
-    check_ends(board, old, new)?;
+    check_ends(&daemon.board, old, new)?;
     let is_further = |it: &&VolumeConfig| old.volumes.iter().all(|known| known.id != it.id);
     (new.volumes.iter().filter(is_further))
-        .map(|volume| open_volume(settings, new, volume))
+        .map(|volume| open_volume(daemon, new, volume))
         .collect()
 }
 
@@ -205,7 +206,7 @@ pub(super) fn check_ends(
         let why = "its files contradict the volumes that it has";
         let next =
             "restore its `layout` and volumes: twinadm adjust --dry-run shows what they were";
-        return Err(ErrorReport::new(Code::VolumesDiffer, what, why).next(next));
+        return Err(Code::VolumesDiffer.error(what, why).next(next));
     }
     let place = row.up_to(total).growing().unwrap_or(0);
     let (name, size) = (&old.name, size_text(row.size_of(place, total).bytes().0));
@@ -214,16 +215,16 @@ pub(super) fn check_ends(
     let than = if is_less { "less" } else { "more" };
     let why = format!("volume {last} is {size}, but its file says {than}");
     let next = format!("twinadm set {name}.volume.{last}.size {size}");
-    Err(ErrorReport::new(Code::VolumesDiffer, what, why).next(next))
+    Err(Code::VolumesDiffer.error(what, why).next(next))
 }
 
 fn open_volume(
-    settings: &Settings,
+    daemon: &Daemon,
     resource: &ResourceConfig,
     volume: &VolumeConfig,
 ) -> Result<Disk, ErrorReport> {
-    let path = &volume.replica(settings.node()).disk;
-    check_nobodys(settings, resource, path)?;
+    let path = &volume.replica(daemon.node()).disk;
+    check_nobodys(daemon, resource, path)?;
     // The process that held a busy device may still be exiting (R14).
     let opened = Wait::new(Timeout::Thread).retry(OpenError::is_transient, || Disk::open(path));
     let checked = opened.and_then(|mut disk| match volume.size {
@@ -239,7 +240,7 @@ fn open_volume(
     });
     checked.map_err(|error| {
         let failure = AttachFailure::Open(error);
-        errors::attach_report(&failure, resource, settings.node(), settings.name())
+        errors::attach_report(&failure, resource, daemon.node(), daemon.name())
     })
 }
 
@@ -270,18 +271,19 @@ pub(crate) fn take_volumes(
     }
     let what = format!("the volumes of {} cannot be changed now", new.name);
     let why = "its disks are being attached or detached, or a volume is being enlarged";
-    Err(ErrorReport::new(Code::OrderUnderWay, what, why))
+    Err(Code::OrderUnderWay.error(what, why))
 }
 
-fn not_known(settings: &Settings, resource: &ResourceConfig, volume: u16) -> ErrorReport {
+fn not_known(daemon: &Daemon, resource: &ResourceConfig, volume: u16) -> ErrorReport {
     let name = &resource.name;
     let what = format!("{name} has no volume {volume}");
     let last = resource.volumes.last().map_or(0, |it| it.id.0);
     let why = format!(
         "the files of {} define no volume after volume {last}",
-        settings.name()
+        daemon.name()
     );
-    ErrorReport::new(Code::NoSuchPart, what, why)
+    Code::NoSuchPart
+        .error(what, why)
         .next(format!(
             "write [[resource.{name}.volume]] with id = {volume}, size and disk, on both nodes"
         ))
@@ -297,10 +299,10 @@ fn check_both_know(
     growing: &Growing<'_>,
     forced: Option<u16>,
 ) -> Result<(), ErrorReport> {
-    let settings = replicas.local.settings;
+    let daemon = replicas.local.daemon;
     replicas.ask_peer(rpc::adjust(Some(&growing.resource.name), false))?;
     let [here, there] = replicas.rooms(None)?;
-    check_same_volumes(settings, growing, &here, &there)?;
+    check_same_volumes(daemon, growing, &here, &there)?;
     let mut volumes = growing.resource.volumes.iter();
     let forced = volumes.find(|it| forced == Some(it.id.0));
     let in_the_way = |node, mut disks: Vec<String>| {
@@ -309,37 +311,36 @@ fn check_both_know(
         (node, disks)
     };
     let mut occupied = vec![
-        in_the_way(settings.node(), here.occupied),
-        in_the_way(settings.peer(), there.occupied),
+        in_the_way(daemon.node(), here.occupied),
+        in_the_way(daemon.peer(), there.occupied),
     ];
     occupied.retain(|(_, disks)| !disks.is_empty());
     match occupied.is_empty() {
         true => Ok(()),
-        false => Err(not_empty(settings, growing, forced, &occupied)),
+        false => Err(not_empty(daemon, growing, forced, &occupied)),
     }
 }
 
 pub(super) fn check_same_volumes(
-    settings: &Settings,
+    daemon: &Daemon,
     growing: &Growing<'_>,
     here: &RoomReport,
     there: &RoomReport,
 ) -> Result<(), ErrorReport> {
-    let peer = settings.peer_name();
+    let peer = daemon.peer_name();
     let what = format!("{} cannot be added or enlarged", growing.name);
     if there.volumes == 0 {
         let why = format!("the daemon of {peer} does not support this");
-        return Err(ErrorReport::new(Code::VolumesDiffer, what, why)
+        return Err(Code::VolumesDiffer
+            .error(what, why)
             .next(format!("install this version of twinblk on {peer}, too")));
     }
     if here.volumes != there.volumes {
         let why = format!("{peer} does not have the same volumes in its files");
-        return Err(
-            ErrorReport::new(Code::VolumesDiffer, what, why).next(format!(
-                "compare the files of {}: twinadm dump on both nodes",
-                growing.resource.name
-            )),
-        );
+        return Err(Code::VolumesDiffer.error(what, why).next(format!(
+            "compare the files of {}: twinadm dump on both nodes",
+            growing.resource.name
+        )));
     }
     Ok(())
 }
@@ -347,13 +348,13 @@ pub(super) fn check_same_volumes(
 /// Names all disks that are not empty, since the operator has to check each. `forced`: the volume whose disks were
 /// given up already.
 fn not_empty(
-    settings: &Settings,
+    daemon: &Daemon,
     growing: &Growing<'_>,
     forced: Option<&VolumeConfig>,
     occupied: &[(NodeId, Vec<String>)],
 ) -> ErrorReport {
     let name = &growing.resource.name;
-    let node_name = |node: &NodeId| settings.node_name(*node);
+    let node_name = |node: &NodeId| daemon.node_name(*node);
     let named = occupied
         .iter()
         .map(|(node, disks)| format!("{} on {}", disks.join(", "), node_name(node)));
@@ -363,7 +364,7 @@ fn not_empty(
         "these disks are not empty, but would be zeroed: {}",
         named.join(", ")
     );
-    let mut report = ErrorReport::new(Code::DiskNotEmpty, what, why);
+    let mut report = Code::DiskNotEmpty.error(what, why);
     for (node, disks) in occupied {
         let disks: Vec<_> = disks.iter().map(|disk| quoted(disk)).collect();
         let (node, disks) = (node_name(node), disks.join(" "));
@@ -405,16 +406,16 @@ fn not_empty(
 /// # Errors
 /// If one of them belongs to something else: `--force` only overwrites what nobody needs.
 pub(crate) fn occupied(local: Local<'_>) -> Result<Vec<String>, ErrorReport> {
-    let settings = local.settings;
+    let daemon = local.daemon;
     let size = local.snapshot().and_then(|it| it.size_blocks);
     let row = local.resource.row();
     let volumes = row.disk_places().zip(&local.resource.volumes);
     let waiting = volumes.filter(|(nr, _)| size.is_some_and(|size| row.start(*nr).0 >= size));
-    let disks = waiting.map(|(_, volume)| &volume.replica(settings.node()).disk);
+    let disks = waiting.map(|(_, volume)| &volume.replica(daemon.node()).disk);
     let mut occupied = Vec::new();
     for disk in disks {
-        check_nobodys(settings, local.resource, disk)?;
-        let guest = || defined_with(settings.config().node(settings.node()), disk, None);
+        check_nobodys(daemon, local.resource, disk)?;
+        let guest = || defined_with(daemon.config().node(daemon.node()), disk, None);
         if needs_force(disk, is_blank(disk, ByteLen::ALL).ok().into(), guest)? {
             occupied.push(disk.display().to_string());
         }
@@ -434,37 +435,30 @@ fn needs_force(
     let what = format!("{} is not zeroed", disk.display());
     match guest() {
         Ok(None) => Ok(true),
-        Ok(Some(guest)) => Err(ErrorReport::new(
-            Code::DiskOfOthers,
-            what,
-            format!("the guest {guest} is defined with it"),
-        )
-        .next("write the right disk into the resource's file")
-        .next(format!(
-            "or, if {guest} does not need it any more: virsh edit {}",
-            quoted(&guest)
-        ))),
-        Err(error) => Err(ErrorReport::new(
-            Code::LibvirtFailed,
-            what,
-            format!("libvirt does not say whether a guest needs it: {error}"),
-        )
-        .next("start libvirt, then run the command again")),
+        Ok(Some(guest)) => Err(Code::DiskOfOthers
+            .error(what, format!("the guest {guest} is defined with it"))
+            .next("write the right disk into the resource's file")
+            .next(format!(
+                "or, if {guest} does not need it any more: virsh edit {}",
+                quoted(&guest)
+            ))),
+        Err(error) => Err(Code::LibvirtFailed
+            .error(
+                what,
+                format!("libvirt does not say whether a guest needs it: {error}"),
+            )
+            .next("start libvirt, then run the command again")),
     }
 }
 
 /// Refuses the disk of a running guest, of a loop device, or of another resource.
 fn check_nobodys(
-    settings: &Settings,
+    daemon: &Daemon,
     resource: &ResourceConfig,
     disk: &Path,
 ) -> Result<(), ErrorReport> {
-    let others = settings.resources().all();
-    let others = neighbours(
-        others.iter().map(|it| &**it),
-        settings.node(),
-        &resource.name,
-    );
+    let others = daemon.resources().all();
+    let others = neighbours(others.iter().map(|it| &**it), daemon.node(), &resource.name);
     let facts = Facts {
         writer: disk_users::guest_or_loop(&[disk.to_owned()]).map(|(_, user)| user),
         resource: owner_among(&others, disk, &disk_identity::at(disk)).map(str::to_owned),
@@ -476,13 +470,13 @@ fn check_nobodys(
     let (name, disk) = (&resource.name, disk.display());
     let what = format!(
         "{disk} cannot be used as a disk of {name} on {}",
-        settings.name()
+        daemon.name()
     );
-    Err(
-        ErrorReport::new(Code::DiskOfOthers, what, owner.to_string()).next(format!(
+    Err(Code::DiskOfOthers
+        .error(what, owner.to_string())
+        .next(format!(
             "write the right disk into the file of {name}, on both nodes"
-        )),
-    )
+        )))
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ use crate::commands::{Outcome, done};
 use crate::quorum::handle::QuorumHandle;
 use crate::report::errors::{self, names_of};
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_datapath as shard;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::defined::{Defined, definitions, reported};
@@ -85,10 +85,10 @@ pub(crate) fn delete_volume(
     answers: &dyn Answers,
 ) -> Outcome {
     let (local, claims, quorum) = (replicas.local, adjuster.claims, adjuster.quorum);
-    let (settings, resource, name) = (local.settings, local.resource, local.name());
-    let leaving = leaving(settings, resource, volume)?;
+    let (daemon, resource, name) = (local.daemon, local.resource, local.name());
+    let leaving = leaving(daemon, resource, volume)?;
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
-    let claim = Claim::take(settings, claims, resource, timeout)?;
+    let claim = Claim::take(daemon, claims, resource, timeout)?;
     check_attached(local)?;
     // Read before the nodes are asked which guests have the volume: if a node begins to serve meanwhile, there is
     // a newer view, and the order fails. A client that comes to this Primary meanwhile is seen by its shard.
@@ -98,7 +98,7 @@ pub(crate) fn delete_volume(
         check_may_leave(replicas, &leaving, &view)?;
         match leaving.way {
             Way::Shorter(end) if view.held => {
-                shorten(settings, quorum, &leaving, (end, &view), timeout, answers)?;
+                shorten(daemon, quorum, &leaving, (end, &view), timeout, answers)?;
             }
             Way::Shorter(to) => {
                 let request = AdminRequest::Shorten {
@@ -119,7 +119,7 @@ pub(crate) fn delete_volume(
     drop(claim);
     let adjusted = adjust(adjuster, Some(name), false)
         .and_then(|_| Ok(replicas.ask_peer(rpc::adjust(Some(name), false))?));
-    let named = naming(settings, &uses(replicas, &leaving, false)?);
+    let named = naming(daemon, &uses(replicas, &leaving, false)?);
     let label = &leaving.label;
     if named.is_empty() {
         let message = format!("{label} is gone: both nodes have released its disks");
@@ -150,7 +150,7 @@ fn tombstone_request(
     check_may_resize(replicas.local, &engine, &leaving.stays())?;
     if engine.size_blocks != Some(block.0) || row.last_start() != block {
         let why = "its files have other changes of its volumes that are not finished";
-        return Err(ErrorReport::new(Code::VolumesDiffer, leaving.stays(), why));
+        return Err(Code::VolumesDiffer.error(leaving.stays(), why));
     }
     let size = Some(VolumeRow::TOMBSTONE.bytes().0);
     replicas.rooms(size)?;
@@ -162,19 +162,18 @@ fn tombstone_request(
 
 /// Whether the volume is in the files here, but in no view any more. What remains to be done needs no Primary, whose
 /// files may have forgotten the volume already.
-pub(crate) fn has_left(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-    volume: u16,
-) -> bool {
-    let leaving = leaving(settings, resource, volume);
-    leaving.is_ok_and(|leaving| board.engine(resource, |it| !leaving.is_in(it.size_blocks)))
+pub(crate) fn has_left(daemon: &Daemon, resource: &ResourceConfig, volume: u16) -> bool {
+    let leaving = leaving(daemon, resource, volume);
+    leaving.is_ok_and(|leaving| {
+        daemon
+            .board
+            .engine(resource, |it| !leaving.is_in(it.size_blocks))
+    })
 }
 
 /// The volume, if it is one that can leave.
 fn leaving<'a>(
-    settings: &Settings,
+    daemon: &Daemon,
     resource: &'a ResourceConfig,
     volume: u16,
 ) -> Result<Leaving<'a>, ErrorReport> {
@@ -184,9 +183,9 @@ fn leaving<'a>(
     let place = row.place(VolumeId(volume));
     let Some(place) = place.filter(|it| row.disk_index(*it).is_some()) else {
         let what = format!("{name} has no volume {volume}");
-        let why = format!("it is not configured on {}", settings.name());
-        let peer = settings.peer_name();
-        return Err(ErrorReport::new(Code::NoSuchPart, what, why).next(format!(
+        let why = format!("it is not configured on {}", daemon.name());
+        let peer = daemon.peer_name();
+        return Err(Code::NoSuchPart.error(what, why).next(format!(
             "if {peer} still has it: twinadm adjust {name} --node {peer}"
         )));
     };
@@ -197,9 +196,8 @@ fn leaving<'a>(
         way: (row.tombstone(place))
             .map_or(Way::Shorter(BlockCount(row.start(place).0)), Way::Tombstone),
     };
-    let refused = |why: String, next: String| {
-        Err(ErrorReport::new(Code::NotTheLast, leaving.stays(), why).next(next))
-    };
+    let refused =
+        |why: String, next: String| Err(Code::NotTheLast.error(leaving.stays(), why).next(next));
     let last = volumes.last().map_or(volume, |it| it.id.0);
     if place == 0 {
         let why = "a resource cannot exist without its first volume".to_owned();
@@ -231,7 +229,7 @@ fn check_attached(local: Local<'_>) -> Result<Snapshot, ErrorReport> {
     let (name, node) = (local.name(), local.node_name());
     let what = format!("no volume of {name} can be removed now");
     let why = format!("no disk is attached on {node}");
-    let report = ErrorReport::new(Code::NotAttached, what, why);
+    let report = Code::NotAttached.error(what, why);
     Err(report
         .next(format!("twinadm attach {name} --node {node}"))
         .next(format!(
@@ -244,7 +242,7 @@ fn check_attached(local: Local<'_>) -> Result<Snapshot, ErrorReport> {
 fn view_known(local: Local<'_>) -> Result<View, ErrorReport> {
     local.view().ok_or_else(|| {
         let what = format!("no volume of {} can be removed", local.name());
-        ErrorReport::new(Code::NoPrimary, what, "it has never had a Primary")
+        Code::NoPrimary.error(what, "it has never had a Primary")
     })
 }
 
@@ -258,11 +256,11 @@ fn check_may_leave(
 ) -> Result<(), ErrorReport> {
     let local = replicas.local;
     let (resource, name) = (leaving.resource, &leaving.resource.name);
-    let node = local.settings.node_name(view.primary);
+    let node = local.daemon.node_name(view.primary);
     let peer = local.peer_name();
     if !view.held && snapshot_of(local)?.role != Role::Primary {
         let why = format!("{node} may serve {name}, and does not answer for it now");
-        let report = ErrorReport::new(Code::StillServed, leaving.stays(), why);
+        let report = Code::StillServed.error(leaving.stays(), why);
         return Err(report
             .next(format!("twinadm status {name}"))
             .next(leaving.again()));
@@ -272,7 +270,7 @@ fn check_may_leave(
     };
     if !local.wait_engine(Timeout::Thread, is_connected) {
         let why = format!("{peer} is not connected, and both nodes must agree");
-        let report = ErrorReport::new(Code::NodeUnreachable, leaving.stays(), why);
+        let report = Code::NodeUnreachable.error(leaving.stays(), why);
         return Err(report
             .next(format!("twinadm wait-connect {name}"))
             .next(leaving.again()));
@@ -283,11 +281,11 @@ fn check_may_leave(
             "both replicas must be up to date: here {}, on {peer} {}",
             engine.disk, engine.peer_disk
         );
-        let report = ErrorReport::new(Code::NotUpToDate, leaving.stays(), why);
+        let report = Code::NotUpToDate.error(leaving.stays(), why);
         if !view.held {
-            return Err(until_in_sync(local.settings, report, resource, &engine));
+            return Err(until_in_sync(local.daemon, report, resource, &engine));
         }
-        let node = local.settings.node_name(source_of(view));
+        let node = local.daemon.node_name(source_of(view));
         return Err(report
             .next(format!(
                 "twinadm primary {name} --node {node}, twinadm wait-sync {name}, twinadm secondary {name} --node {node}"
@@ -297,7 +295,7 @@ fn check_may_leave(
     let [here, there] = uses(replicas, leaving, true)?;
     if here.volumes != there.volumes {
         let why = format!("{peer} does not have the same volumes in its files");
-        let report = ErrorReport::new(Code::VolumesDiffer, leaving.stays(), why);
+        let report = Code::VolumesDiffer.error(leaving.stays(), why);
         return Err(report.next(format!(
             "compare the files of {name}: twinadm dump on both nodes"
         )));
@@ -309,7 +307,7 @@ fn check_may_leave(
     if users.is_empty() {
         return Ok(());
     }
-    let report = ErrorReport::new(Code::StillServed, leaving.stays(), users.join("; "));
+    let report = Code::StillServed.error(leaving.stays(), users.join("; "));
     Err(report
         .next("if a guest runs with it: virsh detach-disk GUEST TARGET --persistent, or shut it down")
         .next(format!(
@@ -328,10 +326,10 @@ fn uses(
     leaving: &Leaving<'_>,
     may_leave: bool,
 ) -> Result<[VolumeUse; 2], ErrorReport> {
-    let (settings, board) = (replicas.local.settings, replicas.local.board);
+    let daemon = replicas.local.daemon;
     let (name, volume) = (&leaving.resource.name, leaving.volume);
     let there = replicas.ask_peer(rpc::volume_use(name, volume, may_leave))?;
-    Ok([volume_use(settings, board, name, volume, may_leave)?, there])
+    Ok([volume_use(daemon, name, volume, may_leave)?, there])
 }
 
 /// What this node knows about the volume; `may_leave`: also which guests have it, which takes longer.
@@ -339,23 +337,22 @@ fn uses(
 /// # Errors
 /// If its replica is not attached, or with `may_leave` if its files lack the volume.
 pub(crate) fn volume_use(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     name: &str,
     volume: u16,
     may_leave: bool,
 ) -> Result<VolumeUse, ErrorReport> {
-    let resource = &*find_resource(settings, name)?;
-    let local = Local::new(settings, board, resource);
+    let resource = &*find_resource(daemon, name)?;
+    let local = Local::new(daemon, resource);
     let engine = check_attached(local)?;
     if may_leave {
-        check_in_files(settings, name, volume)?;
+        check_in_files(daemon, name, volume)?;
     }
     let index = resource.row().index_of(VolumeId(volume));
     // The engine hears of a view later than the voter store. Until then the peer must not forget the volume either:
     // the two nodes would refuse each other.
     let in_force = engine.size_blocks.unwrap_or(0);
-    let recorded_blocks = board.marks(resource.id()).known.blocks;
+    let recorded_blocks = daemon.board.marks(resource.id()).known.blocks;
     let recorded_blocks = recorded_blocks.map(|blocks| blocks.max(in_force));
     let asked = index.filter(|_| may_leave);
     Ok(VolumeUse {
@@ -369,17 +366,18 @@ pub(crate) fn volume_use(
 
 /// Refuses if the files of this node already lack the volume, which is still part of the resource. If the daemon
 /// restarted before this node had recorded the shorter view, its replica would not be attached.
-fn check_in_files(settings: &Settings, name: &str, volume: u16) -> Result<(), ErrorReport> {
-    let files = read_files(settings)?;
+fn check_in_files(daemon: &Daemon, name: &str, volume: u16) -> Result<(), ErrorReport> {
+    let files = read_files(daemon)?;
     let resource = files.resource(name);
     if resource.is_some_and(|it| it.volumes.iter().any(|it| it.id.0 == volume)) {
         return Ok(());
     }
-    let (label, node) = (format!("{name}/{volume}"), settings.name());
+    let (label, node) = (format!("{name}/{volume}"), daemon.name());
     let what = format!("{label} is not removed");
     let why =
         format!("it is still part of {name}, but the files of {node} do not define it any more");
-    Err(ErrorReport::new(Code::VolumesDiffer, what, why)
+    Err(Code::VolumesDiffer
+        .error(what, why)
         .next("write it back into the files of both nodes")
         .next(format!(
             "then: twinadm volume del {label}, which says when to delete it from the files"
@@ -397,7 +395,7 @@ fn users_of(local: Local<'_>, index: DiskIndex) -> Vec<String> {
     let processes = processes.map(|it| format!("{it} has it"));
     let export = format!("{name}/{}", resource.volumes[index.0].id.0);
     // A guest's definition may have changed since it was started or saved.
-    let (libvirt, kinds) = (local.settings.libvirt(), [Xml::Next, Xml::Live, Xml::Saved]);
+    let (libvirt, kinds) = (local.daemon.libvirt(), [Xml::Next, Xml::Live, Xml::Saved]);
     let defined = match libvirt_domain(resource) {
         Some(_) => reported(&libvirt, &kinds),
         // The host may run no libvirt.
@@ -435,7 +433,7 @@ fn guests_with(defined: Result<Vec<Defined>, LibvirtError>, export: &str) -> Vec
 // --- It leaves ---------------------------------------------------------------------------
 
 fn shorten(
-    settings: &Settings,
+    daemon: &Daemon,
     quorum: &QuorumHandle,
     leaving: &Leaving<'_>,
     (end, view): (BlockCount, &View),
@@ -448,7 +446,7 @@ fn shorten(
         about: view.number,
     };
     let outcome = quorum.order(resource, order, timeout, || !answers.is_gone());
-    let names = names_of(settings, resource);
+    let names = names_of(daemon, resource);
     let Err(report) = errors::order_outcome(outcome, order, timeout, names) else {
         return Ok(());
     };
@@ -490,12 +488,12 @@ fn change_served(
         true => {
             let why =
                 "meanwhile a client has opened it, the view has changed, or the peer was lost";
-            ErrorReport::new(Code::NotUpToDate, leaving.stays(), why)
+            Code::NotUpToDate.error(leaving.stays(), why)
         }
         false => {
             let what = format!("{} may still be removed", leaving.label);
             let why = "its last requests have not ended, or the voters have not decided yet";
-            ErrorReport::new(Code::Unconfirmed, what, why)
+            Code::Unconfirmed.error(what, why)
         }
     };
     Err(report
@@ -514,7 +512,7 @@ fn await_records<'a>(
         let has_it = |it: &VolumeUse| leaving.is_in(it.recorded_blocks);
         let why = match uses(replicas, leaving, false) {
             Ok(uses) if !uses.iter().any(has_it) => {
-                return Ok(naming(replicas.local.settings, &uses));
+                return Ok(naming(replicas.local.daemon, &uses));
             }
             Ok(_) => "one of the nodes has not recorded the removal".to_owned(),
             Err(report) => report.why,
@@ -524,16 +522,17 @@ fn await_records<'a>(
                 "{} was removed, but its disks are not free yet",
                 leaving.label
             );
-            return Err(ErrorReport::new(Code::TimedOut, what, why)
+            return Err(Code::TimedOut
+                .error(what, why)
                 .next("do not change the files until both nodes are up and connected")
                 .next(leaving.again()));
         }
     }
 }
 
-fn naming<'a>(settings: &'a Settings, [here, there]: &[VolumeUse; 2]) -> Vec<&'a str> {
-    let peer = settings.peer_name();
-    let nodes = [(here, settings.name()), (there, peer)];
+fn naming<'a>(daemon: &'a Daemon, [here, there]: &[VolumeUse; 2]) -> Vec<&'a str> {
+    let peer = daemon.peer_name();
+    let nodes = [(here, daemon.name()), (there, peer)];
     let naming = nodes.into_iter().filter(|(it, _)| it.is_named);
     naming.map(|(_, node)| node).collect()
 }

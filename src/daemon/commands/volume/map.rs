@@ -8,16 +8,15 @@ use crate::commands::local::Local;
 use crate::commands::{Outcome, done};
 use crate::mapping::{MapError, Mapper};
 use crate::peer::relay::PeerClient;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::workloads::service;
 use twinblk_datapath::api::DeviceRefusal;
-use twinblk_host::config::ResourceConfig;
-use twinblk_host::config::service_of;
+use twinblk_host::config::{ResourceConfig, service_of};
 use twinblk_os::nbd_device::{find, stable_path};
 
 /// Maps one volume, or all of them or none.
 pub(crate) fn map(
-    settings: &Settings,
+    daemon: &Daemon,
     mapper: &Mapper,
     peers: &PeerClient,
     resource: &ResourceConfig,
@@ -25,16 +24,16 @@ pub(crate) fn map(
 ) -> Outcome {
     let name = &resource.name;
     let refused = |volume: VolumeId, error| {
-        let what = format!("{name}/{} is not mapped on {}", volume.0, settings.name());
-        report(settings, name, what, &error)
+        let what = format!("{name}/{} is not mapped on {}", volume.0, daemon.name());
+        report(daemon, name, what, &error)
     };
-    let is_new = |id| find(settings.run_dir(), name, id).is_none();
+    let is_new = |id| find(daemon.run_dir(), name, id).is_none();
     if resource.forward && selected(resource, volume).any(is_new) {
-        check_none_forwarded(settings, peers, name)?;
+        check_none_forwarded(daemon, peers, name)?;
     }
     let (mut created, mut lines) = (Vec::new(), Vec::new());
     for id in selected(resource, volume) {
-        match check_no_service(settings, name, id).and_then(|()| mapper.map(name, id)) {
+        match check_no_service(daemon, name, id).and_then(|()| mapper.map(name, id)) {
             Ok((device, is_new)) => {
                 created.extend(is_new.then_some(id));
                 let (path, node) = (stable_path(name, id), device.node());
@@ -55,7 +54,7 @@ pub(crate) fn map(
 }
 
 pub(crate) fn unmap(
-    settings: &Settings,
+    daemon: &Daemon,
     mapper: &Mapper,
     resource: &ResourceConfig,
     volume: Option<u16>,
@@ -66,13 +65,13 @@ pub(crate) fn unmap(
     for id in selected(resource, volume) {
         let label = format!("{name}/{}", id.0);
         // The kernel does not refuse it while the service waits for its start.
-        let unmapped = match check_no_service(settings, name, id) {
+        let unmapped = match check_no_service(daemon, name, id) {
             Err(taken) if !force => Err(taken),
             _ => mapper.unmap(name, id, force),
         };
         let was_mapped = unmapped.map_err(|error| {
-            let what = format!("{label} stays mapped on {}", settings.name());
-            report(settings, &label, what, &error)
+            let what = format!("{label} stays mapped on {}", daemon.name());
+            report(daemon, &label, what, &error)
         })?;
         removed.extend(was_mapped.then(|| format!("volume {} is unmapped", id.0)));
     }
@@ -82,8 +81,8 @@ pub(crate) fn unmap(
     }
 }
 
-fn check_no_service(settings: &Settings, name: &str, volume: VolumeId) -> Result<(), MapError> {
-    match service::has_volume(settings.run_dir(), name, volume) {
+fn check_no_service(daemon: &Daemon, name: &str, volume: VolumeId) -> Result<(), MapError> {
+    match service::has_volume(daemon.run_dir(), name, volume) {
         true => Err(MapError::Service),
         false => Ok(()),
     }
@@ -91,7 +90,7 @@ fn check_no_service(settings: &Settings, name: &str, volume: VolumeId) -> Result
 
 /// Refuses an order that would take the resource from under a mapped device.
 pub(crate) fn check_not_mapped(local: Local<'_>) -> Result<(), ErrorReport> {
-    let claimed = local.board.read(|board| {
+    let claimed = local.daemon.read(|board| {
         // The order stops a service, which unmaps its own volumes.
         let service = service_of(local.resource).filter(|_| has_guest(board, local.id()));
         let mounts = service.map_or(&[][..], |it| &it.mounts);
@@ -108,26 +107,27 @@ pub(crate) fn check_not_mapped(local: Local<'_>) -> Result<(), ErrorReport> {
         "it is mapped there as {}",
         stable_path(name, volume).display()
     );
-    Err(ErrorReport::new(Code::ClientsAttached, what, why)
+    Err(Code::ClientsAttached
+        .error(what, why)
         .next(format!("on {node}, unmount it; then: twinadm unmap {name}")))
 }
 
 /// A guest that the peer forwards has no connection after a restart or while the link is down, so only the peer knows of it.
 fn check_none_forwarded(
-    settings: &Settings,
+    daemon: &Daemon,
     peers: &PeerClient,
     name: &str,
 ) -> Result<(), ErrorReport> {
     let (what, peer) = (
-        format!("{name} is not mapped on {}", settings.name()),
-        settings.peer_name(),
+        format!("{name} is not mapped on {}", daemon.name()),
+        daemon.peer_name(),
     );
     let view = peers.view(Some(name));
     let Ok(status) = view.status() else {
         let why =
             format!("{peer} does not answer, and with forward = true a guest there may have it");
         let next = format!("bring {peer} back, or set forward = false once nothing there uses it");
-        return Err(ErrorReport::new(Code::VolumeTaken, what, why).next(next));
+        return Err(Code::VolumeTaken.error(what, why).next(next));
     };
     match status
         .resources
@@ -136,7 +136,7 @@ fn check_none_forwarded(
     {
         Some(client) => {
             let why = format!("{client} on {peer} has it, and will connect again");
-            Err(ErrorReport::new(Code::VolumeTaken, what, why))
+            Err(Code::VolumeTaken.error(what, why))
         }
         None => Ok(()),
     }
@@ -147,8 +147,8 @@ fn selected(resource: &ResourceConfig, volume: Option<u16>) -> impl Iterator<Ite
     ids.filter(move |id| volume.is_none_or(|wanted| wanted == id.0))
 }
 
-fn report(settings: &Settings, selector: &str, what: String, error: &MapError) -> ErrorReport {
-    let report = |id| ErrorReport::new(id, what, error.to_string());
+fn report(daemon: &Daemon, selector: &str, what: String, error: &MapError) -> ErrorReport {
+    let report = |id: Code| id.error(what, error.to_string());
     match error {
         MapError::NoDriver | MapError::OldDriver => report(Code::NoNbdDriver),
         MapError::NotPermitted => report(Code::NoNbdDriver).next("run twinblkd as root"),
@@ -163,7 +163,7 @@ fn report(settings: &Settings, selector: &str, what: String, error: &MapError) -
                 .next(format!("map it on the Primary: twinadm status {selector}"))
                 .next(format!(
                     "or first: twinadm move {selector} {}",
-                    settings.name()
+                    daemon.name()
                 ))
         }
         MapError::InUse(_) => report(Code::MappedInUse)

@@ -55,12 +55,14 @@ pub(crate) fn refresh_guest(
     let domain = &guest.domain;
     let failed = |fault: Fault| {
         let what = format!("{name}/{volume} has its new size, but {domain} does not see that yet");
-        ErrorReport::new(Code::LibvirtFailed, what, guest_fault(&fault)).next(format!(
-            "run the command again, or: twinadm restart {}",
-            local.name()
-        ))
+        Code::LibvirtFailed
+            .error(what, guest_fault(&fault))
+            .next(format!(
+                "run the command again, or: twinadm restart {}",
+                local.name()
+            ))
     };
-    let monitor = Control::of(guest, &local.settings.libvirt());
+    let monitor = Control::of(guest, &local.daemon.libvirt());
     // A guest that shuts down by itself meanwhile has the new size at its next start.
     let has_ended = || process() != Some(pid);
     let nodes = smaller_nodes(&monitor, &exports, size).map_err(failed)?;
@@ -73,8 +75,7 @@ pub(crate) fn refresh_guest(
     // A pause that an operator has made stays.
     let debt = match monitor.is_executing().map_err(failed)? {
         true => Some(owe(
-            local.settings,
-            local.board,
+            local.daemon,
             name,
             Undo::new(UndoAction::Resume, &pid.to_string()),
         )?),
@@ -99,11 +100,14 @@ pub(crate) fn refresh_guest(
     if let Some(debt) = debt.filter(|_| {
         shown.is_ok()
             || has_ended()
-            || !local.board.read(|board| is_disconnected(board, local.id()))
+            || !local
+                .daemon
+                .read(|board| is_disconnected(board, local.id()))
     }) {
         retry(has_ended, || monitor.command("cont").map(drop)).map_err(|fault| {
             let what = format!("{domain} was paused to see its larger disk, and is not resumed");
-            ErrorReport::new(Code::LibvirtFailed, what, guest_fault(&fault))
+            Code::LibvirtFailed
+                .error(what, guest_fault(&fault))
                 .next(format!("the daemon keeps trying: twinadm status {name}"))
         })?;
         debt.settle();

@@ -19,7 +19,7 @@ use crate::commands::role::first_primary::{self, give_way};
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
 use crate::state::board::{Board, Presence};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::state::shards::Shards;
 use twinblk_datapath::api::ShardCommand;
 use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
@@ -64,7 +64,7 @@ pub(crate) fn growing(
         let why =
             "any but the volume that lies last needs a change of the files, which --extend makes";
         let next = format!("twinadm resize {name}/{volume} --size SIZE --extend");
-        ErrorReport::new(Code::NotTheLast, what, why).next(next)
+        Code::NotTheLast.error(what, why).next(next)
     };
     let wanted = match volume {
         None if resource.volumes.len() > 1 => {
@@ -75,11 +75,7 @@ pub(crate) fn growing(
     };
     let Some(last) = resource.volumes.iter().find(|it| it.id.0 == wanted) else {
         let what = format!("{name} has no volume {wanted}");
-        return Err(ErrorReport::new(
-            Code::NoSuchPart,
-            what,
-            "it is not configured",
-        ));
+        return Err(Code::NoSuchPart.error(what, "it is not configured"));
     };
     if row.growing() != row.place(last.id) {
         let what = format!("{name}/{wanted} stays as large as it is");
@@ -90,7 +86,7 @@ pub(crate) fn growing(
         let why = "its metadata is internal, and lies behind it";
         let next = "make it external first, one node after the other: /usr/share/doc/twinblk/metadata.md, \"Internal \
          metadata\"";
-        return Err(ErrorReport::new(Code::NotTheLast, what, why).next(next));
+        return Err(Code::NotTheLast.error(what, why).next(next));
     }
     Ok(Growing {
         resource,
@@ -135,7 +131,7 @@ impl Replicas<'_> {
         if now == 0 {
             let what = format!("{name} cannot be resized yet");
             let why = format!("it does not belong to {} yet", resource.name);
-            let report = ErrorReport::new(Code::VolumeWaits, what, why);
+            let report = Code::VolumeWaits.error(what, why);
             return Err(report.next(format!("twinadm volume add {name}")));
         }
         let joins = self.joining(&growing, total)?;
@@ -150,7 +146,7 @@ impl Replicas<'_> {
         };
         if running.is_some() && size.is_some_and(|size| size != wanted) {
             let why = format!("it is being enlarged to {}", size_text(wanted));
-            let report = ErrorReport::new(Code::OrderUnderWay, stays(name, now), why);
+            let report = Code::OrderUnderWay.error(stays(name, now), why);
             return Err(report.next("wait until that has ended, then run the command again"));
         }
         let since = if running.is_some() {
@@ -161,7 +157,7 @@ impl Replicas<'_> {
                 .admin(resource, AdminRequest::Grow { to, joins });
             before
         };
-        let report = await_growth(self.local.board, &growing, since, timeout, answers)?;
+        let report = await_growth(&self.local.daemon.board, &growing, since, timeout, answers)?;
         let to = growing.own(report.to_blocks);
         if to != wanted {
             // Of two orders at the same time the engine takes one.
@@ -170,10 +166,10 @@ impl Replicas<'_> {
                 "the command to enlarge it to {} was not carried out",
                 size_text(wanted)
             );
-            let report = ErrorReport::new(Code::OrderUnderWay, what, why);
+            let report = Code::OrderUnderWay.error(what, why);
             return Err(report.next("run the command again if it should be larger still"));
         }
-        grown_outcome(self.local.settings, &growing, &report, now)
+        grown_outcome(self.local.daemon, &growing, &report, now)
     }
 
     /// Measures the devices of this node, then those of its peer. See [`room_here`] for `size`.
@@ -186,7 +182,7 @@ impl Replicas<'_> {
     }
 
     pub(super) fn ask_peer<R>(&self, request: Rpc<R>) -> Result<R, RpcError> {
-        let peer = self.local.settings.peer();
+        let peer = self.local.daemon.peer();
         self.peers.ask_as(self.asker, peer, request)
     }
 
@@ -195,15 +191,15 @@ impl Replicas<'_> {
         let (resource, row) = (growing.resource, growing.resource.row());
         match row.waiting(total).count() {
             0 => return Ok(0),
-            1 => add::check_ends(self.local.board, resource, resource)?,
+            1 => add::check_ends(&self.local.daemon.board, resource, resource)?,
             _ => {
                 let what = format!("{} stays as large as it is", growing.name);
                 let why = "its files have other changes of its volumes that are not finished";
-                return Err(ErrorReport::new(Code::VolumesDiffer, what, why));
+                return Err(Code::VolumesDiffer.error(what, why));
             }
         }
         let [here, there] = self.rooms(None)?;
-        add::check_same_volumes(self.local.settings, growing, &here, &there)?;
+        add::check_same_volumes(self.local.daemon, growing, &here, &there)?;
         Ok(here.volumes)
     }
 
@@ -225,7 +221,7 @@ impl Replicas<'_> {
             let (listed, both) = (size_text(listed.0), size_text(both - both % BLOCK_LEN));
             let why =
                 format!("size = \"{listed}\" in its file is less than the space on both disks");
-            let report = ErrorReport::new(Code::BadRequest, stays(name, now), why);
+            let report = Code::BadRequest.error(stays(name, now), why);
             let next =
                 format!("to use all space on both disks: twinadm resize {name} --size {both}");
             return Err(report.next(next));
@@ -233,7 +229,7 @@ impl Replicas<'_> {
         let wanted = size.unwrap_or(both - both % BLOCK_LEN);
         if !wanted.is_multiple_of(BLOCK_LEN) {
             let why = format!("a size must be a multiple of {BLOCK_LEN} bytes");
-            let report = ErrorReport::new(Code::BadRequest, stays(name, now), why);
+            let report = Code::BadRequest.error(stays(name, now), why);
             return Err(report.next("round it up"));
         }
         if wanted == now {
@@ -251,7 +247,7 @@ impl Replicas<'_> {
                 ),
                 None => "a disk is shorter than the volume".to_owned(),
             };
-            return Err(ErrorReport::new(Code::WouldShrink, stays(name, now), why));
+            return Err(Code::WouldShrink.error(stays(name, now), why));
         }
         for (node, room) in [(self.local.node_name(), &here), (peer, &there)] {
             if room.disk_bytes < wanted {
@@ -291,7 +287,7 @@ pub(crate) fn snapshot_of(local: Local<'_>) -> Result<Snapshot, ErrorReport> {
 pub(crate) fn engine_silent(resource: &ResourceConfig) -> ErrorReport {
     let what = format!("no answer about {}", resource.name);
     let why = "its engine has not reported anything yet";
-    ErrorReport::new(Code::TimedOut, what, why)
+    Code::TimedOut.error(what, why)
 }
 
 // --- Room --------------------------------------------------------------------------------
@@ -316,7 +312,7 @@ pub(crate) fn report_room(
 /// The report for a resource that is not up: it has no room. The other node asks for it before it becomes the
 /// first Primary, to learn what is on the new disks here.
 fn room_away(local: Local<'_>) -> Result<RoomReport, ErrorReport> {
-    let new_disks = first_primary::new_disks(local.settings, local.resource);
+    let new_disks = first_primary::new_disks(local.daemon, local.resource);
     Ok(RoomReport {
         disk: String::new(),
         disk_bytes: 0,
@@ -357,12 +353,12 @@ pub(crate) fn room_here(
     let paths = (row
         .growing()
         .and_then(|place| local.resource.volumes.get(row.disk_index(place)?)))
-    .map(|it| it.replica(local.settings.node()));
-    let new_disks = first_primary::new_disks(local.settings, local.resource);
+    .map(|it| it.replica(local.daemon.node()));
+    let new_disks = first_primary::new_disks(local.daemon, local.resource);
     Ok(RoomReport {
         disk: paths.map_or_else(String::new, |it| path(&it.disk)),
         disk_bytes: room.device.0.saturating_sub(before),
-        meta: local.resource.meta(local.settings.node()).to_string(),
+        meta: local.resource.meta(local.daemon.node()).to_string(),
         meta_bytes: room.meta.0,
         meta_needed_bytes: needed,
         volumes: row.check(local.id()),
@@ -394,7 +390,7 @@ fn measure(local: Local<'_>, shards: &Shards) -> Result<Room, ErrorReport> {
         resource: id,
         meta: None,
     });
-    let measured = local.board.wait(Timeout::Commit, |board| {
+    let measured = local.daemon.wait(Timeout::Commit, |board| {
         let engine = board.shard_state(id).map(|it| &it.engine);
         let room = engine.and_then(|it| it.room.filter(|it| it.number > before));
         let is_attached = engine.is_some_and(|it| it.disk != DiskState::Diskless);
@@ -403,7 +399,7 @@ fn measure(local: Local<'_>, shards: &Shards) -> Result<Room, ErrorReport> {
     measured.flatten().ok_or_else(|| {
         let what = format!("the devices of {} could not be measured", local.name());
         let why = format!("no backing device is attached on {}", local.node_name());
-        ErrorReport::new(Code::NotAttached, what, why)
+        Code::NotAttached.error(what, why)
     })
 }
 
@@ -452,7 +448,7 @@ pub(crate) fn await_growth(
             let what = format!("{name} is still being enlarged");
             let why =
                 "this continues automatically; NBD clients see the new size when it has finished";
-            let report = ErrorReport::new(Code::TimedOut, what, why);
+            let report = Code::TimedOut.error(what, why);
             return Err(report.next("to wait for it, run the command again with --timeout"));
         }
     }
@@ -471,19 +467,19 @@ fn pace(done: u64, time: Duration, left: u64) -> String {
 }
 
 pub(crate) fn grown_outcome(
-    settings: &Settings,
+    daemon: &Daemon,
     growing: &Growing<'_>,
     report: &GrowReport,
     now: u64,
 ) -> Outcome {
     let name = &growing.name;
-    let peer = settings.peer_name();
+    let peer = daemon.peer_name();
     let size = size_text(growing.own(report.to_blocks));
     let why = match report.end {
         Some(GrowEnd::Undecided) => {
             let what = format!("it is not known yet whether {name} is {size}");
             let why = "its new size was being decided when this node lost its role or its disk";
-            let report = ErrorReport::new(Code::NotResized, what, why);
+            let report = Code::NotResized.error(what, why);
             return Err(report.next(format!("twinadm status {}", growing.resource.name)));
         }
         Some(GrowEnd::Done) | None => {
@@ -495,20 +491,20 @@ pub(crate) fn grown_outcome(
         }
         Some(GrowEnd::NotMirrored) => "both replicas must be in sync and connected".to_owned(),
         Some(GrowEnd::NoRoom) => {
-            format!("a device of {} no longer has enough space", settings.name())
+            format!("a device of {} no longer has enough space", daemon.name())
         }
         Some(GrowEnd::OtherVolumes) => {
             "the volumes that wait to join have changed since this command began".to_owned()
         }
         Some(GrowEnd::PeerFailed(error)) => format!("{peer} could not do its part: {error}"),
         Some(GrowEnd::DiskFailed(error)) => {
-            format!("the disk of {} failed: {error}", settings.name())
+            format!("the disk of {} failed: {error}", daemon.name())
         }
         Some(GrowEnd::SessionLost) => format!("the connection to {peer} was lost"),
         Some(GrowEnd::ViewChanged) => "something else was decided in the meantime".to_owned(),
-        Some(GrowEnd::RoleChanged) => format!("{} is no longer Primary", settings.name()),
+        Some(GrowEnd::RoleChanged) => format!("{} is no longer Primary", daemon.name()),
     };
-    Err(ErrorReport::new(Code::NotResized, stays(name, now), why))
+    Err(Code::NotResized.error(stays(name, now), why))
 }
 
 fn stays(name: &str, now: u64) -> String {
@@ -548,7 +544,7 @@ fn no_room(
     if is_meta && !is_device {
         let needed = size_text(needed);
         let why = format!("{path} on {node} cannot grow to {needed}: its filesystem is too full");
-        let report = ErrorReport::new(Code::NoRoom, what, why);
+        let report = Code::NoRoom.error(what, why);
         return report
             .next(format!("free space on the filesystem of {path} on {node}"))
             .next("then run the command again");
@@ -558,7 +554,8 @@ fn no_room(
         true => format!("on {node}: lvextend -L {needed}b {path}"),
         false => format!("on {node}: truncate -s {needed} {path}"),
     };
-    ErrorReport::new(Code::NoRoom, what, why)
+    Code::NoRoom
+        .error(what, why)
         .next(extend)
         .next("then run the command again")
 }

@@ -12,7 +12,7 @@ use twinblk_api::{Code, ErrorReport, Job, Operation, Reply};
 
 use crate::operations::{store, worker};
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::program::Running;
 use twinblk_host::wait::Timeout;
 use twinblk_policy::operations::stall::STALL_TIMEOUT;
@@ -38,19 +38,15 @@ pub(super) struct BackupWorker {
 }
 
 impl BackupWorker {
-    pub(super) fn start(
-        settings: &Settings,
-        board: &Board,
-        job: &Job,
-    ) -> Result<Self, ErrorReport> {
-        let older = store::records(board)
+    pub(super) fn start(daemon: &Daemon, job: &Job) -> Result<Self, ErrorReport> {
+        let older = store::records(&daemon.board)
             .iter()
             .map(|it| it.id.clone())
             .collect();
         // The worker inherits the priority of a thread that takes no locks.
         let start = || {
             setpriority_process(None, NICE).ok();
-            worker::start(settings, job)
+            worker::start(daemon, job)
         };
         let started = thread::scope(|scope| {
             let thread = thread::Builder::new().spawn_scoped(scope, start)?;
@@ -60,9 +56,9 @@ impl BackupWorker {
         });
         Ok(Self {
             process: started.map_err(|error| unfinished(&error.to_string()))?,
-            board: board.clone(),
+            board: daemon.board.clone(),
             began: clock::now(),
-            node: settings.name().to_owned(),
+            node: daemon.name().to_owned(),
             older,
         })
     }
@@ -100,10 +96,9 @@ impl BackupWorker {
         };
         match answer {
             Ok(Reply::Done { .. }) => Ok(()),
-            _ if is_cancelled => Err(
-                ErrorReport::new(Code::BackupRefused, "it was cancelled", "")
-                    .next("it is repeated after an hour"),
-            ),
+            _ if is_cancelled => Err(Code::BackupRefused
+                .error("it was cancelled", "")
+                .next("it is repeated after an hour")),
             Ok(Reply::Error(report)) => Err(report),
             Ok(_) => Err(unfinished("its answer is not understood")),
             Err(error) => Err(unfinished(&error.to_string())),
@@ -123,5 +118,5 @@ impl BackupWorker {
 }
 
 fn unfinished(why: &str) -> ErrorReport {
-    ErrorReport::new(Code::PartFailed, "twinadm did not finish", why)
+    Code::PartFailed.error("twinadm did not finish", why)
 }

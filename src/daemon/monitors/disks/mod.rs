@@ -122,18 +122,18 @@ impl Disks {
                     .ok();
             }
         }
-        Some(Arc::new(text::report(&node.settings, &self.watched)))
+        Some(Arc::new(text::report(&node.daemon, &self.watched)))
     }
 
     fn update_list(&mut self, node: &Node) {
-        let settings = &node.settings;
+        let daemon = &node.daemon;
         let pasts = self.pasts.get_or_insert_with(|| {
             Stored::open(
-                Kind::volatile(Format::JSON).at(settings.run_dir(), "slow-disks"),
+                Kind::volatile(Format::JSON).at(daemon.run_dir(), "slow-disks"),
                 BTreeMap::new,
             )
         });
-        let store = settings.state_dir().join(STORE_FILE);
+        let store = daemon.state_dir().join(STORE_FILE);
         if self.system.as_ref().is_none_or(|(path, _)| *path != store) {
             self.system = DiskProbe::at(store.clone()).map(|probe| (store, probe));
         }
@@ -144,7 +144,7 @@ impl Disks {
         let mut earlier =
             BTreeMap::from_iter(self.watched.drain(..).map(|disk| (disk.path.clone(), disk)));
         for (part, path, probe) in attached(node).into_iter().chain(system) {
-            let is_probed = settings.allows_probes(part.labels().0);
+            let is_probed = daemon.allows_probes(part.labels().0);
             let known = earlier
                 .remove(&path)
                 .filter(|disk| disk.probe.number == probe.number);
@@ -184,9 +184,9 @@ impl Disks {
 
 /// The disks of the replicas that are attached. One that has failed has a finding already.
 fn attached(node: &Node) -> Vec<(Part, PathBuf, DiskProbe)> {
-    let (here, mut all) = (node.settings.node(), Vec::new());
-    for resource in node.settings.resources().all() {
-        let probes = node.board.read(|board| {
+    let (here, mut all) = (node.daemon.node(), Vec::new());
+    for resource in node.daemon.resources().all() {
+        let probes = node.daemon.read(|board| {
             let known = board.known(resource.id());
             let shard = known.shard.as_ref()?;
             let is_used = shard.devices.is_some() && shard.engine.disk != DiskState::Failed;
@@ -209,8 +209,8 @@ fn attached(node: &Node) -> Vec<(Part, PathBuf, DiskProbe)> {
 }
 
 fn speeds_of_peer(node: &Node) -> Option<Vec<DiskSpeed>> {
-    let peer = node.settings.node().is_data().then(|| node.settings.peer());
-    let peer = peer.filter(|peer| node.board.read(|board| is_heard(board, *peer)))?;
+    let peer = node.daemon.node().is_data().then(|| node.daemon.peer());
+    let peer = peer.filter(|peer| node.daemon.read(|board| is_heard(board, *peer)))?;
     Some(node.peers.query(peer, rpc::status(None)).ok()?.disks)
 }
 

@@ -11,10 +11,10 @@ use twinblk_host::disk_load::Backing;
 use twinblk_policy::disk_health::{Slowness, Verdict};
 
 use super::{Part, Watched};
+use crate::state::daemon::Daemon;
 use crate::state::disks::DiskReport;
-use crate::state::settings::Settings;
 
-pub(super) fn report(settings: &Settings, disks: &[Watched]) -> DiskReport {
+pub(super) fn report(daemon: &Daemon, disks: &[Watched]) -> DiskReport {
     let (mut report, mut told) = (DiskReport::default(), BTreeSet::new());
     for disk in disks {
         report.speeds.extend(
@@ -41,7 +41,7 @@ pub(super) fn report(settings: &Settings, disks: &[Watched]) -> DiskReport {
                 matches!(verdict, Verdict::Slow(_)),
             ))
         {
-            report.problems.push(problem(settings, disk, verdict));
+            report.problems.push(problem(daemon, disk, verdict));
         }
     }
     report
@@ -63,12 +63,12 @@ fn speed(disk: &Watched, kind: RequestKind) -> Option<DiskSpeed> {
     Some(speed)
 }
 
-fn problem(settings: &Settings, disk: &Watched, verdict: Verdict) -> Problem {
+fn problem(daemon: &Daemon, disk: &Watched, verdict: Verdict) -> Problem {
     // All clusters of an arbitrator get the same text, and each may know it by another name.
-    let is_host = settings.node().is_data();
+    let is_host = daemon.node().is_data();
     let (node, path) = (
         if is_host {
-            settings.name()
+            daemon.name()
         } else {
             "the arbitrator"
         },
@@ -93,7 +93,7 @@ fn problem(settings: &Settings, disk: &Watched, verdict: Verdict) -> Problem {
             Code::DiskDead,
             format!("has not answered a test read for {} s", time.as_secs()),
         ),
-        Verdict::Slow(slowness) => (Code::DiskSlow, figures(settings, slowness)),
+        Verdict::Slow(slowness) => (Code::DiskSlow, figures(daemon, slowness)),
     };
     let problem = Problem::new(code, format!("{subject} {state}"));
     let hardware = match &disk.backing {
@@ -111,7 +111,7 @@ fn problem(settings: &Settings, disk: &Watched, verdict: Verdict) -> Problem {
             .why("it holds the voter store, so votes may be late or fail, and with them a failover")
             .steps([check].into_iter().chain(drain));
     };
-    let if_peer = format!("if {} is UpToDate", settings.peer_name());
+    let if_peer = format!("if {} is UpToDate", daemon.peer_name());
     let replace =
         format!("for a new disk, {if_peer}, on {node}: twinadm replace-disk {name} --pool PLACE");
     let detach =
@@ -128,7 +128,7 @@ fn problem(settings: &Settings, disk: &Watched, verdict: Verdict) -> Problem {
 }
 
 fn figures(
-    settings: &Settings,
+    daemon: &Daemon,
     Slowness {
         kind,
         speed,
@@ -142,7 +142,7 @@ fn figures(
         kind.word()
     };
     let usual = usual.map(|usual| format!(", usually {}", millis(usual)));
-    let twin = twin.map(|twin| format!(", {} on {}", millis(twin), settings.peer_name()));
+    let twin = twin.map(|twin| format!(", {} on {}", millis(twin), daemon.peer_name()));
     format!(
         "is slow: a {request} takes {} (service time {}{}{})",
         millis(speed.latency),

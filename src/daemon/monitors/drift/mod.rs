@@ -18,8 +18,8 @@ use super::scheduler::{Monitor, Node};
 use crate::commands::query::version::config_digest;
 use crate::peer::relay::PeerClient;
 use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::daemon::Daemon;
 use crate::state::guest_state::is_heard;
-use crate::state::settings::Settings;
 use twinblk_host::rpc;
 
 /// How often the files are compared. It need not be often: people change them on one node after the other.
@@ -68,8 +68,8 @@ impl DriftMonitor {
             two_arbitrators: false,
             never_heard: false,
             silent: node
-                .board
-                .read(|board| peer_is_silent(&node.settings, board)),
+                .daemon
+                .read(|board| peer_is_silent(&node.daemon, board)),
         }
     }
 
@@ -78,14 +78,14 @@ impl DriftMonitor {
     fn ask_witness(&mut self, node: &Node) {
         let said_so_before = core::mem::take(&mut self.never_heard);
         let silent = node
-            .board
-            .read(|board| peer_is_silent(&node.settings, board));
-        let peer = node.settings.peer_name();
+            .daemon
+            .read(|board| peer_is_silent(&node.daemon, board));
+        let peer = node.daemon.peer_name();
         let answer = || {
             let report = node.peers.query(NodeId::ARBITRATOR, rpc::quorum()).ok()?;
             let voter = report.voters.iter().find(|it| it.node == peer)?;
             // `None` if this process has never heard the peer.
-            let silent_for = node.board.read(|board| peer_silence(&node.settings, board));
+            let silent_for = node.daemon.read(|board| peer_silence(&node.daemon, board));
             match (voter.seen, voter.last_seen_seconds) {
                 // It may have started a moment ago.
                 (false, None) => {
@@ -108,14 +108,14 @@ impl DriftMonitor {
             Some(node.peers.query(other, rpc::status(resource)).ok()?.cluster)
         };
         let are_two = || {
-            node.settings.config().arbitrator()?;
-            let known = node.board.read(|board| board.node.clone())?;
+            node.daemon.config().arbitrator()?;
+            let known = node.daemon.read(|board| board.node.clone())?;
             // The answer need not list all resources.
-            let resource = node.settings.resources().all().first()?.name.clone();
+            let resource = node.daemon.resources().all().first()?.name.clone();
             if known.voters_seen < known.voters_total {
                 return None;
             }
-            let peer = ask(node.settings.peer(), Some(&resource))?;
+            let peer = ask(node.daemon.peer(), Some(&resource))?;
             let arbitrator = ask(NodeId::ARBITRATOR, None)?;
             Some(are_two_arbitrators(&peer, &arbitrator))
         };
@@ -125,11 +125,11 @@ impl DriftMonitor {
     }
 
     fn compare_files(&self, node: &Node) {
-        let own = config_digest(&node.settings);
-        let known = node.board.read(|board| board.config_drift.clone());
+        let own = config_digest(&node.daemon);
+        let known = node.daemon.read(|board| board.config_drift.clone());
         let others = NodeId::ALL.into_iter().filter(|it| {
-            let configured = node.settings.config().node(*it).is_some();
-            configured && *it != node.settings.node()
+            let configured = node.daemon.config().node(*it).is_some();
+            configured && *it != node.daemon.node()
         });
         let differ = others.filter(|other| match ask_for_digest(&node.peers, *other) {
             Some(theirs) => own.differs(&theirs),
@@ -138,7 +138,7 @@ impl DriftMonitor {
         });
         let differ: Vec<_> = differ.collect();
         for other in differ.iter().filter(|it| !known.contains(it)) {
-            let name = node.settings.node_name(*other);
+            let name = node.daemon.node_name(*other);
             tracing::warn!(
                 "{name} runs with other files than this node: make them the same, then run twinadm adjust on both"
             );
@@ -155,8 +155,8 @@ impl Monitor for DriftMonitor {
         }
     }
 
-    fn has_news(&self, settings: &Settings, board: &BoardState) -> bool {
-        peer_is_silent(settings, board) != self.silent
+    fn has_news(&self, daemon: &Daemon, board: &BoardState) -> bool {
+        peer_is_silent(daemon, board) != self.silent
     }
 
     fn run(&mut self, node: &Node) {
@@ -168,26 +168,26 @@ impl Monitor for DriftMonitor {
         if clock::now() >= self.compare_at {
             self.compare_files(node);
             self.count_arbitrators(node);
-            let differ = node.board.read(|board| !board.config_drift.is_empty());
+            let differ = node.daemon.read(|board| !board.config_drift.is_empty());
             let is_urgent = differ && !self.two_arbitrators;
             self.compare_at = clock::now().plus(if is_urgent { ASK_AGAIN } else { ASK_EVERY });
         }
         self.silent = node
-            .board
-            .read(|board| peer_is_silent(&node.settings, board));
+            .daemon
+            .read(|board| peer_is_silent(&node.daemon, board));
     }
 }
 
 /// Whether this node hears the arbitrator but not its peer.
-fn peer_is_silent(settings: &Settings, board: &BoardState) -> bool {
+fn peer_is_silent(daemon: &Daemon, board: &BoardState) -> bool {
     let sees = |node| is_heard(board, node);
-    settings.node().is_data() && sees(NodeId::ARBITRATOR) && !sees(settings.peer())
+    daemon.node().is_data() && sees(NodeId::ARBITRATOR) && !sees(daemon.peer())
 }
 
 /// How long ago the peer last answered this node.
-fn peer_silence(settings: &Settings, board: &BoardState) -> Option<Duration> {
+fn peer_silence(daemon: &Daemon, board: &BoardState) -> Option<Duration> {
     let told = clock::now().since(board.node_at?);
-    let last_seen = board.node.as_ref()?.voters[settings.peer().index()].last_seen?;
+    let last_seen = board.node.as_ref()?.voters[daemon.peer().index()].last_seen?;
     Some(last_seen + told)
 }
 

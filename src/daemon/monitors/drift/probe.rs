@@ -14,8 +14,8 @@ use super::shared_problems;
 use crate::commands::role::accept_loss::{AcceptedLosses, follow_accepted_losses};
 use crate::monitors::scheduler::{Monitor, Node};
 use crate::state::board::{Probed, Publisher, subject};
+use crate::state::daemon::Daemon;
 use crate::state::guest_state::is_heard;
-use crate::state::settings::Settings;
 use twinblk_host::rpc::{self, RpcError, Silence};
 
 /// Time between passes, and the time between probes that confirm a finding.
@@ -79,12 +79,11 @@ pub(crate) struct ProbeMonitor {
 
 impl ProbeMonitor {
     pub(crate) fn new(
-        settings: &Settings,
+        daemon: &Daemon,
         losses: &Arc<AcceptedLosses>,
         publisher: Publisher<subject::Probes>,
     ) -> Self {
-        let is_other =
-            |id: &NodeId| *id != settings.node() && settings.config().node(*id).is_some();
+        let is_other = |id: &NodeId| *id != daemon.node() && daemon.config().node(*id).is_some();
         let others = NodeId::ALL.into_iter().filter(is_other);
         Self {
             losses: Arc::clone(losses),
@@ -110,14 +109,14 @@ impl Monitor for ProbeMonitor {
 
 impl ProbeMonitor {
     fn probe_if_due(&self, node: &Node, other: NodeId, series: &mut Series) {
-        let (settings, board) = (&node.settings, &node.board);
-        let seen = board.read(|board| is_heard(board, other));
+        let daemon = &node.daemon;
+        let seen = daemon.read(|board| is_heard(board, other));
         let has_changed = std::mem::replace(&mut series.was_seen, seen) != seen;
         if !has_changed && clock::now() < series.next_at {
             return;
         }
-        if seen && other.is_data() && settings.node().is_data() {
-            follow_accepted_losses(settings, board, &self.losses, &node.peers);
+        if seen && other.is_data() && daemon.node().is_data() {
+            follow_accepted_losses(daemon, &self.losses, &node.peers);
         }
         let is_confirmed = series.confirms(probe(node, other));
         let pause = match other.is_data() {
@@ -139,19 +138,19 @@ impl ProbeMonitor {
 fn probe(node: &Node, other: NodeId) -> Probed {
     let ask = |resource: Option<&str>| node.peers.query(other, rpc::status(resource));
     // The status of hundreds of resources is costly, and that of one counts the problems of all.
-    let first = node.settings.resources().all().into_iter().next();
+    let first = node.daemon.resources().all().into_iter().next();
     let brief = first.filter(|_| other.is_data());
-    let lacks_files = node.board.read(|board| !board.without_file.is_empty());
+    let lacks_files = node.daemon.read(|board| !board.without_file.is_empty());
     let answer = match (ask(brief.as_ref().map(|first| &*first.name)), brief) {
         (Err(RpcError::Refused(_)), Some(_)) => ask(None),
         (Ok(it), Some(_)) if it.cluster.problems > 0 || lacks_files => ask(None),
         (answer, _) => answer,
     };
-    let seen = node.board.read(|board| is_heard(board, other));
+    let seen = node.daemon.read(|board| is_heard(board, other));
     match answer {
         Ok(theirs) if seen && theirs.cluster.problems == 0 && !lacks_files => Probed::default(),
         Ok(theirs) => {
-            let is_mismatched = node.board.read(|board| board.mismatched.contains(&other));
+            let is_mismatched = node.daemon.read(|board| board.mismatched.contains(&other));
             compare(&node.reporter.status(None), &theirs, seen, is_mismatched)
         }
         Err(RpcError::Unknown(Silence::Unreachable, report)) if seen && report.id != Code::Busy => {

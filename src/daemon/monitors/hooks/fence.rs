@@ -76,8 +76,8 @@ impl Fencer {
     /// Starts a try if guests wait for one.
     pub(super) fn look_at_fence(self: &Arc<Self>, status: &Arc<Status>) {
         self.fences.end_void_debts();
-        let (peer, now) = (self.node.settings.peer(), clock::now());
-        let (method, waiting) = match self.node.board.read(|board| board.next_step(peer, now)) {
+        let (peer, now) = (self.node.daemon.peer(), clock::now());
+        let (method, waiting) = match self.node.daemon.read(|board| board.next_step(peer, now)) {
             None | Some((Step::Wait, _)) => return,
             Some((Step::Spare, waiting)) => return self.note_spared(&waiting),
             Some((Step::Attempt(method), waiting)) => (method, waiting),
@@ -101,7 +101,7 @@ impl Fencer {
 
     /// Runs the hook for a peer that was silent at `begun`. Returns whether it succeeded.
     fn call_fence(&self, waiting: &[Waiting], status: &Status, begun: Instant) -> bool {
-        let peer = self.node.settings.peer_name();
+        let peer = self.node.daemon.peer_name();
         let subject = Subject {
             hook: NAME,
             resource: None,
@@ -109,11 +109,11 @@ impl Fencer {
         };
         tracing::warn!(peer, "guests wait for the hook {NAME}");
         self.fences.begin_hook(waiting);
-        let why = match ask_hook(&self.node.settings, subject, status, fixed::FENCE_HOOK) {
+        let why = match ask_hook(&self.node.daemon, subject, status, fixed::FENCE_HOOK) {
             Said::No(why) | Said::Nothing(why) => format!("the hook {NAME} failed: {why}"),
             Said::Yes => {
                 self.fences.confirm_by_hook(|board| {
-                    board.was_silent_since(self.node.settings.peer(), begun)
+                    board.was_silent_since(self.node.daemon.peer(), begun)
                 });
                 let text = format!("the hook {NAME} reports that {peer} is fenced");
                 tracing::info!(peer, "{text}");
@@ -125,7 +125,7 @@ impl Fencer {
         };
         tracing::warn!(peer, "{why}");
         // Also those that have begun to wait meanwhile.
-        for one in self.node.board.read(BoardState::guests_that_wait) {
+        for one in self.node.daemon.read(BoardState::guests_that_wait) {
             self.note_unfenced(one, why.clone());
         }
         false
@@ -134,9 +134,9 @@ impl Fencer {
     /// Releases the guests of which the peer says that they are not there.
     fn ask_peer_about(&self, waiting: &[Waiting]) {
         let said = self.node.peers.view(None);
-        let (here, peer) = (self.node.settings.name(), self.node.settings.peer_name());
+        let (here, peer) = (self.node.daemon.name(), self.node.daemon.peer_name());
         for one in waiting {
-            let name = self.node.settings.resource_name(one.0);
+            let name = self.node.daemon.resource_name(one.0);
             if said.fact(|status| lacks_guest(status, &name, here)) != Fact::Yes {
                 let why =
                     format!("{peer} answers, but has not reported that the guest has ended there");
@@ -149,7 +149,7 @@ impl Fencer {
 
     /// Says why the hook is not run for these guests, unless they have that reason already.
     fn note_spared(&self, waiting: &[Waiting]) {
-        let peer = self.node.settings.peer_name();
+        let peer = self.node.daemon.peer_name();
         let why = format!("{peer} is not fenced while the arbitrator may still hear it");
         let said = Fence::Owed {
             failure: Some(why.clone()),
@@ -157,14 +157,14 @@ impl Fencer {
         for one in waiting {
             // Each change of the board leads here again.
             let is_said = |board: &BoardState| board.known(one.0).guest.fence == said;
-            if !self.node.board.read(is_said) {
+            if !self.node.daemon.read(is_said) {
                 self.note_unfenced(*one, why.clone());
             }
         }
     }
 
     fn note(&self, id: ResourceId, text: String) {
-        note_hook(&self.node.settings, &self.node.history, id, text);
+        note_hook(&self.node.daemon, &self.node.history, id, text);
     }
 
     fn note_unfenced(&self, one: Waiting, why: String) {

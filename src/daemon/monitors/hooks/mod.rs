@@ -30,9 +30,9 @@ use crate::hooks::{DIRECTORY, Hook, SCHEMA, defect, run};
 use crate::monitors::scheduler::Node;
 use crate::operations::report::without_scratch;
 use crate::state::board::Board;
+use crate::state::daemon::timing;
 use crate::state::fences::Fences;
 use crate::state::hook_state::Installed;
-use crate::state::settings::timing;
 use twinblk_os::subprocess;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 use twinblk_quorum::controller::Input;
@@ -137,8 +137,8 @@ pub(crate) fn start(
     fences: Arc<Fences>,
     pre_promote: PrePromoteRunner,
 ) -> io::Result<HooksThread> {
-    let board = node.board.clone();
-    let directory = node.settings.config_dir().join(DIRECTORY);
+    let board = node.daemon.board.clone();
+    let directory = node.daemon.config_dir().join(DIRECTORY);
     let watcher = HookWatcher {
         node: Arc::clone(&node),
         pre_promote: Arc::new(pre_promote),
@@ -230,11 +230,11 @@ struct HookWatcher {
 impl HookWatcher {
     fn look_for_hooks(&self, ending: &AtomicBool, queues: &Queues) {
         let node = &self.node;
-        let directory = node.settings.config_dir().join(DIRECTORY);
+        let directory = node.daemon.config_dir().join(DIRECTORY);
         let mut observer = None;
         let mut seen = 0;
         // A peer that lives has answered by then.
-        let fences_from = clock::now().plus(timing(node.settings.config().quorum.timing).suspicion);
+        let fences_from = clock::now().plus(timing(node.daemon.config().quorum.timing).suspicion);
         loop {
             let last = ending.load(Ordering::Acquire);
             // One that cannot be looked at may hold a hook `fence`.
@@ -247,13 +247,16 @@ impl HookWatcher {
             } else {
                 self.note_installed(Installed::within(&directory));
                 // Read before the status: a change in between is only seen twice.
-                seen = node.board.read(|board| board.generation);
+                seen = node.daemon.read(|board| board.generation);
                 let status = Arc::new(node.reporter.status(None));
                 self.pre_promote.ask_pre_promote(&status);
                 if clock::now() >= fences_from {
                     self.fencer.look_at_fence(&status);
                 }
-                let status = Arc::new(without_scratch(&node.board, Arc::unwrap_or_clone(status)));
+                let status = Arc::new(without_scratch(
+                    &node.daemon.board,
+                    Arc::unwrap_or_clone(status),
+                ));
                 let observer = observer.get_or_insert_with(Observer::default);
                 for call in observer.look(clock::now(), &status) {
                     let errand = Errand {
@@ -275,7 +278,7 @@ impl HookWatcher {
             let deadline = observer.as_ref().and_then(Observer::next_deadline);
             let wait = deadline.map_or(LOOK_EVERY, |at| at.since(clock::now()).min(LOOK_EVERY));
             let follows = observer.is_some();
-            node.board.wait(wait, |board| {
+            node.daemon.wait(wait, |board| {
                 let changed = follows && board.generation != seen;
                 (changed || ending.load(Ordering::Acquire)).then_some(())
             });
@@ -285,7 +288,7 @@ impl HookWatcher {
     /// Tells the controller and the board which of the hooks that may say no are there, if that has changed.
     fn note_installed(&self, installed: Installed) {
         let node = &self.node;
-        if node.board.read(|board| board.hooks.installed) != installed {
+        if node.daemon.read(|board| board.hooks.installed) != installed {
             node.quorum.tell(Input::Asks(installed.pre_promote));
             self.fencer.fences.note_installed(installed);
         }

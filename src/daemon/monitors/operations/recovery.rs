@@ -13,8 +13,8 @@ use twinblk_api::{Job, Operation, UndoAction};
 use crate::monitors::scheduler::{IDLE, Monitor, Node};
 use crate::operations::{store, undo, worker};
 use crate::state::board::{Board, BoardState};
+use crate::state::daemon::Daemon;
 use crate::state::guest_disks::halt_of;
-use crate::state::settings::Settings;
 use twinblk_host::program::NO_TIMEOUT;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 use twinblk_policy::operations::exclusion::{is_half_done, lock_of, obstacle};
@@ -66,18 +66,18 @@ impl Remedy {
         (last * 2).clamp(PAUSE_MIN, max)
     }
 
-    fn apply(self, settings: &Settings, board: &Board, record: Operation) {
+    fn apply(self, daemon: &Daemon, record: Operation) {
         if self == Self::Undo {
-            return undo::settle(settings, board, &record.id);
+            return undo::settle(daemon, &record.id);
         }
         if let Self::CheckGoal(..) = self {
-            if worker::has_reached_goal(settings, record.clone()) {
-                store::finish(settings, board, &record.id);
+            if worker::has_reached_goal(daemon, record.clone()) {
+                store::finish(daemon, &record.id);
             }
             return;
         }
         let resource = record.resource.clone();
-        let started = worker::start(settings, &Job::Recover(Box::new(record)));
+        let started = worker::start(daemon, &Job::Recover(Box::new(record)));
         if let Err(error) = started.map(|it| it.finish(NO_TIMEOUT)) {
             tracing::error!(%error, resource, "twinadm cannot be run to finish an interrupted operation");
         }
@@ -88,7 +88,7 @@ impl OperationRecovery {
     fn remedy(&self, node: &Node, record: &Operation, all: &[Operation]) -> Option<Remedy> {
         if awaits_goal(record) {
             let id = ResourceId::of_name(&record.resource);
-            return node.board.read(|board| {
+            return node.daemon.read(|board| {
                 let view = board.shard_state(id).map(|shard| shard.engine.view);
                 let pid = board
                     .known(id)
@@ -109,7 +109,7 @@ impl OperationRecovery {
             });
         }
         let owes = |action| {
-            record.node == node.settings.name() && record.undo.iter().any(|it| it.action == action)
+            record.node == node.daemon.name() && record.undo.iter().any(|it| it.action == action)
         };
         if owes(UndoAction::Thaw) || owes(UndoAction::Resume) {
             return Some(Remedy::Undo);
@@ -118,7 +118,7 @@ impl OperationRecovery {
             return Some(Remedy::RecoverGuest);
         }
         lock_of(all, &record.resource).filter(|it| it.id == record.id)?;
-        node.board.read(|board| {
+        node.daemon.read(|board| {
             let engine = &board
                 .shard_state(ResourceId::of_name(&record.resource))?
                 .engine;
@@ -136,17 +136,17 @@ impl Monitor for OperationRecovery {
         }
     }
 
-    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         self.seen != Some(board.operations.changes)
     }
 
     fn run(&mut self, node: &Node) {
         if self.seen.is_none() {
-            undo::import_released(&node.settings, &node.board);
+            undo::import_released(&node.daemon);
         }
-        store::reap(&node.settings, &node.board);
-        self.seen = Some(node.board.read(|board| board.operations.changes));
-        let all = store::records(&node.board);
+        store::reap(&node.daemon);
+        self.seen = Some(node.daemon.read(|board| board.operations.changes));
+        let all = store::records(&node.daemon.board);
         self.has_work = all.iter().any(|it| it.is_running() || it.needs_recovery());
         self.has_goals = all.iter().any(awaits_goal);
         let mut earlier = std::mem::take(&mut self.attempts);
@@ -169,12 +169,8 @@ impl Monitor for OperationRecovery {
             let is_busy = record.is_running()
                 || remedy != Remedy::Undo && obstacle(&recovery, &all, &[]).is_some();
             if attempts.is_due(remedy) && !is_busy {
-                let (settings, board, record) = (
-                    Arc::clone(&node.settings),
-                    node.board.clone(),
-                    record.clone(),
-                );
-                let apply = move || remedy.apply(&settings, &board, record);
+                let (daemon, record) = (Arc::clone(&node.daemon), record.clone());
+                let apply = move || remedy.apply(&daemon, record);
                 // Without a thread, the next pass tries again.
                 attempts.running = spawn_named("task-remedy", STACK_LEN, apply).ok();
             }

@@ -10,7 +10,7 @@ use crate::operations::cancel::{Cause, end_backups};
 use crate::operations::stalls::StallWatch;
 use crate::report::progress::{Nobody, Voice};
 use crate::state::board::{Board, BoardState};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_policy::operations::stall::SAMPLE_INTERVAL;
 
 /// During a cluster stop: a backup may have been about to begin.
@@ -25,9 +25,9 @@ pub(crate) struct TaskMonitor {
 }
 
 impl TaskMonitor {
-    pub(crate) fn new(settings: &Arc<Settings>, board: &Board) -> Self {
+    pub(crate) fn new(daemon: &Arc<Daemon>) -> Self {
         Self {
-            stalls: StallWatch::new(settings, board),
+            stalls: StallWatch::new(daemon),
             seen: None,
             has_tasks: false,
             is_stopping: false,
@@ -44,24 +44,19 @@ impl Monitor for TaskMonitor {
         }
     }
 
-    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         !self.has_tasks && self.seen != Some(board.operations.news)
             || !self.is_stopping && board.power.stop.is_under_way()
     }
 
     fn run(&mut self, node: &Node) {
         let (news, stop) = node
-            .board
+            .daemon
             .read(|board| (board.operations.news, board.power.stop));
         (self.seen, self.is_stopping) = (Some(news), stop.is_under_way());
         if self.is_stopping {
             let cause = Cause::ClusterStop(stop.deadline().since(clock::now()));
-            end_backups(
-                &node.settings,
-                &node.board,
-                cause,
-                &mut Voice::new(&mut Nobody),
-            );
+            end_backups(&node.daemon, cause, &mut Voice::new(&mut Nobody));
         }
         self.has_tasks = self.stalls.check(clock::now());
     }

@@ -15,7 +15,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 use super::scheduler::{Monitor, Node};
 use crate::state::board::{Publisher, subject};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use echo::{Echo, Token};
 use twinblk_quorum::controller::placement::reach::{ROUND, Target};
 
@@ -29,8 +29,8 @@ pub(crate) struct PingMonitor {
 
 impl PingMonitor {
     /// `None` if there is nothing to ping, or this process may not.
-    pub(crate) fn new(settings: &Settings, publisher: Publisher<subject::Ping>) -> Option<Self> {
-        let addresses = &settings.config().quorum.ping;
+    pub(crate) fn new(daemon: &Daemon, publisher: Publisher<subject::Ping>) -> Option<Self> {
+        let addresses = &daemon.config().quorum.ping;
         if addresses.is_empty() {
             return None;
         }

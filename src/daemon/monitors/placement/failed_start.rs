@@ -20,8 +20,7 @@ use crate::report::refusals::Names;
 use crate::state::board::{BoardState, WayBackShown};
 use crate::state::replicas::serves;
 use twinblk_datapath::snapshot::ShardSnapshot;
-use twinblk_host::config::service_of;
-use twinblk_host::config::{GuestConfig, ResourceConfig};
+use twinblk_host::config::{GuestConfig, ResourceConfig, service_of};
 use twinblk_os::log::message_ids;
 use twinblk_policy::guests::{Attempt, Obstacle, PeerSays, SETTLED, Stop, Trial, WayBack};
 use twinblk_policy::reception::Reason;
@@ -59,7 +58,7 @@ struct Seen {
 impl Placer<'_> {
     /// Remembers which guests run here and which could not be started, and moves a resource back if it is time.
     pub(super) fn look_at_guests(&self, placement: &mut Placement, trials: &mut Trials) {
-        for resource in self.settings.resources().all() {
+        for resource in self.daemon.resources().all() {
             let starts = |it: &GuestConfig| it.start_on_failover;
             if !resource.guest.as_ref().is_some_and(starts) {
                 continue;
@@ -72,7 +71,7 @@ impl Placer<'_> {
             let obstacle = self.obstacle(&resource, placement, seen);
             self.show_way_back(
                 &resource,
-                tell(obstacle.as_ref(), &names_of(self.settings, &resource)),
+                tell(obstacle.as_ref(), &names_of(self.daemon, &resource)),
             );
             if obstacle.is_none() {
                 seen.said = None;
@@ -83,7 +82,7 @@ impl Placer<'_> {
 
     fn give_back(&self, resource: &ResourceConfig, placement: &mut Placement, why: &str) {
         let name = &resource.name;
-        let (here, peer) = (self.settings.name(), self.settings.peer_name());
+        let (here, peer) = (self.daemon.name(), self.daemon.peer_name());
         let domain = resource.guest.as_ref().map_or("", |it| it.domain.as_str());
         let noun = resource.guest.as_ref().map_or("guest", GuestConfig::noun);
         let message_id = message_ids::PLACEMENT;
@@ -108,7 +107,7 @@ impl Placer<'_> {
             Err(report) => format!("did not go back to {peer}, {}: {}", report.id, report.why),
         };
         tracing::warn!(message_id, resource = name, "{text}");
-        note_local(self.settings, self.history, resource.id(), "guest", text);
+        note_local(self.daemon, self.history, resource.id(), "guest", text);
     }
 
     /// Records how far the guest is. Returns why it was given up here, if it was.
@@ -116,7 +115,7 @@ impl Placer<'_> {
         let id = resource.id();
         let old = self.placement_file.trial(&resource.name);
         let now = clock::now();
-        let (look, past_mirror, is_used) = self.board.read(|board| {
+        let (look, past_mirror, is_used) = self.daemon.read(|board| {
             let shown = board.known(id).guest.shown.as_ref();
             (
                 attempt(board, resource, seen, now),
@@ -166,7 +165,7 @@ impl Placer<'_> {
             let says = says(
                 &self.peers.view(Some(&resource.name)),
                 &resource.name,
-                self.settings.peer_name(),
+                self.daemon.peer_name(),
             );
             seen.said = Some((clock::now(), says));
         }
@@ -177,9 +176,9 @@ impl Placer<'_> {
     /// What this node knows about a way back, if the peer takes it. `own`: the move under way asks this, and its own effects do not
     /// count.
     fn way_back(&self, resource: &ResourceConfig, placement: &Placement, own: bool) -> WayBack {
-        let wish = wish_of(self.settings, resource);
+        let wish = wish_of(self.daemon, resource);
         let (facts, is_used) = self
-            .board
+            .daemon
             .read(|board| (facts(board, resource, false, own), is_used(board, resource)));
         let now = clock::now();
         let moves = Facts {
@@ -207,7 +206,7 @@ impl Placer<'_> {
     fn may_still_go(&self, resource: &ResourceConfig, placement: &Placement) -> bool {
         let look =
             |board: &BoardState| attempt(board, resource, &mut Seen::default(), clock::now());
-        let is_given_up = matches!(self.board.read(look), Some((_, Attempt::GivenUp(_))));
+        let is_given_up = matches!(self.daemon.read(look), Some((_, Attempt::GivenUp(_))));
         is_given_up && (self.way_back(resource, placement, true).obstacle()).is_none()
     }
 

@@ -29,10 +29,10 @@ use crate::report::progress::{Nobody, Voice};
 use crate::state::board::{
     Board, BoardState, GuestShown, PlacementShown, Publisher, ResourceBoard, subject,
 };
+use crate::state::daemon::Daemon;
 use crate::state::history::History;
 use crate::state::placement::{Chosen, PlacementFile};
 use crate::state::replicas::{self, serves};
-use crate::state::settings::Settings;
 use failed_start::Trials;
 use network_loss::Loss;
 use relocation::Relocation;
@@ -71,10 +71,10 @@ pub(crate) struct PlacementMonitor {
 
 impl PlacementMonitor {
     pub(crate) fn new(publisher: Publisher<subject::Placement>, mover: &Arc<Mover>) -> Self {
-        let (settings, placement_file) = (&mover.settings, &mover.placement_file);
-        mover.moves.recall_departures(settings);
+        let (daemon, placement_file) = (&mover.daemon, &mover.placement_file);
+        mover.moves.recall_departures(daemon);
         let mut placement = Placement::default();
-        for resource in settings.resources().all() {
+        for resource in daemon.resources().all() {
             mend_clock(placement_file, &resource, &mut placement, clocks());
             for unix_seconds in placement_file.went(&resource.name) {
                 placement.remember(resource.id(), unix_seconds);
@@ -98,8 +98,7 @@ impl Monitor for PlacementMonitor {
 
     fn run(&mut self, node: &Node) {
         let placer = Placer {
-            settings: &node.settings,
-            board: &node.board,
+            daemon: &node.daemon,
             publisher: &self.publisher,
             peers: &node.peers,
             mover: &self.mover,
@@ -128,8 +127,7 @@ fn clocks() -> Clocks {
 
 /// Moves resources without a command.
 struct Placer<'a> {
-    settings: &'a Settings,
-    board: &'a Board,
+    daemon: &'a Daemon,
     publisher: &'a Publisher<subject::Placement>,
     peers: &'a PeerClient,
     mover: &'a Mover,
@@ -141,9 +139,9 @@ impl Placer<'_> {
     /// Asks the preferred node, then carries out the same order that an operator would give.
     fn go_back(&self, resource: &ResourceConfig, placement: &mut Placement) {
         let (id, name) = (resource.id(), &resource.name);
-        let peer = self.settings.peer_name();
+        let peer = self.daemon.peer_name();
         // It will be off, and then stays. The failback would take its end for obedience, and boot it on the peer.
-        if is_exiting(self.board, resource) {
+        if is_exiting(&self.daemon.board, resource) {
             return;
         }
         let away = Destination::new(self.mover, Reason::Failback, resource).away();
@@ -158,10 +156,7 @@ impl Placer<'_> {
             "going back to {peer}, the preferred node"
         );
         // No operator ordered this, so a guest that cannot migrate is asked to shut down, and never killed.
-        let stop = migrate_or(
-            Local::new(self.settings, self.board, resource),
-            Stop::Wished,
-        );
+        let stop = migrate_or(Local::new(self.daemon, resource), Stop::Wished);
         let outcome = self.move_over(Reason::Failback, stop, resource, placement, |placement| {
             self.obstacle_to_failback(name, placement)
         });
@@ -176,7 +171,7 @@ impl Placer<'_> {
             Ok(_) => tracing::info!(message_id, resource = name, "{text}"),
             Err(_) => tracing::warn!(message_id, resource = name, "{text}"),
         }
-        note_local(self.settings, self.history, id, "failback", text);
+        note_local(self.daemon, self.history, id, "failback", text);
     }
 
     /// Moves the resource to the other node, as an operator would; `stop` says how its guest is stopped. `obstacle` is
@@ -199,11 +194,11 @@ impl Placer<'_> {
             .mover
             .move_stopping(reason, stop, resource, None, &mut voice, || {
                 // A guest may have taken a minute to stop, and operators may have given orders meanwhile.
-                let is_stopping = self.board.read(|board| board.stopping);
+                let is_stopping = self.daemon.read(|board| board.stopping);
                 let stopping = is_stopping.then(|| "the daemon is stopping".to_owned());
                 if let Some(why) = stopping.or(obstacle(placement)) {
-                    let what = format!("{name} stays on {}", self.settings.name());
-                    return Err(ErrorReport::new(Code::Busy, what, why));
+                    let what = format!("{name} stays on {}", self.daemon.name());
+                    return Err(Code::Busy.error(what, why));
                 }
                 let clocks = clocks();
                 counted = placement.begin(id, clocks);
@@ -236,18 +231,18 @@ impl Placer<'_> {
 
     /// Notes how each resource stands to its preferred node. Returns the one that should go back now.
     fn look_at_places(&self, placement: &mut Placement) -> Option<Arc<ResourceConfig>> {
-        let resources = self.settings.resources().all();
+        let resources = self.daemon.resources().all();
         let mut due = Vec::new();
         self.placement_file.forget_ended(clock::now());
         for (name, saved) in self.placement_file.write_all_again() {
-            self.settings.power().note_saved(name, &saved);
+            self.daemon.power().note_saved(name, &saved);
         }
         for resource in &resources {
             self.end_mark(resource);
             let clocks = clocks();
             mend_clock(self.placement_file, resource, placement, clocks);
             let (serves, went_late) = self
-                .board
+                .daemon
                 .read(|board| (serves(board, resource), went_late(board, resource)));
             if !serves {
                 placement.note_gone(resource.id());
@@ -273,20 +268,20 @@ impl Placer<'_> {
         own: bool,
     ) -> PlacementState {
         let id = resource.id();
-        let wish = wish_of(self.settings, resource);
+        let wish = wish_of(self.daemon, resource);
         placement.note_wish(id, &wish, clocks.now);
         let mut facts = self.facts_of(resource, own);
         // This runs every second, and other resources stay here in any case.
-        if resource.prefer == Some(self.settings.peer()) {
+        if resource.prefer == Some(self.daemon.peer()) {
             self.count_idle_clients(resource, &mut facts);
         }
-        placement.state(self.settings.node(), id, &wish, &facts, clocks)
+        placement.state(self.daemon.node(), id, &wish, &facts, clocks)
     }
 
     /// The facts on the board: clients without a connection are not among them.
     fn facts_of(&self, resource: &ResourceConfig, own: bool) -> Facts {
         let by_hand = held_here(self.placement_file, resource);
-        self.board
+        self.daemon
             .read(|board| facts(board, resource, by_hand, own))
     }
 
@@ -295,7 +290,7 @@ impl Placer<'_> {
         let is_free = facts.serves && facts.busy.is_none_or(Busy::may_be_interrupted);
         if is_free
             && resource.guest.is_none()
-            && !idle_clients(Local::new(self.settings, self.board, resource)).is_empty()
+            && !idle_clients(Local::new(self.daemon, resource)).is_empty()
         {
             facts.busy = Some(Busy::Clients);
         }
@@ -303,7 +298,7 @@ impl Placer<'_> {
 
     /// Why a failback that is under way is no longer due.
     fn obstacle_to_failback(&self, name: &str, placement: &mut Placement) -> Option<String> {
-        let Some(resource) = self.settings.resources().named(name) else {
+        let Some(resource) = self.daemon.resources().named(name) else {
             return Some("it is no longer configured".to_owned());
         };
         let state = self.state_of(&resource, placement, clocks(), true);
@@ -317,14 +312,14 @@ impl Placer<'_> {
             return;
         };
         // Use only what was heard since the daemon started: a view that was read from the disk may be old.
-        let (here, there) = self.board.read(|board| {
+        let (here, there) = self.daemon.read(|board| {
             let controller = board.controller_state(resource.id());
             let primary = controller.and_then(|it| Some(it.view?.primary));
             let here = controller.is_some_and(|it| it.activated);
             let there = controller.is_some_and(|it| it.peer.is_some_and(|it| it.active));
             (
-                here && primary == Some(self.settings.node()),
-                there && primary == Some(self.settings.peer()),
+                here && primary == Some(self.daemon.node()),
+                there && primary == Some(self.daemon.peer()),
             )
         });
         let over = match mark.chosen {

@@ -77,7 +77,7 @@ struct Going {
 impl Placer<'_> {
     /// Moves resources away, if this host lost an address that the other one reaches: those whose guests are off.
     pub(super) fn look_at_network(&self, placement: &mut Placement, loss: &mut Loss) {
-        let is_lost = || reached(self.board).iter().any(lost);
+        let is_lost = || reached(&self.daemon.board).iter().any(lost);
         if !is_lost() {
             loss.left.clear();
             loss.refused.clear();
@@ -85,7 +85,7 @@ impl Placer<'_> {
             give_up(&mut loss.going, &all, placement);
             return;
         }
-        let mut resources = self.settings.resources().all();
+        let mut resources = self.daemon.resources().all();
         resources.sort_by_key(|it| (!placement.is_late(it.id()), it.priority));
         let now = clock::now();
         let stay = loss.going.iter().filter(|(id, going)| {
@@ -117,7 +117,7 @@ impl Placer<'_> {
         loss: &mut Loss,
     ) {
         // The peer says of each guest only whether it would fit there by itself.
-        let is_limited = self.settings.guest_memory(self.settings.peer()).is_some();
+        let is_limited = self.daemon.guest_memory(self.daemon.peer()).is_some();
         let at_once = if is_limited { 1 } else { GOING_MAX };
         let before = loss.going.len();
         if before >= at_once
@@ -152,7 +152,7 @@ impl Placer<'_> {
     fn begin_leaving(&self, resource: &ResourceConfig, loss: &mut Loss) {
         let (id, mut nobody) = (resource.id(), Nobody);
         let voice = &mut Voice::new(&mut nobody);
-        let addresses = name_lost_addresses(self.board);
+        let addresses = name_lost_addresses(&self.daemon.board);
         if let Err(report) = self
             .mover
             .prepare(loss.reason(id), Stop::Asked, resource, None, voice)
@@ -162,7 +162,7 @@ impl Placer<'_> {
             }
             return;
         }
-        let (here, peer) = (self.settings.name(), self.settings.peer_name());
+        let (here, peer) = (self.daemon.name(), self.daemon.peer_name());
         tracing::warn!(
             message_id = message_ids::PLACEMENT,
             resource = resource.name,
@@ -170,7 +170,7 @@ impl Placer<'_> {
         );
         // Nobody reaches the guest here, so it has nothing to lose: it is stopped as by an operator's order.
         let going = Going {
-            stopped: ask_guest(Local::new(self.settings, self.board, resource), Stop::Asked),
+            stopped: ask_guest(Local::new(self.daemon, resource), Stop::Asked),
             until: clock::now().plus(time_to_stop(resource)),
         };
         loss.going.insert(id, going);
@@ -178,7 +178,7 @@ impl Placer<'_> {
 
     /// Moves the resource to the peer. Returns whether it left.
     fn leave(&self, resource: &ResourceConfig, placement: &mut Placement, loss: &mut Loss) -> bool {
-        let addresses = name_lost_addresses(self.board);
+        let addresses = name_lost_addresses(&self.daemon.board);
         let (going, reason) = (
             loss.going.remove(&resource.id()),
             loss.reason(resource.id()),
@@ -186,7 +186,7 @@ impl Placer<'_> {
         let outcome = self.move_over(reason, Stop::Asked, resource, placement, |placement| {
             // By now the move itself keeps the guest off.
             drop(going);
-            let current = self.settings.resources().named(&resource.name);
+            let current = self.daemon.resources().named(&resource.name);
             let may_leave =
                 current.is_some_and(|current| self.may_leave(&current, placement, true));
             (!may_leave).then(|| CHANGED.to_owned())
@@ -197,7 +197,7 @@ impl Placer<'_> {
             Err(report) => self.record(resource, &addresses, Err(report)),
         }
         // A resource has left even if it was not seen to be served there.
-        outcome.is_ok() || !self.board.read(|board| serves(board, resource))
+        outcome.is_ok() || !self.daemon.read(|board| serves(board, resource))
     }
 
     /// Writes the result of a move to the log and the history.
@@ -207,7 +207,7 @@ impl Placer<'_> {
         addresses: &str,
         moved: Result<&str, &ErrorReport>,
     ) {
-        let (here, peer) = (self.settings.name(), self.settings.peer_name());
+        let (here, peer) = (self.daemon.name(), self.daemon.peer_name());
         let text = match moved {
             Ok(message) => format!("{here} does not reach {addresses}, but {peer} does: {message}"),
             Err(ErrorReport { id, why, .. }) => {
@@ -216,14 +216,14 @@ impl Placer<'_> {
         };
         let (message_id, id) = (message_ids::PLACEMENT, resource.id());
         tracing::warn!(message_id, resource = resource.name, "{text}");
-        note_local(self.settings, self.history, id, "network", text);
+        note_local(self.daemon, self.history, id, "network", text);
     }
 
     /// Whether the resource may be moved away. `own`: a move under way asks this, and its own effects do not count.
     fn may_leave(&self, resource: &ResourceConfig, placement: &Placement, own: bool) -> bool {
         let mut facts = self.facts_of(resource, own);
         self.count_idle_clients(resource, &mut facts);
-        let wish = wish_of(self.settings, resource);
+        let wish = wish_of(self.daemon, resource);
         placement.may_leave(resource.id(), &wish, &facts, clocks())
     }
 }

@@ -28,9 +28,9 @@ fn is_blamed(trial: &Trial) -> bool {
 
 /// Asks the peer, for the guests that it runs, where their newest data are.
 pub(crate) fn look_for_newer_data(node: &Node) {
-    let mut theirs = node.settings.resources().all();
+    let mut theirs = node.daemon.resources().all();
     let is_there =
-        |it: &ResourceConfig| peer_claim(&node.board, it).is_some_and(|claim| claim.active);
+        |it: &ResourceConfig| peer_claim(&node.daemon.board, it).is_some_and(|claim| claim.active);
     theirs.retain(|it| it.guest.is_some() && is_there(it));
     let Some(first) = theirs.first() else {
         return;
@@ -43,7 +43,7 @@ pub(crate) fn look_for_newer_data(node: &Node) {
     }
     let asked = node.placement_file.newer_there().tellings();
     let view = node.peers.view(None);
-    let peer = node.settings.peer_name();
+    let peer = node.daemon.peer_name();
     for resource in theirs {
         let name = &resource.name;
         let shown = view

@@ -48,7 +48,7 @@ impl Placer<'_> {
         }
         state.next_at = Some(now.plus(CHECK_INTERVAL));
         let is_late = now.since(*state.started.get_or_insert(now)) > RETURN_WITHIN;
-        let all = self.settings.resources().all();
+        let all = self.daemon.resources().all();
         let workloads = Workloads::of(all.iter().map(|it| &**it));
         let peer = LazyCell::new(|| self.peers.view(None));
         for resource in &all {
@@ -59,7 +59,7 @@ impl Placer<'_> {
             let partners: Vec<_> = partners.iter().filter_map(|it| named(&all, it)).collect();
             self.end_departure(resource, &partners, is_late);
             let since = self
-                .board
+                .daemon
                 .read(|it| it.controller_state(id)?.peer_well_since);
             let is_crowded =
                 self.runs_here(resource) && partners.iter().any(|it| self.runs_here(it));
@@ -98,12 +98,12 @@ impl Placer<'_> {
     }
 
     fn rules(&self, resource: &ResourceConfig) -> RulesBoard {
-        self.board
+        self.daemon
             .read(|board| board.known(resource.id()).guest.rules.clone())
     }
 
     fn runs_here(&self, resource: &ResourceConfig) -> bool {
-        self.board
+        self.daemon
             .read(|it| serves(it, resource) && has_guest(it, resource.id()))
     }
 
@@ -114,27 +114,25 @@ impl Placer<'_> {
         partners: &[&ResourceConfig],
         is_late: bool,
     ) {
-        let is_served = |resource: &ResourceConfig| self.board.read(|it| serves(it, resource));
+        let is_served = |resource: &ResourceConfig| self.daemon.read(|it| serves(it, resource));
         let is_over = match self.rules(resource).departure {
             None => false,
             Some(Departure::Shutdown) => {
-                (is_late || is_served(resource)) && !self.board.read(|it| it.automation.standby)
+                (is_late || is_served(resource)) && !self.daemon.read(|it| it.automation.standby)
             }
             Some(Departure::ByHand) => {
                 is_served(resource) || partners.iter().all(|it| is_served(it))
             }
         };
         if is_over {
-            self.mover
-                .moves
-                .set_departure(self.settings, resource, None);
+            self.mover.moves.set_departure(self.daemon, resource, None);
         }
     }
 
     fn is_wanted_back(&self, resource: &ResourceConfig, peer: &PeerView) -> bool {
         let guest = peer.guest(&resource.name);
         guest.is_some_and(|it| it.wanted_back)
-            && resource.prefer != Some(self.settings.node())
+            && resource.prefer != Some(self.daemon.node())
             && resource.failback != Failback::Never
     }
 
@@ -154,11 +152,11 @@ impl Placer<'_> {
                 return Some(Separation::Overruled);
             }
             let node = match there.role == Some(Role::Primary) && guest.phase().is_running() {
-                true => self.settings.peer(),
-                false if self.runs_here(other) => self.settings.node(),
+                true => self.daemon.peer(),
+                false if self.runs_here(other) => self.daemon.node(),
                 false => continue,
             };
-            let is_pinned = wish_of(self.settings, other).manual
+            let is_pinned = wish_of(self.daemon, other).manual
                 || self.placement_file.mark(&other.name).is_some()
                 || there
                     .placement
@@ -166,7 +164,7 @@ impl Placer<'_> {
                     .is_some_and(|it| it.word == "by-hand");
             let home = match other.prefer {
                 _ if is_pinned => Some(node),
-                _ if self.is_wanted_back(other, peer) => Some(self.settings.peer()),
+                _ if self.is_wanted_back(other, peer) => Some(self.daemon.peer()),
                 prefer => prefer.filter(|it| *it == node || other.failback != Failback::Never),
             };
             group.push((
@@ -185,9 +183,9 @@ impl Placer<'_> {
     }
 
     fn may_relocate(&self, resource: &ResourceConfig, placement: &Placement) -> bool {
-        let (id, wish, clocks) = (resource.id(), wish_of(self.settings, resource), clocks());
+        let (id, wish, clocks) = (resource.id(), wish_of(self.daemon, resource), clocks());
         let facts = self
-            .board
+            .daemon
             .read(|board| facts(board, resource, false, false));
         let is_closed = matches!(wish.failback, Failback::Window(it) if !it.opens_in(clocks.unix_seconds).is_zero());
         !is_closed
@@ -197,13 +195,10 @@ impl Placer<'_> {
     }
 
     fn send_over(&self, resource: &ResourceConfig, placement: &mut Placement, reason: Reason) {
-        let (name, peer) = (&resource.name, self.settings.peer_name());
-        let stop = migrate_or(
-            Local::new(self.settings, self.board, resource),
-            Stop::Wished,
-        );
+        let (name, peer) = (&resource.name, self.daemon.peer_name());
+        let stop = migrate_or(Local::new(self.daemon, resource), Stop::Wished);
         let outcome = self.move_over(reason, stop, resource, placement, |_| {
-            let stays = self.board.read(|board| board.automation.keeps_places());
+            let stays = self.daemon.read(|board| board.automation.keeps_places());
             stays.then(|| CHANGED.to_owned())
         });
         let reason = match reason {
@@ -219,7 +214,7 @@ impl Placer<'_> {
             ),
         };
         tracing::info!(resource = name, "{text}");
-        note_local(self.settings, self.history, resource.id(), "guest", text);
+        note_local(self.daemon, self.history, resource.id(), "guest", text);
     }
 }
 

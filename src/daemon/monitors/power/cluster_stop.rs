@@ -22,8 +22,8 @@ use crate::operations::store;
 use crate::report::progress::{Nobody, Voice};
 use crate::state::automation::AutomationFile;
 use crate::state::board::BoardState;
+use crate::state::daemon::Daemon;
 use crate::state::replicas::serves;
-use crate::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
 use twinblk_policy::cluster_stop::ClusterStop;
@@ -65,21 +65,21 @@ impl ClusterStopMonitor {
     fn advance(&mut self, node: &Node, stop: &ClusterStop) {
         if self.shutdowns.is_none() {
             tracing::info!("the cluster is being stopped");
-            node.settings.power().note_failover_off(true);
+            node.daemon.power().note_failover_off(true);
             self.set_maintenance(node, true);
         }
         let shutdowns = self.shutdowns.get_or_insert_default();
-        let are_off = shutdowns.advance(&node.settings, &node.board, stop);
+        let are_off = shutdowns.advance(&node.daemon, stop);
         let (mut leftovers, now) = (StopLeftovers::default(), clock::now());
         leftovers.killed = shutdowns.killed();
         if !are_off {
             self.busy_at = now;
         }
         let may_park = (are_off || now >= stop.kill_at())
-            && node.board.read(|board| {
+            && node.daemon.read(|board| {
                 stop.may_park(
                     now,
-                    is_peer_seen(&node.settings, board),
+                    is_peer_seen(&node.daemon, board),
                     &board.power.peer.stop,
                 )
             });
@@ -99,8 +99,8 @@ impl ClusterStopMonitor {
             list.push(resource.name.clone());
         }
         // Another monitor ends them.
-        for backup in store::records(&node.board).iter().filter(|it| {
-            it.kind == OperationKind::Backup && it.is_running() && it.node == node.settings.name()
+        for backup in store::records(&node.daemon.board).iter().filter(|it| {
+            it.kind == OperationKind::Backup && it.is_running() && it.node == node.daemon.name()
         }) {
             if !leftovers.unfinished.contains(&backup.resource) {
                 leftovers.unfinished.push(backup.resource.clone());
@@ -112,8 +112,8 @@ impl ClusterStopMonitor {
             true => StopPhase::Idle,
             false => StopPhase::Stopping,
         };
-        let mut unmirrored = node.settings.resources().all();
-        node.settings
+        let mut unmirrored = node.daemon.resources().all();
+        node.daemon
             .power()
             .advance_cluster_stop(stop, phase, |board| {
                 unmirrored.retain(|it| board.known(it.id()).guest.left_out().is_some());
@@ -123,8 +123,8 @@ impl ClusterStopMonitor {
     }
 
     fn served(&self, node: &Node) -> Vec<Arc<ResourceConfig>> {
-        let mut all = node.settings.resources().all();
-        node.board.read(|board| {
+        let mut all = node.daemon.resources().all();
+        node.daemon.read(|board| {
             all.retain(|it| {
                 serves(board, it)
                     || board
@@ -141,8 +141,8 @@ impl ClusterStopMonitor {
         resource: &ResourceConfig,
         stop: &ClusterStop,
     ) -> Option<Obstacle> {
-        let has_idle = !idle_clients(Local::new(&node.settings, &node.board, resource)).is_empty();
-        node.board.read(|board| {
+        let has_idle = !idle_clients(Local::new(&node.daemon, resource)).is_empty();
+        node.daemon.read(|board| {
             let shard = board.shard_state(resource.id())?;
             let view = board.controller_state(resource.id())?.view?;
             let catches_up = view.in_sync != InSync::BOTH
@@ -170,7 +170,8 @@ impl ClusterStopMonitor {
         let orders: Vec<_> = ready.iter().map(begin).collect();
         for (resource, order) in ready.iter().zip(orders) {
             if matches!(node.quorum.end_order(order, || true), Some(Ok(_))) {
-                node.board
+                node.daemon
+                    .board
                     .wait_engine(resource, INTERVAL, |it| it.role != Role::Primary);
             }
         }
@@ -179,8 +180,8 @@ impl ClusterStopMonitor {
     /// A guest writes UEFI variables and TPM state while it shuts down, and may boot next on the peer.
     fn send_guest_state(&self, node: &Node, resource: &ResourceConfig, stop: &ClusterStop) {
         if clock::now() < stop.deadline()
-            && node.board.read(|board| is_peer_seen(&node.settings, board))
-            && let Some(transfer) = Transfer::of(&node.settings, &node.board, &node.peers, resource)
+            && node.daemon.read(|board| is_peer_seen(&node.daemon, board))
+            && let Some(transfer) = Transfer::of(&node.daemon, &node.peers, resource)
             && let Err(report) = transfer.before_move(Stop::Asked, &mut Voice::new(&mut Nobody))
         {
             tracing::warn!(
@@ -195,7 +196,7 @@ impl ClusterStopMonitor {
     fn resume(&self, node: &Node) {
         tracing::info!("the cluster starts again");
         node.quorum.set_parked(false);
-        node.board.wait(Timeout::Disk, |board| {
+        node.daemon.wait(Timeout::Disk, |board| {
             let mut all = board
                 .resources
                 .values()
@@ -206,12 +207,12 @@ impl ClusterStopMonitor {
                     || it.activated
                     || it.peer.is_some_and(|it| it.active)
             });
-            (is_settled || board.power.stop.is_on() || !is_peer_seen(&node.settings, board))
+            (is_settled || board.power.stop.is_on() || !is_peer_seen(&node.daemon, board))
                 .then_some(())
         });
-        if !node.board.read(|board| board.power.stop.is_on()) {
+        if !node.daemon.read(|board| board.power.stop.is_on()) {
             self.set_maintenance(node, false);
-            node.settings.power().note_failover_off(false);
+            node.daemon.power().note_failover_off(false);
         }
     }
 }
@@ -225,13 +226,13 @@ impl Monitor for ClusterStopMonitor {
         }
     }
 
-    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         self.shutdowns.is_none() && board.power.is_stopped()
     }
 
     fn run(&mut self, node: &Node) {
         let (stop, is_failover_off) = node
-            .board
+            .daemon
             .read(|board| (board.power.stop, board.power.is_failover_off));
         if stop.is_on() {
             self.advance(node, &stop);

@@ -11,7 +11,7 @@ use crate::commands::guest::stop::{GuestStopped, ask_guest, time_to_shut_down};
 use crate::commands::local::Local;
 use crate::commands::power::cluster::{is_on, is_on_here};
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::{GuestConfig, Rank, ResourceConfig, Workloads};
 use twinblk_policy::cluster_stop::ClusterStop;
 use twinblk_policy::guests::Stop;
@@ -34,25 +34,20 @@ struct Request {
 
 impl Shutdowns {
     /// Asks or kills those whose time has come. Returns whether all are off.
-    pub(super) fn advance(
-        &mut self,
-        settings: &Settings,
-        board: &Board,
-        stop: &ClusterStop,
-    ) -> bool {
-        let (all, now) = (settings.resources().all(), clock::now());
+    pub(super) fn advance(&mut self, daemon: &Daemon, stop: &ClusterStop) -> bool {
+        let (all, now) = (daemon.resources().all(), clock::now());
         let ranked = ranked(&all);
-        let states: Vec<_> = board.read(|board| {
+        let states: Vec<_> = daemon.read(|board| {
             ranked
                 .iter()
-                .map(|(rank, resource, _)| (*rank, is_on(settings, board, resource)))
+                .map(|(rank, resource, _)| (*rank, is_on(daemon, board, resource)))
                 .collect()
         });
         let due = stop.due_rank(now, &states);
         let mut are_off = true;
         for (rank, resource, guest) in ranked {
             let id = resource.id();
-            let is_on = board.read(|board| is_on_here(board, resource));
+            let is_on = daemon.read(|board| is_on_here(board, resource));
             // With `on-demote = "destroy"`, too: the administrator needs to know which guests will recover as from a crash.
             if self
                 .requests
@@ -67,7 +62,7 @@ impl Shutdowns {
             }
             are_off = false;
             if due.is_some_and(|due| rank >= due) {
-                let ask = |how| ask_guest(Local::new(settings, board, resource), how);
+                let ask = |how| ask_guest(Local::new(daemon, resource), how);
                 let new = || Request {
                     asked: ask(request_for(guest)),
                     forced: None,

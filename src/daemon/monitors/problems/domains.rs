@@ -29,9 +29,9 @@ impl Monitor for DomainMonitor {
     }
 
     fn run(&mut self, node: &Node) {
-        if let Some(mut found) = self.lost.check(&node.settings, &node.board) {
-            for resource in node.settings.resources().all() {
-                found.extend(without_volumes(&node.settings, &resource));
+        if let Some(mut found) = self.lost.check(&node.daemon) {
+            for resource in node.daemon.resources().all() {
+                found.extend(without_volumes(&node.daemon, &resource));
             }
             self.publisher.set(|step| step.lost_domains(), found);
         }

@@ -38,7 +38,7 @@ impl Monitor for ProblemMonitor {
     }
 
     fn run(&mut self, node: &Node) {
-        let generation = node.board.read(|board| board.generation);
+        let generation = node.daemon.read(|board| board.generation);
         let now = clock::now();
         if generation != self.seen || self.problems.next_deadline().is_some_and(|at| at <= now) {
             self.seen = generation;

@@ -13,8 +13,8 @@ use crate::operations::report::{is_scratch, without_scratch};
 use crate::report::current::board_status;
 use crate::report::exits;
 use crate::state::board::BoardState;
+use crate::state::daemon::Daemon;
 use crate::state::exits::UnexpectedExit;
-use crate::state::settings::Settings;
 use twinblk_host::config::Config;
 use twinblk_policy::notify::exits::ExitReport;
 use twinblk_policy::notify::findings;
@@ -60,20 +60,20 @@ impl NotifyMonitor {
     }
 
     fn take_exits(&mut self, node: &Node) -> Vec<ExitReport> {
-        let new: Vec<_> = node.board.read(|board| {
+        let new: Vec<_> = node.daemon.read(|board| {
             let new = self.new_exits(board);
             new.map(|(id, it, count)| (id, it.clone(), count)).collect()
         });
         let report = |(id, newest, count): (ResourceId, UnexpectedExit, u64)| {
             self.exit_numbers.insert(id, newest.number);
-            let resource = node.settings.resources().with_id(id)?;
+            let resource = node.daemon.resources().with_id(id)?;
             let guest = resource.guest.as_ref()?;
             Some(ExitReport {
                 resource: resource.name.clone(),
                 count,
                 cause: newest.exit.word().to_owned(),
                 time: rfc3339_seconds(newest.unix_millis),
-                what: exits::what(guest, node.settings.name(), newest.exit),
+                what: exits::what(guest, node.daemon.name(), newest.exit),
                 why: exits::why(guest, newest.exit, newest.failure.as_deref()),
             })
         };
@@ -107,23 +107,23 @@ impl NotifyMonitor {
         mut exits: Vec<ExitReport>,
     ) -> Observation {
         self.notifier.exchange(NodeId::ARBITRATOR);
-        let peer = self.notifier.exchange(node.settings.peer());
-        let status = board_status(&node.settings, &node.board, None);
-        let status = without_scratch(&node.board, status);
-        failovers.retain(|resource| !is_scratch(&node.board, resource));
-        exits.retain(|exit| !is_scratch(&node.board, &exit.resource));
+        let peer = self.notifier.exchange(node.daemon.peer());
+        let status = board_status(&node.daemon, None);
+        let status = without_scratch(&node.daemon.board, status);
+        failovers.retain(|resource| !is_scratch(&node.daemon.board, resource));
+        exits.retain(|exit| !is_scratch(&node.daemon.board, &exit.resource));
         let operations = node
-            .board
+            .daemon
             .read(|board| Arc::clone(&board.operations.records));
         let silent = self.notifier.silent_nodes();
-        let mut findings = findings::of_host(node.settings.node(), &silent, &status, &operations);
+        let mut findings = findings::of_host(node.daemon.node(), &silent, &status, &operations);
         // In a drill this host plays dead.
         for finding in findings.values_mut().filter(|_| status.cluster.cut_off) {
             finding.urgency = Urgency::Transient;
         }
         exits.retain(|_| !status.cluster.cut_off);
-        let is_peer_mute = node.board.read(|board| {
-            let probed = &board.probed[node.settings.peer().index()];
+        let is_peer_mute = node.daemon.read(|board| {
+            let probed = &board.probed[node.daemon.peer().index()];
             !probed.notify_failures.is_empty()
         });
         Observation {
@@ -162,28 +162,26 @@ impl Monitor for NotifyMonitor {
         }
     }
 
-    fn has_news(&self, settings: &Settings, board: &BoardState) -> bool {
-        !Arc::ptr_eq(&self.config, &settings.live())
+    fn has_news(&self, daemon: &Daemon, board: &BoardState) -> bool {
+        !Arc::ptr_eq(&self.config, &daemon.live())
             || self.is_cluster_stopping != is_cluster_stopping(board)
             || self.new_exits(board).next().is_some()
     }
 
     fn run(&mut self, node: &Node) {
-        let old = std::mem::replace(&mut self.config, node.settings.live());
-        self.is_cluster_stopping = node.board.read(is_cluster_stopping);
-        let before = std::mem::replace(&mut self.failovers, node.board.read(failover_counts));
+        let old = std::mem::replace(&mut self.config, node.daemon.live());
+        self.is_cluster_stopping = node.daemon.read(is_cluster_stopping);
+        let before = std::mem::replace(&mut self.failovers, node.daemon.read(failover_counts));
         // Failovers from before the first receiver was configured are history.
         let was_enabled = !(old.notify.mail.is_empty() && old.notify.webhooks.is_empty());
         let new = self
             .failovers
             .iter()
             .filter(|(id, count)| was_enabled && before.get(*id) != Some(*count));
-        let failovers = new
-            .map(|(id, _)| node.settings.resource_name(*id))
-            .collect();
+        let failovers = new.map(|(id, _)| node.daemon.resource_name(*id)).collect();
         let exits = self.take_exits(node);
-        let mut disks = node.board.read(|board| self.take_disks(board));
-        disks.retain(|disk| was_enabled && !is_scratch(&node.board, &disk.resource));
+        let mut disks = node.daemon.read(|board| self.take_disks(board));
+        disks.retain(|disk| was_enabled && !is_scratch(&node.daemon.board, &disk.resource));
         self.notifier.pass(|| Observation {
             disks,
             ..self.observe(node, failovers, exits)

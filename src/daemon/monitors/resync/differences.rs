@@ -10,8 +10,8 @@ use replicator::io::clock;
 use replicator::types::{ConnectionState, Instant, ReplicationState, ResourceId, Role};
 use twinblk_api::{LastVerify, Status, VERIFY_DONE, rfc3339_seconds};
 
+use crate::state::daemon::Daemon;
 use crate::state::replicas::{VERIFY_LOST, is_lost, learnt_at};
-use crate::state::settings::Settings;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
 use twinblk_os::stored::Stored;
 
@@ -45,20 +45,20 @@ struct Served {
 
 impl Found {
     /// Reads the differences that were found in earlier runs. If that fails, any resource may have some.
-    pub(super) fn open(settings: &Settings) -> Self {
+    pub(super) fn open(daemon: &Daemon) -> Self {
         let lost = LastVerify {
             ended: Some(rfc3339_seconds(clock::unix_millis())),
             why: Some(VERIFY_LOST.to_owned()),
             ..LastVerify::default()
         };
-        let all = settings.resources().all().into_iter();
+        let all = daemon.resources().all().into_iter();
         let assume = || {
             all.map(|resource| (resource.name.clone(), lost.clone()))
                 .collect()
         };
         let kind = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Retry);
         Self {
-            known: Stored::open(kind.at(settings.state_dir(), NAME), assume),
+            known: Stored::open(kind.at(daemon.state_dir(), NAME), assume),
             ask_at: BTreeMap::new(),
             served: BTreeMap::new(),
         }
@@ -143,8 +143,8 @@ impl Found {
     }
 
     /// Repeats a write that has failed, which is a problem until it succeeds.
-    pub(super) fn save(&self, settings: &Settings) {
-        settings.power().note_saved(NAME, &self.known.save());
+    pub(super) fn save(&self, daemon: &Daemon) {
+        daemon.power().note_saved(NAME, &self.known.save());
     }
 }
 
@@ -189,9 +189,9 @@ mod tests {
     fn an_unreadable_record_leaves_each_resource_in_doubt_until_it_is_compared() {
         let (a, _b) = pair();
         fs::write(a.state_file(NAME), "").unwrap();
-        Found::open(&a.settings()).note("web", None);
+        Found::open(&a.daemon()).note("web", None);
 
-        let restarted = Found::open(&a.settings());
+        let restarted = Found::open(&a.daemon());
         assert_eq!(restarted.of("web"), None);
         assert!(is_lost(&restarted.of("data").unwrap()));
         assert!(a.state_file("unreadable.differences").exists());
@@ -200,15 +200,15 @@ mod tests {
     #[test]
     fn differences_that_a_full_disk_did_not_take_are_a_problem_until_they_are_written() {
         let (a, _b) = pair();
-        let mut found = Found::open(&a.settings());
+        let mut found = Found::open(&a.daemon());
         a.set_writable(NAME, false);
         found.note("web", Some(LastVerify::default()));
-        found.save(&a.settings());
+        found.save(&a.daemon());
         assert!(a.warns_of(Code::StateUnsaved));
 
         a.set_writable(NAME, true);
-        found.save(&a.settings());
+        found.save(&a.daemon());
         assert!(!a.warns_of(Code::StateUnsaved));
-        assert!(Found::open(&a.settings()).of("web").is_some());
+        assert!(Found::open(&a.daemon()).of("web").is_some());
     }
 }

@@ -31,9 +31,9 @@ use crate::commands::resync::verify::{Compare, found_by_peer, verify};
 use crate::operations::report::is_scratch;
 use crate::report::status::{Moment, last_verify};
 use crate::state::board::{Board, BoardState, Publisher, subject};
+use crate::state::daemon::Daemon;
 use crate::state::granted_timing::Answered;
 use crate::state::replicas::{Copies, copies, is_finding_unrecorded, is_target, learnt_at};
-use crate::state::settings::Settings;
 use twinblk_datapath::api::StampFile;
 use twinblk_host::config::{ResourceConfig, VerifySchedule};
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
@@ -65,22 +65,22 @@ pub(crate) struct ResyncMonitor {
 
 impl ResyncMonitor {
     pub(crate) fn new(
-        settings: &Settings,
+        daemon: &Daemon,
         priorities: &Arc<ResyncPriorities>,
         publisher: Publisher<subject::Differences>,
     ) -> Self {
         // A lost record only moves the next verify.
         let records = Kind::new(Format::JSON, OnDamage::Replace, OnFull::Retry);
         Self {
-            routine: Routine::new(settings.node()),
-            records: Stored::open(records.at(settings.state_dir(), RECORDS_FILE), Records::new),
+            routine: Routine::new(daemon.node()),
+            records: Stored::open(records.at(daemon.state_dir(), RECORDS_FILE), Records::new),
             priorities: Arc::clone(priorities),
             publisher,
             turns: Turns::default(),
             rounds: Rounds::default(),
             proofs: Proofs::default(),
-            found: Found::open(settings),
-            answered: Answered::open(settings.state_dir(), settings.config().quorum.timing),
+            found: Found::open(daemon),
+            answered: Answered::open(daemon.state_dir(), daemon.config().quorum.timing),
             begin: clock::now(),
             targets: 0,
             unrecorded: 0,
@@ -93,15 +93,15 @@ impl Monitor for ResyncMonitor {
         LOOK_EVERY
     }
 
-    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         targets(board) != self.targets || unrecorded(board) != self.unrecorded
     }
 
     fn run(&mut self, node: &Node) {
-        self.targets = node.board.read(targets);
-        self.unrecorded = node.board.read(unrecorded);
+        self.targets = node.daemon.read(targets);
+        self.unrecorded = node.daemon.read(unrecorded);
         self.answered.look(
-            node.board.read(has_other_timing),
+            node.daemon.read(has_other_timing),
             clock::now().since(self.begin),
         );
         look_at_resyncs(node, &self.priorities, &mut self.turns);
@@ -113,8 +113,8 @@ impl Monitor for ResyncMonitor {
 
 /// Puts the differences found in earlier runs on the board, before the first pass: the other node may be
 /// Primary now, and asks only once.
-pub(crate) fn recall(settings: &Settings, publisher: &Publisher<subject::Differences>) {
-    let found = Found::open(settings);
+pub(crate) fn recall(daemon: &Daemon, publisher: &Publisher<subject::Differences>) {
+    let found = Found::open(daemon);
     publisher.publish(|step| {
         for name in found.names() {
             *step.found(ResourceId::of_name(&name)) = found.of(&name);
@@ -145,8 +145,8 @@ fn is_held(engine: &Snapshot) -> bool {
 }
 
 fn look_at_resyncs(node: &Node, priorities: &ResyncPriorities, turns: &mut Turns) {
-    let resources = node.settings.resources().all();
-    let engines: Vec<_> = node.board.read(|board| {
+    let resources = node.daemon.resources().all();
+    let engines: Vec<_> = node.daemon.read(|board| {
         let engine = |id| {
             let known = board.resources.get(&id)?;
             Some((known.shard.as_ref()?.engine.clone(), known.sync_first))
@@ -171,9 +171,9 @@ fn look_at_resyncs(node: &Node, priorities: &ResyncPriorities, turns: &mut Turns
         })
     });
     let running: Vec<_> = running.collect();
-    let parallel = usize::try_from(node.settings.resync().parallel).unwrap_or(usize::MAX);
+    let parallel = usize::try_from(node.daemon.resync().parallel).unwrap_or(usize::MAX);
     let waiting = turns.waiting(&running, parallel, clock::now());
-    let take_turns = resyncs_take_turns(&node.settings);
+    let take_turns = resyncs_take_turns(&node.daemon);
     for (resource, engine) in each() {
         let Some((engine, first)) = engine else {
             continue;
@@ -198,14 +198,14 @@ fn look_at_resyncs(node: &Node, priorities: &ResyncPriorities, turns: &mut Turns
 }
 
 fn look_at_findings(node: &Node, publisher: &Publisher<subject::Differences>, found: &mut Found) {
-    forget_removed(&node.board, found);
+    forget_removed(&node.daemon.board, found);
     // One question for all resources: a peer that does not answer holds this monitor up.
     let said = OnceCell::new();
     let ask = || said.get_or_init(|| node.peers.view(None)).status().ok();
-    for resource in node.settings.resources().all() {
-        look_at_finding(&node.board, publisher, &resource, found, ask);
+    for resource in node.daemon.resources().all() {
+        look_at_finding(&node.daemon.board, publisher, &resource, found, ask);
     }
-    found.save(&node.settings);
+    found.save(&node.daemon);
 }
 
 /// Forgets what was found on removed resources: it does not concern the next ones of their names.
@@ -282,13 +282,13 @@ fn look_at_finding<'s>(
 }
 
 fn look_at_rounds(node: &Node, rounds: &mut Rounds, proofs: &mut Proofs) {
-    let configured = node.settings.resources().all();
+    let configured = node.daemon.resources().all();
     let resources = Vec::from_iter(
         configured
             .iter()
-            .filter(|it| !is_scratch(&node.board, &it.name)),
+            .filter(|it| !is_scratch(&node.daemon.board, &it.name)),
     );
-    let all: Vec<_> = node.board.read(|board| {
+    let all: Vec<_> = node.daemon.read(|board| {
         let looked = resources.iter().filter_map(|resource| {
             let engine = &board.shard_state(resource.id())?.engine;
             Some(Looked {
@@ -304,7 +304,7 @@ fn look_at_rounds(node: &Node, rounds: &mut Rounds, proofs: &mut Proofs) {
         looked.collect()
     });
     let clocks = (clock::now(), clock::unix_millis() / 1000);
-    let schedule = node.settings.verify().schedule;
+    let schedule = node.daemon.verify().schedule;
     let proof = proofs.next(clocks.0, &all);
     let round = || match schedule {
         VerifySchedule::At(times) => rounds.next(&times, clocks, &all),
@@ -324,17 +324,17 @@ fn look_at_rounds(node: &Node, rounds: &mut Rounds, proofs: &mut Proofs) {
     // that block would hide it.
     let assumed = all.iter().any(|it| it.id == next && it.assumed);
     // Nor may a repair overwrite the copy that guests used when the other node found the difference.
-    let repair = node.settings.verify().repair_from_primary
+    let repair = node.daemon.verify().repair_from_primary
         && !assumed
         && !found_by_peer(&node.peers, resource);
     let name = &resource.name;
     let work = match repair {
         // The configuration asks for that, whichever node is Primary.
-        true => Compare::Repair(Some(node.settings.name().to_owned())),
+        true => Compare::Repair(Some(node.daemon.name().to_owned())),
         false => Compare::Only,
     };
     match verify(
-        Local::new(&node.settings, &node.board, resource),
+        Local::new(&node.daemon, resource),
         &node.shards,
         &node.peers,
         work,
@@ -354,8 +354,8 @@ fn look_at_routine(
     routine: &mut Routine,
     records: &Stored<Records>,
 ) {
-    let configured = node.settings.resources().all();
-    let all: Vec<_> = node.board.read(|board| {
+    let configured = node.daemon.resources().all();
+    let all: Vec<_> = node.daemon.read(|board| {
         let pairs = configured.iter().filter_map(|resource| {
             let engine = &board.shard_state(resource.id())?.engine;
             Some(pair_of(&resource.name, engine))
@@ -368,7 +368,7 @@ fn look_at_routine(
     next.retain(|name, _| {
         let is_removed = resource_of(name).is_none();
         if is_removed {
-            StampFile::of(node.settings.state_dir(), name).remove().ok();
+            StampFile::of(node.daemon.state_dir(), name).remove().ok();
         }
         !is_removed
     });
@@ -388,7 +388,7 @@ fn look_at_routine(
     // A write that fails is repeated with the next pass.
     records.update(|stored| stored.clone_from(&next)).ok();
 
-    let config = node.settings.verify();
+    let config = node.daemon.verify();
     for pair in &all {
         let record = next.get(pair.name);
         let report = record.map(|record| record.report(pair, config.schedule, clocks.1));
@@ -397,14 +397,14 @@ fn look_at_routine(
             report,
         );
     }
-    if node.board.read(|board| board.automation.frozen) {
+    if node.daemon.read(|board| board.automation.frozen) {
         return;
     }
     let Some((name, occasion)) = routine.next(&next, config.schedule, clocks, &all) else {
         return;
     };
     // `qualify` cuts the power on purpose, and compares its own replicas.
-    let Some(resource) = resource_of(name).filter(|_| !is_scratch(&node.board, name)) else {
+    let Some(resource) = resource_of(name).filter(|_| !is_scratch(&node.daemon.board, name)) else {
         return;
     };
     let (why, repair) = match occasion {

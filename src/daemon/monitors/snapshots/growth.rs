@@ -19,7 +19,7 @@ use crate::commands::snapshot::local::ask_worker;
 use crate::commands::snapshot::records::Records;
 use crate::monitors::scheduler::{IDLE, Monitor, Node};
 use crate::state::board::BoardState;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::lvm::Volume;
 use twinblk_host::snapshot::{named, resync};
 
@@ -57,13 +57,13 @@ struct Sources {
 }
 
 impl Sources {
-    fn of(settings: &Settings, board: &BoardState) -> Self {
+    fn of(daemon: &Daemon, board: &BoardState) -> Self {
         let resyncs = board.resources.iter().filter_map(|(id, known)| {
             let kept = known.snapshot.as_ref().filter(|kept| kept.is_way_back())?;
             Some((*id, kept.taken))
         });
         Self {
-            resources_version: settings.resources().version(),
+            resources_version: daemon.resources().version(),
             snapshot_changes: board.snapshot_changes,
             resyncs: resyncs.collect(),
         }
@@ -91,14 +91,14 @@ impl Monitor for SnapshotGrowth {
         }
     }
 
-    fn has_news(&self, settings: &Settings, board: &BoardState) -> bool {
-        self.seen.as_ref() != Some(&Sources::of(settings, board))
+    fn has_news(&self, daemon: &Daemon, board: &BoardState) -> bool {
+        self.seen.as_ref() != Some(&Sources::of(daemon, board))
     }
 
     fn run(&mut self, node: &Node) {
-        let sources = node.board.read(|board| Sources::of(&node.settings, board));
+        let sources = node.daemon.read(|board| Sources::of(&node.daemon, board));
         if self.is_incomplete || self.seen.as_ref() != Some(&sources) {
-            self.find_snapshots(&node.settings, &sources);
+            self.find_snapshots(&node.daemon, &sources);
             self.seen = Some(sources);
         }
         let (mut requests, mut due) = (Vec::new(), Vec::new());
@@ -117,7 +117,7 @@ impl Monitor for SnapshotGrowth {
             return;
         }
         // Without a timeout, so that processes do not pile up while LVM hangs.
-        let rooms = match ask_worker(&node.settings, &Job::GrowSnapshots(requests), Duration::MAX) {
+        let rooms = match ask_worker(&node.daemon, &Job::GrowSnapshots(requests), Duration::MAX) {
             Ok(report) => report.rooms,
             Err(report) => vec![SnapshotRoom::Unknown(report.why); due.len()],
         };
@@ -133,7 +133,7 @@ impl Monitor for SnapshotGrowth {
 }
 
 impl SnapshotGrowth {
-    fn find_snapshots(&mut self, settings: &Settings, sources: &Sources) {
+    fn find_snapshots(&mut self, daemon: &Daemon, sources: &Sources) {
         let mut known = std::mem::take(&mut self.watches);
         let mut add = |path: PathBuf, id: Option<String>, origin: &Path, chunk_kib: u32| {
             let key = (path, id);
@@ -145,8 +145,8 @@ impl SnapshotGrowth {
             self.watches.insert(key, watch);
         };
         self.is_incomplete = false;
-        for resource in settings.resources().all() {
-            let recorded = Records::new(settings, &resource.name).snapshots();
+        for resource in daemon.resources().all() {
+            let recorded = Records::new(daemon, &resource.name).snapshots();
             self.is_incomplete |= recorded.is_err();
             for info in recorded
                 .iter()
@@ -169,7 +169,7 @@ impl SnapshotGrowth {
             }
             let has_resync = sources.resyncs.iter().any(|(id, _)| *id == resource.id());
             for volume in resource.volumes.iter().filter(|_| has_resync) {
-                let disk = &volume.replica(settings.node()).disk;
+                let disk = &volume.replica(daemon.node()).disk;
                 if let Some(origin) = Volume::of(disk) {
                     add(
                         format!("/dev/{origin}{}", resync::SUFFIX).into(),

@@ -10,7 +10,7 @@ use crate::commands::snapshot::local::inspect;
 use crate::commands::snapshot::records::Records;
 use crate::monitors::scheduler::{IDLE, Monitor, Node};
 use crate::state::board::{BoardState, Publisher, subject};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -40,7 +40,7 @@ impl SnapshotHealth {
     fn is_new(&self, node: &Node, info: &SnapshotInfo) -> bool {
         let at = Duration::from_millis(info.unix_millis);
         info.state == SnapshotState::Incomplete
-            && at.as_secs_f64() > node.settings.started()
+            && at.as_secs_f64() > node.daemon.started()
             && at.saturating_add(TAKING_MAX) > Duration::from_millis(clock::unix_millis())
     }
 }
@@ -53,22 +53,22 @@ impl Monitor for SnapshotHealth {
         }
     }
 
-    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         self.seen != Some(board.snapshot_changes)
     }
 
     fn run(&mut self, node: &Node) {
         let seen = self
             .seen
-            .replace(node.board.read(|board| board.snapshot_changes));
+            .replace(node.daemon.read(|board| board.snapshot_changes));
         let are_all_due = clock::now() >= self.all_due;
         self.has_snapshots = false;
-        for resource in node.settings.resources().all() {
+        for resource in node.daemon.resources().all() {
             let (id, name) = (resource.id(), &resource.name);
-            let recorded = Records::new(&node.settings, name).snapshots();
+            let recorded = Records::new(&node.daemon, name).snapshots();
             self.has_snapshots |= !recorded.as_ref().is_ok_and(Vec::is_empty);
             let changed = node
-                .board
+                .daemon
                 .read(|it| Some(it.resources.get(&id)?.snapshots.changed));
             // LVM runs one command at a time, and a guest may be waiting for the other one.
             if !are_all_due && changed <= seen
@@ -77,10 +77,10 @@ impl Monitor for SnapshotHealth {
                 continue;
             }
             // Without a timeout, so that processes do not pile up while LVM hangs.
-            let found: Vec<_> = match inspect(&node.settings, name, Duration::MAX) {
+            let found: Vec<_> = match inspect(&node.daemon, name, Duration::MAX) {
                 Ok(all) => {
                     let old = all.iter().filter(|it| !self.is_new(node, it));
-                    let here = node.settings.name();
+                    let here = node.daemon.name();
                     old.filter_map(|it| problem(here, name, it)).collect()
                 }
                 Err(report) => {

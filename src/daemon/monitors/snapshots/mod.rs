@@ -26,8 +26,8 @@ use twinblk_api::{ErrorReport, Job, Reply, ResyncSnapshotStep as Step};
 use super::scheduler::{Monitor, Node};
 use crate::operations::worker;
 use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::daemon::Daemon;
 use crate::state::replicas::is_target;
-use crate::state::settings::Settings;
 use crate::state::snapshots::{Kept, KeptFile, Question, open_kept};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::program::Running;
@@ -70,7 +70,7 @@ impl Monitor for SnapshotMonitor {
         LOOK_EVERY
     }
 
-    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         board
             .resources
             .values()
@@ -89,7 +89,7 @@ impl SnapshotMonitor {
     pub(crate) fn new(node: &Node, publisher: Publisher<subject::ResyncSnapshots>) -> Self {
         let monitor = Self {
             publisher,
-            file: open_kept(node.settings.state_dir()),
+            file: open_kept(node.daemon.state_dir()),
             late: None,
             hangs: false,
         };
@@ -98,7 +98,7 @@ impl SnapshotMonitor {
     }
 
     fn answer(&mut self, node: &Node, id: ResourceId, question: Question) {
-        let Some(resource) = node.settings.resources().with_id(id) else {
+        let Some(resource) = node.daemon.resources().with_id(id) else {
             return;
         };
         let name = &resource.name;
@@ -132,7 +132,7 @@ impl SnapshotMonitor {
     }
 
     fn is_accepted(&self, node: &Node, id: ResourceId, question: Question) -> bool {
-        let accepted = node.board.wait(Timeout::Thread, |board| {
+        let accepted = node.daemon.wait(Timeout::Thread, |board| {
             let engine = &board.shard_state(id)?.engine;
             (engine.snapshot_accepted == question.asked).then_some(())
         });
@@ -161,13 +161,13 @@ impl SnapshotMonitor {
     fn look(&mut self, node: &Node) {
         let all = self.file.get().clone();
         for (name, kept) in all {
-            let Some(resource) = node.settings.resources().named(&name) else {
+            let Some(resource) = node.daemon.resources().named(&name) else {
                 continue;
             };
             let id = resource.id();
-            let board = &node.board;
+            let board = &node.daemon.board;
             let view = board.read(|board| board.controller_state(id)?.view);
-            let is_over = view.is_some_and(|view| is_over(&view, &kept, node.settings.node()));
+            let is_over = view.is_some_and(|view| is_over(&view, &kept, node.daemon.node()));
             let step = step(is_over, &kept);
             match self.errand(node, &resource, step) {
                 Ok(answer) if is_over || answer == "gone" => {
@@ -207,7 +207,7 @@ impl SnapshotMonitor {
     /// here. While the source of the resync is there, the way back can be given up; afterwards it may be all that
     /// is left. It is also given up if the replica is served: guests have gone on from another state.
     fn make_room(&mut self, node: &Node, resource: &ResourceConfig, kept: Kept) {
-        let may_go = node.board.read(|board| {
+        let may_go = node.daemon.read(|board| {
             let engine = &board.shard_state(resource.id())?.engine;
             Some(is_target(engine) || engine.role == Role::Primary)
         });
@@ -245,7 +245,7 @@ impl SnapshotMonitor {
     /// Puts the records on the board, for `status`.
     fn show(&self, node: &Node) {
         self.publisher.publish(|step| {
-            for resource in node.settings.resources().all() {
+            for resource in node.daemon.resources().all() {
                 *step.snapshot(resource.id()) = self.file.get().get(&resource.name).cloned();
             }
         });
@@ -272,9 +272,9 @@ impl SnapshotMonitor {
         }
         // The disks in force: the files may say something else by now.
         let volumes = resource.volumes.iter();
-        let disks = volumes.map(|it| &it.replica(node.settings.node()).disk);
+        let disks = volumes.map(|it| &it.replica(node.daemon.node()).disk);
         let disks = disks.cloned().collect();
-        let mut child = worker::start(&node.settings, &Job::ResyncSnapshot { step, disks })?;
+        let mut child = worker::start(&node.daemon, &Job::ResyncSnapshot { step, disks })?;
         if !child.ends_within(end.left()) {
             self.late = Some(child);
             return Err(StepError::TimedOut(Timeout::Cluster.get()));

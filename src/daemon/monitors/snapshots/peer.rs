@@ -11,7 +11,7 @@ use crate::commands::snapshot::{Subject, generations};
 use crate::monitors::scheduler::{IDLE, Monitor, Node};
 use crate::operations::claims::Claims;
 use crate::state::board::BoardState;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::state::snapshot_board::SnapshotWork;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ impl Monitor for SnapshotPeer {
         }
     }
 
-    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         let is_connected = |id| {
             board
                 .shard_state(id)
@@ -60,13 +60,12 @@ impl Monitor for SnapshotPeer {
     }
 
     fn run(&mut self, node: &Node) {
-        self.seen = Some(node.board.read(|board| board.snapshot_changes));
+        self.seen = Some(node.daemon.read(|board| board.snapshot_changes));
         self.watched.clear();
         self.has_work = false;
-        for resource in node.settings.resources().all() {
+        for resource in node.daemon.resources().all() {
             let it = Subject {
-                settings: &node.settings,
-                board: &node.board,
+                daemon: &node.daemon,
                 claims: &self.claims,
                 snapshots: &self.snapshots,
                 shards: &node.shards,

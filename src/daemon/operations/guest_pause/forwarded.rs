@@ -14,7 +14,7 @@ use crate::peer::relay::PeerClient;
 use crate::report::outcome::{Outcome, done};
 use crate::report::progress::{Voice, WORTH_TELLING};
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::workloads::pause_record::Pauses;
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::wait::{FOREVER, Wait, fixed};
@@ -23,17 +23,15 @@ use twinblk_net::wire::Wire;
 
 /// Keeps forwarded guests paused until it is dropped, even if others could not be paused.
 pub(crate) struct ForwardedPause<'a> {
-    settings: &'a Settings,
-    board: &'a Board,
+    daemon: &'a Daemon,
     request: Option<Wire>,
     holds: Vec<File>,
 }
 
 impl<'a> ForwardedPause<'a> {
-    pub(crate) fn new(settings: &'a Settings, board: &'a Board) -> Self {
+    pub(crate) fn new(daemon: &'a Daemon) -> Self {
         Self {
-            settings,
-            board,
+            daemon,
             request: None,
             holds: Vec::new(),
         }
@@ -51,8 +49,8 @@ impl<'a> ForwardedPause<'a> {
         if resources.is_empty() {
             return Ok(());
         }
-        let peer = self.settings.peer_name();
-        let refused = |why| ErrorReport::new(Code::GuestNotPaused, what, why);
+        let peer = self.daemon.peer_name();
+        let refused = |why| Code::GuestNotPaused.error(what, why);
         let request = rpc::verb(Verb::PauseForwarded {
             resources: resources.clone(),
         });
@@ -79,11 +77,11 @@ impl<'a> ForwardedPause<'a> {
         what: &str,
         voice: &mut Voice<'_>,
     ) -> Result<(), ErrorReport> {
-        let (settings, run_dir) = (self.settings, self.settings.run_dir());
+        let (daemon, run_dir) = (self.daemon, self.daemon.run_dir());
         let resources = self.forwarding(Role::Secondary, |name| {
             resources.iter().any(|wanted| wanted == name)
         });
-        let mut uses = VolumeUse::all(settings, self.board);
+        let mut uses = VolumeUse::all(daemon);
         uses.retain(|used| resources.contains(&used.resource.name));
         let mut hold = |used: &VolumeUse| {
             let resource = used.resource.name.clone();
@@ -94,10 +92,10 @@ impl<'a> ForwardedPause<'a> {
                     cause: Cause::System(error),
                 })
         };
-        let libvirt = settings.libvirt();
+        let libvirt = daemon.libvirt();
         let mut on_wait = || {
             voice.remind_after(WORTH_TELLING, || {
-                format!("{} is pausing the guests that it forwards", settings.name())
+                format!("{} is pausing the guests that it forwards", daemon.name())
             })
         };
         uses.iter()
@@ -118,10 +116,10 @@ impl<'a> ForwardedPause<'a> {
 
     /// The wanted resources with `role` that can have forwarded clients. Without the data link, those are cut off already.
     fn forwarding(&self, role: Role, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
-        let all = self.settings.resources().all().into_iter();
+        let all = self.daemon.resources().all().into_iter();
         all.filter(|resource| resource.forward && is_wanted(&resource.name))
             .filter(|resource| {
-                self.board.engine(resource, |engine| {
+                self.daemon.board.engine(resource, |engine| {
                     engine.role == role && engine.connection == ConnectionState::Connected
                 })
             })
@@ -146,25 +144,24 @@ pub(crate) fn confirm_forwarded(board: &Board, resource: &str, count: usize) -> 
     let what = "a guest stays paused";
     match attached >= count {
         true => done(false, message),
-        false => Err(ErrorReport::new(Code::GuestAwaitsDisks, what, message)),
+        false => Err(Code::GuestAwaitsDisks.error(what, message)),
     }
 }
 
 /// Answers [`Verb::PauseForwarded`]. TCP keepalive ends the connection of a dead host.
 pub(crate) fn pause_for_peer(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     resources: &[String],
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
-    let mut pause = ForwardedPause::new(settings, board);
+    let mut pause = ForwardedPause::new(daemon);
     let paused = pause.here(resources, "a guest is not paused", &mut Voice::new(answers));
     answers.send(&paused.map_or_else(Reply::Error, |()| Reply::Done {
         changed: !pause.holds.is_empty(),
         message: "the guests that need it are paused".to_owned(),
     }))?;
     Wait::new(FOREVER).until(|| {
-        pause.holds.is_empty() || answers.is_gone() || board.read(|board| board.stopping)
+        pause.holds.is_empty() || answers.is_gone() || daemon.read(|board| board.stopping)
     });
     Ok(())
 }

@@ -15,7 +15,7 @@ use twinblk_api::{Code, ErrorReport};
 
 use crate::report::errors::guest_fault;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::running_guest::RunningGuest;
 use crate::workloads::pause_record::{Pause, Pauses};
 use twinblk_datapath as shard;
@@ -40,17 +40,17 @@ pub(crate) struct VolumeUse {
 
 impl VolumeUse {
     /// Those of this host, by NBD or vhost-user, connected or not.
-    pub(crate) fn all(settings: &Settings, board: &Board) -> Vec<Self> {
+    pub(crate) fn all(daemon: &Daemon) -> Vec<Self> {
         let of_resource = |resource: Arc<ResourceConfig>| {
-            let connected = board
+            let connected = daemon
                 .read(|board| Some(Arc::clone(&board.shard_state(resource.id())?.nbd_clients)))?;
             let socket =
-                settings
+                daemon
                     .config()
-                    .nbd_socket(settings.node(), settings.run_dir(), &resource.name);
+                    .nbd_socket(daemon.node(), daemon.run_dir(), &resource.name);
             Some(Self::of(&resource, &socket, &connected))
         };
-        settings
+        daemon
             .resources()
             .all()
             .into_iter()
@@ -121,24 +121,23 @@ impl NotPaused {
             "a guest on {} may get I/O errors, and cannot be paused: {cause}",
             self.resource
         );
-        ErrorReport::new(Code::GuestNotPaused, what, why)
+        Code::GuestNotPaused.error(what, why)
     }
 }
 
 /// Pauses each guest of this host that needs it, and calls `on_wait` several times a second meanwhile. They are resumed
 /// when the returned lock is dropped, unless the daemon is stopping by then.
 pub(crate) fn pause_guests(
-    settings: &Settings,
-    board: &Board,
+    daemon: &Daemon,
     scope: Scope,
     on_wait: &mut dyn FnMut(),
 ) -> Result<Option<fs::File>, NotPaused> {
     // A daemon that stops waits for each definition, and the command line usually has the answer, too.
-    let libvirt = settings.libvirt().best_effort();
+    let libvirt = daemon.libvirt().best_effort();
     pause_all(
-        settings.run_dir(),
+        daemon.run_dir(),
         &libvirt,
-        VolumeUse::all(settings, board),
+        VolumeUse::all(daemon),
         scope,
         fixed::STOP_PAUSE,
         on_wait,

@@ -22,8 +22,8 @@ use twinblk_api::{Code, ErrorReport, Reply, Request, Status, Verb};
 use crate::peer::deadline::with_deadline;
 use crate::peer::view::PeerView;
 use crate::state::board::{Board, BoardState, Publisher, subject};
+use crate::state::daemon::Daemon;
 use crate::state::hook_state::PRE_PROMOTE;
-use crate::state::settings::Settings;
 use twinblk_host::rpc::{self, Rpc, RpcError, Silence};
 use twinblk_host::wait::{Deadline, Timeout, Unknown, time_left};
 use twinblk_net::accept::ConnectionPermit;
@@ -101,8 +101,7 @@ impl Answers for Asked<'_> {
 
 /// Sends requests to the other nodes.
 pub(crate) struct PeerClient {
-    settings: Arc<Settings>,
-    board: Board,
+    daemon: Arc<Daemon>,
     publisher: Publisher<subject::PeerHooks>,
     security: Option<Arc<Security>>,
     isolation: Arc<Isolation>,
@@ -119,15 +118,13 @@ type TestDialer = Box<dyn Fn(&RelayPreamble) -> io::Result<Wire> + Send + Sync>;
 
 impl PeerClient {
     pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
+        daemon: &Arc<Daemon>,
         publisher: Publisher<subject::PeerHooks>,
         security: Option<Arc<Security>>,
         isolation: &Arc<Isolation>,
     ) -> Self {
         Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
+            daemon: Arc::clone(daemon),
             publisher,
             security,
             isolation: Arc::clone(isolation),
@@ -154,7 +151,7 @@ impl PeerClient {
 
     /// Sends a request to the other data node, on this node's own behalf.
     pub(crate) fn ask<R>(&self, request: Rpc<R>) -> Result<R, RpcError> {
-        self.ask_as(Asker::DAEMON, self.settings.peer(), request)
+        self.ask_as(Asker::DAEMON, self.daemon.peer(), request)
     }
 
     /// Like [`Self::ask`], and calls `on_wait` about twice a second meanwhile.
@@ -164,7 +161,7 @@ impl PeerClient {
         on_wait: impl FnMut(),
     ) -> Result<R, RpcError> {
         let on_wait = RefCell::new(on_wait);
-        self.exchange(Asker::DAEMON, self.settings.peer(), request, &|| {
+        self.exchange(Asker::DAEMON, self.daemon.peer(), request, &|| {
             on_wait.borrow_mut()()
         })
     }
@@ -180,7 +177,7 @@ impl PeerClient {
 
     /// Fetches the peer's status, of one resource or of all.
     pub(crate) fn view(&self, resource: Option<&str>) -> PeerView {
-        PeerView(self.query(self.settings.peer(), rpc::status(resource)))
+        PeerView(self.query(self.daemon.peer(), rpc::status(resource)))
     }
 
     /// Sends a request to `other`, on behalf of `asker`.
@@ -200,11 +197,11 @@ impl PeerClient {
         request: Rpc<R>,
         on_wait: &dyn Fn(),
     ) -> Result<R, RpcError> {
-        let name = self.settings.node_name(other);
+        let name = self.daemon.node_name(other);
         let deadline = Deadline::after(request.time() + Timeout::Peer);
         let limit = deadline.left();
         let mut asked = Asked {
-            board: &self.board,
+            board: &self.daemon.board,
             deadline,
             last: None,
             on_wait,
@@ -223,10 +220,10 @@ impl PeerClient {
 
     /// Sends the peer a request that holds, or carries a stream, until the returned connection is dropped.
     pub(crate) fn open(&self, request: &Rpc<()>) -> Result<Wire, RpcError> {
-        let mut wire = self.call(self.settings.peer(), &request.call(None), Asker::DAEMON)?;
+        let mut wire = self.call(self.daemon.peer(), &request.call(None), Asker::DAEMON)?;
         let answer = wire
             .first_answer(request.time() + Timeout::Peer)
-            .map_err(|error| cut(self.settings.peer_name(), words(&error)))?;
+            .map_err(|error| cut(self.daemon.peer_name(), words(&error)))?;
         request.read(answer).map(|()| wire)
     }
 
@@ -238,12 +235,9 @@ impl PeerClient {
         connection: &mut Option<Wire>,
         mut on_progress: impl FnMut(String),
     ) -> Result<R, RpcError> {
-        let (name, limit) = (self.settings.peer_name(), request.time() + Timeout::Peer);
-        let wire = connection.insert(self.call(
-            self.settings.peer(),
-            &request.call(None),
-            Asker::DAEMON,
-        )?);
+        let (name, limit) = (self.daemon.peer_name(), request.time() + Timeout::Peer);
+        let wire =
+            connection.insert(self.call(self.daemon.peer(), &request.call(None), Asker::DAEMON)?);
         let deadline = Deadline::after(limit);
         while !deadline.is_over() {
             match wire.first_answer(time_left(Timeout::Peer)) {
@@ -258,7 +252,7 @@ impl PeerClient {
     /// Notes whether the peer has the hook, if `other`, which has sent this status, is the peer.
     fn note_hooks_of(&self, other: NodeId, status: &Status) {
         let asks = status.cluster.veto_hooks.iter().any(|it| it == PRE_PROMOTE);
-        if other.is_data() && self.board.read(|board| board.hooks.peer_asks) != asks {
+        if other.is_data() && self.daemon.read(|board| board.hooks.peer_asks) != asks {
             self.publisher.publish(|step| *step.peer_asks() = asks);
         }
     }
@@ -291,11 +285,11 @@ impl PeerClient {
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> io::Result<Result<(), RpcError>> {
-        let name = self.settings.node_name(target);
+        let name = self.daemon.node_name(target);
         let Some(_permit) = ConnectionPermit::take(&self.relays, limit) else {
-            let what = format!("{} is forwarding too many requests", self.settings.name());
+            let what = format!("{} is forwarding too many requests", self.daemon.name());
             let why = format!("{limit} are still waiting for their answers");
-            let report = ErrorReport::new(Code::Busy, what, why);
+            let report = Code::Busy.error(what, why);
             return Ok(Err(RpcError::Unknown(Silence::Unreachable, report)));
         };
         let stream = match self.call(target, request, asker) {
@@ -314,7 +308,7 @@ impl PeerClient {
             End::Cut(why) => Ok(Err(cut(name, why))),
             End::Nonsense(why) => {
                 let what = format!("the answer of {name} is not understood");
-                let report = ErrorReport::new(Code::BadRequest, what, why);
+                let report = Code::BadRequest.error(what, why);
                 Ok(Err(RpcError::Unknown(Silence::Broken, report)))
             }
         }
@@ -326,7 +320,7 @@ impl PeerClient {
             let mut shards = board.resources.values().filter_map(|it| it.shard.as_ref());
             shards.find_map(|it| it.path)
         };
-        (other.is_data()).then(|| self.board.read(of_data))?
+        (other.is_data()).then(|| self.daemon.read(of_data))?
     }
 
     /// Connects to `target` and sends it the request. The answer can be read from the connection returned.
@@ -348,17 +342,17 @@ impl PeerClient {
         asker: Asker,
     ) -> Result<Wire, ErrorReport> {
         let addresses = |node| {
-            self.settings
+            self.daemon
                 .config()
                 .node(node)
                 .map(|it| it.addresses.as_slice())
         };
-        let own = addresses(self.settings.node()).unwrap_or_default();
+        let own = addresses(self.daemon.node()).unwrap_or_default();
         let theirs = addresses(target).unwrap_or_default();
         let preamble = RelayPreamble {
             versions: VersionRange::RELAY,
-            cluster: self.settings.cluster(),
-            from: self.settings.node(),
+            cluster: self.daemon.cluster(),
+            from: self.daemon.node(),
             to: target,
             may_change: asker.may_change,
             uid: asker.uid,
@@ -366,10 +360,10 @@ impl PeerClient {
         if self.isolation.holds(clock::now())
             && let Some(until) = self.isolation.until(clock::now())
         {
-            let what = format!("a drill cuts {} off on purpose", self.settings.name());
+            let what = format!("a drill cuts {} off on purpose", self.daemon.name());
             let left = until.since(clock::now()).as_secs_f64();
             let why = format!("the drill ends automatically in {left:.1} s");
-            return Err(ErrorReport::new(Code::NodeUnreachable, what, why));
+            return Err(Code::NodeUnreachable.error(what, why));
         }
         // For all addresses together. The rest of the round trip is for the answer.
         let deadline = clock::now().plus(Deadline::after(Timeout::Peer.get() * 3 / 4).left());
@@ -378,12 +372,12 @@ impl PeerClient {
         // not show.
         let used = self
             .path_in_use(target)
-            .map(|path| address_of_path(self.settings.node(), own, theirs, path));
+            .map(|path| address_of_path(self.daemon.node(), own, theirs, path));
         let mut order: Vec<_> = theirs.iter().enumerate().collect();
         order.retain(|(index, _)| path.is_none_or(|only| only == *index));
         order.sort_by_key(|(index, _)| Some(*index) != used);
         let is_seen = self
-            .board
+            .daemon
             .read(|board| (board.node.as_ref()).is_some_and(|it| it.voters[target.index()].seen));
         let last = order.last().map(|(index, _)| *index);
         for (index, &to) in order {
@@ -410,11 +404,13 @@ impl PeerClient {
                 Err(error) => reasons.push(format!("{to}: {}", words(&error))),
             }
         }
-        let name = self.settings.node_name(target);
-        let what = format!("{name} cannot be reached from {}", self.settings.name());
-        let report = ErrorReport::new(Code::NodeUnreachable, what, reasons.join("; ")).next(
-            format!("check whether its daemon runs, and the link to {name}"),
-        );
+        let name = self.daemon.node_name(target);
+        let what = format!("{name} cannot be reached from {}", self.daemon.name());
+        let report = Code::NodeUnreachable
+            .error(what, reasons.join("; "))
+            .next(format!(
+                "check whether its daemon runs, and the link to {name}"
+            ));
         // Any other request may be a step of a command that was typed on `target`.
         let is_typed_here = asker.pid.is_some() && asker.relayed_by.is_none();
         Err(match is_typed_here && is_seen {
@@ -436,13 +432,13 @@ impl PeerClient {
 
 fn timed_out(node: &str, limit: Duration) -> RpcError {
     let (what, why) = (format!("{node} does not answer"), Unknown::TimedOut(limit));
-    let report = ErrorReport::new(Code::NodeUnreachable, what, why.to_string());
+    let report = Code::NodeUnreachable.error(what, why.to_string());
     RpcError::Unknown(Silence::TimedOut, report)
 }
 
 fn cut(node: &str, why: String) -> RpcError {
     let what = format!("{node} disconnected during its answer");
-    ErrorReport::new(Code::DaemonGone, what, why).into()
+    Code::DaemonGone.error(what, why).into()
 }
 
 fn refusal(status: PreambleStatus) -> &'static str {

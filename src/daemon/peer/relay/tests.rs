@@ -94,7 +94,7 @@ fn an_error_names_the_node_whose_words_it_has() {
 
 #[test]
 fn the_general_steps_of_a_relayed_error_give_way_to_a_particular_one() {
-    let sent = Reply::Error(ErrorReport::new(Code::OrderUnderWay, "web stays", ""));
+    let sent = Reply::Error(Code::OrderUnderWay.error("web stays", ""));
     let line = quote(&serde_json::to_vec(&sent).unwrap(), "kvm-b").unwrap();
     let Ok(Reply::Error(report)) = serde_json::from_slice(&line) else {
         panic!("it is no error any more");

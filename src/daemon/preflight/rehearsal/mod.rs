@@ -16,8 +16,8 @@ use super::prepare::{self, bind_refusal};
 use super::start::{Acquire, Local, Optional, Site, acquire};
 use crate::report::errors::directory_refusal;
 use crate::state::board::Board;
+use crate::state::daemon::Daemon;
 use crate::state::process_status::Need;
-use crate::state::settings::Settings;
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::wait::fixed;
@@ -46,17 +46,17 @@ pub(crate) struct Predecessor {
 
 impl Predecessor {
     /// This process.
-    pub(crate) fn of(settings: &Settings, board: &Board) -> Self {
-        let (config, node) = (settings.config(), settings.node());
+    pub(crate) fn of(daemon: &Daemon) -> Self {
+        let (config, node) = (daemon.config(), daemon.node());
         let lacking =
-            board.read(|board| Vec::from_iter(board.lacking.iter().map(|it| it.need.clone())));
+            daemon.read(|board| Vec::from_iter(board.lacking.iter().map(|it| it.need.clone())));
         let metrics = config.metrics_of(node).listen;
         let metrics = metrics.filter(|it| !lacking.contains(&Need::MetricsAddress(*it)));
         let nbd = config.nbd.listen_of(node);
         let nbd = nbd.filter(|it| !lacking.contains(&Need::NbdAddress(*it)));
         let own = prepare::own_addresses(config, node);
         // It does not know the addresses of the arbitrator's other clusters, which it may share.
-        let knows_all = !settings.is_further_cluster();
+        let knows_all = !daemon.is_further_cluster();
         Self {
             tcp: knows_all.then(|| own.iter().copied().chain(metrics).chain(nbd).collect()),
             udp: knows_all.then(|| own.to_vec()),
@@ -110,23 +110,14 @@ impl Setback {
 }
 
 /// Rehearses a start of this daemon with `config`, in which this node must have its present name and role.
-pub(crate) fn rehearse_restart(
-    settings: &Settings,
-    board: &Board,
-    config: &Config,
-) -> Vec<Setback> {
+pub(crate) fn rehearse_restart(daemon: &Daemon, config: &Config) -> Vec<Setback> {
     let site = Site {
-        run_dir: settings.run_dir(),
-        state_dir: settings.state_dir(),
-        serves_metrics: !settings.is_further_cluster(),
+        run_dir: daemon.run_dir(),
+        state_dir: daemon.state_dir(),
+        serves_metrics: !daemon.is_further_cluster(),
     };
-    let node = config.node_id(settings.name()).unwrap_or(settings.node());
-    rehearse(
-        site,
-        config.clone(),
-        node,
-        &Predecessor::of(settings, board),
-    )
+    let node = config.node_id(daemon.name()).unwrap_or(daemon.node());
+    rehearse(site, config.clone(), node, &Predecessor::of(daemon))
 }
 
 /// Rehearses a start of `node` in the place of `predecessor`. Returns one setback of each kind at most.
@@ -173,11 +164,7 @@ fn libvirt_shortfall(
     // The error has to arrive before the step is given up.
     let timeout = fixed::REHEARSAL_STEP * 9 / 10;
     let error = Libvirt::new(uri).with_timeout(timeout).ping().err()?;
-    let cause = ErrorReport::new(
-        Code::LibvirtFailed,
-        format!("cannot connect to {uri}"),
-        error.to_string(),
-    );
+    let cause = Code::LibvirtFailed.error(format!("cannot connect to {uri}"), error.to_string());
     Some(Shortfall {
         need: Need::Libvirt,
         cause: cause.next(format!(

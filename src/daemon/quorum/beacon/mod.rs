@@ -26,13 +26,13 @@ use super::shard_liveness::{HUNG_LOOKS, LOOK_EVERY, Liveness, LivenessCheck};
 use super::store::StoreRequest;
 use crate::report::decisions::{note_alive, note_event};
 use crate::state::board::{Board, Publisher, subject};
+use crate::state::daemon::{Daemon, timing};
 use crate::state::fences::Fences;
 use crate::state::guest_moves::GuestMoves;
 use crate::state::health;
 use crate::state::history::History;
 use crate::state::lease_margin::LeaseMargin;
 use crate::state::process_status::ProcessStatus;
-use crate::state::settings::{Settings, timing};
 use crate::state::shards::Shards;
 use crate::state::shutdown::{PanicGuard, Shutdown};
 use crate::workloads::watchdog::Warden;
@@ -66,8 +66,7 @@ const STORE_PATIENCE: Duration = Duration::from_secs(120);
 
 /// What the controller acts on.
 pub(crate) struct BeaconHandles {
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) board: Board,
+    pub(crate) daemon: Arc<Daemon>,
     pub(crate) publisher: Publisher<subject::Controller>,
     pub(crate) fences: Arc<Fences>,
     pub(crate) moves: Arc<GuestMoves>,
@@ -90,10 +89,10 @@ pub(crate) fn start(
     controller: Controller,
     carrier: Carrier,
 ) -> io::Result<JoinHandle<()>> {
-    let settings = &handles.settings;
+    let daemon = &handles.daemon;
     let start_record =
-        || restart_record::start(settings.state_dir(), &handles.quorum, settings.peer_name());
-    let restart_record = settings.node().is_data().then(start_record).transpose()?;
+        || restart_record::start(daemon.state_dir(), &handles.quorum, daemon.peer_name());
+    let restart_record = daemon.node().is_data().then(start_record).transpose()?;
     spawn_named("beacon", STACK_LEN, move || {
         if !take_priority() {
             handles.process.note_refused(&["priority"]);
@@ -155,7 +154,7 @@ pub(crate) struct Beacon {
 
 impl Beacon {
     pub(crate) fn new(handles: BeaconHandles, controller: Controller, carrier: Carrier) -> Self {
-        let (node, cluster) = (handles.settings.node(), handles.settings.cluster());
+        let (node, cluster) = (handles.daemon.node(), handles.daemon.cluster());
         Self {
             prober: Prober::new(node, cluster, &carrier, clock::now()),
             keys: handles
@@ -295,7 +294,7 @@ impl Beacon {
                 Answer::Why(self.controller.why(now, resource).map(Box::new))
             }
             Question::Fates(dead) => {
-                let all = self.handles.settings.resources().all();
+                let all = self.handles.daemon.resources().all();
                 let fates = all.iter().filter_map(|resource| {
                     let id = resource.id();
                     Some((id, self.controller.fate(now, id, dead)?))
@@ -325,7 +324,7 @@ impl Beacon {
         let Some(slept) = self.suspend.look(clock::suspended()) else {
             return false;
         };
-        self.handles.settings.resources().void_leases();
+        self.handles.daemon.resources().void_leases();
         self.handles.shutdown.fatal(&format!(
             "this machine was suspended for {} ms, so its leases are void; the daemon ends so that it is started \
              again",
@@ -393,10 +392,10 @@ impl Beacon {
     /// Whether this is the arbitrator and its disk hangs; then it falls silent, as it does if the disk fails. As long
     /// as it was heard, the data nodes would count on its vote, and none could take over, not even by order.
     fn store_hangs(&self) -> bool {
-        if self.handles.settings.node().is_data() {
+        if self.handles.daemon.node().is_data() {
             return false;
         }
-        let since = self.handles.board.read(|board| board.votes_since);
+        let since = self.handles.daemon.read(|board| board.votes_since);
         let hangs = since.is_some_and(|since| clock::now().since(since) >= STORE_PATIENCE);
         if hangs {
             self.handles.shutdown.fatal(&format!(
@@ -412,10 +411,7 @@ impl Beacon {
         let mut strange = Vec::new();
         let mut probes = Vec::new();
         let keys = self.keys.as_deref();
-        let (cluster, node) = (
-            self.handles.settings.cluster(),
-            self.handles.settings.node(),
-        );
+        let (cluster, node) = (self.handles.daemon.cluster(), self.handles.daemon.node());
         let mismatches = &self.mismatches;
         let (cut_off, cut_resource) = (self.cut_off, self.cut_resource);
         datagrams(&self.carrier, &mut |path, bytes| {
@@ -481,7 +477,7 @@ impl Beacon {
             *shown = Some((now, what));
         }
         if self.mismatches.may_tell(now, from, what) {
-            let words = what.words(self.handles.settings.node_name(from));
+            let words = what.words(self.handles.daemon.node_name(from));
             match what {
                 Mismatch::Version(_) => {
                     tracing::warn!("{words}: {}", Code::VersionsDiffer.next().join("; "));
@@ -497,8 +493,8 @@ impl Beacon {
 
     fn step(&mut self, input: Input) {
         if let Input::Received { datagram, .. } = &input
-            && self.handles.settings.node().is_data()
-            && datagram.header.from == self.handles.settings.peer()
+            && self.handles.daemon.node().is_data()
+            && datagram.header.from == self.handles.daemon.peer()
         {
             self.peer_life = Some((PeerProcess::of(&datagram.header), clock::now()));
         }
@@ -513,7 +509,7 @@ impl Beacon {
             match action {
                 Action::Event(ControllerEvent::ViewChanged { resource, view }) => {
                     self.successions
-                        .note_view(*resource, view, self.handles.settings.node());
+                        .note_view(*resource, view, self.handles.daemon.node());
                 }
                 Action::Event(ControllerEvent::Sealed {
                     resource,
@@ -535,14 +531,14 @@ impl Beacon {
             self.perform(action);
         }
         // An arbitrator would keep that room for each of hundreds of clusters.
-        if self.handles.settings.node().is_data() {
+        if self.handles.daemon.node().is_data() {
             self.actions = actions;
         }
     }
 
     /// Guardians must know when leases end before any datagram leaves that lets the peer rely on it.
     fn tell_guardians(&self) {
-        let resources = self.handles.settings.resources();
+        let resources = self.handles.daemon.resources();
         let mut news = self.handles.warden.take_missed();
         for (resource, guards) in resources.guards_among(self.controller.concerned()) {
             news |= guards.set_until(self.controller.serves_until(resource));
@@ -608,7 +604,7 @@ impl Beacon {
                     self.published = None;
                 }
                 self.count(&event);
-                note_event(&self.handles.settings, &self.handles.history, &event);
+                note_event(&self.handles.daemon, &self.handles.history, &event);
             }
         }
     }
@@ -620,7 +616,7 @@ impl Beacon {
             ControllerEvent::Sealed {
                 resource, evidence, ..
             } => {
-                let peer = self.handles.settings.peer();
+                let peer = self.handles.daemon.peer();
                 let silent = self.controller.node_snapshot(now).voters[peer.index()].last_seen;
                 engines.count_takeover(*resource, *evidence, silent, now);
             }
@@ -665,9 +661,9 @@ impl Beacon {
     /// The shard looks at the lease each turn; it is woken only when the old one had run out, because then
     /// guests may be waiting.
     fn set_lease(&mut self, resource: ResourceId, until: Instant) {
-        let before = self.handles.settings.resources().set_lease(resource, until);
+        let before = self.handles.daemon.resources().set_lease(resource, until);
         if let Some(before) = before {
-            let timing = timing(self.handles.settings.config().quorum.timing);
+            let timing = timing(self.handles.daemon.config().quorum.timing);
             self.margin.note(before, until, clock::now(), &timing);
         }
         if before.is_some_and(|before| before < until && before < clock::now())
@@ -680,7 +676,7 @@ impl Beacon {
     /// Tells the shard on which paths the peer's beacons no longer arrive, since the data link uses one of the same
     /// paths.
     fn tell_of_paths(&self, seen: &NodeSnapshot) {
-        let node = self.handles.settings.node();
+        let node = self.handles.daemon.node();
         let Some(shard) = self.handles.shards.get().filter(|_| node.is_data()) else {
             return;
         };
@@ -710,7 +706,7 @@ impl Beacon {
 
     /// Tells the controller if the state of this node's disks has changed.
     fn look_at_health(&mut self, now: Instant) {
-        let health = self.handles.board.read(|board| health::of(board, now));
+        let health = self.handles.daemon.read(|board| health::of(board, now));
         if health != self.health {
             self.health.clone_from(&health);
             self.step(Input::Health(health));
@@ -728,15 +724,15 @@ impl Beacon {
         }
         let stale = core::mem::take(&mut self.stale);
         let due = match fresh {
-            true => self.handles.settings.resources().among(stale),
+            true => self.handles.daemon.resources().among(stale),
             false => {
                 self.published = Some(now);
                 // A guardian that was stopped waits for this before it kills its guest.
-                for (_, guards) in self.handles.settings.resources().guards() {
+                for (_, guards) in self.handles.daemon.resources().guards() {
                     guards.repeat();
                 }
                 self.look_at_health(now);
-                self.handles.settings.resources().ids()
+                self.handles.daemon.resources().ids()
             }
         };
         let node = self.controller.node_snapshot(now);
@@ -753,7 +749,7 @@ impl Beacon {
             });
             let Some((_, what)) = shown else { continue };
             mismatched.push(from);
-            let words = what.words(self.handles.settings.node_name(from));
+            let words = what.words(self.handles.daemon.node_name(from));
             match what {
                 Mismatch::Version(_) => of_version.push(words),
                 Mismatch::Sealed | Mismatch::Bare | Mismatch::Foreign => of_tls.push(words),
@@ -775,7 +771,7 @@ impl Beacon {
             self.handles.fences.note_heard(step, life, at)
         });
         if let Some(witness) = refuted {
-            note_alive(&self.handles.settings, &self.handles.history, witness);
+            note_alive(&self.handles.daemon, &self.handles.history, witness);
         }
     }
 }

@@ -151,7 +151,7 @@ impl Lab {
     }
 
     fn tell(&self, node: usize, report: EngineReport) {
-        let resource = self.nodes[node].settings.resources().all()[0].id();
+        let resource = self.nodes[node].daemon.resources().all()[0].id();
         self.nodes[node]
             .quorum
             .tell(Input::Engine { resource, report });
@@ -159,9 +159,9 @@ impl Lab {
 
     fn order(&self, node: usize, what: Order) -> twinblk_quorum::controller::Done {
         let node = &self.nodes[node];
-        let outcome =
-            node.quorum
-                .order(&node.settings.resources().all()[0], what, PATIENCE, || true);
+        let outcome = node
+            .quorum
+            .order(&node.daemon.resources().all()[0], what, PATIENCE, || true);
         outcome.expect("an answer").expect("no refusal")
     }
 }
@@ -205,14 +205,14 @@ fn blank(replica: u128) -> EngineReport {
 fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
     let lab = Lab::start("three-nodes");
     for node in &lab.nodes {
-        let seen = node.board.wait(PATIENCE, |board| {
+        let seen = node.daemon.wait(PATIENCE, |board| {
             board
                 .node
                 .as_ref()
                 .filter(|it| it.voters_seen == 3)
                 .map(|_| ())
         });
-        assert!(seen.is_some(), "{} does not see all", node.settings.name());
+        assert!(seen.is_some(), "{} does not see all", node.daemon.name());
     }
     for (node, replica) in [(0, 50), (1, 51)] {
         lab.order(node, Order::Up);
@@ -248,8 +248,8 @@ fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
         },
     );
     let both = |node: &Arc<Handles>| {
-        let resource = node.settings.resources().all()[0].id();
-        node.board.wait(PATIENCE, |board| {
+        let resource = node.daemon.resources().all()[0].id();
+        node.daemon.wait(PATIENCE, |board| {
             let view = board.known(resource).controller.as_ref()?.view?;
             (view.in_sync.a && view.in_sync.b).then_some(view.number)
         })
@@ -260,7 +260,7 @@ fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
         "both know the view with both in sync"
     );
     assert!(committed[0].is_some());
-    let resources = lab.nodes[0].settings.resources();
+    let resources = lab.nodes[0].daemon.resources();
     let lease = resources.lease(resources.all()[0].id()).unwrap();
     let first = poll_until(|| Some(lease.load(Ordering::Acquire)).filter(|until| *until > 0));
     poll_until(|| (lease.load(Ordering::Acquire) > first).then_some(()));
@@ -268,7 +268,7 @@ fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
         Instant(lease.load(Ordering::Acquire)) > clock::now(),
         "it is renewed in time"
     );
-    let status = board_status(&lab.nodes[0].settings, &lab.nodes[0].board, None);
+    let status = board_status(&lab.nodes[0].daemon, None);
     assert_eq!(status.resources[0].in_sync, ["kvm-a", "kvm-b"]);
     assert_eq!(
         status.resources[0].role,
@@ -286,8 +286,8 @@ fn a_panic_of_an_essential_thread_ends_the_process() {
         panic!("as if an invariant did not hold");
     });
     assert!(thread.join().is_err());
-    assert!(lab.nodes[0].board.read(|board| board.fatal.is_some()));
-    assert!(lab.nodes[1].board.read(|board| board.fatal.is_none()));
+    assert!(lab.nodes[0].daemon.read(|board| board.fatal.is_some()));
+    assert!(lab.nodes[1].daemon.read(|board| board.fatal.is_none()));
 }
 
 /// What `look` finds within the patience of this test.
@@ -307,10 +307,10 @@ fn a_data_path_that_hangs_ends_its_process_and_no_other() {
     let lab = Lab::start("hang");
     lab.shards[0].hangs.store(true, Ordering::Relaxed);
     let why = lab.nodes[0]
-        .board
+        .daemon
         .wait(PATIENCE, |board| board.fatal.clone());
     assert!(why.expect("it is noticed").contains("made no progress"));
-    assert_eq!(lab.nodes[1].board.read(|board| board.fatal.clone()), None);
+    assert_eq!(lab.nodes[1].daemon.read(|board| board.fatal.clone()), None);
 }
 
 /// Story: the storage of a rented arbitrator hangs. The machine still answers, but never votes.
@@ -318,24 +318,28 @@ fn a_data_path_that_hangs_ends_its_process_and_no_other() {
 fn an_arbitrator_whose_disk_hangs_ends_and_no_data_node_does() {
     let lab = Lab::start("store-hangs");
     for node in &lab.nodes {
-        node.board
+        node.daemon
+            .board
             .update(|board| board.votes_since = Some(Instant::ZERO));
     }
     let why = lab.nodes[2]
-        .board
+        .daemon
         .wait(PATIENCE, |board| board.fatal.clone());
     assert!(why.expect("it is noticed").contains("the disk hangs"));
-    assert_eq!(lab.nodes[0].board.read(|board| board.fatal.clone()), None);
+    assert_eq!(lab.nodes[0].daemon.read(|board| board.fatal.clone()), None);
 }
 
 #[test]
 fn the_other_nodes_hear_of_a_voter_store_that_is_full() {
     let lab = Lab::start("store-full");
     let why = Some("no space".to_owned());
-    lab.nodes[2].board.update(|board| board.store_full = why);
+    lab.nodes[2]
+        .daemon
+        .board
+        .update(|board| board.store_full = why);
     for node in &lab.nodes[..2] {
         let heard = |board: &BoardState| board.node.as_ref()?.voters[2].store;
-        assert!(node.board.wait(PATIENCE, heard).is_some());
+        assert!(node.daemon.wait(PATIENCE, heard).is_some());
         let status = node.reporter.status(None);
         let mut problems = status.cluster.node_problems.iter();
         let said = &problems
@@ -360,7 +364,7 @@ fn an_order_that_nobody_waits_for_keeps_no_place() {
     let mut looks = 0;
     let hour = Duration::from_secs(3600);
     let outcome = node.quorum.order(
-        &node.settings.resources().all()[0],
+        &node.daemon.resources().all()[0],
         Order::Primary,
         hour,
         || {
@@ -378,19 +382,20 @@ fn an_order_that_nobody_waits_for_keeps_no_place() {
 fn what_the_start_does_not_bring_up_is_left_to_orders() {
     let lab = Lab::start("no-thread");
     let node = &lab.nodes[0];
-    let resource = Arc::clone(&node.settings.resources().all()[0]);
-    node.board
+    let resource = Arc::clone(&node.daemon.resources().all()[0]);
+    node.daemon
+        .board
         .update(|board| board.resource(resource.id()).was_up = true);
     assert!(claim_what_was_up(
-        &node.board,
+        &node.daemon.board,
         &node.claims,
         &node.shards,
         &resource
     ));
-    assert!(Claim::take(&node.settings, &node.claims, &resource, Duration::ZERO).is_err());
+    assert!(Claim::take(&node.daemon, &node.claims, &resource, Duration::ZERO).is_err());
     leave_down(&node.claims, &node.shards, &resource);
-    assert!(Claim::take(&node.settings, &node.claims, &resource, Duration::ZERO).is_ok());
-    assert_eq!(node.board.presence(&resource), Presence::Away);
+    assert!(Claim::take(&node.daemon, &node.claims, &resource, Duration::ZERO).is_ok());
+    assert_eq!(node.daemon.board.presence(&resource), Presence::Away);
 }
 
 /// Story: two backups suspended writes at the same time. One waited only briefly, and let them go on while the other
@@ -399,9 +404,9 @@ fn what_the_start_does_not_bring_up_is_left_to_orders() {
 fn a_suspension_that_one_order_gives_up_is_kept_for_another() {
     let lab = Lab::start("two-backups");
     let node = &lab.nodes[0];
-    let resource = Arc::clone(&node.settings.resources().all()[0]);
+    let resource = Arc::clone(&node.daemon.resources().all()[0]);
     let show = |suspension| {
-        node.board.update(|board| {
+        node.daemon.board.update(|board| {
             let known = board.resource(resource.id());
             let mut shard = serving();
             shard.engine.suspension = suspension;
@@ -448,7 +453,7 @@ fn a_suspension_that_one_order_gives_up_is_kept_for_another() {
 fn a_guest_that_is_no_longer_configured_is_forgotten() {
     let lab = Lab::start("guest-removed");
     let node = &lab.nodes[0];
-    let without = Arc::clone(&node.settings.resources().all()[0]);
+    let without = Arc::clone(&node.daemon.resources().all()[0]);
     let guest = GuestConfig {
         domain: "twinblk-test-of-no-guest".to_owned(),
         target: None,
@@ -466,9 +471,9 @@ fn a_guest_that_is_no_longer_configured_is_forgotten() {
         guest: Some(guest),
         ..(*without).clone()
     };
-    node.settings.resources().put(vec![Arc::new(with)]);
+    node.daemon.resources().put(vec![Arc::new(with)]);
     let thread = workloads::start(
-        &node.settings,
+        &node.daemon,
         &node.history,
         node.workload_publisher.take(),
         std::sync::Arc::new(|_, _| Ok(())),
@@ -481,15 +486,15 @@ fn a_guest_that_is_no_longer_configured_is_forgotten() {
     .unwrap();
     let becomes_known = |known: bool| {
         // Wakes that thread.
-        node.board.update(|_| ());
-        let seen = node.board.wait(PATIENCE, |board| {
+        node.daemon.board.update(|_| ());
+        let seen = node.daemon.wait(PATIENCE, |board| {
             let shown = &board.known(without.id()).guest.shown;
             (shown.is_some() == known).then_some(())
         });
         seen.is_some()
     };
     assert!(becomes_known(true));
-    node.settings.resources().put(vec![Arc::clone(&without)]);
+    node.daemon.resources().put(vec![Arc::clone(&without)]);
     assert!(becomes_known(false));
     thread.stop();
 }
@@ -500,16 +505,16 @@ fn a_guest_that_is_no_longer_configured_is_forgotten() {
 fn an_up_that_comes_too_early_does_not_end_the_retries() {
     let lab = Lab::start("early-up");
     let node = &lab.nodes[0];
-    let resource = Arc::clone(&node.settings.resources().all()[0]);
-    node.board.update(|board| {
+    let resource = Arc::clone(&node.daemon.resources().all()[0]);
+    node.daemon.board.update(|board| {
         let known = board.resource(resource.id());
         // The event loop adds it at once, and opens no disk.
         (known.retried, known.shard) = (true, Some(serving()));
     });
     up(node, &resource, Some(Duration::ZERO)).unwrap_err();
-    assert_eq!(node.board.presence(&resource), Presence::Running);
+    assert_eq!(node.daemon.board.presence(&resource), Presence::Running);
     let is_retried = |board: &BoardState| board.resources[&resource.id()].retried;
-    assert!(node.board.read(is_retried));
+    assert!(node.daemon.read(is_retried));
 }
 
 /// Story: two operators ran `up` and `down` at the same time. The resource was down, but recorded as up, and came back
@@ -518,8 +523,8 @@ fn an_up_that_comes_too_early_does_not_end_the_retries() {
 fn a_down_that_waited_for_an_up_does_not_overtake_it() {
     let lab = Lab::start("up-and-down");
     let node = &lab.nodes[0];
-    let resource = Arc::clone(&node.settings.resources().all()[0]);
-    node.board.update(|board| {
+    let resource = Arc::clone(&node.daemon.resources().all()[0]);
+    node.daemon.board.update(|board| {
         let known = board.resource(resource.id());
         (known.presence, known.shard) = (Presence::Running, Some(serving()));
     });
@@ -531,11 +536,11 @@ fn a_down_that_waited_for_an_up_does_not_overtake_it() {
         Arc::clone(&down),
     );
     let about = Arc::clone(&resource);
-    node.board.watch(Box::new(move || {
+    node.daemon.board.watch(Box::new(move || {
         if thread::current().id() == up_thread
             && let Some(node) = other.upgrade()
             && !node
-                .board
+                .daemon
                 .read(|board| board.resources[&about.id()].claimed)
         {
             begun.get_or_init(|| node.quorum.begin_order(&about, Order::Down, PATIENCE));
@@ -554,8 +559,8 @@ fn a_down_that_waited_for_an_up_does_not_overtake_it() {
 fn guests_that_run_are_not_left_to_a_copy_that_differs() {
     let lab = Lab::start("differs");
     let node = &lab.nodes[0];
-    let resource = Arc::clone(&node.settings.resources().all()[0]);
-    node.board.update(|board| {
+    let resource = Arc::clone(&node.daemon.resources().all()[0]);
+    node.daemon.board.update(|board| {
         let known = board.resource(resource.id());
         (known.presence, known.shard) = (Presence::Running, Some(serving()));
         known.found = Some(LastVerify::default());

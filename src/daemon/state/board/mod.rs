@@ -27,7 +27,7 @@
 //! | `Snapshots` | `SnapshotWork` |
 //! | `Losses` | `AcceptedLosses` |
 //! | `ResyncPriorities` | `ResyncPriorities` |
-//! | `Files` | `FileStatus`, a part of `Settings` |
+//! | `Files` | `FileStatus`, a part of `Daemon` |
 //! | `Notifications` | `Notifier` |
 //! | `Process` | `ProcessStatus` |
 //! | `Shutdown` | `Shutdown` |
@@ -45,12 +45,10 @@ use std::time::Duration;
 use replicator::engine::Snapshot;
 use replicator::types::ResourceId;
 
-pub(crate) use self::guest::Received;
-pub(crate) use self::guest::{GuestBoard, GuestShown, Incoming, WayBackShown};
+pub(crate) use self::guest::{GuestBoard, GuestShown, Incoming, Received, WayBackShown};
 pub(crate) use self::publisher::{Publisher, Step};
 pub(crate) use self::rate::RateMeter;
-pub(crate) use self::state::Probed;
-pub(crate) use self::state::{BoardState, PlacementShown, Presence, ResourceBoard};
+pub(crate) use self::state::{BoardState, PlacementShown, Presence, Probed, ResourceBoard};
 pub(crate) use self::subject::{MonitorPublishers, Publishers};
 use twinblk_datapath::snapshot::StoredMarks;
 use twinblk_host::config::ResourceConfig;

@@ -1,8 +1,7 @@
 //! Which cgroup counts as a guest's own. The kernel's part is tested with real guests, in `tests/process/`.
 
 use super::*;
-use test_common::StandIn;
-use test_common::TestDir;
+use test_common::{StandIn, TestDir};
 
 #[test]
 fn only_a_cgroup_that_was_made_for_a_guest_is_its_own() {

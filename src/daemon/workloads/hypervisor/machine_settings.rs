@@ -2,17 +2,17 @@
 //!
 //! They also depend on the host: during `node evacuate`, the step `kill-at-host-shutdown` of `on-demote` applies.
 
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::{DemoteStep, GuestConfig, ResourceConfig};
 use twinblk_policy::guests::{GuestSettings, GuestTiming, StopStep};
 
 pub(crate) fn settings_of(
-    settings: &Settings,
+    daemon: &Daemon,
     resource: &ResourceConfig,
     guest: &GuestConfig,
     timing: GuestTiming,
 ) -> GuestSettings {
-    let is_evacuating = settings.power().is_evacuating();
+    let is_evacuating = daemon.power().is_evacuating();
     let step_of = |step: &DemoteStep| match *step {
         DemoteStep::Shutdown(timeout) => Some(StopStep::Shutdown(timeout)),
         DemoteStep::Destroy => Some(StopStep::Destroy),

@@ -13,7 +13,7 @@ use replicator::types::{Instant, ResourceId};
 use super::memory_meter::{available_bytes, used_bytes};
 use super::watched::Watched;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::guest_state::root_of_test;
 use twinblk_os::process_stat::process_began;
 use twinblk_policy::guests::footprint::MemoryFacts;
@@ -36,9 +36,9 @@ pub(super) struct Measurement {
 }
 
 impl Measurement {
-    pub(super) fn new(settings: &Settings) -> Self {
+    pub(super) fn new(daemon: &Daemon) -> Self {
         Self {
-            test_root: root_of_test(settings),
+            test_root: root_of_test(daemon),
             due_at: Instant::ZERO,
             available_bytes: None,
             processes: BTreeMap::new(),
@@ -46,12 +46,7 @@ impl Measurement {
     }
 
     /// Measures again if that is due, and updates the footprints of the guests and their records.
-    pub(super) fn update(
-        &mut self,
-        settings: &Settings,
-        board: &Board,
-        watched: &mut BTreeMap<ResourceId, Watched>,
-    ) {
+    pub(super) fn update(&mut self, daemon: &Daemon, watched: &mut BTreeMap<ResourceId, Watched>) {
         let guests = Vec::from_iter(watched.values_mut().filter(|one| one.service.is_none()));
         if guests.is_empty() {
             return;
@@ -60,9 +55,9 @@ impl Measurement {
             guests.iter().filter_map(|one| one.guest.process()),
         ));
         for one in guests {
-            let activation = board.read(|board| board.known(one.resource).guest.activation);
+            let activation = daemon.read(|board| board.known(one.resource).guest.activation);
             let mut facts = MemoryFacts {
-                recorded: settings.memory_uses().get(&one.name),
+                recorded: daemon.memory_uses().get(&one.name),
                 size_bytes: one.has_huge_pages.then_some(0).or(one.build.memory_bytes),
                 has_failed_over: activation
                     .is_some_and(|activation| activation.change == PrimaryChange::Unplanned),
@@ -70,8 +65,8 @@ impl Measurement {
             };
             // The source of a migration keeps its process for a while.
             if let Some(record) = facts.new_record().filter(|_| one.guest.runs_here()) {
-                settings.memory_uses().set(&one.name, record);
-                settings.power().announce();
+                daemon.memory_uses().set(&one.name, record);
+                daemon.power().announce();
                 facts.recorded = Some(record);
             }
             one.footprint = facts.footprint();

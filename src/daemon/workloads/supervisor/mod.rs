@@ -41,17 +41,16 @@ use crate::mapping::Mapper;
 use crate::report::decisions::note_local;
 use crate::report::{errors, exits, freezes};
 use crate::state::board::{Board, BoardState, GuestShown, Publisher, subject};
+use crate::state::daemon::Daemon;
 use crate::state::guardian_links::{GuardLinks, guests_in};
 use crate::state::guest_disks::with_connections;
 use crate::state::guest_rules::is_held;
 use crate::state::history::History;
 use crate::state::placement::PlacementFile;
 use crate::state::power::recall_intents;
-use crate::state::settings::Settings;
 use crate::state::shutdown::{PanicGuard, Shutdown};
 use crate::workloads::pause_record::{Pause, Pauses};
-use twinblk_host::config::is_same_guest;
-use twinblk_host::config::service_of;
+use twinblk_host::config::{is_same_guest, service_of};
 use twinblk_os::log::message_ids;
 use twinblk_os::mailbox::Mailbox;
 use twinblk_os::polling::poll_until;
@@ -117,7 +116,7 @@ impl GuestsThread {
 /// thread is started.
 #[allow(clippy::too_many_arguments, reason = "the handles that it needs")]
 pub(crate) fn start(
-    settings: &Arc<Settings>,
+    daemon: &Arc<Daemon>,
     history: &Arc<History>,
     publisher: Publisher<subject::Workloads>,
     start_guard: StartGuard,
@@ -129,19 +128,18 @@ pub(crate) fn start(
 ) -> io::Result<GuestsThread> {
     let board = publisher.board().clone();
     let mailbox = Arc::new(Mailbox::new(ANSWERS_MAX)?);
-    let known = Arc::clone(settings);
+    let known = Arc::clone(daemon);
     let domains = move || {
         let resources = known.resources().all();
         let guests = resources.iter().filter_map(|it| it.guest.as_ref());
         let guests = guests.filter(|it| it.qemu.is_none() && it.service.is_none());
         guests.map(|guest| guest.domain.clone()).collect::<Vec<_>>()
     };
-    let overview = Overview::start(settings.libvirt(), domains)?;
+    let overview = Overview::start(daemon.libvirt(), domains)?;
     let mut run = Guests {
         _essential: PanicGuard::new(shutdown),
-        settings: Arc::clone(settings),
+        daemon: Arc::clone(daemon),
         history: Arc::clone(history),
-        board: board.clone(),
         publisher,
         start_guard,
         placement_file: Arc::clone(placement_file),
@@ -151,12 +149,12 @@ pub(crate) fn start(
         mailbox: Arc::clone(&mailbox),
         watched: BTreeMap::new(),
         overview: Arc::clone(&overview),
-        room: SharedRoom::new(guest_memory(settings)),
-        measurement: Measurement::new(settings),
+        room: SharedRoom::new(guest_memory(daemon)),
+        measurement: Measurement::new(daemon),
         warden_process: None,
         followed: None,
     };
-    recall_intents(settings);
+    recall_intents(daemon);
     run.release_unconfigured();
     run.follow_configuration(Since::DaemonStart);
     let waker = Arc::clone(&mailbox);
@@ -178,9 +176,8 @@ enum Since {
 
 struct Guests {
     _essential: PanicGuard,
-    settings: Arc<Settings>,
+    daemon: Arc<Daemon>,
     history: Arc<History>,
-    board: Board,
     publisher: Publisher<subject::Workloads>,
     start_guard: StartGuard,
     placement_file: Arc<PlacementFile>,
@@ -240,7 +237,7 @@ impl Guests {
             }
             self.follow_configuration(Since::Adjust);
             self.look_at_warden();
-            (self.measurement).update(&self.settings, &self.board, &mut self.watched);
+            (self.measurement).update(&self.daemon, &mut self.watched);
             (self.measurement).share_out(&mut self.room.lock(), &mut self.watched);
             self.set_turns();
             let all: Vec<_> = self.watched.keys().copied().collect();
@@ -260,8 +257,7 @@ impl Guests {
         let first = starting.map(|it| it.priority).min();
         // Right after the daemon has started, it is not known yet which guests use the memory.
         let is_unknown = |it: &Watched| it.guest.state() == State::Unknown;
-        let counts =
-            guest_memory(&self.settings).is_some() && self.watched.values().any(is_unknown);
+        let counts = guest_memory(&self.daemon).is_some() && self.watched.values().any(is_unknown);
         for one in self.watched.values_mut() {
             let waits = counts || first.is_some_and(|first| one.priority > first);
             one.guest.set_waits(waits);
@@ -286,8 +282,8 @@ impl Guests {
 
     /// Lets go of the guests whose tables were removed while no daemon ran.
     fn release_unconfigured(&self) {
-        let guardians = self.settings.run_dir().join(GUARDIANS);
-        for resource in self.settings.resources().all() {
+        let guardians = self.daemon.run_dir().join(GUARDIANS);
+        for resource in self.daemon.resources().all() {
             let record = RecordFile::new(&guardians, &resource.name);
             if service_of(&resource).is_none() && record.exists() {
                 // It keeps its guardian until it has stopped.
@@ -298,7 +294,7 @@ impl Guests {
                 links.find(&guardians, &resource.name);
                 links.release();
                 self.warden.release(resource.id());
-                thaw_guests(&self.settings, &resource.name);
+                thaw_guests(&self.daemon, &resource.name);
             }
         }
     }
@@ -307,30 +303,26 @@ impl Guests {
     fn follow_configuration(&mut self, since: Since) {
         // Before the resources, so that a change in between is followed next time.
         let version = Some((
-            self.settings.resources().version(),
-            self.settings.power().is_evacuating(),
+            self.daemon.resources().version(),
+            self.daemon.power().is_evacuating(),
         ));
         if self.followed == version {
             return;
         }
         self.followed = version;
-        set_memory_limit(&mut self.room.lock(), guest_memory(&self.settings));
-        let resources = self.settings.resources().all();
+        set_memory_limit(&mut self.room.lock(), guest_memory(&self.daemon));
+        let resources = self.daemon.resources().all();
         self.watched.retain(|id, one| {
             let resource = resources.iter().find(|it| it.id() == *id);
             match resource.map(|it| (it, it.guest.as_ref())) {
                 Some((resource, Some(guest))) if is_same_guest(guest, &one.config) => {
-                    one.guest.reconfigure(settings_of(
-                        &self.settings,
-                        resource,
-                        guest,
-                        self.timing,
-                    ));
+                    one.guest
+                        .reconfigure(settings_of(&self.daemon, resource, guest, self.timing));
                     one.priority = resource.priority;
                     one.config.clone_from(guest);
                     return true;
                 }
-                Some((_, None)) if self.board.read(|board| one.is_in_transit(board)) => {
+                Some((_, None)) if self.daemon.read(|board| one.is_in_transit(board)) => {
                     self.followed = None;
                     return true;
                 }
@@ -356,9 +348,9 @@ impl Guests {
                 continue;
             }
             let virsh = Virsh {
-                domain: self.settings.libvirt().domain(&guest.domain),
+                domain: self.daemon.libvirt().domain(&guest.domain),
                 overview: Arc::clone(&self.overview),
-                root: root_of_test(&self.settings).unwrap_or_else(|| "/".into()),
+                root: root_of_test(&self.daemon).unwrap_or_else(|| "/".into()),
             };
             match Watched::start(self, resource, guest, virsh, since) {
                 Ok(one) => drop(self.watched.insert(id, one)),
@@ -398,12 +390,12 @@ impl Guests {
             return;
         };
         let until = one.links.until();
-        let config = self.settings.resources().with_id(resource);
-        let me = self.settings.node();
+        let config = self.daemon.resources().with_id(resource);
+        let me = self.daemon.node();
         let name = &one.name;
-        one.guest.set_restart(restart_of(&self.settings, name));
+        one.guest.set_restart(restart_of(&self.daemon, name));
         if one.service.is_none() {
-            one.freeze.limit = self.settings.guest_of(name).freeze_limit;
+            one.freeze.limit = self.daemon.guest_of(name).freeze_limit;
         }
         let read = |board: &BoardState, hold| {
             let cluster_stop = &board.power.stop;
@@ -435,7 +427,7 @@ impl Guests {
         };
 
         let (requests, (role, arrival, elsewhere, clients)) =
-            self.settings.workloads().receive(resource, name, read);
+            self.daemon.workloads().receive(resource, name, read);
         let (stop, wish) = (requests.stops.stop, requests.stops.serial);
         if requests.has_departed {
             one.guest.note_departed();
@@ -452,11 +444,11 @@ impl Guests {
         }
         one.may_be_frozen &= one.guest.state() == State::Unknown;
         if one.guest.state() == State::Unknown {
-            kill_superseded(&self.settings, &one.name, role);
+            kill_superseded(&self.daemon, &one.name, role);
         }
         if one.may_be_frozen && may_thaw(role, clock::now()) {
             one.may_be_frozen = false;
-            thaw_guests(&self.settings, &one.name);
+            thaw_guests(&self.daemon, &one.name);
         }
         one.guest.set_elsewhere(elsewhere);
         let pid = one.guest.process().map(|it| it.pid);
@@ -507,14 +499,14 @@ impl Guests {
             .process()
             .filter(|_| is_steady)
             .and_then(|process| {
-                let control = Control::of(&one.config, &self.settings.libvirt());
+                let control = Control::of(&one.config, &self.daemon.libvirt());
                 let (domain, names) = (one.config.domain.clone(), vec![one.name.clone()]);
                 Pause::new(process.pid, domain, control, names, true).ok()
             });
         let Some(pause) = pause else {
             return may_thaw();
         };
-        let pauses = Pauses::of(self.settings.run_dir());
+        let pauses = Pauses::of(self.daemon.run_dir());
         let ask = move || pause_at_thaw(&pauses, &pause, may_thaw);
         spawn_named("thaw-pause", STACK_LEN, ask).ok();
     }
@@ -525,7 +517,7 @@ impl Guests {
             return false;
         };
         let before = one.exits.clone();
-        let (domain, node) = (&one.config.domain, self.settings.name());
+        let (domain, node) = (&one.config.domain, self.daemon.name());
         for event in one.freeze.events.drain(..) {
             let (kind, text) = match event {
                 FreezeEvent::Frozen => (
@@ -542,7 +534,7 @@ impl Guests {
                     )
                 }
             };
-            note_local(&self.settings, &self.history, resource, kind, text);
+            note_local(&self.daemon, &self.history, resource, kind, text);
         }
         let is_guest = one.service.is_none() && one.process.is_some();
         let is_tried = is_guest && !one.freeze.limit.is_zero() && !one.freeze.is_frozen();
@@ -559,7 +551,7 @@ impl Guests {
         };
         let state = one.guest.state();
         let condition = one.guest.condition().map(|condition| {
-            (self.board)
+            (&self.daemon.board)
                 .read(|board| with_connections(board, resource, one.guest.process(), condition))
         });
         let needed = one.build.memory_bytes.filter(|_| one.guest.can_start());
@@ -578,7 +570,7 @@ impl Guests {
         };
         let noun = one.config.noun();
         let log = ExitLog {
-            settings: &self.settings,
+            daemon: &self.daemon,
             history: &self.history,
             resource,
             config: &one.config,
@@ -665,10 +657,10 @@ impl Guests {
             *step.has_libvirt_failed_stop(resource) =
                 has_libvirt && one.guest.has_hypervisor_failed_stop();
             if is_news {
-                self.settings.power().add_news(step);
+                self.daemon.power().add_news(step);
             }
             if has_start {
-                self.settings.workloads().acknowledge_start(step, resource);
+                self.daemon.workloads().acknowledge_start(step, resource);
             }
         });
     }

@@ -5,9 +5,8 @@
 //! thawed. `ResumeMonitor` ends the pause. Whatever fails here leaves a plain thaw.
 
 use std::fs::File;
-use std::io;
 use std::sync::{Arc, Weak};
-use std::thread;
+use std::{io, thread};
 
 use crate::workloads::hypervisor::late_reply;
 use crate::workloads::hypervisor::running_guest::Control;

@@ -37,8 +37,7 @@ use crate::workloads::service::{Failure, RecordFile, Service};
 use crate::workloads::stopped::Stopped;
 use crate::workloads::volume_clients::Hands;
 use crate::workloads::watchdog::{Ward, Warden};
-use twinblk_host::config::ServiceDefinition;
-use twinblk_host::config::{GuestConfig, ResourceConfig};
+use twinblk_host::config::{GuestConfig, ResourceConfig, ServiceDefinition};
 use twinblk_os::log::message_ids;
 use twinblk_os::process_stat::ProcessStat;
 use twinblk_policy::guests::condition::Condition;
@@ -104,19 +103,19 @@ impl Watched {
     ) -> io::Result<Self> {
         let timing = all.timing;
         let id = resource.id();
-        let links = all.settings.resources().guards_of(id).unwrap_or_default();
-        let guardians = all.settings.run_dir().join(GUARDIANS);
+        let links = all.daemon.resources().guards_of(id).unwrap_or_default();
+        let guardians = all.daemon.run_dir().join(GUARDIANS);
         links.find(&guardians, &resource.name);
         let stopped = Stopped::file(&guardians, &resource.name);
         let record = RecordFile::new(&guardians, &resource.name);
         let service = guest.service.as_ref().map(|_| record.clone());
-        let mark = Mark::of(&all.settings, resource, &guest.domain);
+        let mark = Mark::of(&all.daemon, resource, &guest.domain);
         let mark = mark.of_service(service.clone());
         let log = guardians.join(format!("{}.log", resource.name));
         let definition = guest.service.as_ref().map(ServiceDefinition::of);
         let saved_memory = (guest.qemu.is_none() && service.is_none()).then(|| {
-            let watch = all.settings.save_watch(&resource.name);
-            SavedMemory::new(virsh.domain.clone(), id, all.board.clone(), watch)
+            let watch = all.daemon.save_watch(&resource.name);
+            SavedMemory::new(virsh.domain.clone(), id, all.daemon.board.clone(), watch)
         });
         let hypervisor: Box<dyn Backend> = match (definition, &guest.qemu) {
             (Some(config), _) => {
@@ -141,7 +140,7 @@ impl Watched {
             answers: Arc::clone(&all.mailbox),
             room: all.room.clone(),
             state: (guest.qemu.is_none() && service.is_none())
-                .then(|| GuestState::new(&all.settings, &resource.name, &guest.domain)),
+                .then(|| GuestState::new(&all.daemon, &resource.name, &guest.domain)),
             start_guard: Arc::clone(&all.start_guard),
             definition_stamp: None,
             inspection: None,
@@ -156,15 +155,15 @@ impl Watched {
             newer: Arc::clone(all.placement_file.newer_there()),
         };
         let mut machine = Guest::new(
-            settings_of(&all.settings, resource, guest, timing),
+            settings_of(&all.daemon, resource, guest, timing),
             clock::now(),
         );
         machine.recall(memo.known());
         machine.recall_exits(memo.exits());
-        let added_in = all.board.read(|board| {
+        let added_in = all.daemon.read(|board| {
             let known = board.resources.get(&id)?;
             let view = known.controller.as_ref()?.view.as_ref()?;
-            let serves = view.primary == all.settings.node() && !view.held;
+            let serves = view.primary == all.daemon.node() && !view.held;
             known.guest.activation.filter(|_| serves)
         });
         if service.is_some() {
@@ -193,7 +192,7 @@ impl Watched {
             stopped,
             memo,
             kill_note,
-            exits: all.board.read(|board| board.known(id).guest.exits.clone()),
+            exits: all.daemon.read(|board| board.known(id).guest.exits.clone()),
             is_libvirt_silent: false,
             hands: Hands::default(),
             build: Build::default(),

@@ -1,8 +1,7 @@
 //! Chooses and opens one of the host's watchdogs.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};

@@ -31,8 +31,8 @@ use twinblk_api::WatchdogStatus;
 
 use super::GUARDIANS;
 use super::guardian::START_PATIENCE;
+use crate::state::daemon::timing;
 use crate::state::guardian_links::GuardLinks;
-use crate::state::settings::timing;
 use twinblk_host::config::{QuorumConfig, WatchdogMode};
 use twinblk_os::greeting::{NotReady, await_greeting};
 use twinblk_os::guarded::Guarded;

@@ -5,7 +5,7 @@
 //! meet; and devices that tie the guest to its current host. For example, a qcow2 system disk belongs to the first, an
 //! ISO image and the bridge `br0` to the second, and a passed-through PCI card to the third.
 
-use replicator::types::{HostRequirement, Platform};
+use super::needs::{Need, Platform};
 use roxmltree::Node;
 
 use super::xml::{Tree, XmlError, child, is, read, target_of};
@@ -20,8 +20,8 @@ pub struct Inventory {
     pub uuid: String,
     /// The disks that it can write to, in the order of the definition.
     pub disks: Vec<WritableDisk>,
-    /// What any host needs to start it.
-    pub requirements: Vec<HostRequirement>,
+    /// What any host needs to start it, apart from files, which `Footprint` adds.
+    pub requirements: Vec<Need>,
     /// The devices that tie it to its current host.
     pub local_devices: Vec<LocalDevice>,
     /// It sees the host's processor as it is, so that libvirt cannot tell whether a live migration is safe.
@@ -77,7 +77,7 @@ impl Inventory {
     pub fn of(domain: &str) -> Result<Self, XmlError> {
         let mut inventory = read(domain, Self::of_tree)?;
         let memory = build_of(domain).memory_bytes;
-        inventory.require(memory.map(HostRequirement::Memory));
+        inventory.require(memory.map(|bytes| Need::Memory { bytes }));
         Ok(inventory)
     }
 
@@ -93,10 +93,6 @@ impl Inventory {
         };
         inventory.name = text_at(domain, &["name"]).unwrap_or_default();
         inventory.uuid = text_at(domain, &["uuid"]).unwrap_or_default();
-        inventory.require(Some(HostRequirement::Identity {
-            name: inventory.name.clone(),
-            uuid: inventory.uuid.clone(),
-        }));
         inventory.add_platform(domain);
         let devices = child(domain, "devices").into_iter();
         for device in devices.flat_map(|devices| devices.children()) {
@@ -105,14 +101,9 @@ impl Inventory {
         inventory
     }
 
-    fn require(&mut self, requirement: Option<HostRequirement>) {
+    fn require(&mut self, requirement: Option<Need>) {
         let new = requirement.filter(|requirement| !self.requirements.contains(requirement));
         self.requirements.extend(new);
-    }
-
-    fn require_path(&mut self, path: Option<String>) {
-        let absolute = path.filter(|path| path.starts_with('/'));
-        self.require(absolute.map(HostRequirement::Path));
     }
 
     fn add_platform(&mut self, domain: Node<'_, '_>) {
@@ -122,15 +113,10 @@ impl Inventory {
             machine: value_at(domain, &["os", "type"], "machine"),
             emulator: text_at(domain, &["devices", "emulator"]),
         };
-        self.require(Some(HostRequirement::Machine(platform.clone())));
+        self.require(Some(Need::Machine(platform.clone())));
         if value_at(domain, &["os"], "firmware").as_deref() == Some("efi") {
-            self.require(Some(HostRequirement::Uefi(platform.clone())));
+            self.require(Some(Need::Uefi(platform.clone())));
         }
-        self.require_path(platform.emulator.clone());
-        for file in ["loader", "kernel", "initrd", "dtb"] {
-            self.require_path(text_at(domain, &["os", file]));
-        }
-        self.require_path(value_at(domain, &["os", "nvram"], "template"));
         let Some(cpu) = child(domain, "cpu") else {
             return;
         };
@@ -140,7 +126,7 @@ impl Inventory {
         let is_checked = cpu.attribute("check") != Some("none");
         if mode == "custom" && is_checked && child(cpu, "model").is_some() {
             let element = cpu.document().input_text()[cpu.range()].to_owned();
-            self.require(Some(HostRequirement::Cpu { platform, element }));
+            self.require(Some(Need::CpuModel { platform, element }));
         }
     }
 
@@ -156,22 +142,20 @@ impl Inventory {
             ("disk", _) => self.add_disk(device),
             ("interface", _) => {
                 self.require(match kind {
-                    "network" => source("network").map(HostRequirement::Network),
-                    "bridge" => source("bridge").map(HostRequirement::Interface),
-                    "direct" => source("dev").map(HostRequirement::Interface),
+                    "network" => source("network").map(Need::Network),
+                    "bridge" => source("bridge").map(Need::Interface),
+                    "direct" => source("dev").map(Need::Interface),
                     _ => None,
                 });
                 let filter = value_at(device, &["filterref"], "filter");
-                self.require(filter.map(HostRequirement::NetworkFilter));
-                self.require_path(value_at(device, &["rom"], "file"));
+                self.require(filter.map(Need::NetworkFilter));
             }
-            ("filesystem", _) => self.require_path(source("dir")),
-            ("serial" | "parallel", "dev") => self.require_path(source("path")),
             ("memory", _) if text_at(device, &["source", "path"]).is_some() => {
                 self.local_devices.push(LocalDevice::PersistentMemory);
             }
             ("tpm", _) => match value_at(device, &["backend"], "type").as_deref() {
-                Some("emulator") => self.require(Some(HostRequirement::TpmEmulator)),
+                // The package of `swtpm_setup` depends on that of `swtpm`, so this checks for both.
+                Some("emulator") => self.require(Some(Need::Program("swtpm_setup"))),
                 backend => self.add_hardware(name, backend.unwrap_or_default()),
             },
             _ => {}
@@ -193,9 +177,6 @@ impl Inventory {
             return self.add_hardware("disk", device);
         }
         if device != "disk" || has("readonly") {
-            if value_at(disk, &["source"], "startupPolicy").as_deref() != Some("optional") {
-                self.require(source.and_then(medium));
-            }
             return;
         }
         if has("shareable") {
@@ -220,15 +201,6 @@ impl Inventory {
                 is_ready: mirror.attribute("ready") == Some("yes"),
             }),
         });
-    }
-}
-
-/// What a host needs for a read-only medium. An NBD export needs nothing, since any host can reach its server.
-fn medium(source: Source) -> Option<HostRequirement> {
-    match source {
-        Source::Path(path) => (!path.is_empty()).then_some(HostRequirement::Path(path)),
-        Source::Volume { pool, volume } => Some(HostRequirement::PoolVolume { pool, volume }),
-        Source::Export { .. } => None,
     }
 }
 
@@ -283,15 +255,13 @@ mod tests {
         assert_eq!(inventory.disks[0].mirror, Some(mirror));
         assert!(inventory.disks[1].is_pool_volume);
         let needed = [
-            HostRequirement::Path("/ro".into()),
-            HostRequirement::Path("/a.iso".into()),
-            HostRequirement::Interface("br0".into()),
-            HostRequirement::NetworkFilter("clean".into()),
-            HostRequirement::Network("default".into()),
-            HostRequirement::TpmEmulator,
-            HostRequirement::Memory(2048),
+            Need::Interface("br0".into()),
+            Need::NetworkFilter("clean".into()),
+            Need::Network("default".into()),
+            Need::Program("swtpm_setup"),
+            Need::Memory { bytes: 2048 },
         ];
-        assert_eq!(inventory.requirements[2..], needed);
+        assert_eq!(inventory.requirements[1..], needed);
         assert_eq!(inventory.local_devices, []);
     }
 
@@ -300,7 +270,7 @@ mod tests {
         let cpu = |attributes: &str| {
             let element = format!("<cpu {attributes}><model>EPYC</model></cpu>");
             let inventory = with(&element, "");
-            let is_cpu = |requirement: &HostRequirement| matches!(requirement, HostRequirement::Cpu { element: own, .. } if *own == element);
+            let is_cpu = |requirement: &Need| matches!(requirement, Need::CpuModel { element: own, .. } if *own == element);
             let is_required = inventory.requirements.iter().any(is_cpu);
             (is_required, inventory.passes_host_cpu)
         };

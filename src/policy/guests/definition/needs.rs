@@ -12,7 +12,6 @@
 use core::net::IpAddr;
 use std::collections::BTreeSet;
 
-use replicator::types::{HostRequirement, Platform};
 use roxmltree::Node;
 
 use self::rules::{Kind, rules_of};
@@ -159,23 +158,17 @@ impl Need {
     }
 }
 
-impl From<HostRequirement> for Need {
-    fn from(requirement: HostRequirement) -> Self {
-        match requirement {
-            HostRequirement::Identity { name, uuid } => Self::Identity { name, uuid },
-            HostRequirement::Machine(platform) => Self::Machine(platform),
-            HostRequirement::Uefi(platform) => Self::Uefi(platform),
-            HostRequirement::Cpu { platform, element } => Self::CpuModel { platform, element },
-            HostRequirement::Memory(bytes) => Self::Memory { bytes },
-            HostRequirement::Interface(name) => Self::Interface(name),
-            HostRequirement::Network(name) => Self::Network(name),
-            HostRequirement::NetworkFilter(name) => Self::NetworkFilter(name),
-            HostRequirement::Path(path) => Self::Path(path),
-            HostRequirement::PoolVolume { pool, volume } => Self::PoolVolume { pool, volume },
-            // The package of `swtpm_setup` depends on that of `swtpm`, so this checks for both.
-            HostRequirement::TpmEmulator => Self::Program("swtpm_setup"),
-        }
-    }
+/// The machine that QEMU presents to a guest.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Platform {
+    /// `kvm`, or `qemu` for emulation.
+    pub virt_type: Option<String>,
+    /// Such as `x86_64`.
+    pub arch: Option<String>,
+    /// Such as `pc-q35-10.0`.
+    pub machine: Option<String>,
+    /// Path of QEMU.
+    pub emulator: Option<String>,
 }
 
 /// Persistent storage that the guest writes to.
@@ -232,15 +225,7 @@ impl Footprint {
             vhost: VhostUse::of(domain),
             ..Self::default()
         };
-        for need in requirements.into_iter().map(Need::from) {
-            // Paths and pool volumes are added by the rules below, which distinguish their kinds.
-            if !matches!(
-                need,
-                Need::Path(_) | Need::PoolVolume { .. } | Need::Identity { .. }
-            ) {
-                footprint.need(Some(need));
-            }
-        }
+        footprint.needs = requirements;
         let kvm = footprint.needs.iter().find_map(|need| match need {
             Need::Machine(it) if it.virt_type.as_deref() == Some("kvm") => Some(it.clone()),
             _ => None,

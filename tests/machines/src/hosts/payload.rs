@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
-use xtask::released;
-use xtask::{deb, files, run};
+use xtask::{deb, files, released, run};
 
 use super::{guest, image};
 

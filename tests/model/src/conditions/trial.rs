@@ -16,11 +16,10 @@ use testkit::guest::Condition;
 use testkit::process::Background;
 use testkit::wait::holds_within;
 
-use crate::conditions::TIMEOUT;
-use crate::conditions::actions;
 use crate::conditions::plan::Row;
 use crate::conditions::subject::{SHUTDOWN_TIME, Subject, status};
 use crate::conditions::table::{self, Action, Ending, Source, Transfer};
+use crate::conditions::{TIMEOUT, actions};
 use crate::transport::Transport;
 
 const ATTEND_INTERVAL: Duration = Duration::from_millis(200);

@@ -1,10 +1,9 @@
 //! Live migration of a guest whose memory takes long to free.
 
-use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use test_common::files::{edit, open_for_writing};
 use testkit::guest::SlowExit;

@@ -1,10 +1,9 @@
 //! Benchmark: live migration through the tunnel and over plain TCP, between two network namespaces.
 
-use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use test_common::files::{edit, open_for_writing};
 use testkit::nbd::Nbd;

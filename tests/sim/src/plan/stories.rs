@@ -14,8 +14,10 @@ use super::moments::gather;
 use super::narrow::is_patient;
 use super::single::is_single;
 use super::strikes::is_series;
-use super::{COMPLETE_FROM, Cue, DiskOp, Fault, FaultWhat, HastyOrder, Op, Options, Profile};
-use super::{all_wires, is_under_load};
+use super::{
+    COMPLETE_FROM, Cue, DiskOp, Fault, FaultWhat, HastyOrder, Op, Options, Profile, all_wires,
+    is_under_load,
+};
 use crate::clock::{MICROS, MILLIS, SECS, SimTime};
 use crate::rng::{Rng, Stream};
 use corners::Corner;

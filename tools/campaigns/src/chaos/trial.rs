@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use replicator::types::ReplicationProtocol;
-use testkit::Random;
 use testkit::clock::now;
 use testkit::cluster::{
     A, AtMark, B, Cluster, DISK_LEN, Mark, RESOURCE, Setup, Topology, VOLATILE_DISK_LEN,
@@ -14,8 +13,8 @@ use testkit::cluster::{
 use testkit::error::Result;
 use testkit::fault_disk::Fault as DiskFault;
 use testkit::nbd::Endpoint;
-use testkit::wait;
 use testkit::writer::{self, DEPTH, Writer};
+use testkit::{Random, wait};
 
 use super::bad_disk;
 use super::caches::Lacking;

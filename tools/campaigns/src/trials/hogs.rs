@@ -2,10 +2,9 @@
 
 use std::fs::{self, File};
 use std::hint::black_box;
-use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::thread;
+use std::{io, thread};
 
 use testkit::parallel::Workers;
 

@@ -15,10 +15,9 @@ mod page;
 mod soak;
 mod trial;
 
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use clap::{Parser, ValueEnum};
 use serde::{Deserialize, Serialize};

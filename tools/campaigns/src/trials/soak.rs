@@ -10,8 +10,7 @@ use testkit::writer::Writer;
 use twinblk_api::Status;
 
 use super::figures::{About, Soak, millis};
-use super::hogs;
-use super::say;
+use super::{hogs, say};
 
 /// Time between two lines of progress.
 const MINUTE: Duration = Duration::from_secs(60);

@@ -1,13 +1,12 @@
 //! The load on a disk: one thread for each request under way, with direct I/O, and the time that each one
 //! takes.
 
-use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::thread;
 use std::time::Duration;
+use std::{fmt, thread};
 
 use nix::fcntl::OFlag;
 use replicator::types::{Histogram, SplitMix64};

@@ -106,7 +106,8 @@ pub(crate) fn compare(context: &Context, arguments: &cli::BenchCompare) -> Resul
             "one is of `bench {}`, the other of `bench {}`",
             a.kind, b.kind
         );
-        return Err(ErrorReport::new(Code::BadRequest, what, why)
+        return Err(Code::BadRequest
+            .error(what, why)
             .next("compare two results of the same verb")
             .into());
     }
@@ -118,7 +119,8 @@ fn read(path: &Path) -> Result<Report, Failure> {
     const LEN_MAX: u64 = 1 << 20;
     let text = twinblk_host::input_file::read_argument(path, LEN_MAX).map_err(|error| {
         let what = format!("{} cannot be used", path.display());
-        ErrorReport::new(Code::DeviceUnusable, what, error.cause.to_string())
+        Code::DeviceUnusable
+            .error(what, error.cause.to_string())
             .next("name a file that `twinadm bench --export-json FILE` has written")
     })?;
     serde_json::from_str(&text.text)
@@ -129,7 +131,8 @@ fn read(path: &Path) -> Result<Report, Failure> {
         })
         .map_err(|why| {
             let what = format!("{} is not a result of `twinadm bench`", path.display());
-            ErrorReport::new(Code::BadRequest, what, why)
+            Code::BadRequest
+                .error(what, why)
                 .next("to create one: twinadm bench disk PATH --export-json FILE")
                 .into()
         })
@@ -142,6 +145,7 @@ fn export(path: Option<&Path>, text: &str) -> Result<(), Failure> {
 
 fn unusable(path: &Path, error: &std::io::Error) -> ErrorReport {
     let what = format!("{} cannot be used", path.display());
-    ErrorReport::new(Code::DeviceUnusable, what, error.to_string())
+    Code::DeviceUnusable
+        .error(what, error.to_string())
         .next("name a file or device that can be opened with direct I/O, or a new file beside it")
 }

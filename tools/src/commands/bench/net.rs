@@ -15,7 +15,6 @@ const COMPRESS: &str = "compression could up to double large writes and resyncs 
                         lengths through TLS: twinadm set net.compression=lz4";
 
 /// Whether the link is slow enough for `[net] compression` to pay.
-#[allow(clippy::cast_precision_loss, reason = "the constant is exact")]
 pub(super) fn would_compression_pay(found: &NetReport) -> bool {
     found.replicates && found.throughput.bytes_per_second() < Compression::LINK_RATE_MAX as f64
 }
@@ -31,7 +30,6 @@ pub(super) fn report(found: &NetReport, machine: Option<Machine>, advises: bool)
     Report::new("net", way(found), machine, cases, verdict)
 }
 
-#[allow(clippy::cast_precision_loss, reason = "figures for people")]
 fn case(name: &str, found: &NetCase) -> Case {
     Case {
         name: name.to_owned(),

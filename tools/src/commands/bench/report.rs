@@ -77,10 +77,6 @@ impl Machine {
 }
 
 impl Case {
-    #[allow(
-        clippy::cast_precision_loss,
-        reason = "figures for people, exact to a thousandth"
-    )]
     pub(super) fn of(name: &str, block_len: usize, depth: usize, measured: &Measured) -> Self {
         let operations = measured.latencies.total();
         let per_second = operations as f64 / measured.time.as_secs_f64().max(f64::EPSILON);

@@ -86,11 +86,10 @@ pub(crate) fn volume(context: &Context, arguments: &cli::BenchVolume) -> Result<
     }
     if !context.yes {
         let what = format!("{name} is not measured until you confirm it");
-        return Err(
-            ErrorReport::new(Code::NeedsYes, what, plan(&label, &peer).join("; "))
-                .next(format!("twinadm bench volume {label} --yes"))
-                .into(),
-        );
+        return Err(Code::NeedsYes
+            .error(what, plan(&label, &peer).join("; "))
+            .next(format!("twinadm bench volume {label} --yes"))
+            .into());
     }
     let (socket, export) =
         export_of(selected).ok_or_else(|| missing("the export of the volume"))?;
@@ -142,9 +141,8 @@ pub(crate) fn volume(context: &Context, arguments: &cli::BenchVolume) -> Result<
 /// The name of the peer, if the volume can be measured from `node` now.
 fn check(resource: &ResourceStatus, node: &str) -> Result<String, ErrorReport> {
     let name = &resource.name;
-    let refusing = |id, why: String| {
-        ErrorReport::new(id, format!("{name} cannot be measured from {node}"), why)
-    };
+    let refusing =
+        |id: Code, why: String| id.error(format!("{name} cannot be measured from {node}"), why);
     if !resource.up {
         let report = refusing(Code::NotUp, "it is not up here".to_owned());
         return Err(report.next(format!("twinadm up {name}")));

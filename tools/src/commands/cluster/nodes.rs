@@ -164,7 +164,7 @@ pub(crate) fn check_name(context: &Context, name: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let why = format!("the nodes are {}", names.join(", "));
-    let report = ErrorReport::new(Code::NoSuchNode, format!("there is no node {name}"), why);
+    let report = Code::NoSuchNode.error(format!("there is no node {name}"), why);
     Err(report.next("name one of them").into())
 }
 
@@ -190,7 +190,7 @@ pub(crate) fn at(context: &Context, node: &str) -> Result<Context, Failure> {
     match &context.node {
         Some(other) if other != node => {
             let what = format!("two nodes are named: {node} and, by --node, {other}");
-            let report = ErrorReport::new(Code::NoSuchNode, what, "the command is for one node");
+            let report = Code::NoSuchNode.error(what, "the command is for one node");
             Err(report.next("leave --node out").into())
         }
         _ => Ok(context.at(node)),

@@ -64,7 +64,7 @@ pub(crate) fn test(context: &Context) -> Result<u8, Failure> {
         failed.len(),
         all.len()
     );
-    Err(ErrorReport::new(Code::NotNotified, what, line(first)).into())
+    Err(Code::NotNotified.error(what, line(first)).into())
 }
 
 fn test_node(context: &Context, node: &str) -> Result<Vec<TestDelivery>, ErrorReport> {

@@ -54,7 +54,7 @@ fn wait(context: &Context, name: &str) -> Result<(), ErrorReport> {
         if wait.pause().is_err() {
             let what = format!("{name} is still being compared");
             let why = "the time of --timeout is over; the verify continues";
-            return Err(ErrorReport::new(Code::TimedOut, what, why));
+            return Err(Code::TimedOut.error(what, why));
         }
     }
 }
@@ -97,7 +97,7 @@ fn conclude(context: &Context, name: &str, found: &[(u16, LastVerify)]) -> Resul
     let compared = size(sum(found, |it| it.checked_bytes));
     if sum(found, LastVerify::unrepaired_bytes) > 0 {
         let what = format!("the replicas of {name} differ");
-        let report = ErrorReport::new(Code::ReplicasDiffer, what, difference(found));
+        let report = Code::ReplicasDiffer.error(what, difference(found));
         return Err(report.next(format!(
             "find out which copy is good; if it is that of the Primary, NODE: twinadm verify {name} --repair --keep \
              NODE"
@@ -152,7 +152,8 @@ fn difference(found: &[(u16, LastVerify)]) -> String {
 
 fn unfinished(name: &str, why: &str) -> ErrorReport {
     let what = format!("the verify of {name} did not finish");
-    ErrorReport::new(Code::VerifyUnfinished, what, why)
+    Code::VerifyUnfinished
+        .error(what, why)
         .next(format!("twinadm verify {name}, once both are up to date"))
 }
 

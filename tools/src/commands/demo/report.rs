@@ -114,7 +114,7 @@ impl Reporter {
     /// Reports that there is no verdict; returns the exit code.
     pub(super) fn failed(&mut self, error: &TestError) -> u8 {
         let what = "the demo ended before its verdict";
-        let mut report = ErrorReport::new(Code::DemoUnfinished, what, error.to_string());
+        let mut report = Code::DemoUnfinished.error(what, error.to_string());
         if matches!(error, TestError::NoProgram { .. }) {
             // Nothing has run, so there are no logs to point to.
             let install = "install twinblk, which has the daemons, in the same way as twinblk-tools: by apt or by cargo";
@@ -399,7 +399,7 @@ mod tests {
 
     #[test]
     fn an_error_is_json_where_the_verdict_would_be() {
-        let report = ErrorReport::new(Code::DemoUnfinished, "it ended", "no disk");
+        let report = Code::DemoUnfinished.error("it ended", "no disk");
         let text = |json| Reporter::new(json, String::new()).error(&report);
         let value: serde_json::Value = serde_json::from_str(&text(true)).unwrap();
         assert_eq!(value["error"]["id"], "E1008");

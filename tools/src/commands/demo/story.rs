@@ -11,9 +11,8 @@ use testkit::cluster::{
 };
 use testkit::error::TestError;
 use testkit::pattern::BLOCK_LEN;
-use testkit::wait;
 use testkit::writer::{Plan, Writer};
-use testkit::{Random, verdict};
+use testkit::{Random, verdict, wait};
 use twinblk_api::{LastResync, ResourceStatus, Status};
 
 use super::report::{Outcome, Reporter, grouped, mebibytes};

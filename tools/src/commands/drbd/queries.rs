@@ -144,7 +144,7 @@ pub(crate) fn cstate(context: &Context, arguments: &cli::Selected) -> Result<u8,
     match &arguments.selector.resource {
         Some(name) if status.resources.iter().any(|it| !it.up) => {
             let what = format!("{name} is not up on {}", status.node);
-            let report = ErrorReport::new(Code::NotUp, what, "it has no connection here");
+            let report = Code::NotUp.error(what, "it has no connection here");
             Err(report.next(format!("twinadm up {name}")).into())
         }
         _ => Ok(exit::OK),

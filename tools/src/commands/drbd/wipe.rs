@@ -54,7 +54,7 @@ fn attached_disks<'r>(
         let what = format!("DRBD's metadata of {name} is kept on {node}");
         let why = "the resource must be up here, with a disk that is UpToDate";
         let next = format!("twinadm up {name} && twinadm wait-sync {name}");
-        ErrorReport::new(Code::NotUp, what, why).next(next)
+        Code::NotUp.error(what, why).next(next)
     })
 }
 
@@ -74,7 +74,7 @@ fn wipe_disk(context: &Context, disk: &Path, size: u64) -> Result<Option<String>
     if !context.agrees(&step) {
         let what = format!("DRBD's metadata on {path} is kept: this was not confirmed");
         let why = "without it, going back to DRBD needs new metadata and a full resync";
-        let report = ErrorReport::new(Code::NeedsYes, what, why);
+        let report = Code::NeedsYes.error(what, why);
         return Err(report.next("run the same command with --yes"));
     }
     let erase = || {

@@ -17,7 +17,8 @@ pub(super) fn state(context: &Context, arguments: &GuestState) -> Result<u8, Fai
         resources.find(|resource| resource.guest.iter().any(|guest| guest.domain == *domain));
     let resource = resource.ok_or_else(|| {
         let what = format!("{domain} is not a protected guest");
-        ErrorReport::new(Code::NoSuchResource, what, "no guest table names it")
+        Code::NoSuchResource
+            .error(what, "no guest table names it")
             .next("twinadm guest list")
     })?;
 

@@ -8,10 +8,9 @@ mod pages;
 #[cfg(test)]
 mod reference;
 
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use clap::CommandFactory;
 use serde_json::json;
@@ -105,7 +104,7 @@ pub(crate) fn help(context: &Context, arguments: &cli::Help) -> Result<u8, Failu
     };
     let Some(text) = text else {
         let what = format!("there is no verb and no error `{}`", topic.join(" "));
-        let report = ErrorReport::new(Code::BadCommandLine, what, "");
+        let report = Code::BadCommandLine.error(what, "");
         return Err(report.next("twinadm help all").into());
     };
     context.put(&text)?;

@@ -123,7 +123,7 @@ pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, 
         if !context.yes {
             let what = format!("the metadata of {label} in {shown} is not erased without --yes");
             let why = format!("this would be lost: {}", plan.lost);
-            return Err(ErrorReport::new(Code::NeedsYes, what, why).into());
+            return Err(Code::NeedsYes.error(what, why).into());
         }
         let erased = wipe::erase(&lock, seen.area.0, &plan).map_err(failed)?;
         context.tell(&format!(

@@ -5,12 +5,11 @@ use std::time::Duration;
 use twinblk_api::exit;
 use twinblk_host::wait::FOREVER;
 
-use crate::cli;
 use crate::cli::selector::Selector;
-use crate::client;
 use crate::client::orders::selected;
 use crate::context::{Context, Failure, Output};
 use crate::render::event::{EventForm, EventPrinter};
+use crate::{cli, client};
 use twinblk_host::rpc;
 
 /// Prints events until the daemon goes away or, with `--now`, the snapshot is complete.

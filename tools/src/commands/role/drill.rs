@@ -49,9 +49,7 @@ pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Resul
             "twinadm drill isolate {node} --for {}ms --yes",
             time.as_millis()
         );
-        return Err(ErrorReport::new(Code::NeedsYes, what, why)
-            .next(next)
-            .into());
+        return Err(Code::NeedsYes.error(what, why).next(next).into());
     }
     // A drill speaks to both data nodes, whichever one `--node` names.
     let at = |node: &str| context.at(node);
@@ -102,7 +100,7 @@ pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Resul
     let name = &late.resource;
     let what = format!("the drill is over, but {name} is not in sync yet");
     let why = "its replicas were not equal in time: see what its resync waits for";
-    let report = ErrorReport::new(Code::TimedOut, what, why);
+    let report = Code::TimedOut.error(what, why);
     Err(report.next(format!("twinadm status {name}")).into())
 }
 
@@ -123,7 +121,7 @@ fn check_duration(report: &WhatIfReport, time: Duration) -> Result<(), ErrorRepo
         report.node,
         takeover.as_secs_f64()
     );
-    let report = ErrorReport::new(Code::DrillRefused, format!("{name} is not cut off"), why);
+    let report = Code::DrillRefused.error(format!("{name} is not cut off"), why);
     Err(report.next(format!("twinadm drill isolate {name} --for {needed}s")))
 }
 
@@ -133,12 +131,12 @@ fn failure(told: &Told, left: &str) -> Option<ErrorReport> {
     if told.outcome == Outcome::NotTakenOver {
         let what = format!("the drill is over, but {left} has not taken {name} over");
         let why = "the takeover was refused, or took longer than the drill";
-        let report = ErrorReport::new(Code::TimedOut, what, why);
+        let report = Code::TimedOut.error(what, why);
         return Some(report.next(format!("twinadm history {name} --node {left}")));
     }
     told.guest_is_down.then(|| {
         let what = format!("the drill is over, but the guest of {name} does not run");
-        let report = ErrorReport::new(Code::GuestNotStarted, what, "it ran before the drill");
+        let report = Code::GuestNotStarted.error(what, "it ran before the drill");
         report.next(format!("twinadm status {name} --node {left}"))
     })
 }

@@ -184,21 +184,21 @@ pub(crate) fn resolve(context: &Context, arguments: &cli::Resolve) -> Result<u8,
     let sides = sides(context, name)?;
     let what = format!("refusing `split-brain resolve {name} --keep {keep}`");
     let Some(kept) = sides.iter().find(|side| side.node == *keep) else {
-        let report = ErrorReport::new(Code::NoSuchPart, what, format!("{keep} holds no replica"));
+        let report = Code::NoSuchPart.error(what, format!("{keep} holds no replica"));
         return Err(report.into());
     };
     let Some(other) = sides.iter().find(|side| side.node != *keep) else {
-        let report = ErrorReport::new(Code::NoSuchPart, what, "there is no other replica");
+        let report = Code::NoSuchPart.error(what, "there is no other replica");
         return Err(report.into());
     };
     if !diverged(&sides) {
         let why = "the two replicas are not known to have different histories";
-        let report = ErrorReport::new(Code::Unrelated, what, why);
+        let report = Code::Unrelated.error(what, why);
         return Err(report.next(format!("twinadm status {name}")).into());
     }
     if !kept.is_primary() {
         let why = format!("{keep} is not Primary, so nothing can be copied from it");
-        let mut report = ErrorReport::new(Code::NoPrimary, what, why);
+        let mut report = Code::NoPrimary.error(what, why);
         if other.is_primary() {
             report = report.next(format!("twinadm secondary {name} --node {}", other.node));
         }
@@ -292,7 +292,7 @@ mod tests {
     fn a_side_that_does_not_answer_is_named() {
         let gone = Side {
             node: "kvm-a".to_owned(),
-            said: Err(ErrorReport::new(Code::NodeUnreachable, "no route", "")),
+            said: Err(Code::NodeUnreachable.error("no route", "")),
         };
         let text = text("vm-web", &[side("kvm-b", Role::Primary, true, 0), gone]);
         assert!(text.contains("kvm-a does not answer: no route"), "{text}");

@@ -117,5 +117,5 @@ fn guestfish(dir: &Directory, manifest: &Manifest, words: &[OsString]) -> Comman
 
 fn not_started(error: &io::Error) -> ErrorReport {
     let what = format!("{GUESTFISH} cannot be started");
-    ErrorReport::new(Code::SystemRefused, what, error.to_string())
+    Code::SystemRefused.error(what, error.to_string())
 }

@@ -39,6 +39,6 @@ pub(super) fn skew(context: &Context, resource: &ResourceStatus) -> Option<Error
         let what = format!("the clocks of the hosts differ by {}", duration(seconds));
         let why =
             "the Primary's clock dates the backups, so only that host makes the scheduled ones";
-        ErrorReport::new(Code::ClocksDiffer, what, why)
+        Code::ClocksDiffer.error(what, why)
     })
 }

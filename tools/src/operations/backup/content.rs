@@ -9,8 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nix::fcntl::OFlag;
 use twinblk_api::{Code, ErrorReport};
-use twinblk_host::image;
-use twinblk_host::system_error;
+use twinblk_host::{image, system_error};
 
 use super::copy::Content;
 use super::error::Result;
@@ -92,12 +91,12 @@ impl Export {
     }
 
     fn unreadable(&self, error: &io::Error) -> ErrorReport {
-        ErrorReport::new(
-            Code::BackupRefused,
-            format!("cannot read volume {}", self.volume),
-            error.to_string(),
-        )
-        .next("twinadm status shows the state of its disks")
+        Code::BackupRefused
+            .error(
+                format!("cannot read volume {}", self.volume),
+                error.to_string(),
+            )
+            .next("twinadm status shows the state of its disks")
     }
 }
 

@@ -188,7 +188,8 @@ impl Backup<'_> {
             format!("{path} is not for {name}"),
             format!("it has backups of {owner}"),
         );
-        let report = ErrorReport::new(Code::BackupForeign, what, why)
+        let report = Code::BackupForeign
+            .error(what, why)
             .next("choose another directory, with --to or in the [backup] table");
         Err(match owner.is_adoptable() {
             true => report.next(how_to_adopt(name, &path)),

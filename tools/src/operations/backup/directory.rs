@@ -96,7 +96,7 @@ impl Directory {
         let found = fs::read_dir(path).and_then(|_| fs::canonicalize(path));
         let path = found.map_err(|error| {
             let what = format!("cannot read the directory {}", path.display());
-            ErrorReport::new(Code::NoSuchBackup, what, error.to_string())
+            Code::NoSuchBackup.error(what, error.to_string())
         })?;
         Ok(Self { path, lock: None })
     }
@@ -359,7 +359,7 @@ fn not_locked(dir: &Path, errno: Errno) -> ErrorReport {
         Errno::EWOULDBLOCK | Errno::EACCES => {
             let what = format!("{} is in use", dir.display());
             let why = "a backup, verify or restore runs there, on this host or another";
-            ErrorReport::new(Code::BackupBusy, what, why).steps([
+            Code::BackupBusy.error(what, why).steps([
                 "wait for it to end, then run the command again",
                 "or end that twinadm; a scheduled backup is repeated later",
             ])

@@ -28,7 +28,7 @@ pub(super) fn printable(text: &str) -> String {
 /// A file of a backup is not what was written.
 pub(super) fn damaged(path: &Path, why: impl Display) -> ErrorReport {
     let what = format!("{} is damaged", path.display());
-    ErrorReport::new(Code::BackupDamaged, what, printable(&why.to_string()))
+    Code::BackupDamaged.error(what, printable(&why.to_string()))
 }
 
 /// Tells damage, the inner error, from a failure that says nothing about the backup.
@@ -63,7 +63,7 @@ pub(crate) enum WriteError {
 impl WriteError {
     pub(super) fn new(path: &Path, error: &io::Error) -> Self {
         let what = format!("cannot write {}", path.display());
-        let report = ErrorReport::new(Code::BackupUnwritable, what, error.to_string());
+        let report = Code::BackupUnwritable.error(what, error.to_string());
         let prune = "free some space there; to drop old backups: twinadm backup prune DIR --keep N";
         match error.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Self::Full(report.next(prune)),
@@ -87,5 +87,5 @@ impl From<WriteError> for ErrorReport {
 /// There is no consistent image of the resource to back up.
 pub(super) fn refused(resource: &str, why: impl Into<String>) -> ErrorReport {
     let what = format!("{resource} is not backed up");
-    ErrorReport::new(Code::BackupRefused, what, why)
+    Code::BackupRefused.error(what, why)
 }

@@ -18,7 +18,7 @@ pub(super) fn numbers(dir: &Directory) -> Result<Vec<u32>> {
     if numbers.is_empty() {
         let what = format!("{} has no backups", dir.path.display());
         let why = "no file there has a name such as backup-000001.json";
-        return Err(ErrorReport::new(Code::NoSuchBackup, what, why));
+        return Err(Code::NoSuchBackup.error(what, why));
     }
     Ok(numbers)
 }
@@ -150,5 +150,5 @@ pub(super) fn warn_of_damage(
         "check the target's disks; to see which backups are good: twinadm backup verify {}",
         quoted(&dir.path.to_string_lossy())
     );
-    context.tell_warning(&ErrorReport::new(Code::BackupDegraded, what, why).next(next));
+    context.tell_warning(&Code::BackupDegraded.error(what, why).next(next));
 }

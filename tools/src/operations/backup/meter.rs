@@ -7,11 +7,10 @@ use twinblk_host::wait::Wait;
 
 use super::error::Result;
 use super::verifier::Advance;
-use crate::context::Context;
 use crate::context::clock::{POLL, now};
-use crate::context::interrupt;
 use crate::context::liveness::Waiting;
 use crate::context::progress::CopyProgress;
+use crate::context::{Context, interrupt};
 
 /// After a pause of this length, the daemon could take the copy for stalled.
 const LONG_PAUSE: Duration = Duration::from_secs(10);
@@ -53,7 +52,7 @@ impl<'a> Meter<'a> {
             let why = "the earlier backups are unchanged";
             return Err(ErrorReport {
                 exit: exit::INTERRUPTED,
-                ..ErrorReport::new(Code::BackupRefused, "the backup was interrupted", why)
+                ..Code::BackupRefused.error("the backup was interrupted", why)
             });
         }
         if self.done < self.total && now() >= self.shown + POLL {

@@ -78,7 +78,8 @@ pub(super) fn choose(dir: &Directory, at: Option<&str>) -> Result<Manifest> {
         None => format!("all are newer than {at}"),
     };
     let what = format!("{path} has no such backup");
-    Err(ErrorReport::new(Code::NoSuchBackup, what, why)
+    Err(Code::NoSuchBackup
+        .error(what, why)
         .next(format!("twinadm backup list {}", quoted(&path))))
 }
 
@@ -95,7 +96,8 @@ fn check_time(dir: &Directory, chosen: &Manifest, at: &str) -> Result<()> {
         "a clock was wrong: backup {} is dated {}, but was made after backup {}, which is dated {}",
         chosen.number, chosen.time, older.number, older.time
     );
-    Err(ErrorReport::new(Code::BackupTimeInDoubt, what, why)
+    Err(Code::BackupTimeInDoubt
+        .error(what, why)
         .next(format!(
             "list them in order: twinadm backup list {}",
             quoted(&dir.path.to_string_lossy())

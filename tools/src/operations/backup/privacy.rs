@@ -128,7 +128,7 @@ pub(super) fn check(dir: &Path, file: &File) -> Result<()> {
         top.display(),
         facts.remedy()
     );
-    Err(ErrorReport::new(Code::BackupExposed, what, why).next(next))
+    Err(Code::BackupExposed.error(what, why).next(next))
 }
 
 #[cfg(test)]

@@ -244,13 +244,10 @@ impl Backup {
         let path = dir.path.to_string_lossy();
         let warning = claimant.foreign_owner(&manifests).map(|owner| {
             let what = format!("{name} cannot be backed up into {path}");
-            ErrorReport::new(
-                Code::BackupsNotAdopted,
-                what,
-                format!("it has backups of {owner}"),
-            )
-            .next(how_to_adopt(name, &path))
-            .next("in a drill, or beside the other one, use another directory")
+            Code::BackupsNotAdopted
+                .error(what, format!("it has backups of {owner}"))
+                .next(how_to_adopt(name, &path))
+                .next("in a drill, or beside the other one, use another directory")
         });
         Ok((title, warning))
     }

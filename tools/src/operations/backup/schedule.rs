@@ -106,7 +106,8 @@ pub(super) fn hold_configured_mounts(
         let why = format!(
             "the configuration of {name} cannot be read, so it is not known what must be mounted there"
         );
-        return Err(ErrorReport::new(Code::DirectoryUnusable, what, why)
+        return Err(Code::DirectoryUnusable
+            .error(what, why)
             .next("correct the errors that this shows: twinadm check")
             .next("or, if its storage is mounted, add --yes"));
     }
@@ -137,7 +138,7 @@ fn hold_mount(point: &Path) -> Result<fs::ReadDir> {
     };
     open(point).map_err(|error| {
         let point = point.to_string_lossy();
-        ErrorReport::new(Code::DirectoryUnusable, format!("cannot use {point}"), error.to_string()).next(format!(
+        Code::DirectoryUnusable.error( format!("cannot use {point}"), error.to_string()).next(format!(
             "mount {}; if the directory belongs on another filesystem, name that as `mount-point` in [backup], such as \"/\"",
             quoted(&point)
         ))

@@ -8,8 +8,7 @@ use twinblk_api::{
     SnapshotHosts, SnapshotInfo, SnapshotKind, Status,
 };
 use twinblk_host::files::try_reflink;
-use twinblk_host::lvm;
-use twinblk_host::rpc;
+use twinblk_host::{lvm, rpc};
 use twinblk_policy::guests::condition::Action;
 
 use super::content::Export;
@@ -216,11 +215,8 @@ impl<'a> Snapshots<'a> {
             return Err(failure);
         }
         let what = format!("this backup of {} is only crash-consistent", self.resource);
-        let warning = ErrorReport::new(
-            Code::BackupDegraded,
-            what,
-            format!("{}: {}", failure.what, failure.why),
-        );
+        let warning =
+            Code::BackupDegraded.error(what, format!("{}: {}", failure.what, failure.why));
         self.context
             .tell_warning(&warning.next("check the agent in the guest"));
         Ok(Consistency::Crash)

@@ -153,11 +153,7 @@ impl BackupWriter<'_> {
                     "a rollback or restore has left {name}/{} half written",
                     source.volume
                 );
-                return Err(ErrorReport::new(
-                    Code::HalfWritten,
-                    format!("{name} is not backed up"),
-                    why,
-                ));
+                return Err(Code::HalfWritten.error(format!("{name} is not backed up"), why));
             }
         }
         let total = volumes

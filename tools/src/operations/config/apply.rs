@@ -140,12 +140,14 @@ fn send_file(context: &Context, resource: &str, dry_run: bool) -> Result<(), Err
         let node = &peer.node;
         let what = format!("the file of {resource} cannot be sent to {node}");
         if peer.delivery != Delivery::Reached {
-            return Err(ErrorReport::new(Code::NodeUnreachable, what, "it is away")
+            return Err(Code::NodeUnreachable
+                .error(what, "it is away")
                 .next(format!("when {node} is back, run the command again")));
         }
         if let Some(file) = peer.kept.first() {
             let why = format!("{file} was edited there, and not applied");
-            return Err(ErrorReport::new(Code::FilesConflict, what, why)
+            return Err(Code::FilesConflict
+                .error(what, why)
                 .next(format!(
                     "to keep that edit: twinadm apply {resource} --node {node}"
                 ))

@@ -64,7 +64,8 @@ impl Disruption {
         let why = format!(
             "the restart took {seconds:.1} s; guests that were killed lose their memory, and boot again"
         );
-        let mut report = ErrorReport::new(Code::RestartDisrupted, what, why)
+        let mut report = Code::RestartDisrupted
+            .error(what, why)
             .next(format!("twinadm history {first}"));
         if !self.moved.is_empty() {
             report = report.next(format!("to move it back: twinadm move {first} {node}"));

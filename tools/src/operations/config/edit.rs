@@ -170,7 +170,7 @@ impl ConfigFile {
         if now.original != self.original {
             let what = format!("{} cannot be written", now.path.display());
             let why = format!("somebody else has changed {name} meanwhile");
-            return Err(ErrorReport::new(Code::Busy, what, why).next("run the command again"));
+            return Err(Code::Busy.error(what, why).next("run the command again"));
         }
         now.check()?;
         editor.write(&now.path, &text)?;
@@ -228,7 +228,7 @@ pub(crate) fn take_out(config_dir: &Path, name: &str) -> Result<Vec<String>, Err
 
 fn by_hand(name: &str, why: &str) -> ErrorReport {
     let what = format!("{name} is not taken out of the files");
-    ErrorReport::new(Code::PartFailed, what, why).next(format!(
+    Code::PartFailed.error(what, why).next(format!(
         "delete everything with resource.{name} yourself, then: twinadm adjust {name}"
     ))
 }
@@ -295,7 +295,7 @@ pub(crate) fn first_error(found: &[Diagnostic]) -> ErrorReport {
     let error = found.iter().find(|it| !it.id.is_warning());
     let unnamed = || {
         let what = "the configuration is not valid";
-        ErrorReport::new(Code::ConfigSyntax, what, "twinadm check says why")
+        Code::ConfigSyntax.error(what, "twinadm check says why")
     };
     error.map_or_else(unnamed, ErrorReport::from)
 }

@@ -79,7 +79,7 @@ pub(super) fn restart(context: &Context) -> Result<Restarted, ErrorReport> {
     }
     if let Some(problem) = still_paused(&status_before, &status) {
         let what = format!("{node} runs again, but a guest does not");
-        let report = ErrorReport::new(Code::RestartDisrupted, what, problem.what.clone());
+        let report = Code::RestartDisrupted.error(what, problem.what.clone());
         return Err(report.next(format!("twinadm status --node {node}")));
     }
     let earlier = match before.version == version {
@@ -179,7 +179,7 @@ fn wait_for_the_next(
     Wait::new(deadline).retry(|_| true, ask).map_err(|error| {
         let what = format!("{} is not back on {}", before.program, before.node);
         let why = error.map_or("it has not ended yet".to_owned(), |error| error.why);
-        let report = ErrorReport::new(Code::DaemonGone, what, why);
+        let report = Code::DaemonGone.error(what, why);
         report.next("read its log, and start it if it is not running")
     })
 }
@@ -213,11 +213,13 @@ fn not_served(missing: &[String]) -> ErrorReport {
     let Some(first) = missing.first() else {
         let why =
             "it does not answer a request for its status, or has not found or thawed its guests";
-        return ErrorReport::new(Code::TimedOut, "the daemon is not ready yet", why);
+        return Code::TimedOut.error("the daemon is not ready yet", why);
     };
     let what = format!("{} is not served again yet", missing.join(", "));
     let why = "the daemon is back, but no node is Primary";
-    ErrorReport::new(Code::TimedOut, what, why).next(format!("twinadm why {first}"))
+    Code::TimedOut
+        .error(what, why)
+        .next(format!("twinadm why {first}"))
 }
 
 /// The resources that have no Primary. One that does not exist any more is among them.

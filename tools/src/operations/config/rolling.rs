@@ -90,13 +90,13 @@ impl Trouble {
             ),
             Self::NewProblem { node, problem } => {
                 let what = format!("{node} reports a new problem, {}", problem.id);
-                let report = ErrorReport::new(Code::RestartRefused, what, &problem.what);
+                let report = Code::RestartRefused.error(what, &problem.what);
                 return report
                     .steps(&problem.next)
                     .next("if the next node may get this problem, too, run the command again");
             }
         };
-        ErrorReport::new(Code::RestartRefused, what, why).next(next)
+        Code::RestartRefused.error(what, why).next(next)
     }
 }
 
@@ -213,10 +213,9 @@ fn survey(context: &Context) -> Result<Vec<Status>, ErrorReport> {
     nodes.push(own);
     if nodes.iter().any(Status::is_cluster_stopped) {
         let why = "the cluster is stopped, and a restart would start its guests";
-        return Err(
-            ErrorReport::new(Code::RestartRefused, "no daemon is restarted", why)
-                .next("if they may run: twinadm cluster start"),
-        );
+        return Err(Code::RestartRefused
+            .error("no daemon is restarted", why)
+            .next("if they may run: twinadm cluster start"));
     }
     let arbitrator = nodes
         .iter()
@@ -250,7 +249,7 @@ pub(super) fn check_rollable(changes: &[ConfigChange]) -> Result<(), ErrorReport
     let while_running = key
         .ends_with(".address")
         .then(|| format!("with the old value in the files, and no other keys: twinadm set {key} ADDRESS --restart"));
-    Err(ErrorReport::new(Code::RestartRefused, what, why)
+    Err(Code::RestartRefused.error( what, why)
         .steps(while_running)
         .next("apply it without --restart, stop the guests and the daemons of all nodes, and then start them"))
 }

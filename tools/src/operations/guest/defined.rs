@@ -63,7 +63,8 @@ pub(crate) fn check_no_snapshot(libvirt: &Libvirt, disk: &Path) -> Result<(), Er
         let why = format!(
             "since a snapshot {domain} writes to {file}, and {disk} has the data from before it"
         );
-        return Err(ErrorReport::new(Code::GuestDiskUnfit, what, why)
+        return Err(Code::GuestDiskUnfit
+            .error(what, why)
             .next(format!(
                 "to merge both, with {domain} shut off: qemu-img commit {}",
                 quoted(&file)
@@ -85,7 +86,8 @@ pub(crate) fn check_not_saved(libvirt: &Libvirt, disk: &Path) -> Result<(), Erro
                 "{domain} was saved while it used this disk, and will use it again when it is started"
             );
             let domain = quoted(&domain);
-            return Err(ErrorReport::new(Code::DeviceInUse, what, why)
+            return Err(Code::DeviceInUse
+                .error(what, why)
                 .next(format!("virsh start {domain}, then shut it down"))
                 .next(format!(
                     "or, to discard its memory: virsh managedsave-remove {domain}"

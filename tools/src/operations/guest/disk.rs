@@ -53,12 +53,12 @@ impl<'a> Found<'a> {
         let definition = libvirt.domain(domain).xml(Xml::Editable)?;
         check_xml(&definition).map_err(|error| {
             let what = format!("the definition of {domain} cannot be read");
-            ErrorReport::new(Code::LibvirtFailed, what, error.to_string())
+            Code::LibvirtFailed.error(what, error.to_string())
         })?;
         let Some(defined) = disk_of(&definition, &disk.target) else {
             let what = format!("{domain} has no disk {}", disk.target);
             let why = "its definition names no such target";
-            let report = ErrorReport::new(Code::NoSuchGuest, what, why);
+            let report = Code::NoSuchGuest.error(what, why);
             return Err(report.next(format!("virsh domblklist {}", quoted(domain))));
         };
         let running = match libvirt.domain(domain).condition()? {
@@ -299,7 +299,7 @@ pub(crate) fn check_name(domain: &str) -> Result<(), ErrorReport> {
 }
 
 pub(crate) fn unfit(what: &str, why: &str) -> ErrorReport {
-    ErrorReport::new(Code::GuestDiskUnfit, what, why)
+    Code::GuestDiskUnfit.error(what, why)
 }
 
 /// Shows the progress of the copy on a terminal, and lets Ctrl-C cancel it.

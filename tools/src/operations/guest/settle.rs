@@ -36,10 +36,9 @@ pub(crate) fn settle(
         .any(|halted| halted == domain)
     {
         let why = "it is frozen, or paused until it has its disks again";
-        return Err(
-            ErrorReport::new(Code::GuestHalted, format!("{domain} is left as it is"), why)
-                .next("it continues by itself; to see what it waits for: twinadm status"),
-        );
+        return Err(Code::GuestHalted
+            .error(format!("{domain} is left as it is"), why)
+            .next("it continues by itself; to see what it waits for: twinadm status"));
     }
     // libvirt answers nothing about a domain while it waits for its QEMU to exit, which it does for up to 40 s.
     let patient = libvirt.patient().domain(domain);
@@ -64,7 +63,7 @@ pub(crate) fn settle(
         }
         if wait.pause().is_err() {
             let what = format!("{domain} is left as it is");
-            let report = ErrorReport::new(Code::TimedOut, what, "it is still shutting down");
+            let report = Code::TimedOut.error(what, "it is still shutting down");
             return Err(report.next("run the command again, or give it a longer --timeout"));
         }
     }
@@ -129,7 +128,8 @@ fn is_unconnected(export: &Export, resources: &[ResourceStatus]) -> bool {
 fn reconnect(context: &Context, libvirt: &Libvirt, domain: &str) -> Result<(), ErrorReport> {
     let refusal = |why: String| {
         let what = format!("{domain} has lost the connection to a disk");
-        ErrorReport::new(Code::LibvirtFailed, what, why)
+        Code::LibvirtFailed
+            .error(what, why)
             .next("the daemon's log says why it refuses a client: journalctl -u twinblkd")
             .next(format!(
                 "a new start connects it again: virsh shutdown {0}; then: virsh start {0}",

@@ -102,7 +102,8 @@ pub(crate) fn check_no_other_guest(
     };
     let what = format!("{} stays as it is", found.name());
     let why = format!("{place} is the disk of {other}");
-    Err(ErrorReport::new(Code::DiskOfOthers, what, why)
+    Err(Code::DiskOfOthers
+        .error(what, why)
         .next("name the right disk")
         .next(format!(
             "if {other} is never started again with it: run the same command with --yes"
@@ -144,7 +145,7 @@ fn used_twice(found: &Found<'_>, place: &str) -> ErrorReport {
         "name the right disk: virsh domblklist {}",
         quoted(&found.disk.domain)
     );
-    ErrorReport::new(Code::DiskOfOthers, what, why).next(list)
+    Code::DiskOfOthers.error(what, why).next(list)
 }
 
 /// Refuses a resource that is not served here, is in use, has another length than the disk, or holds data.
@@ -195,7 +196,7 @@ pub(crate) fn check_resource(
         true => Ok(()),
         false => {
             let why = format!("{export} holds data, which would be lost");
-            let report = ErrorReport::new(Code::NeedsYes, what, why);
+            let report = Code::NeedsYes.error(what, why);
             Err(report.next(format!(
                 "if nothing in {export} is needed: twinadm guest migrate-in {domain} {target} --into {export} \
                  --yes-lose={word}"
@@ -342,7 +343,7 @@ pub(super) fn look_at_place(
     if data.is_some() && typed != Some(path) {
         let why = format!("{shown} holds data, which would be lost");
         let next = format!("if nothing on it is needed: {again} --yes-overwrite={typable}");
-        return Err(ErrorReport::new(Code::DiskNotEmpty, what, why).next(next));
+        return Err(Code::DiskNotEmpty.error(what, why).next(next));
     }
     Ok(Destination::Unused)
 }

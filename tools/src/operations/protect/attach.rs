@@ -170,13 +170,10 @@ fn libvirt_guest<'a>(hosts: &'a Hosts<'_>, name: &str) -> Result<&'a GuestConfig
     let resource = local::resource(&hosts.config, name)?;
     libvirt_table(resource).ok_or_else(|| {
         let what = format!("{name} gets no further volume");
-        ErrorReport::new(
-            Code::NoSuchGuest,
-            what,
-            "it manages no libvirt guest to attach it to",
-        )
-        .next("protect its guest first: twinadm guest protect DOMAIN")
-        .next("or run the command without --attach")
+        Code::NoSuchGuest
+            .error(what, "it manages no libvirt guest to attach it to")
+            .next("protect its guest first: twinadm guest protect DOMAIN")
+            .next("or run the command without --attach")
     })
 }
 
@@ -207,7 +204,7 @@ fn target_for(domain: &Domain, resource: &str, number: u16) -> Result<String, Er
 
 fn no_further_disk(domain: &str, why: String) -> ErrorReport {
     let what = format!("{domain} gets no further disk");
-    ErrorReport::new(Code::GuestUnfit, what, why)
+    Code::GuestUnfit.error(what, why)
 }
 
 fn plug(

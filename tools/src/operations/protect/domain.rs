@@ -130,7 +130,7 @@ impl Domain {
 fn inventory(libvirt: &Libvirt, xml: &str) -> Result<Inventory, ErrorReport> {
     let unreadable = |why: &str| {
         let what = "the guest's definition cannot be read";
-        ErrorReport::new(Code::LibvirtFailed, what, why)
+        Code::LibvirtFailed.error(what, why)
     };
     let mut inventory = Inventory::of(xml).map_err(|error| unreadable(&error.to_string()))?;
     if inventory.uuid.is_empty() {

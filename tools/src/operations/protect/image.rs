@@ -108,11 +108,7 @@ impl Image {
 
     fn failed(&self, why: &str) -> ErrorReport {
         let what = format!("qemu-img failed on {}", self.path);
-        ErrorReport::new(
-            Code::LibvirtFailed,
-            what,
-            why.lines().next().unwrap_or("it printed no reason"),
-        )
+        Code::LibvirtFailed.error(what, why.lines().next().unwrap_or("it printed no reason"))
     }
 }
 

@@ -27,9 +27,9 @@ mod switchover;
 #[cfg(test)]
 mod tests;
 
-use replicator::types::{Failover, HostRequirement};
+use replicator::types::Failover;
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorReport, OperationKind, exit};
+use twinblk_api::{ErrorReport, HostRequirement, OperationKind, exit};
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::Xml;
 use twinblk_policy::guests::condition::Condition;
@@ -73,8 +73,6 @@ fn run_protect(
     let (context, name) = (hosts.context, &arguments.domain);
     survey::for_intake(hosts, &mut facts)?;
     let mut preparation = Preparation::survey(hosts, name)?;
-    let requirements = &mut facts.domain.defined.requirements;
-    requirements.retain(|it| matches!(it, HostRequirement::Identity { .. }));
     let (more, no_migration) = survey::for_protect(
         hosts,
         &mut facts,

@@ -384,10 +384,12 @@ fn no_socket() -> ErrorReport {
 fn pivot_pending(domain: &Domain) -> ErrorReport {
     let what = format!("{} stays paused", domain.name());
     let why = "QEMU has not finished the switch to its new disks";
-    ErrorReport::new(Code::TimedOut, what, why).next("check the old and the new disks")
+    Code::TimedOut
+        .error(what, why)
+        .next("check the old and the new disks")
 }
 
 fn copy_ended(domain: &Domain, why: &str) -> ErrorReport {
     let what = format!("the copy of the disks of {} has ended early", domain.name());
-    ErrorReport::new(Code::LibvirtFailed, what, why)
+    Code::LibvirtFailed.error(what, why)
 }

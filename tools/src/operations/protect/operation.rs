@@ -73,11 +73,7 @@ pub(super) fn run(
             .any(|it| it.resource != resource);
         if has_rival || resource_of(&facts)? != resource {
             let what = format!("{domain} is left to another command");
-            let report = ErrorReport::new(
-                Code::Busy,
-                what,
-                "that one has chosen another resource for it",
-            );
+            let report = Code::Busy.error(what, "that one has chosen another resource for it");
             return Err(report
                 .next("twinadm tasks")
                 .next("then run the command again")

@@ -122,7 +122,9 @@ impl<'a> Preparation<'a> {
         );
         let mut seen = std::collections::BTreeSet::new();
         steps.retain(|step| seen.insert(step.clone()));
-        ErrorReport::new(Code::PeerCannotRunGuest, what, why.join("; ")).steps(steps)
+        Code::PeerCannotRunGuest
+            .error(what, why.join("; "))
+            .steps(steps)
     }
 }
 

@@ -2,9 +2,8 @@
 
 use std::path::PathBuf;
 
-use replicator::types::HostRequirement;
 use twinblk_api::text::{quoted, size};
-use twinblk_api::{Code, ErrorReport, UnmetRequirement};
+use twinblk_api::{Code, ErrorReport, HostRequirement, UnmetRequirement};
 use twinblk_policy::guests::definition::{LocalDevice, UnsupportedState};
 
 /// A `String` alone is the name of a disk in the guest, unless the variant says otherwise.
@@ -101,7 +100,7 @@ impl Refusal {
             _ => (Code::GuestUnfit, format!("{domain} stays as it is")),
         };
         let domain = quoted(domain);
-        let report = ErrorReport::new(id, what, self.to_string()).next(self.remedy(&domain));
+        let report = id.error(what, self.to_string()).next(self.remedy(&domain));
         match self {
             Self::RunsWithVhostUser(_) => report
                 .next(format!("then shut it down and start it; if twinblk manages it: twinadm restart {domain}"))
@@ -170,17 +169,10 @@ impl Refusal {
                     "run the command where it is served, or move it here: twinadm status {resource}"
                 )
             }
-            Self::PeerLacks { peer, unmet }
-                if unmet
-                    .iter()
-                    .all(|unmet| matches!(unmet.requirement, HostRequirement::Identity { .. })) =>
-            {
+            Self::PeerLacks { peer, .. } => {
                 format!(
                     "on {peer}, rename the other domain, or undefine it if it is left from a removed guest; to see it there: virsh list --all"
                 )
-            }
-            Self::PeerLacks { peer, .. } => {
-                format!("provide that on {peer}, or take it out of the guest: virsh edit {domain}")
             }
             Self::Insecure => "turn TLS on: /usr/share/doc/twinblk/security.md".to_owned(),
             Self::OtherDirectory(_) => {
@@ -214,27 +206,9 @@ fn stays_here(device: &LocalDevice) -> String {
 }
 
 fn listed(unmet: &[UnmetRequirement]) -> String {
-    let line =
-        |unmet: &UnmetRequirement| format!("{} ({})", named(&unmet.requirement), unmet.found);
+    let line = |unmet: &UnmetRequirement| {
+        let HostRequirement::Identity { name, .. } = &unmet.requirement;
+        format!("a place for the domain {name} ({})", unmet.found)
+    };
     Vec::from_iter(unmet.iter().map(line)).join("; ")
-}
-
-fn named(requirement: &HostRequirement) -> String {
-    match requirement {
-        HostRequirement::Identity { name, .. } => format!("a place for the domain {name}"),
-        HostRequirement::Machine(platform) => {
-            let machine = platform.machine.as_deref().unwrap_or("that is the default");
-            let accelerator = platform.virt_type.as_deref().unwrap_or("qemu");
-            format!("the machine type {machine} with {accelerator}")
-        }
-        HostRequirement::Uefi(_) => "UEFI firmware".to_owned(),
-        HostRequirement::Cpu { .. } => "the guest's processor model".to_owned(),
-        HostRequirement::Memory(bytes) => format!("{} of memory", size(*bytes)),
-        HostRequirement::Interface(name) => format!("the bridge or interface {name}"),
-        HostRequirement::Network(name) => format!("the network {name}"),
-        HostRequirement::NetworkFilter(name) => format!("the network filter {name}"),
-        HostRequirement::Path(path) => path.clone(),
-        HostRequirement::PoolVolume { pool, volume } => format!("{volume} in the pool {pool}"),
-        HostRequirement::TpmEmulator => "a TPM emulator".to_owned(),
-    }
 }

@@ -160,7 +160,7 @@ pub(crate) fn check_new_name(
             _ => continue,
         };
         let what = format!("the guest of {resource} cannot be renamed to {name}");
-        return Err(ErrorReport::new(Code::GuestUnfit, what, why).next(next));
+        return Err(Code::GuestUnfit.error(what, why).next(next));
     }
     Ok(part_report(0, Vec::new()))
 }

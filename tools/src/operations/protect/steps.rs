@@ -392,7 +392,7 @@ impl<'a> Executor<'a> {
                     it.why
                         .unwrap_or(format!("it reports the guest as {}", it.state))
                 });
-                return Err(ErrorReport::new(Code::TimedOut, what, why));
+                return Err(Code::TimedOut.error(what, why));
             }
         }
     }

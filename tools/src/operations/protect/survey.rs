@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use replicator::types::HostRequirement;
-use twinblk_api::{ErrorReport, GuestCheckReport, Problem, VolumeStatus};
+use twinblk_api::{ErrorReport, GuestCheckReport, HostRequirement, Problem, VolumeStatus};
 use twinblk_host::config::MigrationConfig;
 use twinblk_host::files::free_bytes;
 use twinblk_host::libvirt::defined::defined_with;
@@ -156,10 +155,14 @@ pub(super) fn for_protect(
         Some(other.map(|other| (disk.target.clone(), other)))
     });
     let shared = shared.transpose()?;
+    let (name, uuid) = (
+        facts.domain.defined.name.clone(),
+        facts.domain.defined.uuid.clone(),
+    );
     let there = check(
         hosts,
         &hosts.peer,
-        facts.domain.defined.requirements.clone(),
+        vec![HostRequirement::Identity { name, uuid }],
     )?;
     let here = check(hosts, &hosts.here, Vec::new())?;
     let migration = migration(&facts.domain, blockers, &here, &there);

@@ -28,7 +28,8 @@ pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAddArgs) -> R
     let Some(size) = arguments.size else {
         let volume = selector.volume.ok_or_else(|| {
             let why = "it names neither a volume of the files nor a size";
-            ErrorReport::new(Code::BadCommandLine, "the command is incomplete", why)
+            Code::BadCommandLine
+                .error("the command is incomplete", why)
                 .next(format!("twinadm volume add {name} --size SIZE"))
                 .next(format!("twinadm volume add {name}/VOL"))
         })?;

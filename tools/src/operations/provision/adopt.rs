@@ -123,11 +123,9 @@ fn check_peer_is_not_up(context: &Context, name: &str, peer: &str) -> Result<(),
     }
     let what = format!("{name} is not served");
     let why = format!("it came up on {peer} meanwhile, and its disk there would be overwritten");
-    Err(
-        ErrorReport::new(Code::ResourceExists, what, why).next(format!(
-            "on the node whose disk you do not want to serve: twinadm down {name}"
-        )),
-    )
+    Err(Code::ResourceExists.error(what, why).next(format!(
+        "on the node whose disk you do not want to serve: twinadm down {name}"
+    )))
 }
 
 /// How far an earlier order has come, by what both daemons say: the source's daemon counts first.
@@ -143,12 +141,10 @@ fn progress(
             Some(peer) => {
                 let what = format!("{} is up on the other node", peer.name);
                 let why = "it is not known which data is good: no node has served it yet";
-                Err(
-                    ErrorReport::new(Code::ResourceExists, what, why).next(format!(
-                        "if its disk there is not needed: twinadm down {} on that node",
-                        peer.name
-                    )),
-                )
+                Err(Code::ResourceExists.error(what, why).next(format!(
+                    "if its disk there is not needed: twinadm down {} on that node",
+                    peer.name
+                )))
             }
         };
     };
@@ -168,7 +164,7 @@ fn progress(
                 "the node that served it last, in view {view}, has data that this disk lacks"
             );
             Err(
-                ErrorReport::new(Code::ResourceExists, what, why).next(format!(
+                Code::ResourceExists.error( what, why).next(format!(
                     "if a guest wrote to this disk directly, decide which copy to keep: twinadm split-brain show {name}"
                 )),
             )
@@ -215,7 +211,8 @@ fn beside(source: &Path, resource: &str) -> Result<PathBuf, ErrorReport> {
         "{} is not a logical volume, so no new one can be created beside it",
         source.display()
     );
-    Err(ErrorReport::new(Code::MissingKey, what, why)
+    Err(Code::MissingKey
+        .error(what, why)
         .next("name a new one: --peer-disk /dev/vg0/vm-web, or --peer-disk /srv/images/vm-web.img"))
 }
 

@@ -158,7 +158,8 @@ fn check_no_left_over(
     };
     let what = format!("{node} still has data of an earlier {name}");
     let why = "the earlier one was removed while the node was away";
-    Err(ErrorReport::new(Code::ResourceExists, what, why)
+    Err(Code::ResourceExists
+        .error(what, why)
         .next(format!("twinadm remove {name} --left-over")))
 }
 
@@ -233,7 +234,8 @@ fn is_another(known: &ResourceStatus, away: Option<&str>) -> ErrorReport {
     if let Some(away) = away.filter(|_| known.up) {
         let what = format!("{name} exists already");
         let why = format!("it is not up on {away}");
-        return ErrorReport::new(Code::ResourceExists, what, why)
+        return Code::ResourceExists
+            .error(what, why)
             .next(format!("on {away}: twinadm up {name}"));
     }
     if !known.up {
@@ -247,7 +249,8 @@ fn is_another(known: &ResourceStatus, away: Option<&str>) -> ErrorReport {
         size.as_deref().unwrap_or("a volume"),
         disk.unwrap_or("a disk"),
     );
-    ErrorReport::new(Code::ResourceExists, what, why)
+    Code::ResourceExists
+        .error(what, why)
         .next("give the new resource another name")
         .next(format!("to make this one larger: twinadm resize {name}"))
 }
@@ -278,7 +281,8 @@ fn pools(arguments: &cli::Create) -> Result<Vec<Pool>, ErrorReport> {
         false => format!("this host has the volume groups {}", groups.join(", ")),
     };
     let what = "it is not known where to create its disks";
-    Err(ErrorReport::new(Code::MissingKey, what, why)
+    Err(Code::MissingKey
+        .error(what, why)
         .next("name a volume group, or a directory for files: --pool vg0, --pool /srv/images"))
 }
 
@@ -356,8 +360,8 @@ mod tests {
 
     #[test]
     fn a_group_that_only_this_host_has_is_told_apart() {
-        let told = |id| {
-            let report = ErrorReport::new(id, "lvs failed", "not found");
+        let told = |id: Code| {
+            let report = id.error("lvs failed", "not found");
             group_of_its_own(report, ("kvm-a", "kvm-a-vg"), "kvm-b").next
         };
         let pools = "--pool kvm-a:kvm-a-vg --pool kvm-b:ITS-GROUP";

@@ -103,7 +103,7 @@ impl Part<'_> {
         let mut volumes = self.resource.into_iter().flat_map(|it| &it.volumes);
         let volume = volumes.find(|it| it.id.0 == number).ok_or_else(|| {
             let what = format!("{} has no volume {number}", self.order.resource);
-            ErrorReport::new(Code::NoSuchPart, what, "the files do not define it")
+            Code::NoSuchPart.error(what, "the files do not define it")
         })?;
         Ok(&volume.replica(self.node).disk)
     }
@@ -127,7 +127,7 @@ impl Part<'_> {
             Some(other) if other.name != self.order.resource => {
                 let what = format!("{} belongs to {}", path.display(), other.name);
                 let why = "a disk can belong to one resource only";
-                Err(ErrorReport::new(Code::DeviceTwice, what, why))
+                Err(Code::DeviceTwice.error(what, why))
             }
             _ => Ok(owner.is_some()),
         }
@@ -191,7 +191,7 @@ impl Change {
         if !is_file && Volume::of(path).is_none() {
             let what = format!("{} cannot be extended", path.display());
             let why = "it is neither a file nor a logical volume like /dev/VG/LV";
-            return Err(ErrorReport::new(Code::NoRoom, what, why).next(format!(
+            return Err(Code::NoRoom.error(what, why).next(format!(
                 "extend it to {} yourself, then run the command again",
                 size_text(to)
             )));

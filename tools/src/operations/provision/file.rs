@@ -43,7 +43,8 @@ impl ResourceFile {
             Err(error) => error.to_string(),
         };
         let what = format!("{path} exists already");
-        Err(ErrorReport::new(Code::ResourceExists, what, why)
+        Err(Code::ResourceExists
+            .error(what, why)
             .next("give the new resource another name")
             .next(format!(
                 "read it, and check whether it is still needed: {path}"

@@ -49,7 +49,7 @@ impl Mirrored {
         let config = context.load_config_for(&[Selector::of(name)])?.config;
         let resource = config.resource(name).cloned().ok_or_else(|| {
             let why = format!("no file in {} defines it", context.config_dir.display());
-            ErrorReport::new(Code::NoSuchResource, what, why)
+            Code::NoSuchResource.error(what, why)
         })?;
         let mut mirrored = Self {
             primary: primary(context, &config, name, what)?,
@@ -78,7 +78,7 @@ impl Mirrored {
     }
 
     pub(crate) fn refuse(&self, id: Code, why: impl Into<String>) -> ErrorReport {
-        ErrorReport::new(id, self.what.clone(), why.into())
+        id.error(self.what.clone(), why.into())
     }
 
     /// Bytes of a volume in the view; 0 if it is not part of the resource.
@@ -344,12 +344,12 @@ fn primary(
     let then = |verb| format!("twinadm {verb} {name}, then run the command again");
     let both = [ask(a)?, ask(b)?];
     let Some((node, status)) = both.into_iter().find(|(_, status)| is_primary(status)) else {
-        let report = ErrorReport::new(Code::NoPrimary, what, "no node serves it");
+        let report = Code::NoPrimary.error(what, "no node serves it");
         return Err(report.next(then("primary")));
     };
     if !is_mirrored(&status) {
         let why = "both replicas must be connected and up to date";
-        return Err(ErrorReport::new(Code::NotUpToDate, what, why).next(then("wait-sync")));
+        return Err(Code::NotUpToDate.error(what, why).next(then("wait-sync")));
     }
     Ok(node.to_owned())
 }

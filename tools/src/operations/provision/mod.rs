@@ -84,7 +84,7 @@ fn check_apart(
         return Ok(());
     }
     let what = format!("both nodes would use {}", a.path);
-    let report = ErrorReport::new(Code::DeviceTwice, what, "they are on one machine");
+    let report = Code::DeviceTwice.error(what, "they are on one machine");
     Err(report.next(next(&a.node, &b.node)))
 }
 

@@ -165,12 +165,9 @@ fn size_of(volume: &VolumeConfig, order: &ReplicaOrder) -> Result<u64, ErrorRepo
         .ok_or_else(|| {
             let (name, id) = (&order.resource, volume.id.0);
             let what = format!("the size of {name}/{id} is not known");
-            ErrorReport::new(
-                Code::MissingKey,
-                what,
-                "it is not served, and its file has no `size`",
-            )
-            .next(format!("twinadm set {name}.volume.{id}.size SIZE"))
+            Code::MissingKey
+                .error(what, "it is not served, and its file has no `size`")
+                .next(format!("twinadm set {name}.volume.{id}.size SIZE"))
         })
 }
 
@@ -188,7 +185,8 @@ pub(crate) fn check_sizes(
             let (size, listed) = (size_text(size), size_text(listed.0));
             let what = format!("the disk of {name} is not replaced");
             let why = format!("{name} has {size}, but its file says size = \"{listed}\"");
-            return Err(ErrorReport::new(Code::DeviceTooSmall, what, why)
+            return Err(Code::DeviceTooSmall
+                .error(what, why)
                 .next(format!("twinadm set {name}.volume.{id}.size {size}"))
                 .next("then run the command again"));
         }

@@ -83,7 +83,7 @@ fn look(
     if !(1..=VolumeRow::VOLUMES_MAX).contains(&count) {
         let what = format!("{name} cannot have {count} volumes");
         let why = format!("a resource has 1 to {}", VolumeRow::VOLUMES_MAX);
-        return Err(ErrorReport::new(Code::BadValue, what, why).into());
+        return Err(Code::BadValue.error(what, why).into());
     }
     let total = new.sizes.iter().copied().fold(0, u64::saturating_add);
     for size in new.sizes.iter().chain([&total]) {
@@ -137,7 +137,7 @@ fn joined(context: &Context, new: &NewResource, creation: &Creation) -> Result<u
     });
     if !is_meant {
         let what = format!("{name} exists already");
-        let report = ErrorReport::new(Code::ResourceExists, what, "it has other volumes");
+        let report = Code::ResourceExists.error(what, "it has other volumes");
         return Err(report.next("give the new resource another name"));
     }
     Ok(volumes.iter().filter(|it| it.size_bytes.is_some()).count())

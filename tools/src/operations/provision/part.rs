@@ -13,9 +13,8 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use replicator::meta::Layout;
-use replicator::meta::MetaOptions;
 use replicator::meta::activity_log::SLOTS_ELASTIC;
+use replicator::meta::{Layout, MetaOptions};
 use replicator::types::{BlockCount, ByteLen, NodeId};
 use twinblk_api::{
     Code, DiskOrigin, ErrorReport, PartOrder, PartReport, PartStep, Reply, ResourceStatus, Verb,
@@ -89,7 +88,7 @@ pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartRepor
     let own = order.disks.iter().position(|disk| disk.node == here);
     let own = own.ok_or_else(|| {
         let what = format!("no disk of {here} is named");
-        ErrorReport::new(Code::UnknownNode, what, "the request is for other nodes")
+        Code::UnknownNode.error(what, "the request is for other nodes")
     })?;
     let path = Path::new(&order.disks[own].path);
     let known = known(context, &order.resource, &here)?;
@@ -233,11 +232,9 @@ impl Part<'_> {
             disk.unwrap_or("none"),
             size.map_or("no known size".to_owned(), size_text)
         );
-        Err(
-            ErrorReport::new(Code::ResourceExists, what, why).next(format!(
-                "if you do not want that one: twinadm down {name}, on this node"
-            )),
-        )
+        Err(Code::ResourceExists.error(what, why).next(format!(
+            "if you do not want that one: twinadm down {name}, on this node"
+        )))
     }
 
     /// Refuses a disk that belongs to another resource, under any name.
@@ -251,7 +248,7 @@ impl Part<'_> {
             if let Some(path) = paths.find(|theirs| own.iter().any(|own| is_same(own, theirs))) {
                 let what = format!("{} belongs to {}", path.display(), other.name);
                 let why = "a disk can belong to one resource only; otherwise the metadata of both would be wrong";
-                return Err(ErrorReport::new(Code::DeviceTwice, what, why));
+                return Err(Code::DeviceTwice.error(what, why));
             }
         }
         Ok(())
@@ -336,7 +333,7 @@ impl Part<'_> {
         let path = self.meta.path.display();
         let what = format!("{path} has metadata from an earlier use of the disk");
         let why = "it is wrong if anything else has written to the disk since";
-        ErrorReport::new(Code::DiskExists, what, why).next(format!(
+        Code::DiskExists.error(what, why).next(format!(
             "if {} has the newest data of all: twinadm wipe-md {}, then run the command again",
             self.disk.path.display(),
             self.order.resource
@@ -350,7 +347,7 @@ fn check_free(path: &Path) -> Result<(), ErrorReport> {
     let Some(_lock) = open_locked(path, false)? else {
         let what = format!("{} does not exist", path.display());
         let why = "it was named as the disk with the data";
-        return Err(ErrorReport::new(Code::DeviceUnusable, what, why));
+        return Err(Code::DeviceUnusable.error(what, why));
     };
     check_no_writer(path, None)
 }
@@ -369,7 +366,7 @@ fn size_of_data(path: &Path) -> Result<u64, ErrorReport> {
         true => format!("enlarge it to {whole} bytes or more, in steps of 4096"),
         false => format!("enlarge it: truncate -s {whole} {}", shell_path(path)),
     };
-    Err(ErrorReport::new(Code::DeviceUnusable, what, why).next(longer))
+    Err(Code::DeviceUnusable.error(what, why).next(longer))
 }
 
 /// Refuses a disk image: a guest sees what is in the image, but the volume would be the image file itself.
@@ -385,7 +382,7 @@ fn check_raw(path: &Path) -> Result<(), ErrorReport> {
         "it is an image in the format {format}, and guests would see the image file instead of the \
          disk in it"
     );
-    Err(ErrorReport::new(Code::DeviceUnusable, what, why)
+    Err(Code::DeviceUnusable.error( what, why)
         .next("create a resource (twinadm create), then copy the guest's disk into it: twinadm guest migrate-in"))
 }
 
@@ -399,7 +396,7 @@ pub(super) fn meta_len(size: u64) -> Result<u64, ErrorReport> {
         None => {
             let what = format!("a volume cannot have {}", size_text(size));
             let why = "a size is a multiple of 4 KiB, and at most 64 TiB";
-            Err(ErrorReport::new(Code::BadValue, what, why))
+            Err(Code::BadValue.error(what, why))
         }
     }
 }
@@ -413,18 +410,14 @@ fn check_names(config: &Config, order: &PartOrder) -> Result<(), ErrorReport> {
         return Ok(());
     }
     let what = format!("{} and {} are not the two data nodes", a.node, b.node);
-    Err(ErrorReport::new(
-        Code::UnknownNode,
-        what,
-        "the files here name others",
-    ))
+    Err(Code::UnknownNode.error(what, "the files here name others"))
 }
 
 pub(super) fn has_history(name: &str, view: u64) -> ErrorReport {
     let what = format!("{name} was served before, and is not created again");
     let why =
         format!("the nodes have a record of its view {view}, and of the disks that belong to it");
-    ErrorReport::new(Code::ResourceExists, what, why)
+    Code::ResourceExists.error( what, why)
         .next(format!(
             "if nothing has written to its disks since it went down: twinadm up {name}, on both nodes"
         ))
@@ -440,5 +433,5 @@ pub(super) fn failure_report(failure: Failure) -> ErrorReport {
         Failure::Told(code) => format!("a step ended with exit code {code}"),
         Failure::ReaderGone => "the program that asked has ended".to_owned(),
     };
-    ErrorReport::new(Code::PartFailed, "the resource is not up", why)
+    Code::PartFailed.error("the resource is not up", why)
 }

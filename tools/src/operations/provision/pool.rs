@@ -132,7 +132,8 @@ pub(super) fn places_beside(
                 true => "the first disk there is neither a logical volume nor a file",
                 false => "--pool names a place for the other node only",
             };
-            ErrorReport::new(Code::MissingKey, what, why)
+            Code::MissingKey
+                .error(what, why)
                 .next(format!("add --pool {node}:VG, or --pool {node}:/DIR"))
         })?;
         let node = node.to_owned();

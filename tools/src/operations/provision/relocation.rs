@@ -32,11 +32,7 @@ impl NodePool {
                 return Ok(Self { place, node });
             }
         };
-        Err(ErrorReport::new(
-            Code::BadCommandLine,
-            format!("--pool is no place for the disks of {name}"),
-            why,
-        ))
+        Err(Code::BadCommandLine.error(format!("--pool is no place for the disks of {name}"), why))
     }
 
     pub(crate) fn thin_pool(&self) -> Option<String> {
@@ -107,10 +103,9 @@ pub(crate) fn first_free(
         }
     }
     let what = format!("there is no free name for a disk of {name}");
-    Err(
-        ErrorReport::new(Code::DiskExists, what, format!("{ATTEMPTS_MAX} are taken"))
-            .next("remove its earlier disks from the pool"),
-    )
+    Err(Code::DiskExists
+        .error(what, format!("{ATTEMPTS_MAX} are taken"))
+        .next("remove its earlier disks from the pool"))
 }
 
 /// The file of the resource, edited from the paths of `old` to those of `new`.

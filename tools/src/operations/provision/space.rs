@@ -59,7 +59,8 @@ pub(super) fn check_room(needs: impl Iterator<Item = (Space, u64)>) -> Result<()
         let what = format!("{name} does not have enough free space");
         let [free, needed] = [free, needed].map(size);
         let why = format!("{free} are free, but {needed} are needed");
-        Err(ErrorReport::new(Code::NoRoom, what, why)
+        Err(Code::NoRoom
+            .error(what, why)
             .next(format!("{remedy}, or name another place or a smaller size")))
     })
 }

@@ -87,7 +87,7 @@ impl Target {
         if let Some(pool) = pool.filter(|it| self.volume.is_none() || !lvm::is_name(it)) {
             let what = format!("{} cannot be created in {pool}", self.path.display());
             let why = "that is no thin pool of its volume group";
-            return Err(ErrorReport::new(Code::BadValue, what, why));
+            return Err(Code::BadValue.error(what, why));
         }
         let thin_pool = pool.map(str::to_owned);
         Ok(Self { thin_pool, ..self })
@@ -143,7 +143,7 @@ impl Target {
             Held::TooLittle(len) => {
                 let what = format!("{} has {}", self.path.display(), size_text(len));
                 let why = format!("the volume needs {}", size_text(self.size));
-                Err(ErrorReport::new(Code::DeviceTooSmall, what, why))
+                Err(Code::DeviceTooSmall.error(what, why))
             }
         }
     }
@@ -172,14 +172,14 @@ impl Target {
             true if is_too_large(self.directory(), self.size) => {
                 let what = format!("{path} cannot have {}", size_text(self.size));
                 let why = "its filesystem allows no file of that size";
-                let report = ErrorReport::new(Code::DeviceUnusable, what, why);
+                let report = Code::DeviceUnusable.error(what, why);
                 return Err(report.next("name another place or a smaller size"));
             }
             true => return Ok(TargetState::Free),
             false => "a part of its path is not a directory",
         };
         let what = format!("{path} does not exist, and cannot be created");
-        Err(ErrorReport::new(Code::DeviceUnusable, what, why))
+        Err(Code::DeviceUnusable.error(what, why))
     }
 
     /// What the disk holds. Of a volume that was made here only the ends are read, since only these were
@@ -207,7 +207,7 @@ impl Target {
     fn taken(&self, why: &str) -> ErrorReport {
         let path = self.path.display();
         let what = format!("{path} exists already, and is not overwritten");
-        ErrorReport::new(Code::DiskExists, what, why)
+        Code::DiskExists.error( what, why)
             .next("use another name for the resource, or another place")
             .next("check what it is; twinblk never deletes it, so delete it yourself if it is not needed")
     }

@@ -34,7 +34,7 @@ pub(super) fn run(
 ) -> Result<Printed, Failure> {
     let failed = |why: String| {
         let what = format!("twinadm {} cannot be run", words.join(" "));
-        ErrorReport::new(Code::SystemRefused, what, why)
+        Code::SystemRefused.error(what, why)
     };
     let json = Context {
         output: Output::Json,
@@ -100,7 +100,7 @@ impl Printed {
             None => {
                 let what = format!("twinadm {} has failed", words.join(" "));
                 let why = format!("it ended with exit code {}", self.exit);
-                ErrorReport::new(Code::PartFailed, what, why)
+                Code::PartFailed.error(what, why)
             }
         }
     }
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn the_last_value_and_the_error_of_a_verb_are_read_back() {
-        let report = ErrorReport::new(Code::NoQuorum, "r is not moved", "no majority");
+        let report = Code::NoQuorum.error("r is not moved", "no majority");
         let printed = |stdout: &str| Printed {
             exit: report.exit,
             stdout: stdout.to_owned(),

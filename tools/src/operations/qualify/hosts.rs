@@ -39,7 +39,7 @@ impl Hosts {
         let own = config.node_id(&node).filter(|id| id.is_data());
         let Some(peer) = own.and_then(|id| name(id.peer())) else {
             let what = format!("qualify does not run on {node}");
-            let report = ErrorReport::new(Code::CannotQualify, what, "it is not one of two hosts");
+            let report = Code::CannotQualify.error(what, "it is not one of two hosts");
             return Err(report.next("run the command on either host").into());
         };
         Ok(Self {
@@ -58,7 +58,9 @@ impl Hosts {
         };
         let what = format!("qualify is not run for {other} from here");
         let why = "it tests all nodes, from the host on which you run it";
-        Err(ErrorReport::new(Code::BadCommandLine, what, why).next("leave --node out"))
+        Err(Code::BadCommandLine
+            .error(what, why)
+            .next("leave --node out"))
     }
 
     /// This host, then the other one.
@@ -158,7 +160,7 @@ impl Hosts {
         check_in()?;
         let what = format!("{} does not answer", self.peer);
         let why = "its heartbeats have stopped";
-        Err(ErrorReport::new(Code::NodeUnreachable, what, why).into())
+        Err(Code::NodeUnreachable.error(what, why).into())
     }
 
     fn is_peer_silent(&self) -> bool {

@@ -57,5 +57,5 @@ pub(super) fn newest(context: &Context, hosts: &Hosts) -> Result<Qualification, 
     let what = "there is no result of qualify";
     both.reduce(earlier::merged)
         .map(earlier::with_open_findings)
-        .ok_or_else(|| ErrorReport::new(Code::NoQualification, what, why).into())
+        .ok_or_else(|| Code::NoQualification.error(what, why).into())
 }

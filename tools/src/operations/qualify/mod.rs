@@ -74,7 +74,7 @@ pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8,
         if let Err(failure) = last::store(context, &result) {
             let why = run::describe(&failure);
             let what = "the result is not kept for --last";
-            context.tell_warning(&ErrorReport::new(Code::DirectoryUnusable, what, why));
+            context.tell_warning(&Code::DirectoryUnusable.error(what, why));
         }
         tell_earlier_findings(context, &hosts);
         context.tell("");
@@ -102,7 +102,9 @@ fn confirm(context: &Context, plan: &Plan) -> Result<(), ErrorReport> {
     }
     let what = "qualify does not begin until you confirm it";
     let why = "it loads the disks and the network of both hosts";
-    Err(ErrorReport::new(Code::NeedsYes, what, why).next("run the command again with --yes"))
+    Err(Code::NeedsYes
+        .error(what, why)
+        .next("run the command again with --yes"))
 }
 
 /// Prints the text or the JSON, and writes the page. Either is done even if the other fails.
@@ -132,5 +134,5 @@ fn exit_of(result: &Qualification) -> Result<u8, ErrorReport> {
     let stages = (result.stages.iter()).filter(|stage| stage.verdict == result.verdict);
     let names = Vec::from_iter(stages.map(|stage| stage.name.word()));
     let why = format!("{ending} in: {}", names.join(", "));
-    Err(ErrorReport::new(code, "the cluster is not qualified", why))
+    Err(code.error("the cluster is not qualified", why))
 }

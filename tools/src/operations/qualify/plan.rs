@@ -202,7 +202,7 @@ fn pool_on(hosts: &Hosts, node: &str, named: &[Pool]) -> Result<String, Failure>
         let what = format!("it is not known where to create the scratch resource on {node}");
         let why = "it has no resource in a pool yet, and not exactly one volume group";
         let next = "name the place of your guests' disks: --pool vg0, or --pool /srv/images";
-        let report = ErrorReport::new(Code::MissingKey, what, why);
+        let report = Code::MissingKey.error(what, why);
         report.next(next).into()
     })
 }

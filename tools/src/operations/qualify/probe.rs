@@ -66,7 +66,7 @@ pub(super) fn send(
     serde_json::from_str::<Result<Value, ErrorReport>>(&output.stdout).unwrap_or_else(|_| {
         let what = format!("twinadm on {host} has given no answer");
         let why = output.stderr.lines().next().unwrap_or("it printed nothing");
-        Err(ErrorReport::new(Code::PartFailed, what, why))
+        Err(Code::PartFailed.error(what, why))
     })
 }
 
@@ -80,7 +80,7 @@ pub(crate) fn serve(context: &Context, payload: &str, state_dir: PathBuf) -> Res
             Failure::Report(report) => *report,
             Failure::Told(_) | Failure::ReaderGone => {
                 let what = format!("a step has failed on {}", context.local_node());
-                ErrorReport::new(Code::PartFailed, what, "twinadm check there may say why")
+                Code::PartFailed.error(what, "twinadm check there may say why")
             }
         });
     context.put_json(&answer, true).map(|()| exit::OK)
@@ -92,6 +92,7 @@ pub(super) fn to_value(answer: &impl Serialize) -> Result<Value, Failure> {
 
 pub(super) fn misunderstood(error: &serde_json::Error) -> ErrorReport {
     let what = "a message between the parts of qualify is not understood";
-    ErrorReport::new(Code::CannotQualify, what, error.to_string())
+    Code::CannotQualify
+        .error(what, error.to_string())
         .next("install the same version of twinblk on both hosts")
 }

@@ -66,7 +66,7 @@ pub(super) fn doctor_here(context: &Context) -> Result<Diagnosis, Failure> {
     let check_in = || match deadline.is_over() {
         true => {
             let why = "LVM or libvirt may hang";
-            Err(ErrorReport::new(Code::TimedOut, "doctor has not ended", why).into())
+            Err(Code::TimedOut.error("doctor has not ended", why).into())
         }
         false => Ok(()),
     };

@@ -170,7 +170,7 @@ impl<'a> Run<'a> {
             true => {
                 let what = format!("twinadm {} has not ended", words.join(" "));
                 let why = "the time of this stage is over";
-                Err(ErrorReport::new(Code::TimedOut, what, why).into())
+                Err(Code::TimedOut.error(what, why).into())
             }
             false => self.check_in(),
         };
@@ -201,7 +201,7 @@ impl<'a> Run<'a> {
             }
             if wait.pause().is_err() {
                 let what = format!("{NAME} is not in sync and served by {}", self.node);
-                let report = ErrorReport::new(Code::TimedOut, what, resource_line(&scratch));
+                let report = Code::TimedOut.error(what, resource_line(&scratch));
                 return Err(report.next("twinadm doctor").into());
             }
             if is_mirrored && scratch.peers.iter().any(|it| it.role == Role::Primary) {

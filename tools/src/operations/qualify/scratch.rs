@@ -183,7 +183,7 @@ fn claim(context: &Context, pool: &str) -> Result<(), Failure> {
     for path in [&claim.disk, &claim.meta] {
         if exists(path)? {
             let what = format!("{} exists on {}", path.display(), answering(context)?);
-            let report = ErrorReport::new(Code::ScratchTaken, what, "qualify has not created it");
+            let report = Code::ScratchTaken.error(what, "qualify has not created it");
             return Err(report.next("name another place with --pool").into());
         }
     }
@@ -214,13 +214,13 @@ fn check_room(node: &str, pool: &str, shared_room: Option<u64>) -> Result<(), Er
     let [free, needed] = [free, FREE_MIN].map(size);
     let why = format!("{free} are free, and qualify needs {needed} to leave room for other guests");
     let next = "make room there, or name another place with --pool";
-    Err(ErrorReport::new(Code::NoRoom, what, why).next(next))
+    Err(Code::NoRoom.error(what, why).next(next))
 }
 
 pub(super) fn name_taken(node: &str) -> ErrorReport {
     let what = format!("{node} has a resource that is called {NAME}");
     let why = "qualify needs that name, and touches no resource that it has not created";
-    ErrorReport::new(Code::ScratchTaken, what, why)
+    Code::ScratchTaken.error(what, why)
 }
 
 /// Also finds a logical volume that is not active.
@@ -283,7 +283,7 @@ fn daemon_notes(context: &Context) -> Result<[PathBuf; 7], Failure> {
 
 pub(super) fn busy(node: &str) -> ErrorReport {
     let what = format!("{NAME} is still in use on {node}");
-    ErrorReport::new(Code::Busy, what, "a step of qualify has not ended there")
+    Code::Busy.error(what, "a step of qualify has not ended there")
 }
 
 /// Locks the claim. `None` if there is none, or if the lock is taken.
@@ -299,7 +299,9 @@ pub(super) fn use_claim(context: &Context) -> Result<File, Failure> {
     let file = lock(context, FlockOperation::LockShared)?;
     file.ok_or_else(|| {
         let why = "the host has lost its claim on the name, or no run has made one";
-        ErrorReport::new(Code::NoSuchResource, "there is no scratch resource", why).into()
+        Code::NoSuchResource
+            .error("there is no scratch resource", why)
+            .into()
     })
 }
 
@@ -366,7 +368,9 @@ pub(super) fn state_directory(context: &Context) -> Result<&'static Path, Failur
 
 pub(super) fn unusable(path: &Path, error: &io::Error) -> Failure {
     let what = format!("{} cannot be used", path.display());
-    ErrorReport::new(Code::DirectoryUnusable, what, error.to_string()).into()
+    Code::DirectoryUnusable
+        .error(what, error.to_string())
+        .into()
 }
 
 #[cfg(test)]

@@ -200,11 +200,7 @@ fn guest_among<'a>(
 
 impl Obstacle<'_> {
     fn report(&self, domain: &str, resource: &ResourceConfig) -> ErrorReport {
-        let report = ErrorReport::new(
-            Code::StillServed,
-            format!("{domain} is not deleted"),
-            self.to_string(),
-        );
+        let report = Code::StillServed.error(format!("{domain} is not deleted"), self.to_string());
         report.next(match self {
             Self::Runs(name) if resource.guest.iter().any(|table| table.domain == *name) => format!("twinadm stop {}", resource.name),
             Self::Runs(name) => format!("virsh shutdown {}", quoted(name)),

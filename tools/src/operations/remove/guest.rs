@@ -176,7 +176,9 @@ fn resource_of(hosts: &Hosts<'_>, domain: &str) -> Result<String, ErrorReport> {
             "delete it with libvirt's own tools".to_owned(),
         ),
     };
-    Err(ErrorReport::new(Code::GuestUnfit, format!("{domain} is not deleted"), why).next(next))
+    Err(Code::GuestUnfit
+        .error(format!("{domain} is not deleted"), why)
+        .next(next))
 }
 
 impl<'a> Deletion<'a> {
@@ -198,7 +200,7 @@ impl<'a> Deletion<'a> {
                 );
                 let next =
                     format!("end its clients; to see them: twinadm status {name} -v --node {node}");
-                return Err(ErrorReport::new(Code::StillServed, what, why).next(next));
+                return Err(Code::StillServed.error(what, why).next(next));
             }
             if is_primary(status) {
                 steps.push((Step::Demote(node), format!("{node}: stop serving {name}")));
@@ -291,9 +293,7 @@ impl<'a> Deletion<'a> {
                 let what = format!("{domain} is not deleted until you confirm it");
                 let why = "it is deleted on both hosts with its disks and snapshots, as listed; its backups stay";
                 let next = format!("twinadm guest delete {} --yes-lose={word}", quoted(domain));
-                return Err(ErrorReport::new(Code::WouldLose, what, why)
-                    .next(next)
-                    .into());
+                return Err(Code::WouldLose.error(what, why).next(next).into());
             }
         }
         let view = view + u64::from(matches!(self.stage(), Stage::Served));

@@ -181,7 +181,8 @@ fn check_no_node(context: &Context, here: &str) -> Result<(), ErrorReport> {
     };
     let what = format!("a resource is removed on both nodes, not on {node} alone");
     let why = "afterwards no node serves it, wherever you run this command";
-    Err(ErrorReport::new(Code::BadCommandLine, what, why)
+    Err(Code::BadCommandLine
+        .error(what, why)
         .next("if that is what you want, leave --node out"))
 }
 
@@ -197,7 +198,8 @@ fn look(context: &Context, name: &str, node: &str) -> Result<There, ErrorReport>
 fn not_taken_over(name: &str, here: &str) -> ErrorReport {
     let what = format!("the daemons do not know {name} yet");
     let why = format!("it is in the files of {here}, but these were not applied yet");
-    ErrorReport::new(Code::NoSuchResource, what, why)
+    Code::NoSuchResource
+        .error(what, why)
         .next(format!("twinadm adjust {name}, then run the command again"))
 }
 
@@ -242,7 +244,7 @@ fn may_have_it(name: &str, away: &str) -> ErrorReport {
     let what = format!("{name} is not removed");
     let why =
         format!("it is in no file here, and {away}, which is away, may have the latest writes");
-    ErrorReport::new(Code::NodeUnreachable, what, why)
+    Code::NodeUnreachable.error( what, why)
         .next(format!("bring {away} back, then: twinadm remove {name}"))
         .next(format!(
             "or put {name} back into the files and run twinadm adjust; this then says what would be lost: twinadm \
@@ -258,11 +260,9 @@ fn check_left_over(name: &str, found: &Survey<'_>) -> Result<(), ErrorReport> {
     };
     let what = format!("{name} is not a left-over");
     let why = format!("{node} knows a resource with that name: its view is {view}");
-    Err(
-        ErrorReport::new(Code::ResourceExists, what, why).next(format!(
-            "to see what a node still has of an older one, and what to do: twinadm status {name}"
-        )),
-    )
+    Err(Code::ResourceExists.error(what, why).next(format!(
+        "to see what a node still has of an older one, and what to do: twinadm status {name}"
+    )))
 }
 
 /// Refuses to remove a resource that is in use, or the only record of where the newest data are. Pure.
@@ -285,7 +285,7 @@ fn check(name: &str, found: &Survey<'_>, yes_lose: Option<&str>) -> Result<(), E
             (clients, _) => format!("{clients} clients use it on {node}"),
         };
         let what = format!("{name} is not removed");
-        let mut report = ErrorReport::new(Code::StillServed, what, why);
+        let mut report = Code::StillServed.error(what, why);
         let is_used = clients > 0 || !idle.is_empty();
         if let Some(guest) = status.guest.as_ref().filter(|_| is_used) {
             report = report.next(format!("stop its {}: twinadm stop {name}", guest.noun()));
@@ -311,13 +311,12 @@ fn check(name: &str, found: &Survey<'_>, yes_lose: Option<&str>) -> Result<(), E
         let why = format!(
             "no view of it is known here, and {away}, which is away, may have the only good copy"
         );
-        return Err(
-            ErrorReport::new(Code::LastGoodCopy, format!("{name} is not removed"), why)
-                .next(format!("bring {away} back, {again}"))
-                .next(format!(
-                    "if nothing on it is needed: twinadm remove {name} --yes-lose={name}@0"
-                )),
-        );
+        return Err(Code::LastGoodCopy
+            .error(format!("{name} is not removed"), why)
+            .next(format!("bring {away} back, {again}"))
+            .next(format!(
+                "if nothing on it is needed: twinadm remove {name} --yes-lose={name}@0"
+            )));
     }
     let Some((view, [only])) = newest.map(|(view, status)| (view, &status.in_sync[..])) else {
         return Ok(());
@@ -331,7 +330,7 @@ fn check(name: &str, found: &Survey<'_>, yes_lose: Option<&str>) -> Result<(), E
         "in view {view} only the disk of {only} is in sync, and afterwards nothing records which of the two is the \
          good one"
     );
-    Err(ErrorReport::new(Code::LastGoodCopy, what, why)
+    Err(Code::LastGoodCopy.error( what, why)
         .next(format!(
             "to make both disks equal first: twinadm up {name} on both nodes, twinadm primary {name} --node {only}, \
              twinadm wait-sync {name}, twinadm secondary {name} --node {only}"
@@ -358,7 +357,9 @@ fn ask_for_yes(
     let what = format!("{name} is not removed until you confirm it");
     let why =
         "its metadata is erased on both nodes, and no node serves it again; its disks are kept";
-    Err(ErrorReport::new(Code::NeedsYes, what, why).next(format!("twinadm remove {name} --yes")))
+    Err(Code::NeedsYes
+        .error(what, why)
+        .next(format!("twinadm remove {name} --yes")))
 }
 
 /// Messages about the disks that are kept. Nothing records any more which of them is good, so this says once how to
@@ -446,7 +447,7 @@ pub(crate) fn run_remove_part(
         _ => {
             let what = format!("{name} is not removed on {}", context.local_node());
             let why = "a step failed; the log of its daemon says why";
-            ErrorReport::new(Code::PartFailed, what, why)
+            Code::PartFailed.error(what, why)
         }
     };
     answer(context, |quiet| step(quiet, name).map_err(explain))

@@ -3,8 +3,7 @@
 
 use std::path::Path;
 
-use replicator::meta::Layout;
-use replicator::meta::MetaOptions;
+use replicator::meta::{Layout, MetaOptions};
 use replicator::types::{BlockCount, ByteLen};
 use twinblk_host::lvm;
 

@@ -5,8 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::types::ByteLen;
-use replicator::types::NodeId;
+use replicator::types::{ByteLen, NodeId};
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::{Config, ResourceConfig};
@@ -132,7 +131,8 @@ fn known_guest(
         Err(_) if content == Content::Nothing => Ok(None),
         answer => answer.map_err(|error| {
             let what = format!("it is not known whether a guest needs {}", disk.display());
-            ErrorReport::new(Code::LibvirtFailed, what, error.to_string())
+            Code::LibvirtFailed
+                .error(what, error.to_string())
                 .next("start libvirt, then run the command again")
         }),
     }
@@ -153,18 +153,17 @@ fn judge(facts: Facts, disk: &Path, order: Order<'_>) -> Result<(), ErrorReport>
         return Ok(());
     }
     let path = shell_path(disk);
-    Err(
-        ErrorReport::new(Code::DiskNotEmpty, what, format!("it holds {content}"))
-            .next(format!("to see what it is: blkid -p {path}"))
-            .next("if it is needed, name the right disk")
-            .next(format!(
-                "if nothing on it is needed: {again} --yes-overwrite={path}"
-            )),
-    )
+    Err(Code::DiskNotEmpty
+        .error(what, format!("it holds {content}"))
+        .next(format!("to see what it is: blkid -p {path}"))
+        .next("if it is needed, name the right disk")
+        .next(format!(
+            "if nothing on it is needed: {again} --yes-overwrite={path}"
+        )))
 }
 
 fn of_others(what: String, owner: &Owner) -> ErrorReport {
-    let report = ErrorReport::new(Code::DiskOfOthers, what, owner.to_string());
+    let report = Code::DiskOfOthers.error(what, owner.to_string());
     let report = report.next("name the right disk");
     match owner {
         Owner::Guest(guest) => report.next(format!(

@@ -26,7 +26,7 @@ pub(crate) fn volume_del(context: &Context, arguments: &cli::VolumeDel) -> Resul
     if !context.dry_run && !context.agrees(&step) {
         let what = format!("{label} is not removed: this was not confirmed");
         let why = "afterwards no client can open it, also none on other hosts";
-        let report = ErrorReport::new(Code::NeedsYes, what, why);
+        let report = Code::NeedsYes.error(what, why);
         return Err(report
             .next(format!("twinadm volume del {label} --yes"))
             .into());
@@ -118,8 +118,7 @@ fn remove_by_tombstone(
         // A node keeps the volumes of a resource while another command is at work on it.
         if mirrored.use_of(node, volume, false)?.is_named {
             let what = format!("{label} is gone, but {node} has not released its disk");
-            let report =
-                ErrorReport::new(Code::OrderUnderWay, what, "another command is under way");
+            let report = Code::OrderUnderWay.error(what, "another command is under way");
             return Err(report.next("run the command again").into());
         }
     }

@@ -288,7 +288,7 @@ fn left_beside_mixture(known: &ResourceStatus, here: &str) -> Option<String> {
 
 fn no_way_back(name: &str, why: &str) -> ErrorReport {
     let what = format!("the replica of {name} is not restored");
-    ErrorReport::new(Code::NoWayBack, what, why)
+    Code::NoWayBack.error(what, why)
 }
 
 fn would_lose(known: &ResourceStatus, here: &str, since: &str, word: &str) -> ErrorReport {
@@ -301,7 +301,8 @@ fn would_lose(known: &ResourceStatus, here: &str, since: &str, word: &str) -> Er
     let why = format!(
         "afterwards everything written since {since} is only on {peer}, also what was copied from there already"
     );
-    ErrorReport::new(Code::WouldLose, what, why)
+    Code::WouldLose
+        .error(what, why)
         .next(format!(
             "to lose nothing, bring {peer} back; the resync continues automatically"
         ))

@@ -152,7 +152,8 @@ pub(crate) fn check_none_unfinished(
             "or to give it up, on its Primary: twinadm secondary {new}; then: twinadm remove {new}"
         ),
     };
-    Err(ErrorReport::new(Code::NotReplaced, what, why)
+    Err(Code::NotReplaced
+        .error(what, why)
         .next(format!(
             "to finish the clone, on {node}: twinadm tasks --resume {id}"
         ))
@@ -251,7 +252,7 @@ impl Cloning<'_> {
                     let next =
                         format!("check the filesystems and data in {new} before you rely on them");
                     context.tell_warning(
-                        &ErrorReport::new(Code::SnapshotAtRisk, doubt.what, doubt.why).next(next),
+                        &Code::SnapshotAtRisk.error(doubt.what, doubt.why).next(next),
                     );
                 }
                 checked => checked?,
@@ -455,12 +456,12 @@ impl Cloning<'_> {
     }
 
     fn exists(&self) -> ErrorReport {
-        ErrorReport::new(
-            Code::ResourceExists,
-            format!("{} exists already", self.new),
-            "a clone overwrites nothing",
-        )
-        .next("give the new resource another name")
+        Code::ResourceExists
+            .error(
+                format!("{} exists already", self.new),
+                "a clone overwrites nothing",
+            )
+            .next("give the new resource another name")
     }
 }
 
@@ -504,7 +505,7 @@ mod tests {
                 clone.data.insert("stage".to_owned(), Default::default());
                 vec![clone]
             });
-            let silence = ErrorReport::new(Code::TimedOut, "", "");
+            let silence = Code::TimedOut.error("", "");
             check_none_unfinished(tasks.ok_or(silence), &snapshot).is_ok()
         });
     }

@@ -77,7 +77,9 @@ fn check(
     let unchecked = || {
         let what = format!("no snapshot of {resource} is taken");
         let why = "a host or its copy was lost before that was checked against the checksums";
-        ErrorReport::new(Code::SnapshotFailed, what, why).next("run the command again")
+        Code::SnapshotFailed
+            .error(what, why)
+            .next("run the command again")
     };
     let usable = listing
         .copies
@@ -104,7 +106,7 @@ fn check(
             let what = format!("no snapshot of {resource} is taken");
             let why = format!("only {} could take one", first.0);
             let next = "check that this host's thin pool or filesystem is not nearly full";
-            return Err(ErrorReport::new(Code::NoRoom, what, why).next(next));
+            return Err(Code::NoRoom.error(what, why).next(next));
         }
         verdict = scrub::check_single_copy(context, resource, &first)?;
         if is_local && Nodes::of(context, resource)?.corrupt_blocks() != corrupt_blocks {

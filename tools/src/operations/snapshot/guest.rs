@@ -43,7 +43,7 @@ pub(crate) fn left_out(resource: &str, why: impl Into<String>) -> ErrorReport {
     let what = format!(
         "{resource} gets only the disks, without the guest's definition, UEFI variables and TPM state"
     );
-    ErrorReport::new(Code::GuestStateLeftOut, what, why)
+    Code::GuestStateLeftOut.error(what, why)
 }
 
 /// See [`GuestStateStep::Define`].
@@ -98,7 +98,7 @@ impl ClonedGuest {
         } = original;
         let refused = |why: String| {
             let what = format!("the guest {domain} is not defined");
-            ErrorReport::new(Code::GuestStateRefused, what, why)
+            Code::GuestStateRefused.error(what, why)
         };
         let unfit = |why: String| refused(why).next("to clone only the disks, leave out --guest");
         let state = state.ok_or_else(|| unfit(format!("the snapshot on {node} has no guest")))?;

@@ -65,7 +65,8 @@ impl Listing {
         let look = format!(
             "to see the data of one, on its host: twinadm snapshot clone {resource} {name} NEW"
         );
-        Err(ErrorReport::new(Code::SnapshotExists, what, why)
+        Err(Code::SnapshotExists
+            .error(what, why)
             .steps(steps)
             .next(look))
     }
@@ -89,11 +90,9 @@ impl Listing {
                 return self.missing(resource, name);
             }
             let what = format!("{} has no usable copy of the snapshot {name}", self.here);
-            ErrorReport::new(
-            Code::NoSuchSnapshot,
+            Code::NoSuchSnapshot.error(
             what,
-            format!("it is {}", states.join(", and ")),
-        )
+            format!("it is {}", states.join(", and ")))
         .next(format!(
             "a host with a usable copy can clone it: twinadm snapshot clone {resource} {name} NEW"
         ))
@@ -105,11 +104,8 @@ impl Listing {
             Some(node) => format!("{} has none of that name, and {node} is away", self.here),
             None => "neither host has one of that name".to_owned(),
         };
-        ErrorReport::new(
-            Code::NoSuchSnapshot,
-            format!("{resource} has no snapshot {name}"),
-            why,
-        )
-        .next(format!("twinadm snapshot list {resource}"))
+        Code::NoSuchSnapshot
+            .error(format!("{resource} has no snapshot {name}"), why)
+            .next(format!("twinadm snapshot list {resource}"))
     }
 }

@@ -148,7 +148,7 @@ pub(crate) fn check_none(context: &Context, node: &str, resource: &str) -> Resul
     let steps = report.snapshots.iter();
     let steps =
         steps.map(|it| format!("on {node}: twinadm snapshot remove {resource} {}", it.name));
-    Err(ErrorReport::new(Code::SnapshotExists, what, why).steps(steps))
+    Err(Code::SnapshotExists.error(what, why).steps(steps))
 }
 
 /// Tells the resource's volumes from earlier ones with their numbers.

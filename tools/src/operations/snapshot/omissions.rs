@@ -90,7 +90,7 @@ impl Coverage {
                 ),
             ),
         };
-        context.tell_warning(&ErrorReport::new(Code::DiskNotReplicated, what, why).next(next));
+        context.tell_warning(&Code::DiskNotReplicated.error(what, why).next(next));
     }
 }
 
@@ -111,7 +111,7 @@ mod tests {
             of(Ok(vec![disk])),
             Coverage::Partial(vec![sentence.to_owned()])
         );
-        let silence = ErrorReport::new(Code::TimedOut, "", "");
+        let silence = Code::TimedOut.error("", "");
         assert!(matches!(of(Err(silence)), Coverage::Unknown(_)));
     }
 }

@@ -98,7 +98,7 @@ impl Reservation {
 
     pub(super) fn failed(&self, why: impl ToString) -> ErrorReport {
         let what = format!("the content of {} cannot be read or written", self.resource);
-        ErrorReport::new(Code::SnapshotFailed, what, why.to_string())
+        Code::SnapshotFailed.error(what, why.to_string())
     }
 }
 

@@ -110,7 +110,7 @@ fn finish(context: &Context, resource: &str, intent: Intent) -> Result<u8, Failu
                 if killed.is_some_and(|it| !has_begun_to_write(it)) {
                     let what = format!("{resource} may still have its earlier content");
                     let why = "the command was interrupted, and no volume is half written";
-                    return Err(ErrorReport::new(Code::NotReplaced, what, why).into());
+                    return Err(Code::NotReplaced.error(what, why).into());
                 }
             }
             Some(ContentOrigin::Snapshot { name }) => {
@@ -167,7 +167,7 @@ fn choose<'l>(
             let clone = format!(
                 "to get the data of that one: twinadm snapshot clone {resource} {name} NEW"
             );
-            ErrorReport::new(Code::NoSuchSnapshot, what, why).next(clone)
+            Code::NoSuchSnapshot.error(what, why).next(clone)
         }
         Err(report) => report,
     };
@@ -188,7 +188,7 @@ fn check_space(resource: &str, info: &SnapshotInfo, listing: &Listing) -> Result
     let name = &info.name;
     let refused = |why: String| {
         let what = format!("{resource} is not rolled back to {name}");
-        ErrorReport::new(Code::NotReplaced, what, why)
+        Code::NotReplaced.error(what, why)
     };
     for (node, copy) in listing
         .named(name)

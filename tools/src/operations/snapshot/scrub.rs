@@ -236,7 +236,7 @@ fn served_digests(
     let corrupt = |offset| {
         let what = format!("the MiB at byte {offset} of {resource}/{volume} cannot be read");
         let why = "the only replica in sync has a corrupt or unreadable block there";
-        ErrorReport::new(Code::SnapshotFailed, what, why).next(format!(
+        Code::SnapshotFailed.error(what, why).next(format!(
             "bring the other replica back, then: twinadm verify {resource} --wait"
         ))
     };
@@ -284,7 +284,7 @@ pub(super) fn check_before_use(
     has_checksums: bool,
 ) -> Result<(), ErrorReport> {
     let (name, here) = (&info.name, &listing.here);
-    let refused = |what: String, why: String| ErrorReport::new(Code::SnapshotFailed, what, why);
+    let refused = |what: String, why: String| Code::SnapshotFailed.error(what, why);
     let ways_out = [
         "use another snapshot, or a backup".to_owned(),
         format!(
@@ -384,12 +384,12 @@ pub(super) fn repair_replicas(
 
 pub(super) fn not_repaired(resource: &str) -> ErrorReport {
     let what = format!("no snapshot of {resource} is taken");
-    ErrorReport::new(
-        Code::ReplicasDiffer,
-        what,
-        "a replica may have corrupt blocks that are not repaired",
-    )
-    .next(format!("twinadm verify {resource} --wait"))
+    Code::ReplicasDiffer
+        .error(
+            what,
+            "a replica may have corrupt blocks that are not repaired",
+        )
+        .next(format!("twinadm verify {resource} --wait"))
 }
 
 pub(super) fn start_verify(context: &Context, resource: &str) -> Result<(), ErrorReport> {

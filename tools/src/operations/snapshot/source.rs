@@ -71,9 +71,5 @@ pub(super) fn open_copy(volume: &SnapshotVolume) -> Result<RawImage, ErrorReport
 }
 
 pub(super) fn unreadable(what: &str, error: &io::Error) -> ErrorReport {
-    ErrorReport::new(
-        Code::SnapshotFailed,
-        format!("{what} cannot be read"),
-        error.to_string(),
-    )
+    Code::SnapshotFailed.error(format!("{what} cannot be read"), error.to_string())
 }

@@ -44,13 +44,10 @@ fn create(context: &Context, arguments: &cli::SnapshotCreate) -> Result<u8, Fail
                 let what = format!("{resource} has a snapshot {name} already");
                 let next =
                     format!("choose another name, or: twinadm snapshot remove {resource} {name}");
-                return Err(ErrorReport::new(
-                    Code::SnapshotExists,
-                    what,
-                    format!("it is on {node}"),
-                )
-                .next(next)
-                .into());
+                return Err(Code::SnapshotExists
+                    .error(what, format!("it is on {node}"))
+                    .next(next)
+                    .into());
             }
             if let Some(node) = listing.away.first() {
                 check_not_left_on(context, node, &arguments.snapshot)?;
@@ -83,11 +80,7 @@ fn check_not_left_on(
     });
     missed.map_or(Ok(()), |removal| {
         let what = format!("{node} may still have a snapshot {name} of {resource}");
-        let report = ErrorReport::new(
-            Code::SnapshotExists,
-            what,
-            "it was away when that was removed",
-        );
+        let report = Code::SnapshotExists.error(what, "it was away when that was removed");
         let abandon = format!("or, if it has none: twinadm tasks --abandon {}", removal.id);
         Err(report.next("choose another name").next(abandon))
     })
@@ -114,7 +107,7 @@ fn take(
         let what = format!("the snapshot {name} is on {node} only");
         let why = "the other host is away or not in sync, and a resync copies no snapshots";
         let next = "for a snapshot on both hosts, take another one once they are in sync";
-        context.tell_warning(&ErrorReport::new(Code::SnapshotAtRisk, what, why).next(next));
+        context.tell_warning(&Code::SnapshotAtRisk.error(what, why).next(next));
     }
     coverage.warn(context, &status, &format!("the snapshot {name}"));
     for (node, _) in listing
@@ -166,7 +159,7 @@ fn remove(context: &Context, task: &Task, arguments: &cli::SnapshotRemove) -> Re
                 format!("{only} has no snapshots"),
                 "it is no data node of this cluster",
             );
-            return Err(ErrorReport::new(Code::NoSuchNode, what, why).into());
+            return Err(Code::NoSuchNode.error(what, why).into());
         }
         listing.copies.retain(|(node, _)| node == only);
         listing.away.retain(|node| node == only);
@@ -198,13 +191,11 @@ fn remove(context: &Context, task: &Task, arguments: &cli::SnapshotRemove) -> Re
         let what = format!("only the unusable one of two snapshots called {name} is removed");
         let why = format!("{node} has another one, taken while the other host was away");
         let next = format!("to remove that too: twinadm snapshot remove {resource} {name}");
-        return Err(ErrorReport::new(Code::SnapshotExists, what, why)
-            .next(next)
-            .into());
+        return Err(Code::SnapshotExists.error(what, why).next(next).into());
     }
     if let Some(node) = listing.away.first() {
         let what = format!("the snapshot {name} is removed on {} only", listing.here);
-        let report = ErrorReport::new(Code::NodeUnreachable, what, format!("{node} is away"));
+        let report = Code::NodeUnreachable.error(what, format!("{node} is away"));
         return Err(report
             .next(format!("run the command again when {node} is back"))
             .into());

@@ -116,7 +116,7 @@ pub(crate) fn exec(
         |mut it| it.args(words).stdin(Stdio::null()).exec(),
     );
     let what = "the command is not started";
-    ErrorReport::new(Code::SystemRefused, what, error.to_string())
+    Code::SystemRefused.error(what, error.to_string())
 }
 
 /// This program, with the directories and the form of output of `context`.

@@ -152,7 +152,8 @@ impl From<Refusal> for ErrorReport {
             }
             _ => (Code::BadCommandLine, "correct it, and start it again"),
         };
-        Self::new(id, "the command is not started", refusal.to_string()).next(next)
+        id.error("the command is not started", refusal.to_string())
+            .next(next)
     }
 }
 

@@ -161,11 +161,7 @@ impl Task {
         if let (Some(id), None) = (&intent.recovers, previous) {
             record.update(vec![OperationChange::Discard]).ok();
             let what = format!("task {id} is not recovered");
-            return Err(ErrorReport::new(
-                Code::NoSuchTask,
-                what,
-                "it has ended meanwhile",
-            ));
+            return Err(Code::NoSuchTask.error(what, "it has ended meanwhile"));
         }
         interrupt::survive_hangup();
         progress::OBSERVER.get_or_init(|| note_progress);
@@ -300,11 +296,7 @@ impl Task {
         value: &T,
     ) -> Result<(), ErrorReport> {
         let text = serde_json::to_string(value).map_err(|error| {
-            ErrorReport::new(
-                Code::BadValue,
-                "the operation cannot be recorded",
-                error.to_string(),
-            )
+            Code::BadValue.error("the operation cannot be recorded", error.to_string())
         })?;
         let mut data = self.state().data.clone();
         data.insert(key.to_owned(), text);
@@ -390,7 +382,8 @@ fn parse<T: DeserializeOwned>(text: Option<&String>) -> Result<Option<T>, ErrorR
         .transpose()
         .map_err(|error| {
             let what = "the record of an interrupted operation is not understood";
-            ErrorReport::new(Code::BadValue, what, error.to_string())
+            Code::BadValue
+                .error(what, error.to_string())
                 .next("finish it with the version that began it, or abandon it: twinadm tasks")
         })
 }

@@ -144,8 +144,7 @@ fn await_connection(context: &Context, resource: &str) {
 }
 
 fn still_moving(resource: &str) -> ErrorReport {
-    let mut report = ErrorReport::new(
-        Code::OperationRunning,
+    let mut report = Code::OperationRunning.error(
         "the command cannot continue now",
         format!("{resource} is still moving to the other host"),
     );
@@ -170,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_step_is_repeated_only_if_its_own_resource_has_moved_or_is_moving() {
-        let failure = ErrorReport::new(Code::SnapshotFailed, "", "");
+        let failure = Code::SnapshotFailed.error("", "");
         let cases: [(&str, &[&str], &[&str], bool); 6] = [
             ("web", &["db", "web"], &[], false),
             ("web", &["db", "web"], &["web"], true),
@@ -194,7 +193,7 @@ mod tests {
     #[test]
     fn a_step_that_a_failed_move_has_refused_is_repeated() {
         let same = placement("web", &["web"], &[]);
-        let refusal = ErrorReport::new(Code::OrderUnderWay, "", "");
+        let refusal = Code::OrderUnderWay.error("", "");
         assert!(is_overtaken(&refusal, Some(&same), Some(&same)));
     }
 

@@ -159,8 +159,7 @@ fn not_locked(directory: &Path, error: &io::Error) -> ErrorReport {
         io::ErrorKind::PermissionDenied => Code::Permission,
         _ => Code::SystemRefused,
     };
-    ErrorReport::new(
-        id,
+    id.error(
         "the operation cannot begin",
         format!("{}: {error}", directory.display()),
     )

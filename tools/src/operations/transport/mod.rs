@@ -326,7 +326,7 @@ impl Switch<'_> {
                 "{} still has the old definition, which works, too",
                 self.hosts.peer
             );
-            let warning = ErrorReport::new(Code::GuestStateRefused, what, error.why);
+            let warning = Code::GuestStateRefused.error(what, error.why);
             self.hosts
                 .context
                 .tell_warning(&warning.next("none; the daemon keeps trying to send the new one"));

@@ -1,10 +1,9 @@
 //! What a cluster is made with, and the configuration files that follow from it.
 
-use std::fs;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use super::{DISK_LEN, NODES, RESOURCE, TRUE_CLOCKS};
 

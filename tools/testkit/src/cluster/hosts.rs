@@ -1,10 +1,9 @@
 //! What people do to whole hosts: switch them off and on, replace them, install programs, and add resources.
 
 use std::ffi::OsStr;
-use std::fs;
-use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use super::{A, B, Cluster, NAMES, NODES, all_links, resource_table, sparse_file};
 use crate::Random;

@@ -13,8 +13,7 @@ use anyhow::Context;
 
 use super::shares::share;
 use super::{Targets, made};
-use crate::packed_corpus as packed;
-use crate::{Outcome, Result, at, files, run};
+use crate::{Outcome, Result, at, files, packed_corpus as packed, run};
 
 /// Most bytes that the tree keeps for a target.
 const BYTES_MAX: usize = 64 << 10;

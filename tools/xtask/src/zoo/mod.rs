@@ -10,8 +10,7 @@ use std::path::Path;
 use anyhow::bail;
 
 use crate::synopsis::{take, take_number};
-use crate::zoo_catalogue as catalogue;
-use crate::{Outcome, files, jobs, plan, run};
+use crate::{Outcome, files, jobs, plan, run, zoo_catalogue as catalogue};
 
 /// Number of seeds within which a planted bug must be found.
 const SEEDS: u64 = 5_000;

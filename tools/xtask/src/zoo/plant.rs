@@ -8,9 +8,8 @@ use std::path::Path;
 
 use anyhow::{anyhow, bail};
 
-use crate::copy;
 use crate::zoo_catalogue::{self as catalogue, Bug, Edit};
-use crate::{Outcome, Result, files};
+use crate::{Outcome, Result, copy, files};
 
 /// The crates that get a switch: they know no other one.
 const SWITCHED: [&str; 2] = ["replicator/", "nbd-frontend/"];

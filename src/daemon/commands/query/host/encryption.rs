@@ -4,11 +4,11 @@
 use twinblk_api::Reply;
 use twinblk_host::disk_encryption::of_disk;
 
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 
 /// Answers `encryption`.
-pub(crate) fn describe(settings: &Settings) -> Reply {
-    let (node, resources) = (settings.node(), settings.resources().all());
+pub(crate) fn describe(daemon: &Daemon) -> Reply {
+    let (node, resources) = (daemon.node(), daemon.resources().all());
     let held = resources.iter().filter(|_| node.is_data());
     let volumes = held.flat_map(|resource| {
         resource.volumes.iter().map(move |volume| {

@@ -22,7 +22,7 @@ use crate::commands::guest::libvirt_hook::libvirt_domain;
 use crate::commands::guest::libvirt_setup::{libvirt_findings, unmarked_disks};
 use crate::hooks::findings::hook_findings;
 use crate::state::board::Board;
-use crate::state::settings::{Settings, timing};
+use crate::state::daemon::{Daemon, timing};
 use crate::workloads::memory::guest_memory;
 use twinblk_host::disk_cache::{disks_of, driver_has_cache, place_of};
 use twinblk_host::disk_users::Holders;
@@ -36,32 +36,29 @@ use twinblk_quorum::controller::Timing;
 const SYS: &str = "/sys";
 
 /// Answers `host`.
-pub(crate) fn describe_host(settings: &Settings, board: &Board, reporter: &Reporter) -> Outcome {
-    let addresses = settings
-        .config()
-        .node(settings.node())
-        .map(|it| &it.addresses);
+pub(crate) fn describe_host(daemon: &Daemon, reporter: &Reporter) -> Outcome {
+    let addresses = daemon.config().node(daemon.node()).map(|it| &it.addresses);
     let addresses = addresses.into_iter().flatten();
     // The state directory's disk matters, too: a vote counts only once it is written there.
-    let mut disks: BTreeSet<_> = disks_of(settings.state_dir()).into_iter().collect();
-    for resource in settings
+    let mut disks: BTreeSet<_> = disks_of(daemon.state_dir()).into_iter().collect();
+    for resource in daemon
         .resources()
         .all()
         .iter()
-        .filter(|_| settings.node().is_data())
+        .filter(|_| daemon.node().is_data())
     {
         for volume in &resource.volumes {
-            let replica = volume.replica(settings.node());
+            let replica = volume.replica(daemon.node());
             disks.extend(replica.all().flat_map(|it| disks_of(it)));
         }
     }
     let unflushed = disks
         .iter()
         .filter(|disk| is_unflushed(Path::new(SYS), disk));
-    let definitions = next_definitions(settings);
+    let definitions = next_definitions(daemon);
     Ok(Reply::Host(Box::new(HostReport {
         schema: HOST_SCHEMA.to_owned(),
-        daemon: version(settings),
+        daemon: version(daemon),
         unix_millis: clock::unix_millis(),
         kernel: line_of("/proc/sys/kernel/osrelease"),
         clock_source: line_of(format!(
@@ -69,8 +66,8 @@ pub(crate) fn describe_host(settings: &Settings, board: &Board, reporter: &Repor
         )),
         io_uring_disabled: line_of("/proc/sys/kernel/io_uring_disabled")
             .and_then(|it| it.parse().ok()),
-        state_dir: settings.state_dir().display().to_string(),
-        state_free_bytes: statvfs(settings.state_dir())
+        state_dir: daemon.state_dir().display().to_string(),
+        state_free_bytes: statvfs(daemon.state_dir())
             .ok()
             .map(|it| it.blocks_available().saturating_mul(it.fragment_size())),
         addresses: addresses
@@ -87,22 +84,24 @@ pub(crate) fn describe_host(settings: &Settings, board: &Board, reporter: &Repor
             })
             .collect(),
         unflushed_disks: unflushed.cloned().collect(),
-        store: store::report(settings.state_dir()),
-        thin_disks: thin_disks(settings),
+        store: store::report(daemon.state_dir()),
+        thin_disks: thin_disks(daemon),
         findings: [
-            hook_findings(settings),
-            lvm_findings(settings),
-            libvirt_findings(settings),
-            unmarked_disks(settings, board, &definitions),
+            hook_findings(daemon),
+            lvm_findings(daemon),
+            libvirt_findings(daemon),
+            unmarked_disks(daemon, &definitions),
         ]
         .concat(),
-        votes: board.read(|board| board.vote_took).map(|took| VotesReport {
-            seconds: took.as_secs_f64(),
-            seconds_max: vote_time_max(&timing(settings.config().quorum.timing)).as_secs_f64(),
-        }),
+        votes: daemon
+            .read(|board| board.vote_took)
+            .map(|took| VotesReport {
+                seconds: took.as_secs_f64(),
+                seconds_max: vote_time_max(&timing(daemon.config().quorum.timing)).as_secs_f64(),
+            }),
         boot_id: line_of("/proc/sys/kernel/random/boot_id"),
         cards: cards(Path::new(SYS)),
-        refused: board.read(|board| {
+        refused: daemon.read(|board| {
             let refused = board.refused.iter();
             refused.map(|it| (*it).to_owned()).collect()
         }),
@@ -110,15 +109,15 @@ pub(crate) fn describe_host(settings: &Settings, board: &Board, reporter: &Repor
         memory_bytes: fs::read_to_string("/proc/meminfo")
             .ok()
             .and_then(|it| memory_in(&it)),
-        guest_memory_bytes: guest_memory(settings),
-        guests: guests_to_start(settings, board, &definitions),
+        guest_memory_bytes: guest_memory(daemon),
+        guests: guests_to_start(daemon, &definitions),
     })))
 }
 
 /// Disks of this node's replicas in thin pools that a full resync may fill.
-fn thin_disks(settings: &Settings) -> Vec<String> {
+fn thin_disks(daemon: &Daemon) -> Vec<String> {
     // A resync that compares first does not write zeroes where the disk reads as zeroes already.
-    if !settings.node().is_data() || settings.resync().checksum_first {
+    if !daemon.node().is_data() || daemon.resync().checksum_first {
         return Vec::new();
     }
     let is_crowded = |disk: &&PathBuf| {
@@ -129,57 +128,49 @@ fn thin_disks(settings: &Settings) -> Vec<String> {
             is_in_crowded_pool(&place_of(it)) && unmapping::of_device(it) == Unmapping::Nothing
         })
     };
-    let resources = settings.resources().all();
+    let resources = daemon.resources().all();
     let volumes = resources.iter().flat_map(|it| &it.volumes);
-    let disks = volumes.map(|it| &it.replica(settings.node()).disk);
+    let disks = volumes.map(|it| &it.replica(daemon.node()).disk);
     let crowded = disks.filter(is_crowded);
     crowded.map(|it| it.display().to_string()).collect()
 }
 
 /// Disks of this node's replicas on which the host has activated a volume group.
-fn lvm_findings(settings: &Settings) -> Vec<ErrorReport> {
-    let resources = settings.resources().all();
+fn lvm_findings(daemon: &Daemon) -> Vec<ErrorReport> {
+    let resources = daemon.resources().all();
     let volumes = resources
         .iter()
-        .filter(|_| settings.node().is_data())
+        .filter(|_| daemon.node().is_data())
         .flat_map(|it| &it.volumes);
     let findings = volumes.filter_map(|volume| {
-        let disk = &volume.replica(settings.node()).disk;
+        let disk = &volume.replica(daemon.node()).disk;
         let holders = Some(Holders::of(disk)).filter(Holders::has_volume_group)?;
         let (why, steps) = holders.explain(disk)?;
-        let what = format!(
-            "{} on {} cannot be attached",
-            disk.display(),
-            settings.name()
-        );
-        let report = ErrorReport::new(Code::DiskVisibleToLvm, what, why);
+        let what = format!("{} on {} cannot be attached", disk.display(), daemon.name());
+        let report = Code::DiskVisibleToLvm.error(what, why);
         Some(report.steps(steps))
     });
     findings.collect()
 }
 
 /// The guests' definitions by name. The board has a running guest as it runs, and learns of an edit only within a minute.
-fn next_definitions(settings: &Settings) -> BTreeMap<String, String> {
-    let resources = settings.resources().all();
+fn next_definitions(daemon: &Daemon) -> BTreeMap<String, String> {
+    let resources = daemon.resources().all();
     let domains = resources.iter().filter_map(|it| libvirt_domain(it));
     let domains: Vec<_> = domains.map(str::to_owned).collect();
-    let libvirt = settings.libvirt().best_effort();
+    let libvirt = daemon.libvirt().best_effort();
     let known = libvirt.definitions(&domains, [Xml::Next]).into_iter();
     known.flatten().map(|(name, [xml])| (name, xml)).collect()
 }
 
 /// The guests that start here if the other node dies, as they are defined for their next start.
-fn guests_to_start(
-    settings: &Settings,
-    board: &Board,
-    definitions: &BTreeMap<String, String>,
-) -> Vec<GuestReport> {
-    let resources = settings.resources().all();
+fn guests_to_start(daemon: &Daemon, definitions: &BTreeMap<String, String>) -> Vec<GuestReport> {
+    let resources = daemon.resources().all();
     let builds: BTreeMap<_, _> = definitions
         .iter()
         .map(|(name, it)| (name, build_of(it)))
         .collect();
-    board.read(|board| {
+    daemon.read(|board| {
         let guests = resources.iter().filter_map(|resource| {
             let guest = resource
                 .guest

@@ -178,7 +178,7 @@ impl<'a> Destination<'a> {
             return facts;
         };
         let cluster = &status.cluster;
-        let (here, there) = (reached(&self.mover.board), heard(&cluster.ping));
+        let (here, there) = (reached(&self.mover.daemon.board), heard(&cluster.ping));
         facts.set(R::Answers, true);
         facts.set(
             R::NotDrainedMeanwhile,
@@ -214,15 +214,15 @@ impl<'a> Destination<'a> {
     }
 
     fn declines_failback(&self, view: &PeerView) -> Option<Away> {
-        let settings = &self.mover.settings;
+        let daemon = &self.mover.daemon;
         let Some(shown) = view.resource(&self.resource.name) else {
             return Some(Away::Unknown);
         };
-        let is_preferred = shown.prefer.as_deref() == Some(settings.peer_name());
+        let is_preferred = shown.prefer.as_deref() == Some(daemon.peer_name());
         failback::away(
             is_preferred,
             shown.placement.as_ref(),
-            &wish_text(&wish_of(settings, self.resource)),
+            &wish_text(&wish_of(daemon, self.resource)),
         )
     }
 
@@ -235,7 +235,7 @@ impl<'a> Destination<'a> {
         let fresh = self
             .assessment()
             .and_then(|report| report.migration_blockers.clone());
-        fresh.unwrap_or_else(|| migration_blockers(&self.mover.board, &self.resource.name))
+        fresh.unwrap_or_else(|| migration_blockers(&self.mover.daemon.board, &self.resource.name))
     }
 }
 

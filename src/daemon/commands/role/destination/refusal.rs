@@ -18,17 +18,18 @@ pub(super) fn report(
 ) -> ErrorReport {
     use Objection::{Unknown, Unmet};
 
-    let (settings, name) = (&destination.mover.settings, &destination.resource.name);
-    let (here, there) = (settings.name(), settings.peer_name());
+    let (daemon, name) = (&destination.mover.daemon, &destination.resource.name);
+    let (here, there) = (daemon.name(), daemon.peer_name());
     let stays = format!("{name} stays on {here}");
-    let regardless = step_to_move_regardless(settings, name);
+    let regardless = step_to_move_regardless(daemon, name);
     let unanswered = |id: Code, why: String, error: Option<&RpcError>| {
         let cause = error.map_or_else(String::new, |error| format!(" ({error})"));
-        ErrorReport::new(id, &stays, why + &cause)
+        id.error(&stays, why + &cause)
             .next(format!("check {there}, then run the command again"))
     };
     let drained = |how: &str| {
-        ErrorReport::new(Code::NotDrained, &stays, format!("{there} {how}"))
+        Code::NotDrained
+            .error(&stays, format!("{there} {how}"))
             .next(format!(
                 "unless it is rebooting: twinadm node resume {there}"
             ))
@@ -99,7 +100,7 @@ pub(super) fn report(
         // An automatic move begins only when the other requirements are met.
         _ => {
             let why = format!("the situation on {there} changed while the move was being prepared");
-            ErrorReport::new(Code::Busy, stays, why)
+            Code::Busy.error(stays, why)
         }
     }
 }
@@ -117,7 +118,7 @@ fn cannot_start(
         None => format!("{noun} {domain}"),
     };
     let what = format!("{name} stays on {here}: its {subject} could not be started on {there}");
-    let report = |why: &str| ErrorReport::new(Code::GuestStays, &what, why);
+    let report = |why: &str| Code::GuestStays.error(&what, why);
     let Some(theirs) = theirs else {
         let next = format!("upgrade twinblk on {there} if it is older, then: twinadm apply");
         return report(&format!("{there} has no [resource.{name}.{noun}] in force")).next(next);
@@ -161,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_guest_without_libvirt_needs_its_program() {
-        let web = pair().0.settings().resources().named("web").unwrap();
+        let web = pair().0.daemon().resources().named("web").unwrap();
         let (guest, theirs) = (web.guest.as_ref().unwrap(), GuestStatus::default());
         let report = cannot_start("web", guest, Some(&theirs), ["kvm-a", "kvm-b"]);
         assert_eq!(

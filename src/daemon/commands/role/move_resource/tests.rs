@@ -455,7 +455,9 @@ fn a_second_move_does_not_take_the_volume_of_a_guest_that_is_being_migrated() {
 
 /// Its status arrives, but not its assessment.
 const LIBVIRT_HANGS: Peer = Peer::Scripted(|command| {
-    let report = ErrorReport::new(Code::LibvirtFailed, "libvirt hangs", "").next("start it");
+    let report = Code::LibvirtFailed
+        .error("libvirt hangs", "")
+        .next("start it");
     matches!(command, Verb::Readiness(_)).then_some(Reply::Error(report))
 });
 
@@ -497,7 +499,7 @@ fn a_hook_that_was_not_heard_has_not_agreed() {
     // A host with the hook expects one on its peer.
     a.set(Peer::VetoesPromotion);
     b.set(Peer::Scripted(|command| {
-        let report = ErrorReport::new(Code::DaemonGone, "", "");
+        let report = Code::DaemonGone.error("", "");
         matches!(command, Verb::PrePromote { .. }).then_some(Reply::Error(report))
     }));
     let mut moving = a.spawn("move web kvm-b");

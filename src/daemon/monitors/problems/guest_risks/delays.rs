@@ -60,7 +60,7 @@ impl Delays {
     }
 
     pub(super) fn begin_pass(&mut self, node: &Node, uses: &[VolumeUse]) {
-        self.ready = node.board.read(|board| ready_guests(board).collect());
+        self.ready = node.daemon.read(|board| ready_guests(board).collect());
         self.ready.sort_unstable();
         self.failures
             .retain(|(_, pid), _| uses.iter().any(|used| used.pid == *pid));
@@ -71,7 +71,7 @@ impl Delays {
         let key @ (id, pid) = (used.resource.id(), used.pid);
         let last = self.failures.get(&key);
         let is_due = last.is_none_or(|failure| failure.retry_at <= clock::now());
-        if !is_due || !node.board.read(|board| is_ready(board, id, pid)) {
+        if !is_due || !node.daemon.read(|board| is_ready(board, id, pid)) {
             return last.is_none();
         }
         let (resource, name) = (&used.resource.name, &guest.name);

@@ -18,7 +18,7 @@ use self::exempt::Exempt;
 use crate::monitors::scheduler::{Monitor, Node};
 use crate::operations::guest_pause::VolumeUse;
 use crate::state::board::{BoardState, Publisher, subject};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::running_guest::RunningGuest;
 use crate::workloads::qemus_on_device;
 use twinblk_datapath as shard;
@@ -62,13 +62,13 @@ fn switching(board: &BoardState) -> impl Iterator<Item = &String> {
 impl GuestRiskMonitor {
     /// `stored`: the resources that the voter store knew when the daemon started.
     pub(crate) fn new(
-        settings: &Settings,
+        daemon: &Daemon,
         publisher: Publisher<subject::GuestRisks>,
         stored: &BTreeSet<ResourceId>,
     ) -> Self {
         Self {
             publisher,
-            exempt: Exempt::load(settings.state_dir(), stored),
+            exempt: Exempt::load(daemon.state_dir(), stored),
             delays: Delays::default(),
             disks: BTreeMap::new(),
             switching: None,
@@ -84,7 +84,7 @@ impl GuestRiskMonitor {
     ) -> Disks {
         let resource = &used.resource;
         let clients = node
-            .board
+            .daemon
             .read(|board| Some(Arc::clone(&board.shard_state(resource.id())?.nbd_clients)))
             .unwrap_or_default();
         known
@@ -117,14 +117,14 @@ impl GuestRiskMonitor {
         is_unprotected(
             guest.management,
             intent,
-            node.settings.config().arbitrator().is_some(),
+            node.daemon.config().arbitrator().is_some(),
         )
     }
 
     /// The guests that have opened a mapped volume.
     fn on_devices(&self, node: &Node, resource: &ResourceConfig) -> BTreeSet<i32> {
         let mapped = node
-            .board
+            .daemon
             .read(|board| board.known(resource.id()).mapped.clone());
         let users = mapped
             .values()
@@ -133,10 +133,10 @@ impl GuestRiskMonitor {
     }
 
     fn check(&mut self, node: &Node, switching: &[String]) -> Vec<Problem> {
-        let settings = &node.settings;
-        let (host, libvirt) = (settings.name(), settings.libvirt());
+        let daemon = &node.daemon;
+        let (host, libvirt) = (daemon.name(), daemon.libvirt());
         let (mut known, mut problems) = (std::mem::take(&mut self.disks), Vec::new());
-        let uses = VolumeUse::all(settings, &node.board);
+        let uses = VolumeUse::all(daemon);
         self.delays.begin_pass(node, &uses);
         for used in uses {
             let (resource, key) = (&used.resource, (used.resource.id(), used.pid));
@@ -155,6 +155,7 @@ impl GuestRiskMonitor {
             }
             let is_forwarded = resource.forward
                 && node
+                    .daemon
                     .board
                     .engine(resource, |engine| engine.role == Role::Secondary);
             let disks = self.disks_of(node, &guest, &used, known.remove(&key));
@@ -177,7 +178,7 @@ impl GuestRiskMonitor {
             );
             self.disks.insert(key, disks);
         }
-        for resource in settings.resources().all() {
+        for resource in daemon.resources().all() {
             let guests = self
                 .on_devices(node, &resource)
                 .into_iter()
@@ -211,21 +212,21 @@ impl Monitor for GuestRiskMonitor {
         CHECK_INTERVAL
     }
 
-    fn has_news(&self, _: &Settings, board: &BoardState) -> bool {
+    fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         let seen = self.switching.as_ref();
         seen.is_none_or(|seen| !switching(board).eq(seen)) || self.delays.has_news(board)
     }
 
     fn run(&mut self, node: &Node) {
-        let has_arbitrator = node.settings.config().arbitrator().is_some();
-        let resources = node.settings.resources().all().into_iter();
+        let has_arbitrator = node.daemon.config().arbitrator().is_some();
+        let resources = node.daemon.resources().all().into_iter();
         self.exempt.update(
             resources
                 .map(|resource| (resource.id(), has_arbitrator && resource.guest.is_some()))
                 .collect(),
         );
         let switching = node
-            .board
+            .daemon
             .read(|board| Vec::from_iter(switching(board).cloned()));
         let problems = self.check(node, &switching);
         self.switching = Some(switching);

@@ -9,23 +9,23 @@ use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem};
 
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::disk_cache::{Layer, UnflushedCache, unflushed_below};
 use twinblk_host::disk_identity::sysfs;
 
 /// One problem for each disk with such a cache.
-pub(super) fn unflushed(settings: &Settings, board: &Board) -> Vec<Problem> {
-    let mut open = board.read(|board| {
+pub(super) fn unflushed(daemon: &Daemon) -> Vec<Problem> {
+    let mut open = daemon.read(|board| {
         let shards = board.resources.values().filter_map(|it| it.shard.as_ref());
         let devices = shards.filter_map(|it| it.devices.as_ref());
         Vec::from_iter(devices.flat_map(|it| it.disks.iter().copied().chain([it.meta])))
     });
-    open.extend(fs::metadata(settings.state_dir()).map(|it| DiskNumber::of(&it)));
+    open.extend(fs::metadata(daemon.state_dir()).map(|it| DiskNumber::of(&it)));
     let devices = BTreeSet::from_iter(open.into_iter().map(|it| match it {
         DiskNumber::File { device, .. } | DiskNumber::BlockDevice(device) => device,
     }));
     let found = devices.iter().flat_map(|it| unflushed_below(&sysfs(*it)));
-    problems(settings.name(), found)
+    problems(daemon.name(), found)
 }
 
 fn problems(node: &str, found: impl Iterator<Item = UnflushedCache>) -> Vec<Problem> {

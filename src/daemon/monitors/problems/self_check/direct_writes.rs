@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use twinblk_api::{Code, Problem, Status, VERIFY_DONE, rfc3339_seconds};
 
 use crate::report::state_files::needs_verify;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
 use twinblk_os::stored::Stored;
 
@@ -40,17 +40,17 @@ pub(super) struct DirectWrites {
 }
 
 impl DirectWrites {
-    pub(super) fn load(settings: &Settings) -> Self {
+    pub(super) fn load(daemon: &Daemon) -> Self {
         let until = rfc3339_seconds(clock::unix_millis());
         let unknown = Sighting::Unknown { until };
-        let all = settings.resources().all().into_iter();
+        let all = daemon.resources().all().into_iter();
         let assume = || {
             all.map(|resource| (resource.name.clone(), unknown.clone()))
                 .collect()
         };
         let kind = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Retry);
         Self {
-            last_seen: Stored::open(kind.at(settings.state_dir(), FILE), assume),
+            last_seen: Stored::open(kind.at(daemon.state_dir(), FILE), assume),
             open: None,
             ask_at: Instant::ZERO,
         }
@@ -106,8 +106,8 @@ impl DirectWrites {
     }
 
     /// Repeats a write that has failed, which is a problem until it succeeds.
-    pub(super) fn save(&self, settings: &Settings) {
-        settings.power().note_saved(FILE, &self.last_seen.save());
+    pub(super) fn save(&self, daemon: &Daemon) {
+        daemon.power().note_saved(FILE, &self.last_seen.save());
     }
 }
 
@@ -120,9 +120,9 @@ mod tests {
     fn an_unreadable_record_asks_for_a_verify_without_claiming_a_writer() {
         let (a, _b) = pair();
         std::fs::write(a.state_file(FILE), "{\"data\":\"20").unwrap();
-        DirectWrites::load(&a.settings()).note_open(Some("web".to_owned()));
+        DirectWrites::load(&a.daemon()).note_open(Some("web".to_owned()));
 
-        let mut restarted = DirectWrites::load(&a.settings());
+        let mut restarted = DirectWrites::load(&a.daemon());
         restarted.settle(Vec::new);
         let [web, data] = ["web", "data"].map(|name| restarted.problem(name, "kvm-a").unwrap());
         assert!(web.is(Code::StorageUnsafe) && data.is(Code::StateUnreadable));

@@ -11,18 +11,18 @@ use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem};
 
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::{Config, ResourceConfig};
 
 /// One problem for each such path. `files`: the configuration that a start would read.
-pub(super) fn unlinked(settings: &Settings, board: &Board, files: Option<&Config>) -> Vec<Problem> {
+pub(super) fn unlinked(daemon: &Daemon, files: Option<&Config>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for resource in settings.resources().all() {
+    for resource in daemon.resources().all() {
         let id = resource.id();
-        let shard = board.read(|board| board.shard_state(id).cloned());
+        let shard = daemon.read(|board| board.shard_state(id).cloned());
         let Some(shard) = shard else { continue };
         if shard.engine.role == Role::Primary {
-            found.extend(missing_socket(settings, &resource));
+            found.extend(missing_socket(daemon, &resource));
         }
         let Some(open) = shard.devices else { continue };
         let (row, total) = (
@@ -33,8 +33,8 @@ pub(super) fn unlinked(settings: &Settings, board: &Board, files: Option<&Config
             .disk_places()
             .map(|place| row.size_of(place, total).bytes().0);
         let disks = open.disks.into_iter().zip(lens);
-        let mut paths: Vec<_> = disks_of(&resource, settings).zip(disks).collect();
-        let meta = resource.meta(settings.node()).path;
+        let mut paths: Vec<_> = disks_of(&resource, daemon).zip(disks).collect();
+        let meta = resource.meta(daemon.node()).path;
         // Internal metadata share the path of their disk.
         if paths.iter().all(|(disk, _)| *disk != meta) {
             paths.push((&meta, (open.meta, BITMAP_OFFSET.0)));
@@ -43,7 +43,7 @@ pub(super) fn unlinked(settings: &Settings, board: &Board, files: Option<&Config
         let next = files.and_then(|it| it.resource(&resource.name));
         let is_needed = |path: &Path| {
             next.is_none_or(|it| {
-                disks_of(it, settings).any(|it| it == path) || it.meta(settings.node()).path == path
+                disks_of(it, daemon).any(|it| it == path) || it.meta(daemon.node()).path == path
             })
         };
         for (path, (number, len_min)) in paths.into_iter().filter(|(path, _)| is_needed(path)) {
@@ -51,7 +51,7 @@ pub(super) fn unlinked(settings: &Settings, board: &Board, files: Option<&Config
                 Ok(there) if DiskNumber::of(&there) != number => "was replaced".to_owned(),
                 Ok(there) if there.is_file() && there.len() < len_min => {
                     let why = "this copy has lost data, and must not take over";
-                    found.push(problem(settings, &resource, path, "was truncated").why(why));
+                    found.push(problem(daemon, &resource, path, "was truncated").why(why));
                     continue;
                 }
                 Ok(_) => continue,
@@ -61,7 +61,7 @@ pub(super) fn unlinked(settings: &Settings, board: &Board, files: Option<&Config
                 Err(error) => {
                     let fate = format!("became inaccessible ({error})");
                     let why = "its filesystem may have failed, and a restart would not find it";
-                    found.push(problem(settings, &resource, path, &fate).why(why));
+                    found.push(problem(daemon, &resource, path, &fate).why(why));
                     continue;
                 }
             };
@@ -71,18 +71,18 @@ pub(super) fn unlinked(settings: &Settings, board: &Board, files: Option<&Config
                 }
                 _ => "this copy is not up to date, and a restart would not find it",
             };
-            found.push(problem(settings, &resource, path, &fate).why(why));
+            found.push(problem(daemon, &resource, path, &fate).why(why));
         }
     }
     found
 }
 
-fn missing_socket(settings: &Settings, resource: &ResourceConfig) -> Option<Problem> {
-    let (name, here) = (&resource.name, settings.name());
-    let socket = settings.nbd_socket(name);
+fn missing_socket(daemon: &Daemon, resource: &ResourceConfig) -> Option<Problem> {
+    let (name, here) = (&resource.name, daemon.name());
+    let socket = daemon.nbd_socket(name);
     let mut sockets = [socket]
         .into_iter()
-        .chain(resource.vhost_socket(settings.run_dir()));
+        .chain(resource.vhost_socket(daemon.run_dir()));
     let missing = sockets.find(|it| matches!(it.try_exists(), Ok(false)));
     missing.map(|socket| {
         let what = format!("{name}: its socket {} was deleted", socket.display());
@@ -95,18 +95,18 @@ fn missing_socket(settings: &Settings, resource: &ResourceConfig) -> Option<Prob
 
 fn disks_of<'a>(
     resource: &'a ResourceConfig,
-    settings: &Settings,
+    daemon: &Daemon,
 ) -> impl Iterator<Item = &'a Path> + use<'a> {
-    let here = settings.node();
+    let here = daemon.node();
     let volumes = resource.volumes.iter();
     volumes.map(move |it| it.replica(here).disk.as_path())
 }
 
-fn problem(settings: &Settings, resource: &ResourceConfig, path: &Path, fate: &str) -> Problem {
-    let (name, here) = (&resource.name, settings.name());
-    let peer = settings.peer_name();
+fn problem(daemon: &Daemon, resource: &ResourceConfig, path: &Path, fate: &str) -> Problem {
+    let (name, here) = (&resource.name, daemon.name());
+    let peer = daemon.peer_name();
     let what = format!("{name}: {} {fate} while {here} has it open", path.display());
-    let socket = settings.nbd_socket(name);
+    let socket = daemon.nbd_socket(name);
     let uri = format!("nbd+unix:///{name}?socket={}", socket.display());
     Problem::new(Code::DiskUnlinked, what)
         .about(name)

@@ -11,7 +11,7 @@ use twinblk_api::{Code, Problem};
 use twinblk_host::disk_identity::sysfs;
 
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 
 /// A resource with mapped volumes on this host.
 #[derive(Clone, PartialEq, Eq)]
@@ -24,10 +24,10 @@ pub(super) struct Mapped {
 }
 
 impl Mapped {
-    pub(super) fn all(settings: &Settings, board: &Board) -> Vec<Self> {
-        let resources = settings.resources().all().into_iter();
+    pub(super) fn all(daemon: &Daemon) -> Vec<Self> {
+        let resources = daemon.resources().all().into_iter();
         let mapped = resources.filter_map(|resource| {
-            let devices = board.read(|board| {
+            let devices = daemon.read(|board| {
                 let mapped = board.resources.get(&resource.id())?.mapped.values();
                 Some(Vec::from_iter(mapped.map(|mapped| mapped.device.clone())))
             })?;

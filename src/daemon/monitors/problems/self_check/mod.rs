@@ -31,8 +31,8 @@ use crate::monitors::scheduler::{Monitor, Node};
 use crate::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::report::state_files;
 use crate::state::board::{Board, Publisher, subject};
+use crate::state::daemon::Daemon;
 use crate::state::replicas::is_result_lost;
-use crate::state::settings::Settings;
 use twinblk_host::config::{TimingProfile, WatchdogMode};
 use twinblk_host::wait::sleep;
 use twinblk_os::state_file;
@@ -57,12 +57,12 @@ pub(crate) struct SelfCheck {
 }
 
 impl SelfCheck {
-    pub(crate) fn new(settings: &Settings, publisher: Publisher<subject::SelfCheck>) -> Self {
+    pub(crate) fn new(daemon: &Daemon, publisher: Publisher<subject::SelfCheck>) -> Self {
         Self {
             publisher,
-            next_start: NextStart::new(settings),
+            next_start: NextStart::new(daemon),
             storage: StorageCheck::default(),
-            direct_writes: DirectWrites::load(settings),
+            direct_writes: DirectWrites::load(daemon),
         }
     }
 }
@@ -73,8 +73,8 @@ impl Monitor for SelfCheck {
     }
 
     fn run(&mut self, node: &Node) {
-        forget_removed(&node.settings, &node.board, &node.quorum);
-        let known = node.board.read(|board| board.self_check.clone());
+        forget_removed(&node.daemon, &node.quorum);
+        let known = node.daemon.read(|board| board.self_check.clone());
         let mut found = self.check(node);
         if found.iter().any(|it| !known.contains(it)) {
             sleep(RECHECK_DELAY);
@@ -89,88 +89,85 @@ impl Monitor for SelfCheck {
 }
 
 /// Stops missing the file of a resource that `remove` has ended.
-fn forget_removed(settings: &Settings, board: &Board, quorum: &QuorumHandle) {
-    for (id, _) in board.read(|board| board.without_file.clone()) {
+fn forget_removed(daemon: &Daemon, quorum: &QuorumHandle) {
+    for (id, _) in daemon.read(|board| board.without_file.clone()) {
         let has_ended = match quorum.ask(Question::Why(id)) {
             Some(Answer::Why(why)) => why.is_none_or(|it| it.view.is_none()),
             _ => false,
         };
-        if has_ended || settings.resources().with_id(id).is_some() {
-            settings.files().stop_missing(id);
+        if has_ended || daemon.resources().with_id(id).is_some() {
+            daemon.files().stop_missing(id);
         }
     }
 }
 
 impl SelfCheck {
     fn check(&mut self, node: &Node) -> Vec<Problem> {
-        let mut of_node = self.next_start.check(&node.settings, &node.board);
-        of_node.extend(caches::unflushed(&node.settings, &node.board));
-        of_node.extend(
-            self.storage
-                .check(&node.settings, &node.board, &mut self.direct_writes),
-        );
-        of_node.extend(of_lost_records(&node.settings, &node.board));
-        if !node.settings.node().is_data() {
+        let mut of_node = self.next_start.check(&node.daemon);
+        of_node.extend(caches::unflushed(&node.daemon));
+        of_node.extend(self.storage.check(&node.daemon, &mut self.direct_writes));
+        of_node.extend(of_lost_records(&node.daemon));
+        if !node.daemon.node().is_data() {
             return of_node;
         }
         self.direct_writes.settle(|| {
             let of_peer = node.peers.view(None).status().ok().cloned();
             Vec::from_iter(of_peer.into_iter().chain([node.reporter.status(None)]))
         });
-        self.direct_writes.save(&node.settings);
-        for resource in node.settings.resources().all() {
+        self.direct_writes.save(&node.daemon);
+        for resource in node.daemon.resources().all() {
             of_node.extend(
                 self.direct_writes
-                    .problem(&resource.name, node.settings.name()),
+                    .problem(&resource.name, node.daemon.name()),
             );
         }
         let files = self.next_start.files();
-        let mut found = disks::unlinked(&node.settings, &node.board, files);
-        found.extend(former_paths::problems(&node.settings, &node.board));
+        let mut found = disks::unlinked(&node.daemon, files);
+        found.extend(former_paths::problems(&node.daemon));
         found.extend(of_node);
         let harms = files
             .into_iter()
-            .flat_map(|it| restart_harms(&node.settings, &node.board, it));
+            .flat_map(|it| restart_harms(&node.daemon, it));
         found.extend(harms.map(|harm| {
             let what = format!(
                 "a restart of {} would apply files that differ from what runs: {}",
-                node.settings.name(),
+                node.daemon.name(),
                 harm.why
             );
             Problem::new(Code::RestartUnsafe, what).steps([harm.next])
         }));
-        found.extend(of_watchdog(&node.settings, &node.reporter));
-        found.extend(apply::send::problems(&node.settings));
-        found.extend(of_fence_hook(&node.settings));
-        found.extend(backup::problems(&node.settings));
+        found.extend(of_watchdog(&node.daemon, &node.reporter));
+        found.extend(apply::send::problems(&node.daemon));
+        found.extend(of_fence_hook(&node.daemon));
+        found.extend(backup::problems(&node.daemon));
         found
     }
 }
 
 /// The resources whose verifies have unknown results, and the state files that were set aside.
-fn of_lost_records(settings: &Settings, board: &Board) -> Vec<Problem> {
-    let (node, mut problems) = (settings.name(), Vec::new());
-    for resource in settings.resources().all() {
-        if is_result_lost(board, resource.id()) {
+fn of_lost_records(daemon: &Daemon) -> Vec<Problem> {
+    let (node, mut problems) = (daemon.name(), Vec::new());
+    for resource in daemon.resources().all() {
+        if is_result_lost(&daemon.board, resource.id()) {
             problems.push(state_files::needs_verify(node, &resource.name, "verifies"));
         }
     }
-    let files = state_file::set_aside(settings.state_dir());
+    let files = state_file::set_aside(daemon.state_dir());
     problems.extend(files.iter().map(|file| state_files::set_aside(node, file)));
     problems
 }
 
 /// After a takeover, guests would wait for a hook that never succeeds.
-fn of_fence_hook(settings: &Settings) -> Option<Problem> {
-    let found = fence_hook_finding(settings)?;
+fn of_fence_hook(daemon: &Daemon) -> Option<Problem> {
+    let found = fence_hook_finding(daemon)?;
     let what = format!("{}: {}", found.what, found.why);
     Some(Problem::new(Code::HookUnusable, what).why("no guest would start there after a takeover"))
 }
 
 /// A watchdog that should be armed, but cannot be. With `"auto"` none is expected unless the host has one and the
 /// timing is long enough for it.
-fn of_watchdog(settings: &Settings, reporter: &Reporter) -> Option<Problem> {
-    let quorum = &settings.config().quorum;
+fn of_watchdog(daemon: &Daemon, reporter: &Reporter) -> Option<Problem> {
+    let quorum = &daemon.config().quorum;
     let is_required = quorum.watchdog == WatchdogMode::Required;
     let has_device = || {
         let is_listed = fs::read_dir(WATCHDOGS).is_ok_and(|mut all| all.next().is_some());
@@ -179,7 +176,7 @@ fn of_watchdog(settings: &Settings, reporter: &Reporter) -> Option<Problem> {
     if !(is_required || quorum.timing == TimingProfile::Relaxed && has_device()) {
         return None;
     }
-    let (name, why) = (settings.name(), reporter.watchdog()?.why?);
+    let (name, why) = (daemon.name(), reporter.watchdog()?.why?);
     let problem = Problem::new(
         Code::NoWatchdog,
         format!("{name} cannot arm a watchdog: {why}"),

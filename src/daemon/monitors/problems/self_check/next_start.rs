@@ -15,7 +15,7 @@ use super::host_name::HostName;
 use super::service::Service;
 use crate::preflight::rehearsal::{Setback, rehearse_restart};
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::config::{self, Config, Diagnostic, Earlier, RefusedFile, Usable};
 use twinblk_host::identity::files::KEYS_DIR;
 
@@ -50,14 +50,14 @@ struct Loaded {
 }
 
 impl NextStart {
-    pub(super) fn new(settings: &Settings) -> Self {
+    pub(super) fn new(daemon: &Daemon) -> Self {
         // What concerns the whole process is checked for the first cluster of an arbitrator only.
-        let is_first = !settings.is_further_cluster();
+        let is_first = !daemon.is_further_cluster();
         let service = Service::of_this_process().filter(|_| is_first);
         Self {
             host_name: HostName::of_this_process(service.is_some()).filter(|_| is_first),
             service,
-            store: number_of(&settings.state_dir().join(STORE_FILE)),
+            store: number_of(&daemon.state_dir().join(STORE_FILE)),
             loaded: None,
         }
     }
@@ -67,30 +67,26 @@ impl NextStart {
         self.loaded.as_ref()?.config.as_deref()
     }
 
-    pub(super) fn check(&mut self, settings: &Settings, board: &Board) -> Vec<Problem> {
-        let (stamp, now) = (stamp(settings), clock::now());
+    pub(super) fn check(&mut self, daemon: &Daemon) -> Vec<Problem> {
+        let (stamp, now) = (stamp(daemon), clock::now());
         let is_fresh = |it: &Loaded| it.stamp == stamp && now < it.reload_at;
         let loaded = self.loaded.take().filter(is_fresh);
-        let mut loaded = loaded.unwrap_or_else(|| load(settings, board, stamp, now));
+        let mut loaded = loaded.unwrap_or_else(|| load(daemon, stamp, now));
         let mut found = loaded.problems.clone();
         if let Some(files) = loaded.config.as_ref().filter(|_| now >= loaded.rehearse_at) {
-            let setbacks = rehearse_restart(settings, board, files);
-            if setbacks.is_empty() && !needs_more(settings, files) {
+            let setbacks = rehearse_restart(daemon, files);
+            if setbacks.is_empty() && !needs_more(daemon, files) {
                 loaded.rehearse_at = now.plus(REHEARSAL_INTERVAL);
             }
-            found.extend(
-                setbacks
-                    .into_iter()
-                    .map(|it| of_setback(settings.name(), it)),
-            );
+            found.extend(setbacks.into_iter().map(|it| of_setback(daemon.name(), it)));
         }
         // An arbitrator may have hundreds of clusters, and little memory.
-        if !settings.node().is_data() && loaded.rehearse_at > now {
+        if !daemon.node().is_data() && loaded.rehearse_at > now {
             (loaded.config, loaded.reload_at) = (None, loaded.rehearse_at);
         }
         self.loaded = Some(loaded);
-        found.extend(self.of_store(settings));
-        let (name, program) = (settings.name(), settings.program());
+        found.extend(self.of_store(daemon));
+        let (name, program) = (daemon.name(), daemon.program());
         found.extend(self.service.as_ref().and_then(|it| it.problem(name)));
         found.extend(
             self.host_name
@@ -100,19 +96,19 @@ impl NextStart {
         found
     }
 
-    fn of_store(&self, settings: &Settings) -> Option<Problem> {
-        let path = settings.state_dir().join(STORE_FILE);
+    fn of_store(&self, daemon: &Daemon) -> Option<Problem> {
+        let path = daemon.state_dir().join(STORE_FILE);
         if number_of(&path) == self.store {
             return None;
         }
-        let (name, path) = (settings.name(), path.to_string_lossy());
+        let (name, path) = (daemon.name(), path.to_string_lossy());
         let what = format!("{path} was deleted or replaced while the daemon of {name} uses it");
-        let program = settings.program();
+        let program = daemon.program();
         let renew = format!(
             "systemctl stop {program} && rm -f {} && systemctl start {program}",
             quoted(&path)
         );
-        let (renew, readmit) = match settings.node().is_data() {
+        let (renew, readmit) = match daemon.node().is_data() {
             true => (
                 format!("twinadm node drain {name} && {renew} && twinadm up all"),
                 format!(
@@ -138,8 +134,8 @@ impl NextStart {
 
 /// Whether a start with `files` would need something that this process does not hold, so that another program can
 /// take it at any time.
-fn needs_more(settings: &Settings, files: &Config) -> bool {
-    let (running, node) = (settings.config(), settings.node());
+fn needs_more(daemon: &Daemon, files: &Config) -> bool {
+    let (running, node) = (daemon.config(), daemon.node());
     let addresses = |config: &Config| config.node(node).map(|it| it.written_addresses.clone());
     addresses(running) != addresses(files)
         || running.metrics_of(node) != files.metrics_of(node)
@@ -162,16 +158,16 @@ fn number_of(path: &Path) -> Option<DiskNumber> {
 }
 
 /// A hash of the path, inode, length and time of the last change of all files that a start reads.
-fn stamp(settings: &Settings) -> u64 {
+fn stamp(daemon: &Daemon) -> u64 {
     let dirs = [
-        settings.config_dir().join("resources.d"),
-        settings.state_dir().join(KEYS_DIR),
+        daemon.config_dir().join("resources.d"),
+        daemon.state_dir().join(KEYS_DIR),
     ];
-    let dirs = dirs.iter().chain(&settings.config().nbd.tls_dir);
+    let dirs = dirs.iter().chain(&daemon.config().nbd.tls_dir);
     let entries = dirs.flat_map(|dir| fs::read_dir(dir).into_iter().flatten().flatten());
     let paths = entries.map(|it| it.path());
     let mut hasher = DefaultHasher::new();
-    for path in paths.chain([settings.config_dir().join("twinblk.toml")]) {
+    for path in paths.chain([daemon.config_dir().join("twinblk.toml")]) {
         let found = fs::metadata(&path).ok();
         let stamp = found.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()));
         (path, stamp).hash(&mut hasher);
@@ -179,16 +175,16 @@ fn stamp(settings: &Settings) -> u64 {
     hasher.finish()
 }
 
-fn load(settings: &Settings, board: &Board, stamp: u64, now: Instant) -> Loaded {
-    let usable = match settings.node().is_data() {
+fn load(daemon: &Daemon, stamp: u64, now: Instant) -> Loaded {
+    let usable = match daemon.node().is_data() {
         // As after a reboot, when no earlier text stands in for a file that has an error.
-        true => config::load_usable(settings.config_dir(), Earlier::default()),
-        false => config::load_cluster(settings.config_dir()),
+        true => config::load_usable(daemon.config_dir(), Earlier::default()),
+        false => config::load_cluster(daemon.config_dir()),
     };
     let (config, problems) = match usable {
-        Err(errors) => (None, of_errors(settings, &errors).into_iter().collect()),
-        Ok(usable) => match of_names(settings, &usable.checked.config) {
-            None => of_usable(settings, board, usable),
+        Err(errors) => (None, of_errors(daemon, &errors).into_iter().collect()),
+        Ok(usable) => match of_names(daemon, &usable.checked.config) {
+            None => of_usable(daemon, usable),
             Some(problem) => (None, vec![problem]),
         },
     };
@@ -203,9 +199,9 @@ fn load(settings: &Settings, board: &Board, stamp: u64, now: Instant) -> Loaded 
 
 /// Reports the resource files that have an error. Their resources stay in the configuration as they run, or each would
 /// be reported once more, as having no file.
-fn of_usable(settings: &Settings, board: &Board, usable: Usable) -> (Option<Config>, Vec<Problem>) {
-    let name = settings.name();
-    let reported = board.read(|board| board.unused_files.clone());
+fn of_usable(daemon: &Daemon, usable: Usable) -> (Option<Config>, Vec<Problem>) {
+    let name = daemon.name();
+    let reported = daemon.read(|board| board.unused_files.clone());
     let is_new = |file: &&RefusedFile| reported.iter().all(|it| it.file != file.path);
     let problems = usable.refused.iter().filter(is_new).map(|file| {
         let what = format!(
@@ -219,7 +215,7 @@ fn of_usable(settings: &Settings, board: &Board, usable: Usable) -> (Option<Conf
     });
     let problems = problems.collect();
     let mut config = usable.checked.config.clone();
-    for resource in settings.resources().all() {
+    for resource in daemon.resources().all() {
         if usable.refusal_of(&resource.name).is_some() && config.resource(&resource.name).is_none()
         {
             config.resources.push((*resource).clone());
@@ -233,11 +229,11 @@ fn check_step(node: &str) -> String {
     format!("correct that; to see all errors, on {node}: twinadm check")
 }
 
-fn of_errors(settings: &Settings, errors: &[Diagnostic]) -> Option<Problem> {
+fn of_errors(daemon: &Daemon, errors: &[Diagnostic]) -> Option<Problem> {
     let error = errors.iter().find(|it| !it.id.is_warning())?;
     let place = error.place.as_ref();
     let place = place.map_or_else(String::new, |it| format!("{}:{}: ", it.path, it.line));
-    let name = settings.name();
+    let name = daemon.name();
     let what = format!(
         "the daemon of {name} would not start again: {place}{}",
         error.message
@@ -246,9 +242,9 @@ fn of_errors(settings: &Settings, errors: &[Diagnostic]) -> Option<Problem> {
 }
 
 /// Reports files in which this node or its cluster has another name, or the node another role.
-fn of_names(settings: &Settings, files: &Config) -> Option<Problem> {
-    let (name, cluster) = (settings.name(), &settings.config().cluster);
-    let is_data = settings.node().is_data();
+fn of_names(daemon: &Daemon, files: &Config) -> Option<Problem> {
+    let (name, cluster) = (daemon.name(), &daemon.config().cluster);
+    let is_data = daemon.node().is_data();
     if files.cluster == *cluster
         && files
             .node_id(name)
@@ -258,11 +254,7 @@ fn of_names(settings: &Settings, files: &Config) -> Option<Problem> {
     }
     let role = if is_data { "data node" } else { "arbitrator" };
     let why = format!("it has no {role} {name} in a cluster {cluster}");
-    let cause = ErrorReport::new(
-        Code::UnknownNode,
-        "twinblk.toml does not describe this node",
-        why,
-    );
+    let cause = Code::UnknownNode.error("twinblk.toml does not describe this node", why);
     let cause = cause.next("restore the names of the node and the cluster");
     Some(of_setback(name, Setback::NoStart(cause)))
 }

@@ -16,7 +16,7 @@ use twinblk_host::storage_hazards::{Hazard, Inspection};
 use super::direct_writes::DirectWrites;
 use super::mapped::Mapped;
 use crate::state::board::Board;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 
 /// `lvs` reads the label of every disk, so it does not run more often.
@@ -63,12 +63,11 @@ impl StorageCheck {
     /// The problems of the last inspection that has ended.
     pub(super) fn check(
         &mut self,
-        settings: &Settings,
-        board: &Board,
+        daemon: &Daemon,
         direct_writes: &mut DirectWrites,
     ) -> Vec<Problem> {
         // An arbitrator may serve hundreds of clusters, and without ZFS their threads would find nothing.
-        if !settings.node().is_data() && !Path::new("/sys/module/zfs").exists() {
+        if !daemon.node().is_data() && !Path::new("/sys/module/zfs").exists() {
             return Vec::new();
         }
         if let Some(Ok(findings)) = self
@@ -79,12 +78,12 @@ impl StorageCheck {
             (self.found, self.unsound) = (findings.problems, findings.unsound);
             direct_writes.note_open(findings.written);
         }
-        let (storage, now) = (Storage::in_use(settings, board), clock::now());
+        let (storage, now) = (Storage::in_use(daemon), clock::now());
         if self.running.is_none() && (storage != self.inspected || Some(now) >= self.due) {
             let asks_lvm = storage
                 .disks
                 .iter()
-                .all(|(name, _)| settings.allows_probes(Some(name)))
+                .all(|(name, _)| daemon.allows_probes(Some(name)))
                 || storage != self.inspected
                 || !self.found.is_empty()
                 || now >= self.lvm_due;
@@ -102,10 +101,10 @@ impl StorageCheck {
 }
 
 impl Storage {
-    fn in_use(settings: &Settings, board: &Board) -> Self {
+    fn in_use(daemon: &Daemon) -> Self {
         let mut disks = Vec::new();
-        for resource in settings.resources().all() {
-            if board.read(|board| {
+        for resource in daemon.resources().all() {
+            if daemon.read(|board| {
                 board
                     .shard_state(resource.id())
                     .is_some_and(|shard| shard.devices.is_some())
@@ -113,15 +112,15 @@ impl Storage {
                 let paths = resource
                     .volumes
                     .iter()
-                    .flat_map(|volume| volume.replica(settings.node()).all());
+                    .flat_map(|volume| volume.replica(daemon.node()).all());
                 disks.extend(paths.map(|path| (resource.name.clone(), path.to_path_buf())));
             }
         }
         Self {
-            node: settings.name().to_owned(),
-            state_dir: settings.state_dir().to_owned(),
+            node: daemon.name().to_owned(),
+            state_dir: daemon.state_dir().to_owned(),
             disks,
-            mapped: Mapped::all(settings, board),
+            mapped: Mapped::all(daemon),
         }
     }
 

@@ -13,17 +13,17 @@ use crate::report::decisions::note_history;
 /// Does what `invalidate` and `detach` do, so the only good copy is never given up, and the next `attach` copies
 /// everything. A refusal leaves it to the next inspection.
 pub(super) fn take_out(node: &Node, name: &str) {
-    let settings = &node.settings;
-    let Some(resource) = settings.resources().named(name) else {
+    let daemon = &node.daemon;
+    let Some(resource) = daemon.resources().named(name) else {
         return;
     };
-    let local = Local::new(settings, &node.board, &resource);
+    let local = Local::new(daemon, &resource);
     let counts = local.engine(|engine| {
         (engine.role, engine.peer_role) == (Role::Secondary, Role::Primary)
             && (engine.disk, engine.peer_disk) == (DiskState::UpToDate, DiskState::UpToDate)
     });
     let timeout = Some(Timeout::Brief.get());
-    if !counts || invalidate(local, &node.shards, settings.peer_name(), None, timeout).is_err() {
+    if !counts || invalidate(local, &node.shards, daemon.peer_name(), None, timeout).is_err() {
         return;
     }
     node.shards.attachments.set_detached(name, true);
@@ -31,11 +31,11 @@ pub(super) fn take_out(node: &Node, name: &str) {
     let text = format!(
         "the replica of {} is detached, because its storage is changed past twinblk (W0218); once that has ended: \
          twinadm attach {name}",
-        settings.name()
+        daemon.name()
     );
     tracing::warn!("{name}: {text}");
     note_history(
-        settings,
+        daemon,
         &node.history,
         resource.id(),
         "order",

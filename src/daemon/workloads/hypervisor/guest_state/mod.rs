@@ -31,7 +31,7 @@ use self::record::Recorder;
 pub(crate) use self::record::{Record, state_layout, unit_of};
 use self::store::{Receipt, Store};
 use crate::report::errors::guest_fault;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use twinblk_host::libvirt::{Domain, LibvirtError, Xml, if_defined};
 use twinblk_policy::evidence::Fact;
 use twinblk_policy::guest_generation::{CopyKind, Misfit};
@@ -128,17 +128,17 @@ pub(crate) struct GuestState {
 }
 
 impl GuestState {
-    pub(crate) fn new(settings: &Settings, resource: &str, domain: &str) -> Self {
+    pub(crate) fn new(daemon: &Daemon, resource: &str, domain: &str) -> Self {
         Self {
-            domain: settings.libvirt().domain(domain),
-            root: root_of_test(settings).unwrap_or_else(|| "/".into()),
-            store: Store::new(settings.state_dir(), resource),
+            domain: daemon.libvirt().domain(domain),
+            root: root_of_test(daemon).unwrap_or_else(|| "/".into()),
+            store: Store::new(daemon.state_dir(), resource),
         }
     }
 
     /// Deletes what this node has kept for a resource that is removed. libvirt's own files stay.
-    pub(crate) fn discard_copies(settings: &Settings, resource: &str) {
-        if let Err(error) = Store::new(settings.state_dir(), resource).delete() {
+    pub(crate) fn discard_copies(daemon: &Daemon, resource: &str) {
+        if let Err(error) = Store::new(daemon.state_dir(), resource).delete() {
             tracing::warn!(%error, resource, "copies of its guest's state remain");
         }
     }
@@ -556,9 +556,9 @@ impl GuestState {
     }
 }
 
-pub(crate) fn root_of_test(settings: &Settings) -> Option<PathBuf> {
+pub(crate) fn root_of_test(daemon: &Daemon) -> Option<PathBuf> {
     let stem = env::var(ROOT_OF_TEST).ok()?;
-    Some(format!("{stem}{}", settings.node().index()).into())
+    Some(format!("{stem}{}", daemon.node().index()).into())
 }
 
 pub(crate) fn digest_of(part: &str) -> String {

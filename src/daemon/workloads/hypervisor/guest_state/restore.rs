@@ -3,17 +3,16 @@
 //! For example, a guest has changed its firmware since the snapshot. The saved variables are of no use to the new
 //! firmware, so the definition has to go back with them.
 
-use std::fmt;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::slice::from_ref;
+use std::{fmt, fs};
 
 use thiserror::Error;
 use twinblk_api::{StateLayout, StatePart};
 
 use super::{GuestState, StateError, decode, state_layout};
 use crate::report::readiness::{Subject, problem};
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::host_check::HostCheck;
 use twinblk_host::libvirt::LibvirtError;
 use twinblk_policy::guest_generation::CopyKind;
@@ -79,7 +78,7 @@ impl GuestState {
     /// follows a change of the definition.
     pub(crate) fn restore(
         &self,
-        settings: &Settings,
+        daemon: &Daemon,
         saved: Parts,
         is_replicated: bool,
     ) -> Result<Option<LeftOut>, StateError> {
@@ -93,7 +92,7 @@ impl GuestState {
             None => match self.domain.discard_managed_save() {
                 Err(error @ LibvirtError::NoDomain { .. }) => Err(error.into()),
                 Err(error) => return Err(error.into()),
-                Ok(_) if has_definition => self.install_saved(settings, saved, is_replicated),
+                Ok(_) if has_definition => self.install_saved(daemon, saved, is_replicated),
                 Ok(_) => Ok(None),
             },
         };
@@ -109,7 +108,7 @@ impl GuestState {
 
     fn install_saved(
         &self,
-        settings: &Settings,
+        daemon: &Daemon,
         mut saved: Parts,
         is_replicated: bool,
     ) -> Result<Option<LeftOut>, StateError> {
@@ -126,7 +125,7 @@ impl GuestState {
             definition.clone_from(&present);
         }
         let (then, now) = (state_layout(&definition)?, state_layout(&present)?);
-        let unmet = || unmet_need(settings, self.domain.name(), &definition, &present);
+        let unmet = || unmet_need(daemon, self.domain.name(), &definition, &present);
         let obstacle = obstacle((&definition, &then), (&present, &now), is_replicated, unmet);
         let mut left_out = LeftOut::default();
         let files = self.recorder().present(&then)?;
@@ -163,7 +162,7 @@ impl GuestState {
 /// What this host lacks to start the guest with the `saved` definition, unless the `present` one needs that, too. libvirt
 /// accepts a definition whose installation medium is long deleted.
 fn unmet_need(
-    settings: &Settings,
+    daemon: &Daemon,
     domain: &str,
     saved: &str,
     present: &str,
@@ -176,12 +175,12 @@ fn unmet_need(
         ..Guest::default()
     };
     guest.defined.needs.retain(|need| !needs.contains(need));
-    let host = HostCheck::patient(settings).survey(settings, from_ref(&guest));
+    let host = HostCheck::patient(daemon).survey(daemon, from_ref(&guest));
     let findings = assess(&guest, &[], &host.map_err(StateError::Libvirt)?);
     let subject = Subject {
         domain,
-        node: settings.name(),
-        home: settings.name(),
+        node: daemon.name(),
+        home: daemon.name(),
         offers_copy: false,
     };
     let mut unmet = findings.iter().filter(|finding| {

@@ -16,9 +16,8 @@ use nix::sys::statfs::{FUSE_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 use nix::unistd::{Gid, User, getgrouplist};
 
 use super::kernel::{entries, text};
-use twinblk_host::mounts;
-use twinblk_host::overlay;
 use twinblk_host::wait::{Timeout, Wait, detached};
+use twinblk_host::{mounts, overlay};
 use twinblk_os::guarded::Guarded;
 use twinblk_os::threads::{WAITER_STACK_LEN, spawn_named};
 use twinblk_policy::guests::definition::needs::Need;

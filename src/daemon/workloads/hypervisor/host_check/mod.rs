@@ -17,7 +17,7 @@ use twinblk_api::MigrationSource;
 
 pub(crate) use self::files::fingerprint;
 pub(crate) use self::kernel::processor;
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::workloads::memory::guest_memory;
 use twinblk_host::libvirt::{Libvirt, Xml, qemu_uid_in};
 use twinblk_policy::guests::Fault;
@@ -42,8 +42,8 @@ pub(crate) struct HostCheck {
 }
 
 impl HostCheck {
-    pub(crate) fn new(settings: &Settings) -> Self {
-        Self::of(settings.libvirt())
+    pub(crate) fn new(daemon: &Daemon) -> Self {
+        Self::of(daemon.libvirt())
     }
 
     pub(crate) fn of(libvirt: Libvirt) -> Self {
@@ -56,8 +56,8 @@ impl HostCheck {
     }
 
     /// For a step of a long command, which no later pass repeats. The command's own resync may keep libvirt busy.
-    pub(crate) fn patient(settings: &Settings) -> Self {
-        Self::of(settings.libvirt().patient())
+    pub(crate) fn patient(daemon: &Daemon) -> Self {
+        Self::of(daemon.libvirt().patient())
     }
 
     /// The definition with which `domain` starts next.
@@ -88,7 +88,7 @@ impl HostCheck {
     ///
     /// # Errors
     /// If libvirt does not answer.
-    pub(crate) fn survey(&mut self, settings: &Settings, guests: &[Guest]) -> Result<Host, Fault> {
+    pub(crate) fn survey(&mut self, daemon: &Daemon, guests: &[Guest]) -> Result<Host, Fault> {
         let packages = ["/usr/bin", "/usr/share/qemu/firmware"].map(files::changed_at);
         let is_same = core::mem::replace(&mut self.packages, packages) == packages;
         self.accepted
@@ -111,7 +111,7 @@ impl HostCheck {
             for need in needs {
                 let supply = self
                     .ask_libvirt(&need)?
-                    .or_else(|| kernel::supply(&need, guest_memory(settings)));
+                    .or_else(|| kernel::supply(&need, guest_memory(daemon)));
                 found.extend(supply.map(|supply| Fact {
                     need,
                     supply,
@@ -123,7 +123,7 @@ impl HostCheck {
         }
         Ok(Host {
             facts,
-            resources: settings
+            resources: daemon
                 .resources()
                 .all()
                 .iter()

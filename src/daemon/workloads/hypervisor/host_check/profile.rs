@@ -20,8 +20,8 @@ pub(super) fn describe(libvirt: &Libvirt, domains: &[&str]) -> Result<MigrationS
 }
 
 fn migration_host(qemu_conf: &str) -> Option<&str> {
-    let mut settings = qemu_conf.lines().filter_map(|line| line.split_once('='));
-    let (_, value) = settings.find(|(key, _)| key.trim() == "migration_host")?;
+    let mut daemon = qemu_conf.lines().filter_map(|line| line.split_once('='));
+    let (_, value) = daemon.find(|(key, _)| key.trim() == "migration_host")?;
     value.split(['"', '\'']).nth(1)
 }
 

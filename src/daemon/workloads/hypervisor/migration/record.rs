@@ -9,7 +9,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::guest_state::root_of_test;
 
 /// The status file of the domain that one process runs.
@@ -19,8 +19,8 @@ pub(crate) struct JobRecord {
 }
 
 impl JobRecord {
-    pub(crate) fn of(settings: &Settings, domain: &str, pid: i32) -> Self {
-        let root = root_of_test(settings).unwrap_or("/".into());
+    pub(crate) fn of(daemon: &Daemon, domain: &str, pid: i32) -> Self {
+        let root = root_of_test(daemon).unwrap_or("/".into());
         let path = root.join(format!("run/libvirt/qemu/{domain}.xml"));
         Self { path, pid }
     }

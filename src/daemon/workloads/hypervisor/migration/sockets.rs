@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use nix::libc::{O_NOFOLLOW, O_PATH};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
-use crate::state::settings::Settings;
+use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::guest_state::root_of_test;
 use twinblk_os::socket_group;
 
@@ -69,7 +69,7 @@ impl Drop for SocketDir {
 
 impl MemorySocket {
     /// `None` if the name of the domain does not fit into a socket's path.
-    pub(crate) fn of(settings: &Settings, domain: &str, ticket: u64) -> Option<Self> {
+    pub(crate) fn of(daemon: &Daemon, domain: &str, ticket: u64) -> Option<Self> {
         // libvirt's AppArmor profile of a guest allows `/run/libvirt/**/*.tunnelmigrate.dest.NAME`. So this QEMU needs no
         // further rule, and no other one can create the socket.
         let dir = format!("run/libvirt/twinblk-{ticket:016x}");
@@ -78,9 +78,9 @@ impl MemorySocket {
         let fits = SocketAddr::from_pathname(&path).is_ok() && !domain.contains('/');
         fits.then(|| Self {
             path,
-            dir: root_of_test(settings).unwrap_or("/".into()).join(dir),
+            dir: root_of_test(daemon).unwrap_or("/".into()).join(dir),
             name,
-            model: settings.nbd_socket("any"),
+            model: daemon.nbd_socket("any"),
         })
     }
 

@@ -24,9 +24,9 @@ use thiserror::Error;
 use crate::controller::rules::Rules;
 use force::force;
 
-pub use force::{Alone, era};
 #[cfg(test)]
 pub(crate) use force::FORCE_ALONE_STEP;
+pub use force::{Alone, era};
 pub(crate) use force::{alone_number, alone_round};
 
 /// What a data node can propose. `node` is always the proposer.

@@ -125,7 +125,6 @@ fn many_seeds(seeds: u64, arguments: &Arguments, mut flags: Flags) -> Result<boo
 }
 
 /// How far a run is that ends after `seeds` or at the `limit`, whichever comes first.
-#[allow(clippy::cast_precision_loss, reason = "figures for people")]
 fn progress(done: u64, seeds: u64, elapsed: Duration, limit: Option<Duration>) -> String {
     let seconds = elapsed.as_secs_f64();
     let rate = per_second(done, seconds);
@@ -152,7 +151,6 @@ fn tell_marks() -> bool {
     }
 }
 
-#[allow(clippy::cast_precision_loss, reason = "a rate for people")]
 fn per_second(count: u64, seconds: f64) -> f64 {
     count as f64 / seconds
 }

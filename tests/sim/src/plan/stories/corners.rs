@@ -2,8 +2,9 @@
 
 use replicator::types::{NodeId, ReplicationProtocol};
 
-use super::super::{Cue, DiskOp, EXTENT_BLOCKS, FaultWhat, Op, OpKind, Options};
-use super::super::{all_wires, untouched_blocks};
+use super::super::{
+    Cue, DiskOp, EXTENT_BLOCKS, FaultWhat, Op, OpKind, Options, all_wires, untouched_blocks,
+};
 use super::{DATA_NODES, Restored, Teller, at_vote_of};
 use crate::clock::{MICROS, MILLIS, SECS, SimTime};
 use crate::rng::Rng;

@@ -21,7 +21,8 @@ pub(super) fn check(context: &Context, place: &Place, correction: &str) -> Resul
     }
     let what = format!("the daemon of {} could not start here", place.name);
     let why = format!("this machine does not have {}", missing.join(" or "));
-    Err(ErrorReport::new(Code::BadValue, what, why)
+    Err(Code::BadValue
+        .error(what, why)
         .next("to see the addresses that it has: ip -brief address")
         .next(format!("if the address is wrong, {correction}"))
         .next("if the machine gets it later, run this command again with --yes --no-start"))

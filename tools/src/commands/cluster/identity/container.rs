@@ -108,7 +108,7 @@ fn how_to_get_keys(report: ErrorReport, name: &str) -> ErrorReport {
 }
 
 fn not_started(id: Code, why: impl ToString) -> ErrorReport {
-    ErrorReport::new(id, "the arbitrator is not started", why.to_string())
+    id.error("the arbitrator is not started", why.to_string())
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ pub(super) fn text(
     arbitrator: Option<&str>,
 ) -> Result<String, ErrorReport> {
     let refusal = |why: String| {
-        ErrorReport::new(Code::BadValue, "twinblk.toml is not written", why).next(format!(
+        Code::BadValue.error( "twinblk.toml is not written", why).next(format!(
             "twinadm init {cluster} --node kvm-a=10.9.0.1 --node kvm-b=10.9.0.2 --arbitrator arb=10.9.0.3"
         ))
     };

@@ -12,8 +12,7 @@ use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::{FileKind, FurtherCluster, parse, read_source};
 use twinblk_host::config_editor::ConfigEditor;
 use twinblk_host::identity::token::Token;
-use twinblk_host::input_file;
-use twinblk_host::system_error;
+use twinblk_host::{input_file, system_error};
 
 use super::{Place, first_file, get_keys};
 use crate::context::{Context, Failure};
@@ -35,7 +34,8 @@ pub(super) fn join(
     let text = read
         .map_err(|error| {
             let what = format!("cannot read {}", file.display());
-            ErrorReport::new(Code::ConfigUnreadable, what, error.cause.to_string())
+            Code::ConfigUnreadable
+                .error(what, error.cause.to_string())
                 .next("name a copy of that cluster's twinblk.toml")
         })?
         .text;
@@ -85,7 +85,7 @@ fn check(
             data.config.cluster
         );
         let next = "run this command on the arbitrator";
-        return Err(ErrorReport::new(Code::ClusterShape, what, why).next(next));
+        return Err(Code::ClusterShape.error(what, why).next(next));
     }
     let all = FurtherCluster::all(&context.config_dir).map_err(unusable(&context.config_dir))?;
     // With the same file this is the same cluster, which gets new keys.
@@ -103,9 +103,7 @@ fn check(
                 format!("it serves a cluster called {other}, and could not tell the two apart");
             let next = "give the new cluster another [cluster] name, before `twinadm init`";
             let same = "if it is that cluster and needs new keys, name its twinblk.toml in clusters.d here";
-            Err(ErrorReport::new(Code::JoinRefused, what, why)
-                .next(next)
-                .next(same))
+            Err(Code::JoinRefused.error(what, why).next(next).next(same))
         }
     }
 }

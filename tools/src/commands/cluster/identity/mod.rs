@@ -67,7 +67,7 @@ impl Place {
         if name.len() > NAME_LEN_MAX {
             let what = format!("{name} is too long a name for a certificate");
             let why = format!("it has more than {NAME_LEN_MAX} bytes");
-            return Err(ErrorReport::new(Code::BadValue, what, why).into());
+            return Err(Code::BadValue.error(what, why).into());
         }
         Ok(Self { config, node, name })
     }
@@ -123,7 +123,7 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
     }
     let Some(cluster) = &arguments.cluster else {
         let what = "the name of the cluster is missing";
-        return Err(ErrorReport::new(Code::BadValue, what, "`init` needs it").into());
+        return Err(Code::BadValue.error(what, "`init` needs it").into());
     };
     if *cluster != place.config.cluster {
         let what = format!("the configuration is not that of {cluster}");
@@ -133,15 +133,13 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
             context.config_dir.display()
         );
         let next = format!("twinadm init {}", place.config.cluster);
-        return Err(ErrorReport::new(Code::BadValue, what, why)
-            .next(next)
-            .into());
+        return Err(Code::BadValue.error(what, why).next(next).into());
     }
     refuse_existing(state_dir)?;
     if let Some(other) = living_node(&place.config, place.node) {
         let what = format!("{cluster} exists already");
         let why = format!("{} runs with its keys", place.config.node_name(other));
-        let report = ErrorReport::new(Code::KeysExist, what, why);
+        let report = Code::KeysExist.error(what, why);
         return Err(report
             .steps(steps_to_join(&place.name))
             .next("to form the cluster anew, first stop the daemons of all its nodes")
@@ -201,7 +199,7 @@ fn described(context: &Context, text: String) -> Result<(Place, Option<String>),
     };
     if nodes(&known) != nodes(&place) {
         let what = format!("{} is not overwritten", first_file::path(context).display());
-        let report = ErrorReport::new(Code::FileExists, what, "it describes other nodes");
+        let report = Code::FileExists.error(what, "it describes other nodes");
         return Err(report
             .next("leave --node and --arbitrator out, or delete the file")
             .into());
@@ -219,7 +217,7 @@ fn one_token(
     if !others.contains(&node) {
         let what = format!("{node} cannot join with a token from {}", place.name);
         let why = format!("the other nodes are {}", others.join(", "));
-        return Err(ErrorReport::new(Code::NoSuchNode, what, why).into());
+        return Err(Code::NoSuchNode.error(what, why).into());
     }
     let keys = NodeKeys::open_newest(state_dir)?;
     let authority = keys.authority(state_dir).map_err(|error| {
@@ -238,7 +236,7 @@ fn one_token(
             "the key of the authority of {} is on another node",
             keys.cluster
         );
-        return Err(ErrorReport::new(Code::NotTheAuthority, what, why).into());
+        return Err(Code::NotTheAuthority.error(what, why).into());
     }
     if context.dry_run {
         return put_plan(context, &[format!("create a token for {node}")]);
@@ -352,7 +350,7 @@ fn get_keys(
             "it was issued by {}, which is not another node in the configuration here",
             token.issuer
         );
-        return Err(ErrorReport::new(Code::JoinRefused, what, why).into());
+        return Err(Code::JoinRefused.error(what, why).into());
     };
     let keys_dir = state_dir.join(KEYS_DIR);
     if context.dry_run {
@@ -415,7 +413,7 @@ pub(crate) fn leave(context: &Context, arguments: &cli::Leave) -> Result<u8, Fai
         return Ok(exit::OK);
     }
     if let Some(why) = in_use(context, state_dir)? {
-        return Err(ErrorReport::new(Code::KeysInUse, what, why).into());
+        return Err(Code::KeysInUse.error(what, why).into());
     }
     let has_authority = files::has_authority(state_dir);
     if context.dry_run {
@@ -430,7 +428,7 @@ pub(crate) fn leave(context: &Context, arguments: &cli::Leave) -> Result<u8, Fai
     }
     if has_authority && !context.yes {
         let why = "the cluster's authority is among them: without it no node can ever join";
-        return Err(ErrorReport::new(Code::NeedsYes, what, why).into());
+        return Err(Code::NeedsYes.error(what, why).into());
     }
     files::remove(state_dir)?;
     let keys = keys_dir.display().to_string();
@@ -482,7 +480,7 @@ fn in_use(context: &Context, state_dir: &Path) -> Result<Option<String>, Failure
 fn read_token(argument: &str) -> Result<Token, ErrorReport> {
     let unreadable = |why: String| {
         let what = "this is not a token from `twinadm init`";
-        ErrorReport::new(Code::TokenUnreadable, what, why)
+        Code::TokenUnreadable.error(what, why)
     };
     let limit = u64::try_from(4 * TOKEN_LEN_MAX).unwrap_or(u64::MAX);
     let text = match argument {
@@ -522,7 +520,8 @@ fn is_renewal(state_dir: &Path, token: &Token, name: &str) -> Result<bool, Error
         let issuer = &token.issuer;
         let what = format!("{name} cannot join with this token");
         let why = format!("{issuer} made it with old keys, which were replaced here");
-        return Err(ErrorReport::new(Code::JoinRefused, what, why)
+        return Err(Code::JoinRefused
+            .error(what, why)
             .next(format!(
                 "where `identity rotate` was run: twinadm init --token {issuer}"
             ))
@@ -536,7 +535,7 @@ fn is_renewal(state_dir: &Path, token: &Token, name: &str) -> Result<bool, Error
             "if no node has joined with a token from here: delete {}, then try again",
             next.display()
         );
-        return Err(ErrorReport::new(Code::KeysExist, what, why).next(step));
+        return Err(Code::KeysExist.error(what, why).next(step));
     }
     Ok(true)
 }
@@ -555,7 +554,7 @@ fn join_report(context: &Context, name: &str, token: &Token, error: &JoinError) 
     match error {
         JoinError::Unreachable(_) => {
             let what = format!("{issuer} does not answer {name}");
-            ErrorReport::new(Code::NodeUnreachable, what, why).next(format!(
+            Code::NodeUnreachable.error( what, why).next(format!(
                 "start twinblkd on {issuer}, then try again: the token was not used up"
             ))
             .next(format!(
@@ -565,12 +564,12 @@ fn join_report(context: &Context, name: &str, token: &Token, error: &JoinError) 
         }
         JoinError::Untrusted(_) => {
             let what = format!("the machine that answers as {issuer} is not trusted");
-            ErrorReport::new(Code::IssuerNotTrusted, what, why)
+            Code::IssuerNotTrusted.error(what, why)
         }
         JoinError::Key(_) => no_randomness(&why),
         _ => {
             let what = format!("{issuer} does not let {name} join");
-            let report = ErrorReport::new(Code::JoinRefused, what, why);
+            let report = Code::JoinRefused.error(what, why);
             let rename = match context.node {
                 Some(_) => "repeat this command with that name",
                 None => "hostnamectl set-hostname NAME, then repeat this command",

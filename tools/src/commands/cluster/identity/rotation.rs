@@ -28,7 +28,8 @@ pub(crate) fn rotate(context: &Context, arguments: &cli::StateDir) -> Result<u8,
     if next.is_some() {
         let what = "the keys are being replaced already";
         let why = "this node has the new ones, and waits for other nodes";
-        return Err(ErrorReport::new(Code::KeysExist, what, why)
+        return Err(Code::KeysExist
+            .error(what, why)
             .next("for another token, where it was begun: twinadm init --token NODE")
             .into());
     }
@@ -64,7 +65,7 @@ fn refuse_unfit(place: &Place, keys: &NodeKeys) -> Result<(), ErrorReport> {
     } else {
         return Ok(());
     };
-    Err(ErrorReport::new(Code::KeysUnusable, what, why))
+    Err(Code::KeysUnusable.error(what, why))
 }
 
 /// Deletes the old keys of this node, whoever still has no others.
@@ -93,7 +94,7 @@ pub(crate) fn finish(context: &Context, arguments: &cli::StateDir) -> Result<u8,
             "from then on it would not hear {} until `twinadm join TOKEN` there",
             without_new_keys(context)
         );
-        return Err(ErrorReport::new(Code::NeedsYes, what, why).into());
+        return Err(Code::NeedsYes.error(what, why).into());
     }
     files::replace(state_dir)?;
     let (node, cluster) = (&next.node, &next.cluster);

@@ -36,7 +36,8 @@ pub(super) fn start(context: &Context, unit: &str) -> Result<(), ErrorReport> {
         Err(error) => format!("systemctl: {error}"),
     };
     let what = format!("this node has its keys, but {unit} does not start");
-    Err(ErrorReport::new(Code::SystemRefused, what, why)
+    Err(Code::SystemRefused
+        .error(what, why)
         .next(format!("read why: journalctl -u {unit}"))
         .next(format!("then: systemctl enable --now {unit}")))
 }

@@ -24,12 +24,11 @@ use twinblk_api::{Code, ErrorReport, exit};
 use twinblk_host::config_editor::ConfigEditor;
 use twinblk_host::input_file::read_bytes;
 
-use crate::cli;
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure, Output};
-use crate::drbd;
 use crate::drbd::model::Drbd;
 use crate::drbd::statement::Mistake;
+use crate::{cli, drbd};
 
 use files::Files;
 use translate::{Facts, Import, Size, translate};
@@ -64,7 +63,7 @@ pub(crate) fn import_drbd(context: &Context, arguments: &cli::ImportDrbd) -> Res
             true => "the files have no resource",
             false => "every resource was refused, for the reasons above",
         };
-        return Err(ErrorReport::new(Code::NothingImported, what, why).into());
+        return Err(Code::NothingImported.error(what, why).into());
     }
     let code = match &arguments.out {
         Some(directory) => write(context, directory, &import, arguments.force)?,
@@ -170,7 +169,7 @@ fn write(context: &Context, directory: &Path, import: &Import, force: bool) -> R
         return Ok(exit::OK);
     }
     let why = "the import has other content for these files";
-    let report = ErrorReport::new(Code::FileExists, what, why);
+    let report = Code::FileExists.error(what, why);
     context.tell_error(&report.next(format!(
         "to create the file of a resource again: remove it and run the import again, or add --force. Change \
          {CLUSTER_FILE} by hand"

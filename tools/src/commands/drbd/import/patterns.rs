@@ -1,8 +1,7 @@
 //! Expands the pattern of an `include` as glob(3) does.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use glob::{MatchOptions, Pattern};
 

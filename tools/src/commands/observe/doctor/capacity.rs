@@ -37,7 +37,7 @@ pub(super) fn memory(hosts: &[&Answer]) -> Option<Check> {
         let why = format!(
             "if the other host dies, {then}. Guests of resources with a lower `priority` number start first"
         );
-        ErrorReport::new(Code::GuestsDoNotFit, what, why)
+        Code::GuestsDoNotFit.error( what, why)
     });
     let shown = known.iter().map(|(host, needs, has)| {
         format!("{} of {} on {}", size(*needs), size(*has), host.daemon.node)
@@ -56,7 +56,7 @@ pub(super) fn pools(hosts: &[&Answer]) -> Check {
             let why = "the pool does not zero new chunks, or ignores discards. So a resync writes every block there, \
                        zeroes too, and the pool has less room than its volumes need together; a full pool stops all \
                        of them, also those of other guests";
-            ErrorReport::new(Code::ThinPoolCrowded, what, why)
+            Code::ThinPoolCrowded.error( what, why)
         })
     });
     let well = "no full resync fills one";
@@ -94,7 +94,7 @@ pub(super) fn builds(hosts: &[&Answer]) -> Option<Check> {
             guest.domain
         );
         let why = format!("{here}: {}; {there}: {}", words(guest), words(twin));
-        findings.push(ErrorReport::new(Code::GuestsDiffer, what, why));
+        findings.push(Code::GuestsDiffer.error(what, why));
     }
     Some(Check::new(
         "domains",

@@ -60,7 +60,7 @@ fn finding(volume: &str, encrypted: &str, plain: &str) -> ErrorReport {
     );
     let next =
         format!("on {plain}, with a pool on LUKS: twinadm replace-disk {volume} --pool POOL --yes");
-    ErrorReport::new(Code::EncryptionDiffers, what, why).next(next)
+    Code::EncryptionDiffers.error(what, why).next(next)
 }
 
 #[cfg(test)]

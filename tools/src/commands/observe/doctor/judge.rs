@@ -189,11 +189,7 @@ fn nodes(facts: &Facts) -> Check {
             false => Code::NodeUnreachable,
         };
         let what = format!("{} does not report its state", node.name);
-        Some(ErrorReport::new(
-            id,
-            what,
-            format!("{}: {}", report.what, report.why),
-        ))
+        Some(id.error(what, format!("{}: {}", report.what, report.why)))
     });
     let names = listed(facts.nodes.iter().map(|node| &node.name));
     Check::new("nodes", format!("{names} answer"), silent)
@@ -205,7 +201,7 @@ fn versions(hosts: &[&Answer]) -> Check {
     let why = listed(daemons().map(|daemon| format!("{} runs {}", daemon.node, daemon.version)));
     let what = "the nodes run different versions";
     // Only a note: if the versions did not understand each other, `status` would say so.
-    let finding = (all.len() > 1).then(|| note(ErrorReport::new(Code::VersionsDiffer, what, why)));
+    let finding = (all.len() > 1).then(|| note(Code::VersionsDiffer.error(what, why)));
     Check::new("versions", format!("{} everywhere", listed(all)), finding)
 }
 
@@ -218,7 +214,7 @@ fn files(hosts: &[&Answer]) -> Check {
         );
         let why = "the nodes may follow different rules: the files must be identical on every node";
         let differs = own.config.as_ref()?.differs(other.config.as_ref()?);
-        differs.then(|| ErrorReport::new(Code::ConfigDrift, what, why))
+        differs.then(|| Code::ConfigDrift.error(what, why))
     });
     Check::new("files", "the same everywhere", differ)
 }
@@ -241,7 +237,7 @@ fn clocks(hosts: &[&Answer]) -> Check {
         );
         let why =
             "events of the nodes cannot be put in order, and certificates may not be valid yet";
-        (by > CLOCK_SLACK_MILLIS).then(|| ErrorReport::new(Code::ClocksDiffer, what, why))
+        (by > CLOCK_SLACK_MILLIS).then(|| Code::ClocksDiffer.error(what, why))
     });
     Check::new("clocks", "within 2 s of each other", late)
 }
@@ -258,13 +254,13 @@ fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
             );
             let next =
                 format!("on {node}: sysctl kernel.io_uring_disabled=0, then: twinadm reexec");
-            findings.push(ErrorReport::new(Code::NoRing, what, why).next(next));
+            findings.push(Code::NoRing.error(what, why).next(next));
         } else if numbers_of(release).is_some_and(|it| it < KERNEL_MIN) {
             let what = format!("the kernel of {node} is {release}");
             let why = "writes cost less from 6.1 on";
             // Only a note: nothing is wrong with this kernel.
             findings.push(note(
-                ErrorReport::new(Code::NoRing, what, why).next("use Linux 6.1 or newer"),
+                Code::NoRing.error(what, why).next("use Linux 6.1 or newer"),
             ));
         }
     }
@@ -276,7 +272,8 @@ fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
         let what = format!("{} does not use io_uring on {}", resource.name, status.node);
         let why = "the kernel refused io_uring when the daemon started: a seccomp filter, a security module or a \
                    sysctl forbade it then, or the kernel lacks it";
-        let report = ErrorReport::new(Code::NoRing, what, why)
+        let report = Code::NoRing
+            .error(what, why)
             .next("read the kernel's error: journalctl -u twinblkd --grep io_uring")
             .next("allow io_uring in the daemon's unit or container, and restart the daemon");
         findings.push(report);
@@ -308,7 +305,7 @@ fn paths(hosts: &[&Answer]) -> Check {
                     own.address, one.daemon.node, theirs.address, other.daemon.node
                 );
                 let why = "small messages arrive but data does not: the connection breaks again and again";
-                findings.push(ErrorReport::new(Code::MtuDiffers, what, why));
+                findings.push(Code::MtuDiffers.error(what, why));
             }
         }
     }
@@ -332,7 +329,7 @@ fn room(hosts: &[&Answer]) -> Check {
             host.daemon.node
         );
         let why = "a vote counts only once it is written there";
-        ErrorReport::new(Code::StateDirFull, what, why)
+        Code::StateDirFull.error(what, why)
     });
     let least = free.map(|(_, free)| free).min().unwrap_or(0);
     Check::new("state", format!("{} free or more", size(least)), findings)
@@ -354,7 +351,7 @@ fn caches(facts: &Facts, hosts: &[&Answer]) -> Check {
             let what = format!("the write cache of {disk} on {node} is never flushed");
             let why = "the disk has one, but the kernel is set to assume that it has none: a power cut loses data \
                        that was reported as durable";
-            ErrorReport::new(Code::CacheNotFlushed, what, why)
+            Code::CacheNotFlushed.error( what, why)
         })
     });
     let mut found = findings(facts, is_cache);
@@ -383,7 +380,7 @@ fn sockets(barred: &[Barred]) -> Check {
     let findings = barred.iter().map(|it| {
         let what = format!("{} may not open {}", it.user, it.path);
         let why = "guests of libvirt run as that user";
-        ErrorReport::new(Code::SocketNotForQemu, what, why)
+        Code::SocketNotForQemu.error(what, why)
     });
     Check::new("sockets", "open to QEMU", findings)
 }
@@ -395,18 +392,14 @@ fn guests(all: &Guests) -> Check {
         let domain = &guest.domain;
         let what = format!("libvirt starts {domain} when this host boots");
         let why = "it may run on the other host by then; only twinblk may start it";
-        ErrorReport::new(Code::GuestAutostarts, what, why).next(format!(
+        Code::GuestAutostarts.error(what, why).next(format!(
             "on both hosts: virsh autostart --disable {}",
             quoted(domain)
         ))
     });
     let unchecked = all.is_incomplete.then(|| {
         let what = "not all guests of this host were checked";
-        let report = ErrorReport::new(
-            Code::LibvirtSilent,
-            what,
-            "libvirt has failed or not answered",
-        );
+        let report = Code::LibvirtSilent.error(what, "libvirt has failed or not answered");
         note(report.next(format!(
             "run this command again; on a slow host, raise {SCALE_KEY}"
         )))
@@ -443,7 +436,7 @@ fn does_not_wait(guest: &Guest) -> Option<ErrorReport> {
     };
     let what = format!("{domain} does not wait for {resource}");
     let edit = format!("on both hosts: virsh edit {}", quoted(domain));
-    let report = ErrorReport::new(Code::NoReconnectDelay, what, why);
+    let report = Code::NoReconnectDelay.error(what, why);
     Some(report.next(format!(
         "{edit}; {change}, then shut the guest down and start it again"
     )))

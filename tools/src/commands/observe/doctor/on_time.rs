@@ -21,7 +21,7 @@ pub(super) fn on_time(hosts: &[&Answer]) -> Check {
                 other => format!("the daemon of {node} was refused its {other}"),
             };
             let why = "when that machine is busy it answers late: guests stall, or change hosts";
-            ErrorReport::new(Code::NotOnTime, what, why)
+            Code::NotOnTime.error(what, why)
         })
     });
     let well = "real-time priority and locked memory";
@@ -44,7 +44,7 @@ pub(super) fn pauses(hosts: &[&Answer]) -> Check {
         let what = format!("{node} is a virtual machine, and does not notice when it is paused");
         let why = "the other node takes over meanwhile, and guests that go on here read old data for a moment; under \
                    protocol A they also lose what they write then";
-        ErrorReport::new(Code::PauseUnnoticed, what, why)
+        Code::PauseUnnoticed.error( what, why)
     });
     Check::new("pauses", "would be noticed", findings)
 }
@@ -63,7 +63,7 @@ pub(super) fn votes(hosts: &[&Answer]) -> Option<Check> {
             it.seconds, it.seconds_max
         );
         let why = "if a data host dies, guests on the other one may be killed, too, and boot again";
-        ErrorReport::new(Code::VotesSlow, what, why)
+        Code::VotesSlow.error(what, why)
     });
     let slowest = known.iter().map(|(_, it)| it.seconds).fold(0.0, f64::max);
     let well = format!("recorded within {slowest:.2} s, for all resources at once");
@@ -106,7 +106,7 @@ fn too_quick(node: &str, leases: &LeasesStatus) -> Option<ErrorReport> {
             "one in 10000 answers of its peer comes {gap:.2} s after the previous one: on a busier day the nodes \
              lose each other, and guests stall"
         );
-        ErrorReport::new(Code::LeaseNarrow, what, why).next(format!(
+        Code::LeaseNarrow.error( what, why).next(format!(
             "twinadm set quorum.timing {suggested} --restart"
         ))
     })
@@ -137,7 +137,7 @@ pub(super) fn arbitrator(hosts: &[&Answer]) -> Option<Check> {
         let why = format!(
             "if that machine dies, two of three votes are lost, and no node takes over what {node} served"
         );
-        ErrorReport::new(Code::ArbitratorBeside, what, why).next(format!(
+        Code::ArbitratorBeside.error( what, why).next(format!(
             "run it on a third machine: write its new address into the files of all nodes, then: twinadm voter \
              replace {name}"
         ))
@@ -173,7 +173,7 @@ pub(super) fn shared_paths(hosts: &[&Answer]) -> Check {
         shared.map(move |(interface, all)| {
             let what = format!("{} of {node} are all on {interface}", all.join(" and "));
             let why = "if one cable or port fails, all paths are lost at once";
-            ErrorReport::new(Code::PathsShared, what, why)
+            Code::PathsShared.error(what, why)
         })
     });
     let has_one = |host: &HostReport| matches!(&host.addresses[..], [only] if only.interface.as_deref().is_some_and(|name| name != "lo"));

@@ -72,8 +72,11 @@ fn scanned_disks(config: &Config, node: NodeId) -> Vec<ErrorReport> {
         let mut on_it = physical.iter();
         let found = on_it.find(|(path, _)| is_same(path, disk) || is_partition_of(path, disk));
         let what = format!("LVM on {} scans {}", config.node_name(node), disk.display());
-        let report =
-            |why| ErrorReport::new(Code::DiskVisibleToLvm, what, why).next(lvm_filter_step(disk));
+        let report = |why| {
+            Code::DiskVisibleToLvm
+                .error(what, why)
+                .next(lvm_filter_step(disk))
+        };
         match found {
             Some((_, group)) => Some(report(format!(
                 "it activates the guest's volume group {group} at the next boot, and then the replica cannot be attached"
@@ -130,7 +133,7 @@ fn confined_sockets(context: &Context, config: &Config, node: NodeId) -> Option<
             "{module} does not let QEMU connect to {}",
             quoted(&socket.to_string_lossy())
         );
-        let report = ErrorReport::new(Code::SocketConfined, what, why);
+        let report = Code::SocketConfined.error(what, why);
         report.steps(steps)
     });
     Some(Check::new(module, "lets QEMU connect", finding))

@@ -26,7 +26,7 @@ pub(super) fn syncs(hosts: &[&Answer]) -> Option<Check> {
 
 /// What is wrong with the state directory that `place` names. What may be harmless is only a note.
 fn finding(place: &str, store: &StoreReport) -> Option<ErrorReport> {
-    let report = |what: String, why: &str| ErrorReport::new(Code::VotesNotDurable, what, why);
+    let report = |what: String, why: &str| Code::VotesNotDurable.error(what, why);
     let filesystem = store.filesystem.as_str();
     if is_in_memory(filesystem, &store.disks) {
         let why = "at each reboot that node loses its vote; if a copy is put back then, it may vote twice";

@@ -57,7 +57,7 @@ pub(super) fn check(context: &Context, status: &Status) -> Option<Check> {
             );
             let why = format!("the queue of {long} is too long for a link of {rate} Mbit/s");
             let domain = quoted(&guest.domain);
-            let report = ErrorReport::new(Code::QueueTooLong, what, why);
+            let report = Code::QueueTooLong.error(what, why);
             let report = report.next(format!(
                 "on {host}: twinadm guest transport {domain} --queue auto"
             ));
@@ -75,7 +75,7 @@ fn small_pages(setting: &str, guests: &[&str]) -> Option<ErrorReport> {
     (is_off && !guests.is_empty()).then(|| {
         let what = format!("the memory of {} gets no transparent huge pages on this host", guests.join(", "));
         let why = "vhost-user needs shared memory, for which they are off; that slows the guest's memory accesses";
-        ErrorReport::new(Code::SmallPages, what, why).next(format!(
+        Code::SmallPages.error( what, why).next(format!(
             "echo 'w {SHMEM_ENABLED} - - - - advise' > /etc/tmpfiles.d/shmem.conf && systemd-tmpfiles --create shmem.conf"
         ))
     })

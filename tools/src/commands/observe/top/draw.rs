@@ -12,8 +12,7 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line as Row, Span};
 
 use super::model::{Line, Model, Page, QUESTION};
-use super::table;
-use super::{pages, pane};
+use super::{pages, pane, table};
 
 /// What the terminal can show.
 #[derive(Clone, Copy, Debug)]

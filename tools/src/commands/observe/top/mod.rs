@@ -121,11 +121,7 @@ fn require_terminal() -> Result<(), ErrorReport> {
         (false, _) => "standard input is not a terminal",
         (_, false) => "standard output is not a terminal",
     };
-    Err(ErrorReport::new(
-        Code::NoTerminal,
-        "top needs a terminal",
-        why,
-    ))
+    Err(Code::NoTerminal.error("top needs a terminal", why))
 }
 
 /// Whether the terminal shows characters beyond ASCII.

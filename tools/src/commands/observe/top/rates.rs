@@ -72,7 +72,6 @@ impl Rates {
     }
 
     /// Bytes that guests write in a second; `None` before the second sample.
-    #[allow(clippy::cast_precision_loss, reason = "a number for people")]
     pub(super) fn written_per_second(&self) -> Option<f64> {
         let (first, last) = (self.looks.front()?, self.looks.back()?);
         let time = last.at.checked_sub(first.at)?.as_secs_f64();

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use ratatui::style::Modifier;
 use ratatui::text::{Line as Row, Span};
-use replicator::types::GuestPhase;
-use replicator::types::{ConnectionState, DiskState, Role};
+use replicator::types::{ConnectionState, DiskState, GuestPhase, Role};
 use twinblk_api::{PeerStatus, ResourceStatus, ResyncStatus};
 
 use super::draw::{Look, Tone};

@@ -103,11 +103,7 @@ fn create_private(path: &Path) -> Result<File> {
 fn run(tool: &str, arguments: impl FnOnce(Program) -> Program) -> Result<()> {
     let output = arguments(Program::new(tool)).run(Timeout::Guest);
     output.and_then(Output::success).map(drop).map_err(|error| {
-        let report = ErrorReport::new(
-            Code::LibvirtFailed,
-            format!("{tool} failed"),
-            error.to_string(),
-        );
+        let report = Code::LibvirtFailed.error(format!("{tool} failed"), error.to_string());
         match error {
             ProgramError::NotInstalled => report.next("install the package qemu-utils"),
             _ => report,

@@ -43,11 +43,7 @@ pub(crate) fn boot(context: &Context, arguments: &BackupBoot) -> Result<u8, Fail
     {
         let what =
             format!("a prune elsewhere may drop the backup of {name} while that guest is off");
-        let warning = ErrorReport::new(
-            Code::BackupNotPinned,
-            what,
-            format!("{}: {}", cause.what, cause.why),
-        );
+        let warning = Code::BackupNotPinned.error(what, format!("{}: {}", cause.what, cause.why));
         // A new guest with the network is no drill: it will write data that exist nowhere else.
         if survey.draft.is_some() && survey.record.network.is_some() {
             let what = format!("{name} is not booted on this backup");
@@ -55,7 +51,7 @@ pub(crate) fn boot(context: &Context, arguments: &BackupBoot) -> Result<u8, Fail
                 "{}, and its writes would go with it: {}",
                 warning.what, warning.why
             );
-            let refusal = ErrorReport::new(Code::GuestDiskUnfit, what, why);
+            let refusal = Code::GuestDiskUnfit.error(what, why);
             return Err(refusal.next("run the same command with --copy").into());
         }
         context.tell_warning(&warning.next(format!(

@@ -94,8 +94,7 @@ impl Refusal {
             _ if instance.arguments.discard => "removed",
             _ => "started",
         };
-        ErrorReport::new(
-            id,
+        id.error(
             format!("{} is not {verb}", instance.name),
             printable(&self.to_string()),
         )

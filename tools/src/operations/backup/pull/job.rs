@@ -109,11 +109,9 @@ impl Job {
         debt.may_be_frozen = was_frozen || matches!(error, FreezeError::Failed(_));
         let (FreezeError::Refused(error) | FreezeError::Failed(error)) = error;
         let what = format!("the filesystems of {} cannot be frozen", self.domain.name());
-        Err(
-            ErrorReport::new(Code::SnapshotFailed, what, error.to_string()).next(
-                "check the agent in the guest, or take a crash-consistent backup with --no-freeze",
-            ),
-        )
+        Err(Code::SnapshotFailed.error(what, error.to_string()).next(
+            "check the agent in the guest, or take a crash-consistent backup with --no-freeze",
+        ))
     }
 
     /// Returns whether the agent has confirmed that the freeze lasted. Windows ends it after ten seconds.
@@ -193,6 +191,6 @@ pub(crate) fn recover(context: &Context, operation: &Operation) -> Result<u8, Fa
         }
         let what = format!("the backup of {} was not completed", operation.resource);
         let why = operation.error.as_deref().unwrap_or("it was interrupted");
-        Err(ErrorReport::new(Code::BackupRefused, what, why).into())
+        Err(Code::BackupRefused.error(what, why).into())
     })
 }

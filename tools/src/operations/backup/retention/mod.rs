@@ -24,9 +24,8 @@ pub(super) use self::pruner::Pruner;
 use super::directory::{Directory, Part};
 use super::error::Result;
 use super::meter::metered;
-use super::pins;
 use super::verifier::Verifier;
-use super::{files, inspect};
+use super::{files, inspect, pins};
 use crate::cli;
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
@@ -107,11 +106,10 @@ fn check_unneeded(
                 "it is not known whether an interrupted restore needs one: {}",
                 cause.what
             );
-            return Err(
-                ErrorReport::new(Code::BackupBusy, "no backup is dropped", why)
-                    .next("run the command again once this answers: twinadm tasks")
-                    .next("or, if no restore is unfinished, add --yes"),
-            );
+            return Err(Code::BackupBusy
+                .error("no backup is dropped", why)
+                .next("run the command again once this answers: twinadm tasks")
+                .next("or, if no restore is unfinished, add --yes"));
         }
     };
     for it in unfinished {
@@ -123,7 +121,7 @@ fn check_unneeded(
             && !it.incomplete.is_empty()
         {
             let why = format!("{} is half restored from backup {number}", it.resource);
-            let report = ErrorReport::new(Code::BackupBusy, "no backup is dropped", why);
+            let report = Code::BackupBusy.error("no backup is dropped", why);
             return Err(report.next(format!("finish that first: twinadm status {}", it.resource)));
         }
     }

@@ -169,7 +169,8 @@ fn newest_is_damaged(dir: &Directory, damage: &ErrorReport) -> ErrorReport {
         "the newest one is not good: {}: {}",
         damage.what, damage.why
     );
-    ErrorReport::new(Code::BackupDamaged, what, why)
+    Code::BackupDamaged
+        .error(what, why)
         .next("take another backup, which will be a full one, then run the command again")
 }
 

@@ -264,8 +264,7 @@ Some(Reader::HiddenBy(_) | Reader::NotChecked) if self.is_sole_user => return Ok
     }
 
     fn refusal(&self, id: Code, why: String) -> ErrorReport {
-        ErrorReport::new(
-            id,
+        id.error(
             format!(
                 "the old backups in {} are not dropped",
                 self.dir.path.display()

@@ -76,7 +76,7 @@ impl KeyError {
                 "name each key once; write a list as a,b",
             ),
         };
-        ErrorReport::new(id, format!("`{key}` is not changed"), why).next(next)
+        id.error(format!("`{key}` is not changed"), why).next(next)
     }
 }
 
@@ -99,5 +99,6 @@ fn unknown(key: &str, kind: Part, word: &str, known: &[String]) -> ErrorReport {
         }
         _ => "to see what is configured: twinadm dump --show-defaults".to_owned(),
     };
-    ErrorReport::new(id, format!("unknown {noun} in `{key}`"), why).next(next)
+    id.error(format!("unknown {noun} in `{key}`"), why)
+        .next(next)
 }

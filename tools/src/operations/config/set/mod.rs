@@ -165,10 +165,9 @@ fn of_this_node(context: &Context) -> Result<Context, ErrorReport> {
     })?;
     if context.node.as_ref().is_some_and(|it| *it != daemon.node) {
         let why = "all nodes have the same files, and set changes them on all";
-        return Err(
-            ErrorReport::new(Code::BadCommandLine, "set takes no other --node", why)
-                .next("leave it out; a key of one node has its name, as in node.NAME.guest-memory"),
-        );
+        return Err(Code::BadCommandLine
+            .error("set takes no other --node", why)
+            .next("leave it out; a key of one node has its name, as in node.NAME.guest-memory"));
     }
     Ok(here)
 }
@@ -256,7 +255,7 @@ fn check_no_other_edits(
     let Ok(report) = apply::ask(context, resource, true, false) else {
         return Ok(());
     };
-    let refusal = |why: String| ErrorReport::new(Code::FilesConflict, "no key is changed", why);
+    let refusal = |why: String| Code::FilesConflict.error("no key is changed", why);
     for peer in report.nodes.iter().filter(|it| !it.arbitrator) {
         if let Some(file) = edits.iter().find(|it| peer.kept.contains(&it.name)) {
             return Err(refusal(format!(

@@ -119,7 +119,7 @@ impl<'a> Renumbering<'a> {
                     if !answers {
                         let why = format!("{} does not reach {} at a new one", host.name, new.name);
                         let what = "the addresses are not changed";
-                        return Err(ErrorReport::new(Code::RestartRefused, what, why).next(
+                        return Err(Code::RestartRefused.error( what, why).next(
                             "check the new addresses, routes and firewalls; then run the command again",
                         ));
                     }

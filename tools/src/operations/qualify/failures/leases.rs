@@ -79,7 +79,7 @@ pub(super) fn check(run: &Run<'_>, host: &str) -> Result<(), Failure> {
 pub(in super::super) fn observe(context: &Context) -> Result<Observed, Failure> {
     let failed = |why: String| {
         let what = format!("{NAME} cannot be put under load");
-        ErrorReport::new(Code::NoPrimary, what, why)
+        Code::NoPrimary.error(what, why)
     };
     let io_failed = |error: io::Error| failed(error.to_string());
     let first = snapshot(context, Some(NAME))?;
@@ -108,7 +108,6 @@ pub(in super::super) fn observe(context: &Context) -> Result<Observed, Failure> 
         }
     }
     nbd.drain().map_err(io_failed)?;
-    #[allow(clippy::cast_precision_loss, reason = "a figure for people")]
     let rate = written as f64 / now().saturating_duration_since(began).as_secs_f64();
     let last = snapshot(context, Some(NAME))?;
     let observed = Observed::between(&first, &last, least_sampled, rate);

@@ -77,7 +77,7 @@ fn await_sync(run: &Run<'_>) -> Result<(), Failure> {
         }
         if wait.pause().is_err() {
             let what = "the replicas do not get in sync";
-            return Err(ErrorReport::new(Code::TimedOut, what, resource_line(&status)).into());
+            return Err(Code::TimedOut.error(what, resource_line(&status)).into());
         }
         run.check_in()?;
     }

@@ -1,9 +1,8 @@
 //! The guest's parts on one host: its libvirt domain and its journal, and the probes that work on them.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 use twinblk_api::{Code, ErrorReport};
@@ -106,11 +105,11 @@ fn libvirt(context: &Context) -> Result<Libvirt, Failure> {
 fn inspect(libvirt: &Libvirt) -> Result<Hypervisor, Failure> {
     let mut hypervisor = Hypervisor::parse(&libvirt.capabilities()?).ok_or_else(|| {
         let why = "its answer names no architecture of the host";
-        ErrorReport::new(Code::LibvirtFailed, "virsh capabilities failed", why)
+        Code::LibvirtFailed.error("virsh capabilities failed", why)
     })?;
     if hypervisor.machines.is_empty() {
         // `capabilities` leaves a broken QEMU out without a word.
-        let platform = replicator::types::Platform {
+        let platform = twinblk_policy::guests::definition::needs::Platform {
             arch: Some(ARCH.to_owned()),
             ..Default::default()
         };

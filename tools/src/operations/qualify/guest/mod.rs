@@ -21,10 +21,9 @@ mod stage;
 #[cfg(test)]
 mod tests;
 
-use std::io;
 use std::sync::OnceLock;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use nbd_frontend::ClientCommand;
 use serde::de::DeserializeOwned;
@@ -52,7 +51,7 @@ static FAILED_START: OnceLock<String> = OnceLock::new();
 
 /// Sets the guest up and starts it, unless that is done. Fails unless both hosts can start it.
 pub(super) fn ensure_running(run: &Run<'_>) -> Result<(), Failure> {
-    let refusal = |why: &str| ErrorReport::new(Code::GuestNotStarted, "it cannot start", why);
+    let refusal = |why: &str| Code::GuestNotStarted.error("it cannot start", why);
     if let Some(failure) = FAILED_START.get() {
         return Err(refusal(failure).into());
     }
@@ -136,7 +135,7 @@ fn install(run: &Run<'_>, platform: &Platform) -> Result<(), Failure> {
     for (node, defined) in on_both(run, define) {
         defined.map_err(|failure| {
             let what = format!("{node} cannot define the guest");
-            ErrorReport::new(Code::GuestNotStarted, what, describe(&failure))
+            Code::GuestNotStarted.error(what, describe(&failure))
         })?;
     }
     Ok(())
@@ -200,7 +199,7 @@ fn next_record(run: &Run<'_>, node: &str) -> Result<Record, Failure> {
     });
     let seconds = Timeout::Change.get().as_secs();
     let what = format!("the guest has written nothing on {node} for {seconds} s");
-    Err(ErrorReport::new(Code::TimedOut, what, why).into())
+    Err(Code::TimedOut.error(what, why).into())
 }
 
 fn await_record(

@@ -35,7 +35,7 @@ impl Replica {
         path.map(|path| Self(path.into())).ok_or_else(|| {
             let what = format!("the replica of {NAME} cannot be read");
             let why = format!("it has no disk on {}", status.node);
-            ErrorReport::new(Code::DeviceFailed, what, why)
+            Code::DeviceFailed.error(what, why)
         })
     }
 

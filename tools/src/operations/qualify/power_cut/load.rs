@@ -5,11 +5,10 @@
 //! after its acknowledgement, the newest view still lists the peer. Writes stall from the cut until that view, which
 //! leaves the time to confirm even the very last one.
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use nbd_frontend::ClientCommand;
 use replicator::types::SplitMix64;
@@ -119,7 +118,8 @@ impl<'a> Load<'a> {
 
 fn write_failed(error: io::Error) -> Failure {
     let what = format!("cannot write to {NAME}");
-    ErrorReport::new(Code::DeviceFailed, what, error.to_string())
+    Code::DeviceFailed
+        .error(what, error.to_string())
         .next("twinadm status shows the cause")
         .into()
 }

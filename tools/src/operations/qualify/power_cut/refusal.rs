@@ -83,7 +83,7 @@ fn report(obstacle: &Obstacle, node: &str, host: &str) -> ErrorReport {
         ),
     };
     let what = format!("a power cut of {host} is not tested");
-    ErrorReport::new(Code::PowerCutRefused, what, why).next(next)
+    Code::PowerCutRefused.error(what, why).next(next)
 }
 
 #[cfg(test)]

@@ -71,7 +71,7 @@ pub(in super::super) fn answer(
     let node = data_node(&config, &answering(context)?)?;
     let boot = boot_id().ok_or_else(|| {
         let why = "/proc/sys/kernel/random/boot_id cannot be read";
-        ErrorReport::new(Code::SystemRefused, "a boot cannot be recognised", why)
+        Code::SystemRefused.error("a boot cannot be recognised", why)
     })?;
     match probe {
         Probe::Store => to_value(&Store {

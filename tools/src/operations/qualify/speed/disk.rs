@@ -91,7 +91,7 @@ pub(in super::super) fn measure_here(context: &Context, loads: Loads) -> Result<
         .ok_or_else(|| missing("the scratch volume"))?;
     let unusable = |why: String| {
         let what = format!("the disk of {NAME} cannot be measured");
-        ErrorReport::new(Code::DeviceUnusable, what, why)
+        Code::DeviceUnusable.error(what, why)
     };
     let fits = volume.size_bytes.is_some_and(|len| loads.fit(len));
     let Some(path) = volume.disk_path.as_deref().filter(|_| fits).map(Path::new) else {

@@ -84,9 +84,7 @@ impl<'a> Volume<'a> {
                 "read the logs of both daemons, and on {} that of the kernel",
                 run.peer
             );
-            return Err(ErrorReport::new(Code::PeerCannotFollow, what, why)
-                .next(next)
-                .into());
+            return Err(Code::PeerCannotFollow.error(what, why).next(next).into());
         }
         run.record(speed.check(ID).about(&subject));
         run.record(beside.check(BESIDE_ID).about(subject));
@@ -132,6 +130,7 @@ impl<'a> Volume<'a> {
 
 fn failed(error: io::Error) -> ErrorReport {
     let what = "the scratch volume has failed under the load";
-    ErrorReport::new(Code::DeviceUnusable, what, error.to_string())
+    Code::DeviceUnusable
+        .error(what, error.to_string())
         .next("read the logs of both daemons and kernels")
 }

@@ -58,7 +58,7 @@ pub(crate) fn replace_disk(
         if new.node != here {
             let what = format!("the disk of {} cannot be replaced from {here}", new.node);
             let why = "its metadata must be created on the node that has it";
-            let report = ErrorReport::new(Code::NodeUnreachable, what, why);
+            let report = Code::NodeUnreachable.error(what, why);
             return Err(report.next(format!("on {}: {again}", new.node)).into());
         }
         let context = context.at(&here);
@@ -238,7 +238,8 @@ fn check_files(
     );
     let named: Vec<_> = disks.iter().map(|it| it.display().to_string()).collect();
     let why = format!("the files say {}", named.join(", "));
-    Err(ErrorReport::new(Code::DeviceUnusable, what, why)
+    Err(Code::DeviceUnusable
+        .error(what, why)
         .next(format!(
             "twinadm set {}.volume.{}.disk.{} {}",
             resource.name,
@@ -287,7 +288,7 @@ fn check_taken(name: &str, changes: &[ConfigChange]) -> Result<(), ErrorReport> 
         "the daemon still has the old {}: another command is changing {name}",
         kept.key
     );
-    Err(ErrorReport::new(Code::OrderUnderWay, what, why))
+    Err(Code::OrderUnderWay.error(what, why))
 }
 
 /// Asks whether a disk should be given up although it works.
@@ -310,7 +311,8 @@ fn check_is_meant(
     };
     let what = format!("{text} is not given up: it works, and is up to date");
     let why = format!("until everything is copied again, the only copy would be on {peer}{fails}");
-    Err(ErrorReport::new(Code::NeedsYes, what, why)
+    Err(Code::NeedsYes
+        .error(what, why)
         .next(format!(
             "if the disk of {peer} is meant, on {peer}: twinadm replace-disk {name} {peer}:DISK"
         ))
@@ -356,7 +358,8 @@ fn check_discard(name: &str, here: &str, peer: &str, old: &Old) -> Result<(), Er
     let why = format!(
         "{here} and {peer} have different histories, and {here} holds {size} that {peer} may never have had"
     );
-    Err(ErrorReport::new(Code::WouldDiscard, what, why)
+    Err(Code::WouldDiscard
+        .error(what, why)
         .next(format!("look first: twinadm split-brain show {name}"))
         .next(format!("discard them: {} --yes-discard={size}", old.again)))
 }
@@ -383,13 +386,15 @@ fn check_peer_has_all(
     let Some(theirs) = theirs.filter(|it| it.up && (connected || apart || !known.up)) else {
         let why =
             format!("{peer} is not connected, so it is not known whether its copy still exists");
-        return Err(ErrorReport::new(Code::NodeUnreachable, what, why)
+        return Err(Code::NodeUnreachable
+            .error(what, why)
             .next(format!("on {peer}: twinadm up {name}"))
             .next(again));
     };
     if !is_current(theirs) {
         let why = format!("{peer} has no disk that is up to date: there may be no other copy");
-        return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
+        return Err(Code::LastGoodCopy
+            .error(what, why)
             .next(format!("on {peer}: twinadm status {name}"))
             .next(again));
     }
@@ -400,7 +405,8 @@ fn check_peer_has_all(
     if ahead {
         let why =
             format!("{here} was the last Primary, and with protocol A {peer} may lack writes");
-        return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
+        return Err(Code::LastGoodCopy
+            .error(what, why)
             .next(format!("twinadm primary {name} --node {peer}"))
             .next(again));
     }
@@ -430,7 +436,7 @@ fn only_copy(known: &ResourceStatus, what: String, peer: &str) -> ErrorReport {
         true => String::new(),
         false => format!("twinadm up {name} && "),
     };
-    ErrorReport::new(Code::OnlyCopyMissing, what, why)
+    Code::OnlyCopyMissing.error( what, why)
         .next(format!(
             "if the old disk still works, let {peer} catch up first: {up}twinadm wait-sync {name}"
         ))

@@ -123,7 +123,8 @@ fn check_without_view(hosts: &Hosts<'_>, name: &str, old: &Old) -> Result<(), Er
     }
     let what = format!("the disk of {name} is not given up");
     let why = format!("it may be the only copy: this node does not know whether {peer} is in sync");
-    Err(ErrorReport::new(Code::LastGoodCopy, what, why)
+    Err(Code::LastGoodCopy
+        .error(what, why)
         .next(format!("on both hosts: twinadm up {name}"))
         .next(format!("once it is served: {}", old.again)))
 }

@@ -55,7 +55,8 @@ impl Invitation {
                     let why = format!(
                         "{here} lacks the CA key, and {third} cannot be asked for it: {cause}"
                     );
-                    return Err(ErrorReport::new(Code::NotTheAuthority, what, why)
+                    return Err(Code::NotTheAuthority
+                        .error(what, why)
                         .next(format!(
                             "start {third}, or upgrade it; then run the command again"
                         ))
@@ -68,11 +69,9 @@ impl Invitation {
             .is_some()
         {
             let what = format!("{} was lost in the middle of its key rotation", nodes.new);
-            return Err(ErrorReport::new(
-                Code::KeysExist,
+            return Err(Code::KeysExist.error(
                 what,
-                "the other nodes may have different keys",
-            )
+                "the other nodes may have different keys")
             .next(
                 "on each node, delete keys.next in the state directory; then run the command again",
             ));
@@ -122,7 +121,7 @@ impl Invitation {
             return Ok(());
         }
         let why = format!("its daemon does not answer {remaining} by both UDP and TCP");
-        let report = ErrorReport::new(Code::TimedOut, format!("{new} has not joined yet"), why);
+        let report = Code::TimedOut.error(format!("{new} has not joined yet"), why);
         let start =
             format!("if `join` has succeeded, start the daemon on {new}, and check its firewall");
         Err(report.next(start).next("then run the command again").into())
@@ -138,7 +137,8 @@ fn check_is_lost(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
     if !nodes.context.agrees(&question) {
         let what = format!("{new} is not replaced");
         let why = "it has the CA key, so all keys would be replaced, which cannot be cancelled";
-        return Err(ErrorReport::new(Code::NeedsYes, what, why)
+        return Err(Code::NeedsYes
+            .error(what, why)
             .next(format!("if {new} is only away: start it"))
             .next("if it is lost: repeat the command with --yes"));
     }

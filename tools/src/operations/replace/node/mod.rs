@@ -60,7 +60,7 @@ impl Replacement<'_> {
         if let Some(new) = new.filter(|it| it.resources.len() > remaining.resources.len()) {
             let what = format!("{} is not replaced", new.node);
             let why = format!("it has resources that {} lacks", remaining.node);
-            return Err(ErrorReport::new(Code::LastGoodCopy, what, why)
+            return Err(Code::LastGoodCopy.error( what, why)
                 .next(format!("name the new machine: twinadm node replace {}", remaining.node))
                 .next(format!("or, if those resources were removed, delete their files on {0}; then, on {0}: twinadm adjust", new.node)));
         }
@@ -198,7 +198,7 @@ impl Replacement<'_> {
         let why = format!(
             "{remaining} does not serve it from an up-to-date disk, so {new} may have its newest data"
         );
-        ErrorReport::new(Code::LastGoodCopy, format!("{name} is left out"), why)
+        Code::LastGoodCopy.error( format!("{name} is left out"), why)
             .next(format!("on {remaining}: twinadm up {name} && twinadm primary {name}"))
             .next(format!("if that is refused, and the disks of {new} have survived, on {new}: twinadm up {name} && twinadm why {name}"))
     }
@@ -212,8 +212,7 @@ impl Replacement<'_> {
         }
         if !gaps.is_empty() {
             let why: Vec<_> = gaps.iter().map(|it| it.what.as_str()).collect();
-            let report = ErrorReport::new(
-                Code::NotProtected,
+            let report = Code::NotProtected.error(
                 format!("{new} has joined, but not everything can fail over"),
                 why.join("; "),
             );

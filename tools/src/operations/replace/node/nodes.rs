@@ -38,12 +38,9 @@ impl<'a> Nodes<'a> {
             Some(_) => here,
             None => {
                 let what = format!("{new} cannot be replaced from {here}");
-                return Err(ErrorReport::new(
-                    Code::ArbitratorHoldsNoData,
-                    what,
-                    "only a host has the files and data",
-                )
-                .next(format!("on a host: twinadm node replace {new}")));
+                return Err(Code::ArbitratorHoldsNoData
+                    .error(what, "only a host has the files and data")
+                    .next(format!("on a host: twinadm node replace {new}")));
             }
         };
         let third = config

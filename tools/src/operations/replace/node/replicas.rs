@@ -31,11 +31,10 @@ pub(super) fn check_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
         return Ok(());
     };
     let what = format!("the files of {remaining} have edits that are not applied");
-    Err(
-        ErrorReport::new(Code::FilesConflict, what, change.to_string())
-            .next(format!("undo them, or, on {remaining}: twinadm apply"))
-            .next("then run the command again"),
-    )
+    Err(Code::FilesConflict
+        .error(what, change.to_string())
+        .next(format!("undo them, or, on {remaining}: twinadm apply"))
+        .next("then run the command again"))
 }
 
 /// Has the new host create disks and metadata like those of `source`. Returns its steps.
@@ -202,10 +201,9 @@ pub(super) fn wait_for_resync(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
         }
         if wait.pause().is_err() {
             let what = format!("{} is not in sync yet", nodes.new);
-            return Err(
-                ErrorReport::new(Code::TimedOut, what, "the resync continues")
-                    .next("to wait for it, run the command again"),
-            );
+            return Err(Code::TimedOut
+                .error(what, "the resync continues")
+                .next("to wait for it, run the command again"));
         }
     }
 }

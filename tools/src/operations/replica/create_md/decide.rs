@@ -3,8 +3,7 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use replicator::meta::Layout;
-use replicator::meta::MetaOptions;
+use replicator::meta::{Layout, MetaOptions};
 use replicator::types::{BlockCount, ByteLen, NodeId, ReplicaId, ResourceId, VolumeId};
 use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::{MetaPlace, size_text};
@@ -176,7 +175,7 @@ pub(super) fn check_founded(
     let why = "the resource was created with the other node's disk, which is larger";
     let missing = needed.0 - has.0;
     let last = wanted.volumes.last().map(|it| it.disk.as_path());
-    let report = ErrorReport::new(Code::DeviceTooSmall, what, why);
+    let report = Code::DeviceTooSmall.error(what, why);
     if wanted.volumes.last().is_some_and(|it| it.size.is_some()) {
         // The configured `size` is older than a `resize`, so a larger disk would change nothing.
         return Err(
@@ -195,7 +194,7 @@ fn moves_internal(wanted: &Wanted, listed: ByteLen, present: ByteLen) -> ErrorRe
         "it has {present}, but its file says {}",
         size_text(listed.0)
     );
-    ErrorReport::new(Code::DeviceUnusable, what, why)
+    Code::DeviceUnusable.error( what, why)
         .next("write `size` as it was, on every node")
         .next(
             "to let it grow: move its metadata out first (/usr/share/doc/twinblk/metadata.md, \"Internal metadata\")",
@@ -250,8 +249,7 @@ pub(super) fn volume_size(
     }
     match volume.size {
         None if whole.0 > 0 => Ok(whole),
-        None => Err(ErrorReport::new(
-            Code::DeviceTooSmall,
+        None => Err(Code::DeviceTooSmall.error(
             format!("{path} on {node} has {} bytes", disk.len.0),
             "a volume has at least one block of 4 KiB",
         )),
@@ -263,7 +261,8 @@ pub(super) fn volume_size(
                 "{} bytes are missing",
                 wanted_size.0.saturating_sub(disk.len.0)
             );
-            Err(ErrorReport::new(Code::DeviceTooSmall, what, why)
+            Err(Code::DeviceTooSmall
+                .error(what, why)
                 .next(enlarge(&volume.disk, wanted_size.0)))
         }
     }
@@ -283,7 +282,8 @@ fn check_drbd(
     let wipe = format!("if nothing of DRBD is needed any more: {wipefs}");
     if let Some(why) = drbd.state.fault() {
         let what = format!("the data of {path} on {node} must not be served");
-        return Err(ErrorReport::new(Code::DrbdNotUpToDate, what, why)
+        return Err(Code::DrbdNotUpToDate
+            .error(what, why)
             .next(
                 "let DRBD finish its resync first: drbdadm status must show UpToDate on both sides",
             )
@@ -292,7 +292,8 @@ fn check_drbd(
     let what = format!("{path} on {node} ends with DRBD's metadata");
     if wanted.place.is_internal() && wanted.place.path == volume.disk {
         let why = "internal metadata would overwrite them, and with them the way back";
-        return Err(ErrorReport::new(Code::DrbdMetadata, what, why)
+        return Err(Code::DrbdMetadata
+            .error(what, why)
             .next("to keep the data: write the path of another device or file as `meta`")
             .next(wipe));
     }
@@ -302,7 +303,8 @@ fn check_drbd(
     }
     let (has, wants) = (size_text(drbd.device.0), size_text(size.0));
     let why = format!("DRBD's device uses {has} of it, but the volume would have {wants}");
-    Err(ErrorReport::new(Code::DrbdMetadata, what, why)
+    Err(Code::DrbdMetadata
+        .error(what, why)
         .next(format!(
             "to continue with its data: size = \"{has}\" in the file of {}, on both nodes",
             wanted.resource_name
@@ -316,9 +318,8 @@ fn check_content(
     may_forget: Forget,
 ) -> Result<bool, ErrorReport> {
     let (name, path) = (&wanted.resource_name, &wanted.place);
-    let exists = |held: &str, why: &str| {
-        ErrorReport::new(Code::MetadataExists, format!("{path} holds {held}"), why)
-    };
+    let exists =
+        |held: &str, why: &str| Code::MetadataExists.error(format!("{path} holds {held}"), why);
     let force = format!("twinadm create-md {name} --force");
     let keep_or_force = |held, why| {
         exists(held, why).steps([
@@ -363,16 +364,16 @@ fn check_content(
             "an earlier create-md or wipe-md was interrupted: no replica is left there",
         )
         .next(format!("to create new metadata over it: {force}"))),
-        Content::Foreign { offset } => Err(ErrorReport::new(
-            Code::ForeignSignature,
-            format!("{path} holds something else"),
-            format!("byte {offset} is not zero, and it is not metadata of twinblk"),
-        )
-        .next("name another path as `meta`; a file that does not exist is created")
-        .next(format!(
-            "if nothing on it is needed, zero it yourself: {}",
-            wipe(&wanted.place)
-        ))),
+        Content::Foreign { offset } => Err(Code::ForeignSignature
+            .error(
+                format!("{path} holds something else"),
+                format!("byte {offset} is not zero, and it is not metadata of twinblk"),
+            )
+            .next("name another path as `meta`; a file that does not exist is created")
+            .next(format!(
+                "if nothing on it is needed, zero it yourself: {}",
+                wipe(&wanted.place)
+            ))),
     }
 }
 
@@ -395,7 +396,8 @@ fn area_too_small(wanted: &Wanted, len: ByteLen, needed: ByteLen) -> ErrorReport
         needed.0,
         size(needed.0)
     );
-    ErrorReport::new(Code::MetadataTooSmall, what, why)
+    Code::MetadataTooSmall
+        .error(what, why)
         .next(enlarge(&meta.path, meta.origin.0 + needed.0))
 }
 
@@ -405,7 +407,9 @@ fn too_large(wanted: &Wanted, size: BlockCount) -> ErrorReport {
         "{} blocks of 4 KiB are more than metadata can describe",
         size.0
     );
-    ErrorReport::new(Code::DeviceUnusable, what, why).next("write a `size` of at most 64TiB")
+    Code::DeviceUnusable
+        .error(what, why)
+        .next("write a `size` of at most 64TiB")
 }
 
 fn enlarge(path: &Path, bytes: impl Display) -> String {

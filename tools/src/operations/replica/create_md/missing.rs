@@ -51,7 +51,8 @@ impl Missing {
         let why = "the resources' files name them, and metadata is created only once they exist";
         let size = "SIZE: as large as on the other node, see `lvs` or `ls -l` there";
         let replace = format!("on a new host, this does everything: twinadm node replace {node}");
-        Err(ErrorReport::new(Code::DeviceUnusable, what, why)
+        Err(Code::DeviceUnusable
+            .error(what, why)
             .steps(&self.commands)
             .steps(self.lacks_size.then_some(size))
             .next(replace))

@@ -221,7 +221,8 @@ fn covers_all(label: &str) -> ErrorReport {
     let what = format!("the metadata of {label} covers all its volumes");
     let why = "--force would give up the whole existing replica, not one volume of it; to add a volume to a resource \
                that has data: twinadm volume add";
-    ErrorReport::new(Code::MetadataExists, what, why)
+    Code::MetadataExists
+        .error(what, why)
         .next(format!("to give it up: twinadm create-md {label} --force"))
 }
 

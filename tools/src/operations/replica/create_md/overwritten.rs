@@ -148,7 +148,7 @@ pub(super) fn holds_data(
                 "{content} is on it, and there is data behind the configured `size` of {}: byte {at} is not zero",
                 size_text(size.0)
             );
-            let report = ErrorReport::new(Code::DiskNotEmpty, what, why)
+            let report = Code::DiskNotEmpty.error( what, why)
                 .next(format!(
                     "if that is part of the data: size = \"{len}\" in the file of {}, on both nodes",
                     wanted.label
@@ -182,7 +182,8 @@ pub(super) fn check_new_if_internal(wanted: &Wanted) -> Result<(), ErrorReport> 
     let path = disk.display();
     let what = format!("{path} cannot have internal metadata");
     let why = format!("{content} is on it, which may need the end of the disk");
-    Err(ErrorReport::new(Code::DiskNotEmpty, what, why)
+    Err(Code::DiskNotEmpty
+        .error(what, why)
         .next("to keep the data: write the path of another device or file as `meta`")
         .next(format!(
             "if you need nothing on the disk: wipefs -a {}",

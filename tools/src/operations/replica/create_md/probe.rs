@@ -13,10 +13,9 @@ use replicator::meta::{PAGE_LEN, Superblock, probe as probe_superblocks};
 use replicator::types::{ByteLen, DeviceIdentity};
 use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::MetaPlace;
-use twinblk_host::disk_identity;
-use twinblk_host::image;
 use twinblk_host::meta_area::MetaArea;
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_host::{disk_identity, image};
 
 use super::decide::{Content, DiskFacts, DrbdFacts, MetaFacts};
 use super::is_device;
@@ -103,7 +102,7 @@ pub(crate) fn data_len(path: &Path) -> Result<ByteLen, ErrorReport> {
             None => Ok(drbd.device),
             Some(why) => {
                 let what = format!("the data of {} must not be served", path.display());
-                Err(ErrorReport::new(Code::DrbdNotUpToDate, what, why))
+                Err(Code::DrbdNotUpToDate.error(what, why))
             }
         },
     }
@@ -276,7 +275,7 @@ pub(crate) fn open_locked(path: &Path, write: bool) -> Result<Option<Flock<File>
     if !kind.is_file() && !kind.is_block_device() {
         let what = format!("{} cannot be used", path.display());
         let why = "it is neither a regular file nor a block device";
-        return Err(ErrorReport::new(Code::DeviceUnusable, what, why));
+        return Err(Code::DeviceUnusable.error(what, why));
     }
     // On a block device O_EXCL keeps mounts, LVM, md and other users out.
     let flags = if kind.is_block_device() {
@@ -315,11 +314,7 @@ pub(super) fn lock(mut file: File, path: &Path) -> Result<Flock<File>, ErrorRepo
 
 fn missing(path: &Path) -> ErrorReport {
     let what = format!("{} does not exist", path.display());
-    ErrorReport::new(
-        Code::DeviceUnusable,
-        what,
-        "it is named in the resource's file",
-    )
+    Code::DeviceUnusable.error(what, "it is named in the resource's file")
 }
 
 /// A report about a device that could not be opened, locked or read.
@@ -327,11 +322,9 @@ pub(crate) fn failed(disk: &Path, error: &io::Error) -> ErrorReport {
     let path = disk.display();
     match error.raw_os_error().map(Errno::from_raw) {
         Some(Errno::EBUSY | Errno::EWOULDBLOCK) => taken(disk),
-        Some(Errno::EACCES | Errno::EPERM | Errno::EROFS) => ErrorReport::new(
-            Code::Permission,
-            format!("you may not use {path}"),
-            error.to_string(),
-        ),
+        Some(Errno::EACCES | Errno::EPERM | Errno::EROFS) => {
+            Code::Permission.error(format!("you may not use {path}"), error.to_string())
+        }
         _ => twinblk_host::system_error::report(format!("{path} cannot be used"), error),
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn content(wanted: &Wanted, disks: &[Disk]) -> Result<ReplicaId, Erro
             let (path, node) = (volume.disk.display(), &wanted.node_name);
             let what = format!("{path} on {node} may differ from the other node's");
             let name = &wanted.resource_name;
-            return Err(ErrorReport::new(Code::EqualityDoubtful, what, apart)
+            return Err(Code::EqualityDoubtful.error( what, apart)
                 .next(format!(
                     "to copy this disk over the other one, here: twinadm create-md {name} && twinadm up {name}"
                 ))

@@ -36,7 +36,7 @@ pub(super) fn taken(disk: &Path) -> ErrorReport {
 
 fn report(disk: &Path, why: String, steps: Vec<String>) -> ErrorReport {
     let what = format!("{} is in use", disk.display());
-    let report = ErrorReport::new(Code::DeviceInUse, what, why);
+    let report = Code::DeviceInUse.error(what, why);
     let report = report.steps(steps);
     report.next("then run the command again")
 }

@@ -37,11 +37,7 @@ pub(super) fn write(
         ..superblock(wanted, recipe, replica)
     };
     let plan = format(&superblock).map_err(|error| {
-        ErrorReport::new(
-            Code::DeviceUnusable,
-            "no metadata can be created",
-            error.to_string(),
-        )
+        Code::DeviceUnusable.error("no metadata can be created", error.to_string())
     })?;
     match meta {
         Meta::Existing(file) => write_over(&file, &plan).map_err(failed)?,
@@ -95,7 +91,9 @@ fn write_new(path: &Path, recipe: &Recipe, plan: &FormatPlan) -> Result<(), Erro
 fn no_directory(path: &Path) -> ErrorReport {
     let what = format!("{} cannot be created", path.display());
     let next = "create the directory, or correct the path in the resource's file";
-    ErrorReport::new(Code::DeviceUnusable, what, "its directory does not exist").next(next)
+    Code::DeviceUnusable
+        .error(what, "its directory does not exist")
+        .next(next)
 }
 
 /// Gives the file this length and allocates all of it: metadata that met a full filesystem later would fail

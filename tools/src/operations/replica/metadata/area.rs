@@ -86,7 +86,7 @@ impl Area {
         match error.kind() {
             io::ErrorKind::UnexpectedEof => {
                 let why = "it became shorter while it was read";
-                ErrorReport::new(Code::DeviceFailed, what, why)
+                Code::DeviceFailed.error(what, why)
             }
             _ => twinblk_host::system_error::report(what, error),
         }
@@ -112,7 +112,7 @@ fn check_kind(path: &Path, metadata: &std::fs::Metadata) -> Result<(), ErrorRepo
     }
     let what = format!("{} cannot hold metadata", path.display());
     let why = "it is neither a regular file nor a block device";
-    Err(ErrorReport::new(Code::DeviceUnusable, what, why))
+    Err(Code::DeviceUnusable.error(what, why))
 }
 
 /// The error for a path where nothing exists. A missing device should have been made; a missing file only means that
@@ -121,9 +121,9 @@ pub(crate) fn missing(path: &Path) -> ErrorReport {
     let what = format!("{} does not exist", path.display());
     if is_device(path) {
         let why = "it is named as `meta` in the resource's file";
-        ErrorReport::new(Code::DeviceUnusable, what, why)
+        Code::DeviceUnusable.error(what, why)
     } else {
-        ErrorReport::new(Code::NoMetadata, what, "no metadata was created there")
+        Code::NoMetadata.error(what, "no metadata was created there")
     }
 }
 

@@ -66,7 +66,7 @@ pub(crate) fn check_confirmed(
         let what = format!("{} is not repaired without --yes", wanted.place);
         let why = "its beginning was zeroed, as lvcreate does: if its volumes were created again, the rest describes \
                    disks that do not exist any more";
-        return Err(ErrorReport::new(Code::NeedsYes, what, why));
+        return Err(Code::NeedsYes.error(what, why));
     }
     if let Some(other) = other_disk(wanted, seen) {
         let heir = Heir {
@@ -90,14 +90,14 @@ pub(crate) fn check_confirmed(
                 }
             };
             let why = format!("{cause}: add --yes only if it holds the same data");
-            return Err(ErrorReport::new(Code::NeedsYes, what, why));
+            return Err(Code::NeedsYes.error(what, why));
         }
     }
     if is_put_back(seen) && !yes {
         let what = format!("{label} on {node} does not continue with older data without --yes");
         let why = "disk and metadata were restored from a backup or a snapshot: if the other node has newer data, let \
                    that node serve, and this replica is resynced automatically";
-        return Err(ErrorReport::new(Code::NeedsYes, what, why));
+        return Err(Code::NeedsYes.error(what, why));
     }
     Ok(())
 }

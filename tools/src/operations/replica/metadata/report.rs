@@ -78,7 +78,6 @@ pub(crate) struct Disk {
 }
 
 #[derive(Debug, Serialize)]
-#[allow(clippy::struct_excessive_bools, reason = "the flags of the superblock")]
 pub(crate) struct Flags {
     pub(crate) open: bool,
     pub(crate) full_sync_needed: bool,
@@ -360,7 +359,7 @@ pub(crate) fn id_text(id: u128) -> String {
 /// What is wrong with the metadata; `None` if they are whole and belong to this replica.
 pub(crate) fn problem(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport> {
     let path = &wanted.place;
-    let report = |id, what: String, why: String| Some(ErrorReport::new(id, what, why));
+    let report = |id: Code, what: String, why: String| Some(id.error(what, why));
     match seen.refusal {
         Some(MetaError::NoMetadata) => report(
             Code::NoMetadata,
@@ -384,7 +383,7 @@ pub(crate) fn problem(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport>
         Some(refusal) => {
             let what = format!("the metadata in {path} is damaged and cannot be used");
             let why = refusal_words(seen, refusal);
-            let report = ErrorReport::new(Code::MetadataDamaged, what, why);
+            let report = Code::MetadataDamaged.error(what, why);
             let next = match refusal {
                 MetaError::BeginZeroed => after_begin_zeroed(&wanted.resource_name).to_vec(),
                 _ => Vec::new(),
@@ -411,7 +410,7 @@ pub(super) fn refusal(wanted: &Wanted, seen: &Inspection, treated: &str) -> Erro
     let what = format!("{} is not {treated}", wanted.place);
     match problem(wanted, seen) {
         Some(problem) => ErrorReport { what, ..problem },
-        None => ErrorReport::new(Code::MetadataDamaged, what, "it cannot be opened"),
+        None => Code::MetadataDamaged.error(what, "it cannot be opened"),
     }
 }
 
@@ -427,7 +426,7 @@ fn belonging(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport> {
     differs.extend((superblock.node != wanted.node).then_some("node"));
     let what = format!("{} holds the metadata of another replica", wanted.place);
     let why = format!("it belongs to another {}", differs.join(" and "));
-    Some(ErrorReport::new(Code::MetadataForeign, what, why))
+    Some(Code::MetadataForeign.error(what, why))
 }
 
 fn refusal_words(seen: &Inspection, refusal: MetaError) -> String {

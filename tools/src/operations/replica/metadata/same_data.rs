@@ -41,7 +41,8 @@ pub(crate) fn lost<'s>(
         );
         let why = "every byte of it was zero when its metadata was created";
         let name = &wanted.resource_name;
-        return Err(ErrorReport::new(Code::NoDataHere, what, why)
+        return Err(Code::NoDataHere
+            .error(what, why)
             .next("write the old disk as `disk` into the file again, and check that disk")
             .next(format!(
                 "if the old disk is lost permanently, see on the other node what force \
@@ -64,7 +65,8 @@ fn too_short(wanted: &Wanted, lost: &Standing, blocks: u64) -> ErrorReport {
         text::size(now),
         text::size(blocks * BLOCK_LEN)
     );
-    ErrorReport::new(Code::DeviceTooSmall, what, why)
+    Code::DeviceTooSmall
+        .error(what, why)
         .next(format!(
             "write the volume's present size into the file: {now} bytes in all"
         ))
@@ -100,7 +102,8 @@ pub(crate) fn ask(wanted: &Wanted, lost: &Standing) -> ErrorReport {
         lost.view
     );
     let word = lost.word(name);
-    ErrorReport::new(Code::NeedsYes, what, why)
+    Code::NeedsYes
+        .error(what, why)
         .next(format!(
             "if it is the same disk, and nothing has written to it since: twinadm repair-md {name} \
              --yes-same-data={word}"

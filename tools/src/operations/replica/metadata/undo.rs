@@ -153,7 +153,7 @@ fn has_begun(wanted: &Wanted, seen: &Inspection) -> Result<bool, ErrorReport> {
 const WHAT: &str = "the replica is not restored";
 
 fn refused(why: &str) -> ErrorReport {
-    ErrorReport::new(Code::NoWayBack, WHAT, why)
+    Code::NoWayBack.error(WHAT, why)
 }
 
 fn stand(contents: &Contents) -> Stand {

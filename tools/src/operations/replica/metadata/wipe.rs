@@ -81,11 +81,11 @@ pub(crate) fn check_copies(
         match copy {
             CopyContent::Not(SuperblockError::Foreign) => {
                 let why = "there is something else in the place of one superblock copy";
-                return Err(ErrorReport::new(Code::ForeignSignature, what, why));
+                return Err(Code::ForeignSignature.error(what, why));
             }
             CopyContent::Whole(superblock) if !wanted.fits(superblock) => {
                 let why = "it holds the metadata of another replica (resource, volume or node)";
-                return Err(ErrorReport::new(Code::MetadataForeign, what, why));
+                return Err(Code::MetadataForeign.error(what, why));
             }
             _ => {}
         }
@@ -127,7 +127,7 @@ pub(crate) fn check_down(
     let what = format!("the metadata of {} is not erased", wanted.label());
     let why = format!("{} is up on {}", wanted.resource_name, wanted.node_name);
     let down = format!("twinadm down {}, then try again", wanted.resource_name);
-    Err(ErrorReport::new(Code::DeviceInUse, what, why).next(down))
+    Err(Code::DeviceInUse.error(what, why).next(down))
 }
 
 /// Whether an area without a superblock holds the rest of our metadata, and nothing else in the place of the

@@ -137,7 +137,7 @@ impl Replacement<'_> {
                     "volume {} was saved while a rollback or restore had half written it",
                     pair.saved.volume
                 );
-                return Err(ErrorReport::new(Code::HalfWritten, what, why));
+                return Err(Code::HalfWritten.error(what, why));
             }
         }
         Ok(())
@@ -222,9 +222,7 @@ impl Replacement<'_> {
         if !done.changed {
             let what = format!("the guest of {name} gets only a part of its saved state");
             let next = "before you start it, compare its definition with the saved domain.xml, and adapt it: virsh edit";
-            context.tell_warning(
-                &ErrorReport::new(Code::GuestStateLeftOut, what, done.message).next(next),
-            );
+            context.tell_warning(&Code::GuestStateLeftOut.error(what, done.message).next(next));
         }
         Ok(())
     }
@@ -319,8 +317,7 @@ impl Refusal {
         name: &str,
         target: Option<&Target<'_>>,
     ) -> ErrorReport {
-        let report =
-            |why: &str| ErrorReport::new(id, format!("{source} does not fit into {name}"), why);
+        let report = |why: &str| id.error(format!("{source} does not fit into {name}"), why);
         let make_room = |pair: &Pair| {
             let (volume, size) = (pair.target, size_text(pair.saved.size));
             match target

@@ -64,7 +64,7 @@ pub(super) fn check(
         size(needed),
         size(disk.space.free_bytes)
     );
-    let report = ErrorReport::new(Code::NoRoom, what, why).next(format!(
+    let report = Code::NoRoom.error(what, why).next(format!(
         "on {node}: extend {pool}, or free some space there"
     ));
     let removals = disk

@@ -53,12 +53,9 @@ impl<'a> Target<'a> {
         let (name, status) = (self.name, self.status());
         let what = format!("the content of {name} is not replaced");
         if status.suspended.as_deref() == Some("user") {
-            return Err(ErrorReport::new(
-                Code::IoSuspended,
-                what,
-                "its writes are suspended (suspend-io)",
-            )
-            .next(format!("twinadm resume-io {name}, then try again")));
+            return Err(Code::IoSuspended
+                .error(what, "its writes are suspended (suspend-io)")
+                .next(format!("twinadm resume-io {name}, then try again")));
         }
         // A resource that is half written needs any way forward that there is.
         if self.task.incomplete().is_empty() {
@@ -76,13 +73,11 @@ impl<'a> Target<'a> {
             ..Facts::default()
         };
         if facts.present.is_empty() {
-            return Err(
-                ErrorReport::new(Code::NoPrimary, what, "this host does not serve it").next(
-                    format!(
-                        "run the command on the Primary; if there is none: twinadm primary {name}"
-                    ),
-                ),
-            );
+            return Err(Code::NoPrimary
+                .error(what, "this host does not serve it")
+                .next(format!(
+                    "run the command on the Primary; if there is none: twinadm primary {name}"
+                )));
         }
         // A lock of version 0.2.0 names all volumes, also those that are newer than its source.
         if self.task.previous().is_some_and(|it| it.pid.is_none()) {
@@ -141,7 +136,8 @@ impl<'a> Target<'a> {
             return Ok(());
         }
         let what = format!("{name} is not changed until you confirm it");
-        Err(ErrorReport::new(Code::NeedsYes, what, loss)
+        Err(Code::NeedsYes
+            .error(what, loss)
             .next(format!("run the command again with --yes-lose={name}")))
     }
 }

@@ -124,11 +124,9 @@ fn refusal(
             format!("on {node}: free some space in {group}, or extend that with vgextend"),
         ),
     };
-    ErrorReport::new(Code::NoRoom, what, why)
-        .next(next)
-        .next(format!(
-            "or give up the snapshot: twinadm snapshot remove {resource} {name}"
-        ))
+    Code::NoRoom.error(what, why).next(next).next(format!(
+        "or give up the snapshot: twinadm snapshot remove {resource} {name}"
+    ))
 }
 
 #[cfg(test)]

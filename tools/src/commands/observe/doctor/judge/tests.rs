@@ -432,13 +432,7 @@ fn an_outage_that_only_the_other_node_knows_decides_the_exit_code() {
 
 #[test]
 fn a_silent_node_and_what_status_says_are_findings_too() {
-    let silent = || {
-        ErrorReport::new(
-            Code::NodeUnreachable,
-            "kvm-b cannot be reached",
-            "timed out",
-        )
-    };
+    let silent = || Code::NodeUnreachable.error("kvm-b cannot be reached", "timed out");
     let mut facts = facts(|_| {});
     facts.nodes[1].said = Err(silent());
     facts.nodes.push(Node {

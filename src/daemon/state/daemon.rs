@@ -1,4 +1,4 @@
-//! Who this node is, and the configuration that it runs with.
+//! This node as its threads see it: identity, configuration in force, and current state.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use replicator::io::clock;
 use replicator::types::{NodeId, ReplicationProtocol, ResourceId};
 use twinblk_api::Operation;
 
+use super::board::{Board, BoardState};
 use super::file_ledger::FileLedger;
 use super::file_status::FileStatus;
 use super::memory_uses::MemoryUses;
@@ -21,7 +22,7 @@ use twinblk_host::config::{
     BackupConfig, Config, GuestConfig, ResourceConfig, ResyncConfig, TimingProfile, VerifyConfig,
 };
 use twinblk_host::libvirt::Libvirt;
-use twinblk_host::wait::set_scale;
+use twinblk_host::wait::{Wait, set_scale};
 use twinblk_os::guarded::Guarded;
 use twinblk_quorum::controller::Timing;
 
@@ -45,8 +46,10 @@ pub(crate) struct Invocation {
     pub(crate) state_dir: PathBuf,
 }
 
-/// The configuration in force. Only `adjust` changes it.
-pub(crate) struct Settings {
+/// The handle through which a command or monitor reads this node. Only `adjust` changes the configuration, and only
+/// the owner of a subject changes the board.
+pub(crate) struct Daemon {
+    pub(crate) board: Board,
     invocation: Invocation,
     started: f64,
     node: NodeId,
@@ -65,8 +68,9 @@ pub(crate) struct Settings {
     save_watches: Guarded<BTreeMap<String, Arc<SaveWatch>>>,
 }
 
-impl Settings {
+impl Daemon {
     pub(crate) fn new(
+        board: Board,
         invocation: Invocation,
         node: NodeId,
         mut config: Config,
@@ -76,7 +80,8 @@ impl Settings {
         workloads: WorkloadHandle,
     ) -> Self {
         let resources = Resources::new(std::mem::take(&mut config.resources));
-        let settings = Self {
+        let daemon = Self {
+            board,
             ledger: FileLedger::open(&invocation.state_dir),
             memory_uses: MemoryUses::open(&invocation.state_dir),
             save_watches: Guarded::default(),
@@ -93,8 +98,22 @@ impl Settings {
             adjusting: Guarded::new(()),
             config,
         };
-        settings.scale_timeouts();
-        settings
+        daemon.scale_timeouts();
+        daemon
+    }
+
+    /// Reads from the board.
+    pub(crate) fn read<T>(&self, look: impl FnOnce(&BoardState) -> T) -> T {
+        self.board.read(look)
+    }
+
+    /// Waits until `look` finds something on the board, at most `timeout`.
+    pub(crate) fn wait<'a, T>(
+        &self,
+        timeout: impl Into<Wait<'a>>,
+        look: impl FnMut(&BoardState) -> Option<T>,
+    ) -> Option<T> {
+        self.board.wait(timeout, look)
     }
 
     pub(crate) fn program(&self) -> &'static str {
