@@ -37,7 +37,7 @@ const DURING_MAX: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// A resync that takes longer than this has failed.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Figures of one round.
 #[derive(Clone, Copy, Debug)]
@@ -142,7 +142,7 @@ fn wait(cluster: &Cluster, is_wanted: impl Fn(&Value) -> bool) -> Result<Value> 
         if is_wanted(replica) {
             return Ok(replica.clone());
         }
-        if begun.elapsed() > PATIENCE {
+        if begun.elapsed() > TIMEOUT {
             bail!("gave up waiting for a resync: {replica}");
         }
         std::thread::sleep(LOOK_EVERY);

@@ -19,14 +19,14 @@ pub enum Access {
 
 /// Why a client does not get an export, with a text for the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refusal {
+pub enum ExportRefusal {
     /// No client gets the export now. LIST still shows it.
     NotNow(String),
     /// This client must not have the export. LIST does not show it.
     NotAllowed(String),
 }
 
-impl Refusal {
+impl ExportRefusal {
     /// The text for the client.
     pub fn text(&self) -> &str {
         let (Self::NotNow(text) | Self::NotAllowed(text)) = self;
@@ -48,7 +48,7 @@ pub struct Export {
     /// Whether writes are served.
     pub access: Access,
     /// Why this client does not get the export; `None`: it may have it.
-    pub refusal: Option<Refusal>,
+    pub refusal: Option<ExportRefusal>,
 }
 
 impl Export {
@@ -76,7 +76,7 @@ impl Export {
 
     /// Whether this client must never have the export.
     pub(crate) fn is_forbidden(&self) -> bool {
-        matches!(self.refusal, Some(Refusal::NotAllowed(_)))
+        matches!(self.refusal, Some(ExportRefusal::NotAllowed(_)))
     }
 
     /// Transmission flags as sent in the handshake.
@@ -209,7 +209,7 @@ impl ExportList {
     }
 
     /// This list with some exports refused. An export that was refused before keeps its reason.
-    pub(crate) fn refusing(&self, refusals: Vec<(ExportIndex, Refusal)>) -> Self {
+    pub(crate) fn refusing(&self, refusals: Vec<(ExportIndex, ExportRefusal)>) -> Self {
         let mut exports = self.exports.to_vec();
         for (index, refusal) in refusals {
             if let Some(export) = exports.get_mut(index.0) {

@@ -27,7 +27,7 @@ pub mod proto;
 pub mod session;
 
 pub use client::{Client, ClientCommand, ClientError, ClientReply, ExportInfo};
-pub use export::{Access, Export, ExportError, ExportIndex, ExportList, Refusal};
+pub use export::{Access, Export, ExportError, ExportIndex, ExportList, ExportRefusal};
 pub use proto::error::NbdError;
 pub use proto::reply::StatusExtent;
 pub use proto::wire::WireBytes;

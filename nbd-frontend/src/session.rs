@@ -19,7 +19,7 @@ mod validate;
 use core::time::Duration;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::export::{Access, Export, ExportIndex, ExportList, Refusal};
+use crate::export::{Access, Export, ExportIndex, ExportList, ExportRefusal};
 use crate::proto::error::NbdError;
 use crate::proto::handshake;
 use crate::proto::reply::ReplyStyle;
@@ -253,7 +253,7 @@ enum Step {
 impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
     /// Begins a connection in clear text: emits the greeting.
     ///
-    /// If a client asks for an export with a [`Refusal`](crate::Refusal), INFO and GO are answered with
+    /// If a client asks for an export with a [`ExportRefusal`](crate::Refusal), INFO and GO are answered with
     /// ERR_POLICY and its text, and EXPORT_NAME by closing the connection.
     pub fn new<R>(exports: ExportList, out: &mut Outbox<B, R>) -> Self {
         Self::begin(exports, Security::Clear, out)
@@ -293,7 +293,7 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
     }
 
     /// Refuses exports that were offered before. Has no effect once the client is attached to one.
-    pub fn refuse(&mut self, refusals: Vec<(ExportIndex, Refusal)>) {
+    pub fn refuse(&mut self, refusals: Vec<(ExportIndex, ExportRefusal)>) {
         if matches!(self.state, State::Negotiating(_)) && !refusals.is_empty() {
             self.exports = self.exports.refusing(refusals);
         }
@@ -319,7 +319,7 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
 
     /// The refusal that INFO or GO was last answered with. Returns each answer once, and only while the handshake goes
     /// on.
-    pub fn take_refusal(&mut self) -> Option<&Refusal> {
+    pub fn take_refusal(&mut self) -> Option<&ExportRefusal> {
         let State::Negotiating(negotiation) = &mut self.state else {
             return None;
         };

@@ -11,8 +11,8 @@ use core::time::Duration;
 use replicator::protocol::packing::{Outlet, PIECE_HEADER_LEN, Packer, parse_header};
 use replicator::protocol::{
     DataKind, Decoded, DiskErrorCode, Encoded, Frame, HEADER_LEN, Hello, Message, Opening,
-    Preamble, PreambleReply, PreambleStatus, Purpose, RateOrder, Refusal, RelayPreamble,
-    ReplicaClaim, ResyncReply, SecurePreamble, VersionRange, WriteId, WriteTerms, decode, encode,
+    Preamble, PreambleReply, PreambleStatus, Purpose, RateOrder, RelayPreamble, ReplicaClaim,
+    ResyncReply, SecurePreamble, SessionRefusal, VersionRange, WriteId, WriteTerms, decode, encode,
 };
 use replicator::types::{
     BlockCount, BlockIndex, BlockRange, Compression, DataGeneration, InSync, Instant, NodeId,
@@ -121,7 +121,7 @@ fn messages() -> Vec<(&'static str, Message)> {
     vec![
         ("Hello with a replica", hello(Some(claim()))),
         ("Hello without", hello(None)),
-        ("Refused", Message::Refused(Refusal::Diverged)),
+        ("Refused", Message::Refused(SessionRefusal::Diverged)),
         (
             "BitmapChunk",
             Message::BitmapChunk {

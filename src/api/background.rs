@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::operation::Operation;
 use super::report::ErrorReport;
+use super::task::TaskRecord;
 
 /// The environment variable that names the file for a background task's [`TaskResult`]. The stem of that file is the
 /// task's id.
@@ -17,7 +17,7 @@ pub enum BackgroundRequest {
     /// List them, each as an operation.
     List { with_peer: bool },
     /// Start the command of this operation. The answer lists it with its id.
-    Start(Box<Operation>),
+    Start(Box<TaskRecord>),
     /// Run a command that changes nothing, and wait for its [`CommandOutput`].
     Query { words: Vec<String>, json: bool },
     /// The [`CommandOutput`] of a task so far.

@@ -908,9 +908,9 @@ catalogue! {
     /// The peer has not confirmed a start, and would leave the guest or service off after a failover.
     StartUnconfirmed = "E0630", exit::REFUSED, ["fix what the message names, then run the command again"];
     /// A command that changes disks or files was interrupted halfway.
-    OperationInterrupted = "W0324", exit::DEGRADED, ["resume or abandon it: twinadm tasks"];
+    TaskInterrupted = "W0324", exit::DEGRADED, ["resume or abandon it: twinadm tasks"];
     /// A conflicting operation is running on the resource, on this host or the other.
-    OperationRunning = "E0546", exit::REFUSED, ["twinadm tasks shows how far it is"];
+    TaskRunning = "E0546", exit::REFUSED, ["twinadm tasks shows how far it is"];
     /// An interrupted rollback or restore has left volumes half written.
     VolumesIncomplete = "E0547", exit::REFUSED, ["finish it: twinadm tasks shows how"];
     /// A task has made no progress for 90 s: its storage hangs, or its process is suspended.

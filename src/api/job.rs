@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::backup::BackupPlan;
-use super::operation::Operation;
 use super::provision::{DiskOrder, PartOrder, RemoveStep};
 use super::replace::ReplicaOrder;
 use super::snapshot::StorageOrder;
+use super::task::TaskRecord;
 
 /// Work that may hang in LVM, libvirt or a filesystem, and so gets a process of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,8 @@ pub enum Job {
     Backup {
         plan: Box<BackupPlan>,
         due_unix_seconds: u64,
-        steps_in: bool,
+        #[serde(rename = "steps_in")]
+        is_fallback: bool,
     },
     /// Become `twinadm` with these arguments, if a client may ask for that.
     Command {
@@ -57,9 +58,9 @@ pub enum Job {
         offsets: Vec<u64>,
     },
     /// Finish or undo what an interrupted operation has left.
-    Recover(Box<Operation>),
+    Recover(Box<TaskRecord>),
     /// Answer with `done` if the goal of an interrupted operation holds, and otherwise not at all.
-    CheckGoal(Box<Operation>),
+    CheckGoal(Box<TaskRecord>),
     /// Give the peer the definition of a guest whose disks were just pivoted.
     Handoff { resource: String, domain: String },
     /// Answer a probe of `twinadm qualify`, which only that understands.

@@ -35,7 +35,6 @@ mod measurement;
 mod metrics;
 mod net_bench;
 mod notify;
-mod operation;
 mod path_quality;
 mod power;
 mod problem;
@@ -49,6 +48,7 @@ mod request;
 pub mod samples;
 mod snapshot;
 mod status;
+mod task;
 pub mod text;
 mod time;
 pub mod timeout;
@@ -85,10 +85,6 @@ pub use measurement::{Measurement, Passage, PathProbe, VoteTimes};
 pub use metrics::{METRICS, Metric, MetricKind};
 pub use net_bench::{NetCase, NetEnd, NetReport};
 pub use notify::{NodeIntent, NotifyDigest, TestDelivery, Topic, Urgency};
-pub use operation::{
-    OPERATION_LOCKS, Operation, OperationChange, OperationKind, OperationList, OperationProgress,
-    OperationRequest, OperationState, QUALIFY_RESOURCE, Undo, UndoAction,
-};
 pub use path_quality::PathQuality;
 pub use power::{
     PowerAction, PowerReport, PowerRequest, RunIntent, StopBeginning, StopLeftovers, StopPhase,
@@ -122,13 +118,17 @@ pub use status::{
     UNREADABLE_BYTE, UnusedFile, VERIFY_DONE, VERIFY_REFUTED, Verification, VerifyStatus,
     VolumeStatistics, VolumeStatus, WatchdogStatus,
 };
+pub use task::{
+    OPERATION_LOCKS, QUALIFY_RESOURCE, TaskChange, TaskKind, TaskList, TaskProgress, TaskRecord,
+    TaskRequest, TaskState, Undo, UndoAction,
+};
 pub use time::{rfc3339_millis, rfc3339_seconds, unix_seconds};
 pub use unmet::{PairWork, Unmet};
 pub use verb::Verb;
 pub use what_if::{FateKind, FateReport, WHAT_IF_SCHEMA, WhatIfReport};
 pub use why::{
-    BallotReport, GrantReport, LeaseReport, PeerReport, PreconditionReport, QUORUM_SCHEMA,
-    QuorumReport, TimingReport, Verdict, ViewReport, VoterReport, WHY_SCHEMA, WhyReport,
+    BallotReport, GrantReport, LeaseReport, NodeRelation, PeerReport, PreconditionReport,
+    QUORUM_SCHEMA, QuorumReport, TimingReport, ViewReport, VoterReport, WHY_SCHEMA, WhyReport,
 };
 
 /// Longest request line that a daemon reads, in bytes. Names have at most 64 bytes, so any valid request is far

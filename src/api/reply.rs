@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ApplyReport, ContentReport, ErrorReport, Event, FileState, GuestCheckReport, GuestDescription,
     GuestStateReport, HistoryReport, HostReport, KeptState, MigrationSource, NetReport,
-    NotifyDigest, OperationList, PartReport, PathProbe, PowerReport, QuorumReport, ReadinessReport,
-    SnapshotReport, Status, TestDelivery, VoteTimes, WhatIfReport, WhyReport,
+    NotifyDigest, PartReport, PathProbe, PowerReport, QuorumReport, ReadinessReport,
+    SnapshotReport, Status, TaskList, TestDelivery, VoteTimes, WhatIfReport, WhyReport,
 };
 
 /// One line of an answer. All but `Progress` and `Event` are final.
@@ -77,7 +77,7 @@ pub enum Reply {
     /// Which program answers.
     Version(VersionInfo),
     /// The answer to [`Verb::Operation`].
-    Operations(Box<OperationList>),
+    Operations(Box<TaskList>),
     /// What a command has printed that the daemon has run.
     CommandOutput(crate::CommandOutput),
     /// What runs and what is stopped, for the other host.

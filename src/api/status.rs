@@ -21,10 +21,10 @@ use super::compression::CompressionStatus;
 use super::disk_speed::DiskSpeed;
 use super::durability::DurabilityStatus;
 use super::latency::{LatencyStatus, WaitsStatus};
-use super::operation::Operation;
 use super::path_quality::PathQuality;
 use super::power::WorkloadStatus;
 use super::problem::Problem;
+use super::task::TaskRecord;
 use crate::Code;
 use replicator::types::{
     Ailment, ConnectionState, DiskState, Failover, GuestPhase, ReplicationProtocol,
@@ -56,7 +56,7 @@ pub struct Status {
     pub resources: Vec<ResourceStatus>,
     /// The running and interrupted operations of both hosts; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub operations: Vec<Operation>,
+    pub operations: Vec<TaskRecord>,
     /// The guests and services of both hosts, in start order; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub workloads: Vec<WorkloadStatus>,

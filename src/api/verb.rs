@@ -21,8 +21,8 @@ use crate::timeout::Timeout::{Brief, Change, Cluster, Disk, Peer, Query, Storage
 use crate::timeout::fixed::{HOOK, PRE_PROMOTE_HOOK, REQUEST_MAX, STOP_PAUSE};
 use crate::{
     BackupEvent, ContentQuery, DiskOrder, GenerationStep, GuestPart, GuestStateStep,
-    HostRequirement, LibvirtAction, MaxRate, Measurement, NodeIntent, OperationRequest, PartOrder,
-    PowerRequest, ReadinessStep, RemoveStep, ReplaceStep, SnapshotStep, TunnelStream,
+    HostRequirement, LibvirtAction, MaxRate, Measurement, NodeIntent, PartOrder, PowerRequest,
+    ReadinessStep, RemoveStep, ReplaceStep, SnapshotStep, TaskRequest, TunnelStream,
 };
 
 macro_rules! verbs {
@@ -284,7 +284,8 @@ verbs! {
         size: Option<u64>,
         /// The asking node is about to become the first Primary, and its data may be copied over those of this node.
         #[serde(default)]
-        gives_way: bool,
+        #[serde(rename = "gives_way")]
+allows_overwrite: bool,
     } => access Configure, time if size.is_some() { Change } else { Disk }, about resource;
 
     /// Limit the speed of the resource's resyncs, on both nodes.
@@ -469,7 +470,7 @@ verbs! {
     NotifyTest => access Operate, time HOOK + Thread;
 
     /// List or change the records of operations.
-    Operation { request: OperationRequest } => access request.access(), time request.work_time();
+    Operation { request: TaskRequest } => access request.access(), time request.work_time();
 
     /// Confirm that `count` forwarded clients of `resource` have finished their handshakes.
     CheckForwarded { resource: String, count: usize } => access Read, time AT_ONCE, about resource;

@@ -17,7 +17,7 @@ pub const QUORUM_SCHEMA: &str = "twinblk.quorum/1";
 /// The relation of a node to a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Verdict {
+pub enum NodeRelation {
     /// It is Primary.
     Primary,
     /// The other node is Primary, and is alive.
@@ -44,7 +44,7 @@ pub struct WhyReport {
     /// The resource.
     pub resource: String,
     /// The short answer.
-    pub verdict: Verdict,
+    pub verdict: NodeRelation,
     /// The answer in one sentence, without a full stop.
     pub summary: String,
     /// What must hold, in the order in which it is checked.

@@ -11,7 +11,7 @@ use replicator::types::{ByteLen, ByteOffset, ByteRange, DiskError, Payload};
 
 /// How the caller has to handle an NBD request.
 #[derive(Debug)]
-pub enum Order {
+pub enum IoRequest {
     /// Pass this to the engine.
     Engine(GuestKind),
     /// Pass this to the engine only if zeroing is faster than writing as many bytes; otherwise refuse it.
@@ -45,7 +45,7 @@ pub fn order<B>(
     kind: RequestKind<B>,
     start: ByteOffset,
     freeze: impl FnOnce(B) -> Payload,
-) -> Order {
+) -> IoRequest {
     let in_row = |offset: u64| ByteOffset(start.0.saturating_add(offset));
     let kind = match kind {
         RequestKind::Read { offset, len } => GuestKind::Read {
@@ -78,7 +78,7 @@ pub fn order<B>(
             };
             if fast {
                 let may_unmap = !no_hole;
-                return Order::FastZeroes { kind, may_unmap };
+                return IoRequest::FastZeroes { kind, may_unmap };
             }
             kind
         }
@@ -90,14 +90,14 @@ pub fn order<B>(
         } => {
             let range = ByteRange::new(in_row(offset), ByteLen(len))
                 .expect("the session checked the range against the size");
-            return Order::Status(StatusQuestion {
+            return IoRequest::Status(StatusQuestion {
                 range,
                 contexts,
                 one,
             });
         }
     };
-    Order::Engine(kind)
+    IoRequest::Engine(kind)
 }
 
 /// Rewrites a request so that zeroes take no disk space: a long write of only zeroes becomes a `WriteZeroes`, and every
@@ -196,13 +196,13 @@ mod tests {
     fn a_request_means_the_blocks_of_its_own_volume() {
         let start = ByteOffset(1 << 20);
         let in_row = |kind| match order(kind, start, Payload::from) {
-            Order::Engine(
+            IoRequest::Engine(
                 GuestKind::Read { offset, .. }
                 | GuestKind::Write { offset, .. }
                 | GuestKind::Trim { offset, .. }
                 | GuestKind::Zeroes { offset, .. },
             ) => offset.0,
-            Order::Status(question) => question.range.offset().0,
+            IoRequest::Status(question) => question.range.offset().0,
             other => panic!("{other:?} has no place"),
         };
         let (offset, fua) = (5, false);
@@ -254,10 +254,10 @@ mod tests {
                 may_unmap: !no_hole,
                 fua: true,
             };
-            let Order::Engine(plain) = kind(no_hole, false) else {
+            let IoRequest::Engine(plain) = kind(no_hole, false) else {
                 panic!("plain zeroes need no speed");
             };
-            let Order::FastZeroes { kind, may_unmap } = kind(no_hole, true) else {
+            let IoRequest::FastZeroes { kind, may_unmap } = kind(no_hole, true) else {
                 panic!("fast zeroes are asked about");
             };
             assert_eq!((&plain, may_unmap), (&expected, !no_hole));

@@ -41,7 +41,6 @@ mod mapping;
 mod migration;
 mod monitors;
 mod notifications;
-mod operations;
 mod peer;
 mod preflight;
 mod quorum;
@@ -50,6 +49,7 @@ mod report;
 mod rpc;
 mod runtime;
 mod state;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod workloads;

@@ -98,7 +98,7 @@ impl Caller {
             if form == FORM_WITH_KIND {
                 introduce(&mut wire, &[kind as u8], &call)?;
             }
-            be_patient(wire.socket())?;
+            set_long_timeouts(wire.socket())?;
             forget_at_the_end(wire.socket())?;
             Ok(wire)
         });
@@ -110,7 +110,7 @@ impl Caller {
 ///
 /// A client that does not read for a long time may be a stopped guest and not a dead host. A dead host is noticed by
 /// the data link, and these connections end with it.
-pub fn be_patient(stream: &TcpStream) -> io::Result<()> {
+pub fn set_long_timeouts(stream: &TcpStream) -> io::Result<()> {
     Ok(setsockopt(stream, sockopt::TcpUserTimeout, &0)?)
 }
 

@@ -67,8 +67,8 @@ impl Wire {
     }
 
     /// Reads the first line of another node's answer. Reads single bytes, so as not to take any that follow the line.
-    pub fn first_answer(&mut self, patience: Duration) -> io::Result<Reply> {
-        let deadline = clock::now().plus(patience);
+    pub fn first_answer(&mut self, timeout: Duration) -> io::Result<Reply> {
+        let deadline = clock::now().plus(timeout);
         let mut line = Vec::new();
         while line.last() != Some(&b'\n') {
             if line.len() == FIRST_ANSWER_LEN_MAX {

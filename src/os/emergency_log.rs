@@ -14,7 +14,7 @@ use nix::unistd::write;
 use super::log::stderr_is_journal;
 
 /// How long to wait until the reader of stderr makes room, in milliseconds.
-const PATIENCE_MS: u16 = 300;
+const TIMEOUT_MS: u16 = 300;
 
 /// A pipe that is ready accepts this many bytes at once (`PIPE_BUF`).
 const PIECE_LEN: usize = 4096;
@@ -27,7 +27,7 @@ pub fn say(text: &str) {
 fn say_to(stream: &impl AsFd, text: &str) {
     for piece in text.as_bytes().chunks(PIECE_LEN) {
         let mut fds = [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)];
-        let ready = poll(&mut fds, PATIENCE_MS).is_ok_and(|ready| ready > 0);
+        let ready = poll(&mut fds, TIMEOUT_MS).is_ok_and(|ready| ready > 0);
         // There is no other place to report a failure.
         if !ready || write(stream, piece).is_err() {
             return;

@@ -78,9 +78,9 @@ pub fn name_process(name: &CStr) {
     set_name(name).ok();
 }
 
-/// Waits for a child to end, at most `patience`. Returns whether it has ended; it still has to be collected.
-pub fn ends_within(child: &Child, patience: Duration) -> bool {
-    let timeout = PollTimeout::try_from(patience).unwrap_or(PollTimeout::MAX);
+/// Waits for a child to end, at most `time_limit`. Returns whether it has ended; it still has to be collected.
+pub fn ends_within(child: &Child, time_limit: Duration) -> bool {
+    let timeout = PollTimeout::try_from(time_limit).unwrap_or(PollTimeout::MAX);
     let process = i32::try_from(child.id()).map(PidFd::open);
     matches!(process, Ok(Ok(process)) if process.wait(timeout))
 }

@@ -73,8 +73,8 @@ pub fn in_parallel<T: Sync, R: Send>(
     })
 }
 
-/// Waits until all these threads are gone, also for the kernel. `false`: that took longer than `patience`.
-pub fn are_gone(threads: Vec<JoinHandle<()>>, patience: Duration) -> bool {
+/// Waits until all these threads are gone, also for the kernel. `false`: that took longer than `timeout`.
+pub fn are_gone(threads: Vec<JoinHandle<()>>, timeout: Duration) -> bool {
     let (gone, all_gone) = channel();
     let join = move || {
         for thread in threads {
@@ -86,7 +86,7 @@ pub fn are_gone(threads: Vec<JoinHandle<()>>, patience: Duration) -> bool {
     if let Err(error) = spawn_named("end", WAITER_STACK_LEN, join) {
         tracing::error!(%error, "cannot start a thread that waits for the others");
     }
-    Wait::new(patience).recv(&all_gone).is_known()
+    Wait::new(timeout).recv(&all_gone).is_known()
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ pub enum Approval {
 
 /// Why a node does not become the first Primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal<'d> {
+pub enum FirstPromotionRefusal<'d> {
     /// A disk does not answer in time.
     TimedOut {
         /// Whether the disk is on this node.
@@ -91,15 +91,19 @@ pub fn decide<'d>(
     here: Option<&'d [NewDisk]>,
     there: &'d PeerDisks,
     force: bool,
-) -> Result<Approval, Refusal<'d>> {
+) -> Result<Approval, FirstPromotionRefusal<'d>> {
     let there = match there {
         PeerDisks::Listed(disks) => Some(disks.as_slice()),
-        PeerDisks::TimedOut if !force => return Err(Refusal::TimedOut { here: false }),
-        PeerDisks::Unknown(reason) if !force => return Err(Refusal::PeerUnknown(reason)),
+        PeerDisks::TimedOut if !force => {
+            return Err(FirstPromotionRefusal::TimedOut { here: false });
+        }
+        PeerDisks::Unknown(reason) if !force => {
+            return Err(FirstPromotionRefusal::PeerUnknown(reason));
+        }
         PeerDisks::Absent | PeerDisks::TimedOut | PeerDisks::Unknown(_) => None,
     };
     let here = match here {
-        None if !force => return Err(Refusal::TimedOut { here: true }),
+        None if !force => return Err(FirstPromotionRefusal::TimedOut { here: true }),
         here => here.unwrap_or_default(),
     };
     if let Some(refusal) = compare(here, there, force) {
@@ -117,7 +121,7 @@ fn compare<'d>(
     here: &'d [NewDisk],
     there: Option<&'d [NewDisk]>,
     force: bool,
-) -> Option<Refusal<'d>> {
+) -> Option<FirstPromotionRefusal<'d>> {
     // One of the replicas is not new, so the view says whose data count.
     if here.is_empty() || there.is_some_and(<[_]>::is_empty) {
         return None;
@@ -128,7 +132,7 @@ fn compare<'d>(
         let written =
             |disks: &'d [NewDisk]| disks.iter().find(|disk| disk.still_zeroes == Some(false));
         let refusal = |here| {
-            move |new: &'d NewDisk| Refusal::Written {
+            move |new: &'d NewDisk| FirstPromotionRefusal::Written {
                 here,
                 disk: &new.disk,
             }
@@ -141,22 +145,22 @@ fn compare<'d>(
     let conflict = match (with_data(here), with_data(there)) {
         _ if force => None,
         (_, None) => None,
-        (None, Some(there)) => Some(Refusal::There(there)),
+        (None, Some(there)) => Some(FirstPromotionRefusal::There(there)),
         // They are clones of one image, or another mirror kept them equal.
         _ if are_alike(here, there) => None,
-        (Some(here), Some(there)) => Some(Refusal::Both { here, there }),
+        (Some(here), Some(there)) => Some(FirstPromotionRefusal::Both { here, there }),
     };
     // `force` chooses the source of the copy, but does not allow truncating its data.
     conflict.or_else(|| shorter(here, there))
 }
 
 /// Finds a disk with data whose counterpart on the peer is smaller. A size of 0 means "unknown".
-fn shorter<'d>(here: &'d [NewDisk], there: &'d [NewDisk]) -> Option<Refusal<'d>> {
+fn shorter<'d>(here: &'d [NewDisk], there: &'d [NewDisk]) -> Option<FirstPromotionRefusal<'d>> {
     let is_truncated = |(here, there): &(&NewDisk, &NewDisk)| {
         here.content.is_some() && (1..here.volume_bytes).contains(&there.volume_bytes)
     };
     let (here, there) = here.iter().zip(there).find(is_truncated)?;
-    Some(Refusal::Shorter { here, there })
+    Some(FirstPromotionRefusal::Shorter { here, there })
 }
 
 fn are_alike(here: &[NewDisk], there: &[NewDisk]) -> bool {
@@ -241,7 +245,7 @@ mod tests {
         for force in [false, true] {
             let small = with(&empty, 39 << 30);
             let found = compare(&table, Some(&small), force);
-            assert!(matches!(found, Some(Refusal::Shorter { .. })));
+            assert!(matches!(found, Some(FirstPromotionRefusal::Shorter { .. })));
             // Two new disks have the size of the smaller one. A larger disk, or an old daemon, is no obstacle.
             assert_eq!(compare(&empty, Some(&small), force), None);
             for other in [with(&empty, 41 << 30), with(&empty, 0)] {
@@ -260,10 +264,16 @@ mod tests {
             // The peer's disk may count as zeroed, too, when it appears.
             for there in [None, Some(&zeroes[..])] {
                 let found = compare(&written, there, force);
-                assert!(matches!(found, Some(Refusal::Written { here: true, .. })));
+                assert!(matches!(
+                    found,
+                    Some(FirstPromotionRefusal::Written { here: true, .. })
+                ));
             }
             let found = compare(&zeroes, Some(&written), force);
-            assert!(matches!(found, Some(Refusal::Written { here: false, .. })));
+            assert!(matches!(
+                found,
+                Some(FirstPromotionRefusal::Written { here: false, .. })
+            ));
         }
         // The peer's disk does not count as zeroed, so everything is copied to it.
         assert_eq!(compare(&written, Some(&disk(None, None)), false), None);
@@ -274,13 +284,21 @@ mod tests {
         let (empty, table) = (disk(None, None), disk(Some("a partition table"), None));
         let unknown = PeerDisks::Unknown("busy".to_owned());
         for (here, there, wanted) in [
-            (Some(&empty[..]), &unknown, Refusal::PeerUnknown("busy")),
+            (
+                Some(&empty[..]),
+                &unknown,
+                FirstPromotionRefusal::PeerUnknown("busy"),
+            ),
             (
                 Some(&empty[..]),
                 &PeerDisks::TimedOut,
-                Refusal::TimedOut { here: false },
+                FirstPromotionRefusal::TimedOut { here: false },
             ),
-            (None, &PeerDisks::Absent, Refusal::TimedOut { here: true }),
+            (
+                None,
+                &PeerDisks::Absent,
+                FirstPromotionRefusal::TimedOut { here: true },
+            ),
         ] {
             assert_eq!(decide(here, there, false), Err(wanted));
             assert_eq!(decide(here, there, true), Ok(Approval::Plain));

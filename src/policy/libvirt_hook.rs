@@ -44,19 +44,19 @@ pub struct Facts {
 
 /// The hook's answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum HookDecision {
     /// Let libvirt proceed.
     Allow,
     /// Let libvirt proceed. Also find the guest's process now and give it a guardian, the process that fences it if
     /// this node's lease expires.
     Guard,
     /// Make the operation fail.
-    Refuse(Refusal),
+    Refuse(HookRefusal),
 }
 
 /// Why an operation is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum HookRefusal {
     /// The saved memory may be older than the disk.
     SavedMemory,
     /// The migration was not started by `twinadm move`, and this node does not forward I/O.
@@ -66,28 +66,30 @@ pub enum Refusal {
 }
 
 /// The answer to `operation` with regard to one resource.
-pub fn decide(operation: LibvirtOperation, facts: Facts) -> Verdict {
+pub fn decide(operation: LibvirtOperation, facts: Facts) -> HookDecision {
     let is_guest = facts.is_named && facts.has_volume;
     match operation {
         LibvirtOperation::Restore if is_guest && facts.is_save_current => match facts.served {
-            Served::Here => Verdict::Allow,
-            _ => Verdict::Refuse(Refusal::NotPrimary),
+            Served::Here => HookDecision::Allow,
+            _ => HookDecision::Refuse(HookRefusal::NotPrimary),
         },
         // Either is enough: the guest may be renamed, or have been saved with the disks that it had before `protect`.
         LibvirtOperation::Restore if facts.is_named || facts.has_volume => {
-            Verdict::Refuse(Refusal::SavedMemory)
+            HookDecision::Refuse(HookRefusal::SavedMemory)
         }
-        _ if !is_guest || facts.is_awaited || facts.served == Served::Unknown => Verdict::Allow,
-        LibvirtOperation::Started => Verdict::Guard,
+        _ if !is_guest || facts.is_awaited || facts.served == Served::Unknown => {
+            HookDecision::Allow
+        }
+        LibvirtOperation::Started => HookDecision::Guard,
         LibvirtOperation::Migrate if !facts.forwards => {
-            Verdict::Refuse(Refusal::UnawaitedMigration)
+            HookDecision::Refuse(HookRefusal::UnawaitedMigration)
         }
         LibvirtOperation::Prepare => match facts.served {
-            Served::Here => Verdict::Allow,
-            Served::OnPeer if facts.forwards => Verdict::Allow,
-            _ => Verdict::Refuse(Refusal::NotPrimary),
+            Served::Here => HookDecision::Allow,
+            Served::OnPeer if facts.forwards => HookDecision::Allow,
+            _ => HookDecision::Refuse(HookRefusal::NotPrimary),
         },
-        _ => Verdict::Allow,
+        _ => HookDecision::Allow,
     }
 }
 
@@ -114,7 +116,7 @@ mod tests {
     }
 
     fn is_refused(operation: LibvirtOperation, facts: Facts) -> bool {
-        matches!(decide(operation, facts), Verdict::Refuse(_))
+        matches!(decide(operation, facts), HookDecision::Refuse(_))
     }
 
     #[test]
@@ -132,7 +134,7 @@ mod tests {
     fn other_guests_are_left_alone() {
         for facts in all_facts().filter(|facts| !facts.is_named && !facts.has_volume) {
             for operation in [Prepare, Started, Restore, Migrate] {
-                assert_eq!(decide(operation, facts), Verdict::Allow, "{facts:?}");
+                assert_eq!(decide(operation, facts), HookDecision::Allow, "{facts:?}");
             }
         }
     }

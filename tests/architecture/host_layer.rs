@@ -94,7 +94,7 @@ fn one_function_renames_a_file_into_place() {
         "src/daemon/rpc/control_socket.rs",
         "src/daemon/state/history_file.rs",
         // Tests inject faults there, and some network filesystems cannot sync a directory.
-        "tools/src/operations/backup/files.rs",
+        "tools/src/tasks/backup/files.rs",
     ];
     assert_only_in(&owners, &["fs::rename"]);
 }

@@ -15,7 +15,7 @@ use twinblk_quorum::controller::restart::RESTART_GRANT;
 use crate::guests::LIMIT;
 use crate::guests::plain::run_plain;
 use crate::support::cgroups::Hierarchy;
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{hold_for, skip, twinadm, wait_for, wait_until};
 
 const NODES: [usize; 3] = [A, B, ARBITRATOR];
@@ -68,7 +68,7 @@ fn upgrade(cluster: &mut Cluster, nodes: &[usize], primary: usize) {
 /// The peer may still honour the long grant of a restart.
 #[track_caller]
 fn wait_takeover(cluster: &Cluster, node: usize) {
-    cluster.wait_status_within(RESTART_GRANT + PATIENCE, node, "it serves", |status| {
+    cluster.wait_status_within(RESTART_GRANT + TIMEOUT, node, "it serves", |status| {
         status["role"] == "Primary"
     });
 }
@@ -195,7 +195,7 @@ fn volumes_work_with(new: &[usize]) {
         back_up(&cluster, to, number);
     }
     for node in [A, B] {
-        wait_until("no problem is left", PATIENCE, || {
+        wait_until("no problem is left", TIMEOUT, || {
             cluster.adm(node, &["status", "--check"]).code == Some(0)
         });
     }

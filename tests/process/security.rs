@@ -12,7 +12,7 @@ use serde_json::Value;
 use test_common::files::edit;
 use twinblk_host::identity::files::NodeKeys;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{Ran, twinadm, wait_for};
 
 fn setup() -> Setup {
@@ -138,7 +138,7 @@ fn a_cluster_gets_its_keys_by_tokens_and_fails_over_within_tls() {
     cluster.adm_on_both(&["create-md", RES]);
     cluster.start_all(&[B, ARBITRATOR]);
     // The nodes that are seen when the resource is founded vote from then on.
-    wait_for("all three see each other", PATIENCE, || {
+    wait_for("all three see each other", TIMEOUT, || {
         let all =
             [A, B].map(|node| cluster_status(&cluster, node).map(|it| it["voters_seen"] == 3));
         (all == [Some(true); 2]).then_some(())
@@ -292,7 +292,7 @@ fn all_keys_are_replaced_while_the_cluster_serves() {
     cluster
         .with_state(B, &["join", tokens.next().unwrap()])
         .ok();
-    wait_for("it says who is missing", PATIENCE, || {
+    wait_for("it says who is missing", TIMEOUT, || {
         let missing = cluster_status(&cluster, A)?["without_new_keys"].take();
         (missing == serde_json::json!(["arb"])).then_some(())
     });
@@ -303,7 +303,7 @@ fn all_keys_are_replaced_while_the_cluster_serves() {
         .with_state(ARBITRATOR, &["join", tokens.next().unwrap()])
         .ok();
     for node in [A, B, ARBITRATOR] {
-        wait_for("the old keys are gone", PATIENCE, || {
+        wait_for("the old keys are gone", TIMEOUT, || {
             uses_only(&cluster, node, new.secret)
         });
     }
@@ -318,7 +318,7 @@ fn all_keys_are_replaced_while_the_cluster_serves() {
     cluster.with_state(B, &["join", token]).ok();
     let newest = NodeKeys::open_next(&cluster.state_dir(A)).unwrap().unwrap();
     for node in [A, B] {
-        wait_for("only the arbitrator is missing", PATIENCE, || {
+        wait_for("only the arbitrator is missing", TIMEOUT, || {
             let missing = cluster_status(&cluster, node)?["without_new_keys"].take();
             (missing == serde_json::json!(["arb"])).then_some(())
         });
@@ -333,17 +333,17 @@ fn all_keys_are_replaced_while_the_cluster_serves() {
     }
     nbd.write(8192, &[3; 4096]).unwrap();
     cluster.start(ARBITRATOR).unwrap();
-    wait_for("the old keys are refused", PATIENCE, || {
+    wait_for("the old keys are refused", TIMEOUT, || {
         let status = cluster_status(&cluster, A)?;
         let why = status["tls_mismatch"].as_str()?;
         (why.contains("arb") && status["voters_seen"] == 2).then_some(())
     });
     let token = cluster.with_state(A, &["init", "--token", "arb"]).ok();
     cluster.with_state(ARBITRATOR, &["join", token.trim()]).ok();
-    wait_for("it is heard again", PATIENCE, || {
+    wait_for("it is heard again", TIMEOUT, || {
         (cluster_status(&cluster, A)?["voters_seen"] == 3).then_some(())
     });
-    wait_for("it has no old keys either", PATIENCE, || {
+    wait_for("it has no old keys either", TIMEOUT, || {
         uses_only(&cluster, ARBITRATOR, newest.secret)
     });
 
@@ -359,7 +359,7 @@ fn a_node_whose_tls_is_set_otherwise_is_told_of_and_not_heard() {
     let mut cluster = setup().prepare();
     cluster.adm_on_both(&["create-md", RES]);
     cluster.start_all(&[A, ARBITRATOR]);
-    wait_for("the arbitrator is seen", PATIENCE, || {
+    wait_for("the arbitrator is seen", TIMEOUT, || {
         let status = cluster_status(&cluster, A)?;
         (status["voters_seen"] == 2).then_some(())
     });
@@ -371,7 +371,7 @@ fn a_node_whose_tls_is_set_otherwise_is_told_of_and_not_heard() {
         (A, "kvm-b has [net] tls = \"off\""),
         (B, "kvm-a has [net] tls set"),
     ] {
-        wait_for("it says so", PATIENCE, || {
+        wait_for("it says so", TIMEOUT, || {
             let status = cluster_status(&cluster, node)?;
             status["tls_mismatch"]
                 .as_str()?
@@ -394,7 +394,7 @@ fn a_node_whose_tls_is_set_otherwise_is_told_of_and_not_heard() {
             .send_to(&garbage, ("127.0.0.1", cluster.ports[A]))
             .unwrap();
     }
-    wait_for("the arbitrator is seen still", PATIENCE, || {
+    wait_for("the arbitrator is seen still", TIMEOUT, || {
         let status = cluster_status(&cluster, A)?;
         (status["voters_seen"] == 2).then_some(())
     });

@@ -16,10 +16,10 @@ mod client;
 mod commands;
 mod context;
 pub mod drbd;
-mod operations;
 pub mod render;
 pub mod run;
+mod tasks;
 
 pub use commands::drbd::import as import_drbd;
 #[doc(hidden)]
-pub use operations::backup::fuzzing as backup_fuzzing;
+pub use tasks::backup::fuzzing as backup_fuzzing;

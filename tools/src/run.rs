@@ -29,14 +29,14 @@ use crate::commands::{
 };
 use crate::context::interrupt::{exit_on_interrupt, exit_on_termination};
 use crate::context::{Context, Failure, Output};
-use crate::operations::config::{adjust, apply, reexec, rolling, set};
-use crate::operations::replica::create_md;
-use crate::operations::task::background;
-use crate::operations::{
-    backup, protect, provision, qualify, remove, replace, resize, resync_snapshot, snapshot, worker,
-};
 use crate::render::message::error_json;
 use crate::render::words;
+use crate::tasks::config::{adjust, apply, reexec, rolling, set};
+use crate::tasks::replica::create_md;
+use crate::tasks::task::background;
+use crate::tasks::{
+    backup, protect, provision, qualify, remove, replace, resize, resync_snapshot, snapshot, worker,
+};
 
 /// Runs `twinadm` with these arguments, of which the first is the program's name; returns the exit code.
 pub fn main(arguments: Vec<OsString>) -> u8 {

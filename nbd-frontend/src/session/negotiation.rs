@@ -11,7 +11,7 @@ use super::limits::{OPTION_COUNT_MAX, OPTION_COUNT_PER_EXPORT, OPTION_LEN_MAX, O
 use super::long_option::Lengths;
 use super::output::Wire;
 use super::{Attachment, CloseReason, Pause};
-use crate::export::{Export, ExportIndex, ExportList, Refusal};
+use crate::export::{Export, ExportIndex, ExportList, ExportRefusal};
 use crate::proto::constants::{CLIENT_FLAGS_LEN, OPTION_HEADER_LEN, info, option, option_reply};
 use crate::proto::handshake::{
     self, ClientFlags, InfoRequest, MalformedOption, MetaContextRequest, OptionHeader, quoted,
@@ -75,7 +75,7 @@ enum Stage {
 }
 
 /// How an option ends the handshake. Options after which it goes on have no verdict.
-enum Verdict {
+enum HandshakeEnd {
     Attach(Attachment),
     StartTls,
     Close(CloseReason),
@@ -167,12 +167,12 @@ impl Negotiation {
             self.part.clear();
             match verdict {
                 None => {}
-                Some(Verdict::Attach(attachment)) => return Progress::Attached(attachment),
-                Some(Verdict::StartTls) => {
+                Some(HandshakeEnd::Attach(attachment)) => return Progress::Attached(attachment),
+                Some(HandshakeEnd::StartTls) => {
                     self.stage = Stage::StartingTls;
                     return Progress::StartTls;
                 }
-                Some(Verdict::Close(reason)) => return Progress::Close(reason),
+                Some(HandshakeEnd::Close(reason)) => return Progress::Close(reason),
             }
         }
     }
@@ -182,7 +182,7 @@ impl Negotiation {
         part: &[u8],
         offer: &ExportList,
         wire: &mut Wire<'_, B, R>,
-    ) -> Option<Verdict> {
+    ) -> Option<HandshakeEnd> {
         let next = match self.stage {
             Stage::ClientFlags => self.on_client_flags(part),
             Stage::OptionHeader => self.on_option_header(part, offer),
@@ -208,24 +208,24 @@ impl Negotiation {
         }
     }
 
-    fn on_client_flags(&mut self, part: &[u8]) -> Result<Stage, Verdict> {
+    fn on_client_flags(&mut self, part: &[u8]) -> Result<Stage, HandshakeEnd> {
         let word = ByteReader::new(part).u32().unwrap_or(u32::MAX);
         self.client = ClientFlags::parse(word)
-            .map_err(|flags| Verdict::Close(CloseReason::UnknownClientFlags { flags }))?;
+            .map_err(|flags| HandshakeEnd::Close(CloseReason::UnknownClientFlags { flags }))?;
         Ok(Stage::OptionHeader)
     }
 
-    fn on_option_header(&mut self, part: &[u8], offer: &ExportList) -> Result<Stage, Verdict> {
+    fn on_option_header(&mut self, part: &[u8], offer: &ExportList) -> Result<Stage, HandshakeEnd> {
         let header =
-            OptionHeader::parse(part).ok_or(Verdict::Close(CloseReason::BadOptionMagic))?;
+            OptionHeader::parse(part).ok_or(HandshakeEnd::Close(CloseReason::BadOptionMagic))?;
         self.option_count += 1;
         let exports = u32::try_from(offer.iter().len()).unwrap_or(u32::MAX);
         let most = OPTION_COUNT_MAX.saturating_add(exports.saturating_mul(OPTION_COUNT_PER_EXPORT));
         if self.option_count > most {
-            return Err(Verdict::Close(CloseReason::TooManyOptions));
+            return Err(HandshakeEnd::Close(CloseReason::TooManyOptions));
         }
         if !self.client.fixed_newstyle && header.option != option::EXPORT_NAME {
-            return Err(Verdict::Close(CloseReason::OptionInPlainNewstyle));
+            return Err(HandshakeEnd::Close(CloseReason::OptionInPlainNewstyle));
         }
         let len = header.payload_len;
         if len > OPTION_LEN_MAX {
@@ -240,7 +240,7 @@ impl Negotiation {
                 missing,
                 lengths: Lengths::new(),
             }),
-            _ => Err(Verdict::Close(CloseReason::OptionTooLong { len })),
+            _ => Err(HandshakeEnd::Close(CloseReason::OptionTooLong { len })),
         }
     }
 
@@ -251,7 +251,7 @@ impl Negotiation {
         number: u32,
         adds_up: bool,
         wire: &mut Wire<'_, B, R>,
-    ) -> Option<Verdict> {
+    ) -> Option<HandshakeEnd> {
         let mut answer = Answer {
             option: number,
             wire,
@@ -262,9 +262,9 @@ impl Negotiation {
         match number {
             option::ABORT => {
                 answer.ack();
-                return Some(Verdict::Close(CloseReason::Aborted));
+                return Some(HandshakeEnd::Close(CloseReason::Aborted));
             }
-            option::EXPORT_NAME => return Some(Verdict::Close(CloseReason::UnknownExport)),
+            option::EXPORT_NAME => return Some(HandshakeEnd::Close(CloseReason::UnknownExport)),
             option::STARTTLS if self.security != Security::Clear => {
                 answer.error(option_reply::ERR_INVALID, "option takes no data");
             }
@@ -301,7 +301,7 @@ impl Negotiation {
         data: &[u8],
         offer: &ExportList,
         wire: &mut Wire<'_, B, R>,
-    ) -> Option<Verdict> {
+    ) -> Option<HandshakeEnd> {
         let mut answer = Answer {
             option: number,
             wire,
@@ -310,7 +310,7 @@ impl Negotiation {
             return before_tls(number, !data.is_empty(), &mut answer);
         }
         match number {
-            option::EXPORT_NAME if self.is_over => Some(Verdict::Close(CloseReason::Refused)),
+            option::EXPORT_NAME if self.is_over => Some(HandshakeEnd::Close(CloseReason::Refused)),
             _ if self.is_over && number != option::ABORT => {
                 answer.shutdown();
                 None
@@ -318,7 +318,7 @@ impl Negotiation {
             option::EXPORT_NAME => Some(self.on_export_name(data, offer, wire)),
             option::ABORT => {
                 answer.ack();
-                Some(Verdict::Close(CloseReason::Aborted))
+                Some(HandshakeEnd::Close(CloseReason::Aborted))
             }
             option::LIST => {
                 on_list(data, offer, &mut answer);
@@ -328,7 +328,9 @@ impl Negotiation {
                 self.on_info(data, offer, &mut answer);
                 None
             }
-            option::GO => self.on_info(data, offer, &mut answer).map(Verdict::Attach),
+            option::GO => self
+                .on_info(data, offer, &mut answer)
+                .map(HandshakeEnd::Attach),
             option::STRUCTURED_REPLY => {
                 self.on_structured_reply(data, &mut answer);
                 None
@@ -362,18 +364,18 @@ impl Negotiation {
         data: &[u8],
         offer: &ExportList,
         wire: &mut Wire<'_, B, R>,
-    ) -> Verdict {
+    ) -> HandshakeEnd {
         if self.style == ReplyStyle::Extended {
-            return Verdict::Close(CloseReason::ExportNameWithExtendedHeaders);
+            return HandshakeEnd::Close(CloseReason::ExportNameWithExtendedHeaders);
         }
         let found = handshake::parse_string(data)
             .ok()
             .and_then(|name| find(offer, name));
         let Some((index, export)) = found else {
-            return Verdict::Close(CloseReason::UnknownExport);
+            return HandshakeEnd::Close(CloseReason::UnknownExport);
         };
         if export.refusal.is_some() {
-            return Verdict::Close(CloseReason::Refused);
+            return HandshakeEnd::Close(CloseReason::Refused);
         }
         let flags = export.transmission_flags(self.style);
         wire.send(handshake::export_name_answer(
@@ -381,7 +383,7 @@ impl Negotiation {
             flags,
             self.client.no_zeroes,
         ));
-        Verdict::Attach(self.attachment(index, export))
+        HandshakeEnd::Attach(self.attachment(index, export))
     }
 
     /// Answers INFO or GO, which differ only in what follows the ACK. Returns what GO attaches to, if it succeeds.
@@ -534,7 +536,7 @@ impl Negotiation {
                     None
                 }
                 Some((_, export)) if export.is_forbidden() => {
-                    let text = export.refusal.as_ref().map_or("", Refusal::text);
+                    let text = export.refusal.as_ref().map_or("", ExportRefusal::text);
                     answer.error(option_reply::ERR_POLICY, text);
                     None
                 }
@@ -567,11 +569,11 @@ fn before_tls<B, R>(
     number: u32,
     has_data: bool,
     answer: &mut Answer<'_, '_, B, R>,
-) -> Option<Verdict> {
+) -> Option<HandshakeEnd> {
     match number {
         option::STARTTLS if !has_data => {
             answer.ack();
-            Some(Verdict::StartTls)
+            Some(HandshakeEnd::StartTls)
         }
         option::STARTTLS => {
             answer.error(option_reply::ERR_INVALID, "STARTTLS takes no data");
@@ -579,9 +581,9 @@ fn before_tls<B, R>(
         }
         option::ABORT => {
             answer.ack();
-            Some(Verdict::Close(CloseReason::Aborted))
+            Some(HandshakeEnd::Close(CloseReason::Aborted))
         }
-        option::EXPORT_NAME => Some(Verdict::Close(CloseReason::TlsRequired)),
+        option::EXPORT_NAME => Some(HandshakeEnd::Close(CloseReason::TlsRequired)),
         _ => {
             answer.error(option_reply::ERR_TLS_REQD, "this server wants TLS first");
             None

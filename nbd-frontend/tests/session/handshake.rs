@@ -3,7 +3,7 @@
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
-use nbd_frontend::{CloseReason, ExportIndex, Phase, Refusal};
+use nbd_frontend::{CloseReason, ExportIndex, ExportRefusal, Phase};
 
 use crate::harness::{
     SIZE, Server, ack, counted, exports, info_export, info_request, meta_request, option,
@@ -113,11 +113,11 @@ fn long_metadata_queries_are_judged_by_their_lengths() {
 #[test]
 fn an_export_can_be_refused_after_it_was_offered() {
     let mut server = Server::haggling();
-    let full = Refusal::NotNow("r0 has 16 clients already".to_owned());
+    let full = ExportRefusal::NotNow("r0 has 16 clients already".to_owned());
     server.session.refuse(vec![(ExportIndex(0), full)]);
     server.feed(&option(7, &info_request("r0", &[])));
     assert_eq!(reply_types(&server.take_sent()), [POLICY]);
-    let told = server.session.take_refusal().map(Refusal::text);
+    let told = server.session.take_refusal().map(ExportRefusal::text);
     assert_eq!(told, Some("r0 has 16 clients already"));
     assert_eq!(server.session.take_refusal(), None, "once");
     server.feed(&option(7, &info_request("r0/1", &[])));

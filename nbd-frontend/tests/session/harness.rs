@@ -5,8 +5,8 @@
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
 use nbd_frontend::{
-    Access, BufferPool, CloseReason, Completion, Export, ExportList, NbdError, Outbox, Output,
-    Refusal, Request, RequestHandle, RequestKind, Session,
+    Access, BufferPool, CloseReason, Completion, Export, ExportList, ExportRefusal, NbdError,
+    Outbox, Output, Request, RequestHandle, RequestKind, Session,
 };
 
 pub(crate) const SIZE: u64 = 1 << 20;
@@ -74,7 +74,7 @@ pub(crate) fn exports() -> ExportList {
 
 fn refused(exports: &ExportList, reason: &str) -> ExportList {
     let refuse = |export: &Export| Export {
-        refusal: Some(Refusal::NotNow(reason.to_owned())),
+        refusal: Some(ExportRefusal::NotNow(reason.to_owned())),
         ..export.clone()
     };
     ExportList::new(exports.iter().map(refuse).collect()).unwrap()

@@ -3,7 +3,9 @@
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
-use nbd_frontend::{Access, CloseReason, Export, ExportIndex, ExportList, Phase, Refusal, Session};
+use nbd_frontend::{
+    Access, CloseReason, Export, ExportIndex, ExportList, ExportRefusal, Phase, Session,
+};
 
 use crate::harness::{
     SIZE, Server, ack, exports, info_request, meta_request, option, option_reply, reply_types,
@@ -141,7 +143,7 @@ fn tls_that_nobody_asked_for_is_a_bug_that_costs_one_connection() {
 fn an_export_for_others_is_not_listed_and_refused_by_every_door() {
     let reason = "the certificate CN=kvm-b may not open r1";
     let mut other = Export::new("r1", SIZE);
-    other.refusal = Some(Refusal::NotAllowed(reason.to_owned()));
+    other.refusal = Some(ExportRefusal::NotAllowed(reason.to_owned()));
     let exports = ExportList::new(vec![Export::new("r0", SIZE), other]).unwrap();
     let mut server = secured(exports);
     server.feed(&option(3, &[]));

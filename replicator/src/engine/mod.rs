@@ -291,7 +291,7 @@ impl Engine {
             AdminRequest::SnapshotDone { asked } => self.target_snapshot.on_done(asked, out),
             AdminRequest::Invalidate => self.invalidate.begin(out),
             AdminRequest::KeepData => self.invalidate.cancel(out),
-            AdminRequest::GiveWay => self.disk.give_way(self.now, out),
+            AdminRequest::GiveWay => self.disk.allow_overwrite_by_peer(self.now, out),
             AdminRequest::Measured { device, meta } => self.note_room(device, meta, out),
             AdminRequest::Grow { to, joins } => self.begin_grow(to, joins, out),
             AdminRequest::Shorten { to, view } => self.begin_shorten(to, view, out),

@@ -6,7 +6,7 @@ use super::resize::grow::{GrowReport, Room};
 use super::verify::assume_clean::Equality;
 pub use crate::meta::MetaPage;
 use crate::meta::layout::SUPERBLOCK_OFFSETS;
-use crate::protocol::{Message, Refusal};
+use crate::protocol::{Message, SessionRefusal};
 use crate::types::{
     AddId, BlockCount, BlockIndex, BlockRange, ByteLen, ByteOffset, ConnectionState, DiskError,
     DiskState, Instant, LatencyCounts, OpId, Payload, QuiesceId, ReplicaId, ReplicationProtocol,
@@ -138,7 +138,7 @@ pub enum CloseReason {
     /// The peer sent something that makes no sense in this state.
     Protocol,
     /// The handshake refused the peer.
-    Refused(Refusal),
+    Refused(SessionRefusal),
     /// The local disk state changed so that the handshake no longer holds.
     DiskChanged,
     /// A newer connection replaced it.
@@ -247,7 +247,7 @@ pub enum Event {
     /// The session ended.
     Disconnected,
     /// The handshake was refused, by either side.
-    Refused(Refusal),
+    Refused(SessionRefusal),
     /// Everything that the peer missed is on its disk, or everything that the peer has is on this Primary's new one: an
     /// Add may begin.
     ResyncDone,
@@ -464,7 +464,7 @@ pub struct Snapshot {
     /// Sessions with the peer keep failing before their data get through.
     pub link_stalled: bool,
     /// Why the handshake was refused last; this side may be StandAlone because of it.
-    pub refused: Option<Refusal>,
+    pub refused: Option<SessionRefusal>,
     /// The weakest protocol under which writes were acknowledged that the peer may still lack.
     pub protocol: ReplicationProtocol,
     /// What the two replicas are doing together.

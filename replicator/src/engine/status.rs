@@ -249,7 +249,7 @@ impl Engine {
             total_blocks: self.marked_on_both(),
             rule: session.rule,
             // Nothing has been requested since the session began.
-            began: session.last_payment,
+            began: session.last_peer_progress,
             ..Progress::default()
         })
     }

@@ -11,7 +11,7 @@ use super::Backend;
 use super::buffer::{AlignedBuf, BUFFER_ALIGN, BufferPool};
 use super::disk::{Disk, DiskKind, DiskNumber, disk_error, of_flush};
 use super::op::{Completion, FileRoute, Op, Token, ZeroMode};
-use super::unmapping::{self, Unmapping};
+use super::unmapping::Unmapping;
 use super::zeroed::{Holes, KnownExtent, Zeroed};
 use crate::engine::{DiskCommand, DiskReply};
 use crate::types::{

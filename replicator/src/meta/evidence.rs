@@ -168,7 +168,7 @@ fn could_be(
 
 /// The result for one disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum DiskTrust {
     /// It is the replica's disk.
     Trusted,
     /// It is not trusted, but has much of the replica's data: it is a copy, or an older state.
@@ -239,7 +239,7 @@ impl Evidence {
         row: &VolumeRow,
         place: usize,
         disk: &impl Candidate,
-    ) -> Verdict {
+    ) -> DiskTrust {
         let volume = VolumeSamples::at(&mut self.volumes, place);
         let blocks = row.mapped_blocks(place, superblock.size);
         let recorded = superblock.devices.get(place).cloned().unwrap_or_default();
@@ -310,16 +310,16 @@ impl Evidence {
         }
         let verdict = match is_trusted(identity, content, is_moved) {
             // Not even as a copy: it may be the only replica of another resource.
-            _ if is_exchanged => Verdict::Foreign,
-            true => Verdict::Trusted,
-            false if is_related => Verdict::Related,
-            false if content == Comparison::Unreadable => Verdict::Unreadable,
-            false => Verdict::Foreign,
+            _ if is_exchanged => DiskTrust::Foreign,
+            true => DiskTrust::Trusted,
+            false if is_related => DiskTrust::Related,
+            false if content == Comparison::Unreadable => DiskTrust::Unreadable,
+            false => DiskTrust::Foreign,
         };
 
-        volume.begin((path, location), verdict == Verdict::Trusted);
+        volume.begin((path, location), verdict == DiskTrust::Trusted);
         // A resync does not write the blocks that are equal, so a rejected disk needs its own samples, too.
-        let is_accepted = verdict == Verdict::Trusted;
+        let is_accepted = verdict == DiskTrust::Trusted;
         if is_accepted {
             for (sample, found) in readings {
                 volume.resume(sample, found);

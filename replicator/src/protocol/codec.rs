@@ -7,8 +7,8 @@ use core::time::Duration;
 use super::frame::{DIGEST_LEN, Fields, FrameError, HEADER_LEN, Header, flag};
 use super::hello;
 use super::message::{
-    DataKind, DiskErrorCode, Hello, Message, MessageKind, RateOrder, Refusal, ResyncReply, WriteId,
-    WriteTerms,
+    DataKind, DiskErrorCode, Hello, Message, MessageKind, RateOrder, ResyncReply, SessionRefusal,
+    WriteId, WriteTerms,
 };
 use crate::types::{
     BlockRange, Payload, Places, ReplicationProtocol, ResyncRate, SessionId, ViewNumber, WriteEpoch,
@@ -486,24 +486,24 @@ fn resync_reply(fields: &Fields, payload: Payload) -> Option<ResyncReply> {
 }
 
 /// Refusals with their numbers on the wire, for the format document.
-pub const REFUSALS: [(u32, Refusal); 7] = [
-    (1, Refusal::Foreign),
-    (2, Refusal::Diverged),
-    (3, Refusal::SizeMismatch),
-    (4, Refusal::BothActive),
-    (5, Refusal::Sealed),
-    (6, Refusal::UnknownReplica),
-    (7, Refusal::NotAsSaid),
+pub const REFUSALS: [(u32, SessionRefusal); 7] = [
+    (1, SessionRefusal::Foreign),
+    (2, SessionRefusal::Diverged),
+    (3, SessionRefusal::SizeMismatch),
+    (4, SessionRefusal::BothActive),
+    (5, SessionRefusal::Sealed),
+    (6, SessionRefusal::UnknownReplica),
+    (7, SessionRefusal::NotAsSaid),
 ];
 
-fn code_of(refusal: Refusal) -> u32 {
+fn code_of(refusal: SessionRefusal) -> u32 {
     REFUSALS
         .iter()
         .find_map(|(code, known)| (*known == refusal).then_some(*code))
         .expect("every refusal is in the table")
 }
 
-fn refusal_of(code: u32) -> Option<Refusal> {
+fn refusal_of(code: u32) -> Option<SessionRefusal> {
     REFUSALS
         .iter()
         .find_map(|(known, refusal)| (*known == code).then_some(*refusal))

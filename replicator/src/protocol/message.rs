@@ -97,7 +97,7 @@ pub struct ReplicaClaim {
 /// Why a session is refused. `BothActive` and `Sealed` pass as soon as both nodes know the newest view; the
 /// others do not pass by waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Refusal {
+pub enum SessionRefusal {
     /// The hello names another resource, volume or the receiver itself.
     Foreign,
     /// The data generations differ and neither replica is blank.
@@ -122,7 +122,7 @@ pub enum Message {
     /// The first message from each side.
     Hello(Box<Hello>),
     /// The receiver of a hello refuses the session; the connection is then closed.
-    Refused(Refusal),
+    Refused(SessionRefusal),
     /// A piece of the sender's bitmap: `bits` holds whole little-endian 64-bit words from the block
     /// `first_block` (a multiple of 64) on; all-zero pieces are not sent.
     BitmapChunk {

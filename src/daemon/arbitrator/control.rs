@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicUsize;
 
 use nix::poll::{PollFd, PollFlags};
 use replicator::protocol::ForwardPreamble;
-use twinblk_api::{Code, ErrorReport, Reply, Request, Verb};
+use twinblk_api::{Code, Reply, Request, Verb};
 
 use super::cluster::Cluster;
 use super::ports::ports_of;

@@ -19,7 +19,7 @@ use crate::state::history::History;
 use twinblk_host::config::ResourceConfig;
 use twinblk_net::request::Asker;
 use twinblk_policy::preconditions;
-use twinblk_quorum::controller::{Done, Order, OrderRefusal};
+use twinblk_quorum::controller::{Command, Done, OrderRefusal};
 
 pub(crate) fn no_such_resource(name: &str) -> ErrorReport {
     let what = format!("there is no resource {name}");
@@ -136,12 +136,12 @@ pub(crate) fn check_running(local: Local<'_>) -> Result<(), ErrorReport> {
 /// Turns the controller's answer to an order into what the client sees.
 pub(crate) fn order_result(
     local: Local<'_>,
-    order: Order,
+    order: Command,
     timeout: Duration,
     outcome: Option<Result<Done, OrderRefusal>>,
 ) -> Result<Done, ErrorReport> {
     let without_copy = match (order, &outcome) {
-        (Order::Primary, Some(Err(OrderRefusal::Blocked { blockers, .. }))) => {
+        (Command::Primary, Some(Err(OrderRefusal::Blocked { blockers, .. }))) => {
             steps_without_copy(local.daemon, local.resource, blockers)
         }
         _ => None,
@@ -152,7 +152,7 @@ pub(crate) fn order_result(
         if let Some(steps) = without_copy {
             report.next = steps;
         }
-        let serves = matches!(order, Order::Primary | Order::ReadmitVoter(_));
+        let serves = matches!(order, Command::Primary | Command::ReadmitVoter(_));
         if serves && let Some(steps) = steps_without_vote(local) {
             report.next = steps.to_vec();
         }

@@ -13,7 +13,7 @@ use twinblk_api::{Code, ErrorReport};
 
 use crate::report::errors::names_of;
 use crate::report::refusals::Names;
-use crate::state::board::{Board, GuestShown, Presence, ResourceBoard};
+use crate::state::board::{GuestShown, Presence, ResourceBoard};
 use crate::state::daemon::Daemon;
 use crate::state::workload_handle::WorkloadHandle;
 use twinblk_datapath::snapshot::NbdClient;

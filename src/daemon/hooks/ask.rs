@@ -59,12 +59,12 @@ struct Asked<'a> {
     status: Option<&'a ResourceStatus>,
 }
 
-/// Runs a hook, and kills it with all its children after `patience`.
+/// Runs a hook, and kills it with all its children after `timeout`.
 pub(crate) fn ask_hook(
     daemon: &Daemon,
     subject: Subject<'_>,
     status: &Status,
-    patience: Duration,
+    timeout: Duration,
 ) -> Said {
     let path = daemon.config_dir().join(DIRECTORY).join(subject.hook);
     match is_there(&path) {
@@ -82,7 +82,7 @@ pub(crate) fn ask_hook(
         ("TWINBLK_RESOURCE", subject.resource.unwrap_or("")),
         ("TWINBLK_REASON", subject.reason),
     ]);
-    let said = ask(hook, &line_for(subject, peer, status), patience);
+    let said = ask(hook, &line_for(subject, peer, status), timeout);
     judged(&path, said)
 }
 
@@ -160,10 +160,10 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(60);
 
-    fn said(script: &str, patience: Duration) -> Said {
+    fn said(script: &str, timeout: Duration) -> Said {
         let mut shell = Command::new("sh");
         shell.args(["-c", script]);
-        ask(shell, b"given\n", patience).unwrap()
+        ask(shell, b"given\n", timeout).unwrap()
     }
 
     fn no(words: &str) -> Said {

@@ -19,7 +19,7 @@ pub(crate) const STDIN_LEN_MAX: usize = 32 * 1024;
 
 /// Why a hook's file must not be run.
 #[derive(Debug, Error)]
-pub(crate) enum Refusal {
+pub(crate) enum UnusableHook {
     #[error(transparent)]
     Unreadable(io::Error),
     #[error("it is not a file")]
@@ -49,38 +49,38 @@ pub(crate) enum Failure {
 }
 
 /// Whether the hook exists. It is refused if others than the administrator could have written it.
-pub(crate) fn is_there(path: &Path) -> Result<bool, Refusal> {
+pub(crate) fn is_there(path: &Path) -> Result<bool, UnusableHook> {
     let meta = match fs::metadata(path) {
         Ok(meta) => meta,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        Err(error) => return Err(Refusal::Unreadable(error)),
+        Err(error) => return Err(UnusableHook::Unreadable(error)),
     };
     let own = nix::unistd::geteuid().as_raw();
     if !meta.is_file() {
-        Err(Refusal::NotAFile)
+        Err(UnusableHook::NotAFile)
     } else if meta.mode() & 0o111 == 0 {
-        Err(Refusal::NotExecutable)
+        Err(UnusableHook::NotExecutable)
     } else if meta.mode() & WRITABLE_BY_OTHERS != 0 {
-        Err(Refusal::Writable)
+        Err(UnusableHook::Writable)
     } else if path
         .parent()
         .and_then(|dir| fs::metadata(dir).ok())
         .is_some_and(|dir| dir.mode() & WRITABLE_BY_OTHERS != 0)
     {
-        Err(Refusal::DirectoryWritable)
+        Err(UnusableHook::DirectoryWritable)
     } else if meta.uid() != 0 && meta.uid() != own {
-        Err(Refusal::ForeignOwner)
+        Err(UnusableHook::ForeignOwner)
     } else {
         Ok(true)
     }
 }
 
-/// Runs the hook to its end, or kills it with all its children after `patience`. Its standard error is the daemon's.
+/// Runs the hook to its end, or kills it with all its children after `time_limit`. Its standard error is the daemon's.
 pub(crate) fn run(
     mut hook: Command,
     variables: &[(&str, &str)],
     stdin: &[u8],
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<(), Failure> {
     debug_assert!(stdin.len() <= STDIN_LEN_MAX);
     hook.envs(variables.iter().copied());
@@ -88,7 +88,7 @@ pub(crate) fn run(
     match hook
         .stdout(Stdio::null())
         .stderr(Stdio::inherit())
-        .run(patience)
+        .run(time_limit)
     {
         Ok(output) if output.status.success() => Ok(()),
         Ok(output) => Err(Failure::Ended(output.status)),

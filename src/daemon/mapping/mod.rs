@@ -17,7 +17,7 @@ use std::time::Duration;
 use replicator::types::{ResourceId, Role, VolumeId};
 use twinblk_api::{MappedDevice, MappingState};
 
-use crate::state::board::{Board, BoardState, Presence, Publisher, subject};
+use crate::state::board::{BoardState, Presence, Publisher, subject};
 use crate::state::daemon::Daemon;
 use crate::state::shards::Shards;
 use twinblk_datapath::api::{DeviceAction, DeviceRefusal};

@@ -10,7 +10,7 @@ use twinblk_api::{Code, ErrorReport, Reply, TunnelStream};
 
 use super::spawn;
 use crate::report::outcome::{Outcome, done};
-use crate::state::board::{Board, BoardState};
+use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::sockets::{MemorySocket, SocketDir, connect_libvirt};
 use twinblk_host::config::{MigrationConfig, Tls};
@@ -23,7 +23,7 @@ use twinblk_policy::guests::Arrival;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]
-enum Refusal {
+enum TunnelRefusal {
     #[error("it needs TLS, and [net] tls is \"off\"")]
     NoTls,
     #[error("its files do not have migrate-to = \"peer\" for that guest; see: twinadm apply -n")]
@@ -38,7 +38,7 @@ enum Refusal {
     UnknownStream,
 }
 
-impl Refusal {
+impl TunnelRefusal {
     fn report(&self, daemon: &Daemon) -> ErrorReport {
         let what = format!("{} refuses the tunnel", daemon.name());
         Code::GuestNotMigrated.error(what, self.to_string())
@@ -54,11 +54,13 @@ pub(crate) struct TunnelTarget<'a> {
 impl TunnelTarget<'_> {
     /// Answers whether an awaited migration would reach libvirt.
     pub(crate) fn check(&self) -> Outcome {
-        let refused = |it: Refusal| it.report(self.daemon);
+        let refused = |it: TunnelRefusal| it.report(self.daemon);
         self.admit().map_err(refused)?;
         match self.daemon.libvirt().ping().is_ok() {
             true => done(false, "libvirt answers"),
-            false => Err(refused(Refusal::Libvirt(io::ErrorKind::TimedOut.into()))),
+            false => Err(refused(TunnelRefusal::Libvirt(
+                io::ErrorKind::TimedOut.into(),
+            ))),
         }
     }
 
@@ -96,23 +98,23 @@ impl TunnelTarget<'_> {
     }
 
     /// The resource and the name of its guest, if that may migrate here.
-    fn admit(&self) -> Result<(ResourceId, String), Refusal> {
+    fn admit(&self) -> Result<(ResourceId, String), TunnelRefusal> {
         let daemon = self.daemon;
         if !daemon.node().is_data() {
-            return Err(Refusal::NotConfigured);
+            return Err(TunnelRefusal::NotConfigured);
         }
         if daemon.config().net.tls == Tls::Off {
-            return Err(Refusal::NoTls);
+            return Err(TunnelRefusal::NoTls);
         }
         let resource = daemon
             .resources()
             .named(self.resource)
-            .ok_or(Refusal::NotConfigured)?;
+            .ok_or(TunnelRefusal::NotConfigured)?;
         let guest = resource.guest.as_ref();
         let guest = guest.filter(|it| it.migration.iter().any(MigrationConfig::is_tunnelled));
         Ok((
             resource.id(),
-            guest.ok_or(Refusal::NotConfigured)?.domain.clone(),
+            guest.ok_or(TunnelRefusal::NotConfigured)?.domain.clone(),
         ))
     }
 
@@ -120,22 +122,22 @@ impl TunnelTarget<'_> {
         &self,
         ticket: u64,
         stream: TunnelStream,
-    ) -> Result<(ResourceId, UnixStream, Option<SocketDir>), Refusal> {
+    ) -> Result<(ResourceId, UnixStream, Option<SocketDir>), TunnelRefusal> {
         let (id, domain) = self.admit()?;
         if !self.daemon.read(|board| is_awaited(board, id, ticket)) {
-            return Err(Refusal::NotAwaited);
+            return Err(TunnelRefusal::NotAwaited);
         }
         match (stream, MemorySocket::of(self.daemon, &domain, ticket)) {
             (TunnelStream::Libvirt, memory) => {
                 let local =
-                    connect_libvirt(self.daemon.libvirt().uri()).map_err(Refusal::Libvirt)?;
+                    connect_libvirt(self.daemon.libvirt().uri()).map_err(TunnelRefusal::Libvirt)?;
                 let dir = memory.map(|it| it.prepare()).transpose();
-                Ok((id, local, dir.map_err(Refusal::Memory)?))
+                Ok((id, local, dir.map_err(TunnelRefusal::Memory)?))
             }
             (TunnelStream::Memory, Some(memory)) => {
-                Ok((id, memory.connect().map_err(Refusal::Memory)?, None))
+                Ok((id, memory.connect().map_err(TunnelRefusal::Memory)?, None))
             }
-            _ => Err(Refusal::UnknownStream),
+            _ => Err(TunnelRefusal::UnknownStream),
         }
     }
 }

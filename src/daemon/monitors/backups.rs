@@ -13,16 +13,16 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::{DiskState, GuestPhase, Instant, Role, ViewNumber};
-use twinblk_api::{BackupEvent, BackupPlan, ErrorReport, Job, Operation, OperationKind};
+use twinblk_api::{BackupEvent, BackupPlan, ErrorReport, Job, TaskKind, TaskRecord};
 
 use self::worker::{BackupWorker, WorkerState};
 use super::scheduler::{IDLE, Monitor, Node};
 use crate::commands::backup::{self, Pending};
-use crate::operations::report::is_scratch;
-use crate::operations::store;
 use crate::state::board::{BoardState, GuestBoard};
 use crate::state::daemon::Daemon;
 use crate::state::replicas::serves;
+use crate::tasks::report::is_scratch;
+use crate::tasks::store;
 use twinblk_host::config::{Config, ResourceConfig, shortest_interval};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -153,7 +153,8 @@ impl BackupMonitor {
         let job = Job::Backup {
             plan: Box::new(situation.plan.clone()),
             due_unix_seconds,
-            steps_in: situation.pending.has_failed || now.since(first) >= situation.step_in_after,
+            is_fallback: situation.pending.has_failed
+                || now.since(first) >= situation.step_in_after,
         };
         let mut attempt = Attempt {
             situation,
@@ -247,7 +248,7 @@ impl BackupMonitor {
 /// Whether `node` may not begin the backup of a resource and a due time now. A backup that runs there may also be an
 /// operator's, or one from before a restart of the daemon.
 fn must_wait(
-    records: &[Operation],
+    records: &[TaskRecord],
     node: &str,
     (resource, due): (&str, u64),
     unix_millis: u64,
@@ -255,9 +256,9 @@ fn must_wait(
     records.iter().any(|it| {
         let (is_here, is_same) = (it.node == node, it.resource == resource);
         match it.kind {
-            OperationKind::Backup if it.is_stalled() => is_here && is_same,
-            OperationKind::Backup if it.is_running() => is_here || is_same,
-            OperationKind::Backup if it.is_cancelled => {
+            TaskKind::Backup if it.is_stalled() => is_here && is_same,
+            TaskKind::Backup if it.is_running() => is_here || is_same,
+            TaskKind::Backup if it.is_cancelled => {
                 let age = it
                     .ended_unix_millis
                     .map_or(0, |at| at.abs_diff(unix_millis));
@@ -357,15 +358,15 @@ mod tests {
         assert!(!["off", "running", "paused"].into_iter().any(waits));
     }
 
-    fn backup_of_web_on_a() -> Operation {
-        let mut backup = Operation::new(OperationKind::Backup, "web");
+    fn backup_of_web_on_a() -> TaskRecord {
+        let mut backup = TaskRecord::new(TaskKind::Backup, "web");
         (backup.node, backup.started_unix_millis) = ("a".to_owned(), 1_005_000);
         backup
     }
 
     #[test]
     fn a_stalled_backup_delays_only_the_next_one_of_its_resource_and_host() {
-        let waiting = |backup: &Operation| {
+        let waiting = |backup: &TaskRecord| {
             [("a", "web"), ("a", "db"), ("b", "web"), ("b", "db")]
                 .map(|(node, name)| must_wait(std::slice::from_ref(backup), node, (name, 1000), 0))
         };
@@ -378,7 +379,7 @@ mod tests {
     #[test]
     fn a_cancelled_backup_is_repeated_after_an_hour_or_at_its_next_time() {
         let mut backup = backup_of_web_on_a();
-        backup.state = twinblk_api::OperationState::Failed;
+        backup.state = twinblk_api::TaskState::Failed;
         (backup.is_cancelled, backup.ended_unix_millis) = (true, Some(1_100_000));
         let records = [backup];
         let waits = |due, seconds: u64| must_wait(&records, "b", due, seconds * 1000);

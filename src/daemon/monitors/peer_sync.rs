@@ -10,13 +10,11 @@ use crate::commands::guest::probe::end_stop_if_running;
 use crate::commands::guest::switched_off::record_switch_off;
 use crate::commands::power::Power;
 use crate::commands::power::exchange::exchange;
-use crate::operations::reconcile::{PeerError, is_peer_seen};
-use crate::operations::{
-    Operations, incomplete, reconcile, record_half_written, store, unlock_in_use,
-};
 use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
 use crate::state::power::save_intents;
+use crate::tasks::reconcile::{PeerError, is_peer_seen};
+use crate::tasks::{TaskContext, incomplete, reconcile, record_half_written, store, unlock_in_use};
 use twinblk_quorum::controller::Input;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -173,8 +171,8 @@ fn power(node: &Node) -> Power<'_> {
     }
 }
 
-fn operations(node: &Node) -> Operations<'_> {
-    Operations {
+fn operations(node: &Node) -> TaskContext<'_> {
+    TaskContext {
         daemon: &node.daemon,
         shards: &node.shards,
         peers: &node.peers,

@@ -12,11 +12,11 @@ use twinblk_api::{Code, Problem, Severity, Verb};
 use super::guest_clock::ClockChecks;
 use super::reconnect::may_reconnect;
 use super::scheduler::{Monitor, Node};
-use crate::operations::guest_pause::PARALLEL_MAX;
 use crate::report::errors::guest_fault;
 use crate::state::board::{BoardState, Publisher, subject};
 use crate::state::daemon::Daemon;
 use crate::state::guest_disks::waiting_since;
+use crate::tasks::guest_pause::PARALLEL_MAX;
 use crate::workloads::hypervisor::late_reply;
 use crate::workloads::pause_record::{Pause, Pauses};
 use twinblk_host::config::ResourceConfig;
@@ -88,7 +88,7 @@ fn forwarded_count(board: &BoardState) -> usize {
 }
 
 /// Why a guest stays paused.
-enum Obstacle {
+enum ResumeBlocker {
     Unchecked,
     NotServed,
     NotConnected,
@@ -118,7 +118,7 @@ impl ResumeMonitor {
         }
         monitor.publish(
             daemon,
-            &Vec::from_iter(all.iter().map(|pause| (pause, Obstacle::NotServed))),
+            &Vec::from_iter(all.iter().map(|pause| (pause, ResumeBlocker::NotServed))),
         );
         monitor
     }
@@ -146,7 +146,7 @@ impl ResumeMonitor {
         node.peers.ask(rpc::verb(check)).is_ok()
     }
 
-    fn resume(&self, node: &Node, pause: &Pause) -> Result<(), Obstacle> {
+    fn resume(&self, node: &Node, pause: &Pause) -> Result<(), ResumeBlocker> {
         let resources = Vec::from_iter(
             pause
                 .resources
@@ -169,9 +169,9 @@ impl ResumeMonitor {
                 })
         };
         if !node.daemon.read(is_served) {
-            return Err(Obstacle::NotServed);
+            return Err(ResumeBlocker::NotServed);
         }
-        let nodes = nbd_nodes(&pause.control).map_err(Obstacle::Hypervisor)?;
+        let nodes = nbd_nodes(&pause.control).map_err(ResumeBlocker::Hypervisor)?;
         let disks = Vec::from_iter(nodes.iter().filter_map(|disk| {
             resources.iter().find_map(|resource| {
                 let row = resource.row();
@@ -199,17 +199,17 @@ impl ResumeMonitor {
             disks
                 .iter()
                 .try_for_each(|(disk, ..)| read_node(&pause.control, &disk.name))
-                .map_err(Obstacle::Hypervisor)
+                .map_err(ResumeBlocker::Hypervisor)
         };
         (0..READS_TO_CONNECT).try_for_each(|_| read_all())?;
         node.daemon
             .wait(Timeout::Brief, |board| is_connected(board).then_some(()))
-            .ok_or(Obstacle::NotConnected)?;
+            .ok_or(ResumeBlocker::NotConnected)?;
         if !forwarded
             .iter()
             .all(|resource| self.is_attached_on_peer(node, resource))
         {
-            return Err(Obstacle::NotConnected);
+            return Err(ResumeBlocker::NotConnected);
         }
         // QEMU connects in the background, and takes the connection up with its next request.
         read_all()?;
@@ -224,9 +224,9 @@ impl ResumeMonitor {
         if !self
             .pauses
             .end(pause.pid, may_run)
-            .map_err(Obstacle::Hypervisor)?
+            .map_err(ResumeBlocker::Hypervisor)?
         {
-            return Err(Obstacle::NotServed);
+            return Err(ResumeBlocker::NotServed);
         }
         if pause.was_running {
             if let Some(resource) = resources.first() {
@@ -251,7 +251,7 @@ impl ResumeMonitor {
         Ok(())
     }
 
-    fn publish(&mut self, daemon: &Daemon, left: &[(&Pause, Obstacle)]) {
+    fn publish(&mut self, daemon: &Daemon, left: &[(&Pause, ResumeBlocker)]) {
         let (now, earlier) = (clock::now(), std::mem::take(&mut self.overdue_at));
         let held = self
             .paused_for_io
@@ -278,7 +278,7 @@ impl ResumeMonitor {
     }
 }
 
-impl Obstacle {
+impl ResumeBlocker {
     fn problem(&self, guest: &str, resource: &str) -> Problem {
         let cause = match self {
             Self::Unchecked => "they are being checked".to_owned(),
@@ -326,13 +326,13 @@ impl Monitor for ResumeMonitor {
         if held != self.paused_for_io {
             self.paused_for_io = held;
             // A move has to wait for these resumes, too.
-            let all = Vec::from_iter(all.iter().map(|pause| (pause, Obstacle::Unchecked)));
+            let all = Vec::from_iter(all.iter().map(|pause| (pause, ResumeBlocker::Unchecked)));
             self.publish(&node.daemon, &all);
         }
         for batch in all.chunks(PARALLEL_MAX) {
             let results = in_parallel("resume", batch, |pause| self.resume(node, pause));
             for (pause, result) in batch.iter().zip(results) {
-                let obstacle = result.map_or(Some(Obstacle::NotConnected), Result::err);
+                let obstacle = result.map_or(Some(ResumeBlocker::NotConnected), Result::err);
                 left.extend(obstacle.map(|obstacle| (pause, obstacle)));
             }
         }

@@ -15,7 +15,7 @@ use replicator::types::Instant;
 use crate::commands::query::status::Reporter;
 use crate::peer::relay::PeerClient;
 use crate::quorum::handle::QuorumHandle;
-use crate::state::board::{Board, BoardState};
+use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
 use crate::state::history::History;
 use crate::state::placement::PlacementFile;
@@ -148,6 +148,7 @@ mod tests {
     use std::sync::mpsc::RecvTimeoutError;
 
     use super::*;
+    use crate::state::board::Board;
     use crate::tests::pair;
 
     const TIMEOUT: Duration = Duration::from_secs(60);

@@ -23,7 +23,7 @@ use twinblk_api::{Code, ErrorReport, NodeIntent, NotifyDigest, Problem, Reply, T
 use self::message::Message;
 use self::receiver::{DeliveryError, Receiver};
 use crate::peer::relay::PeerClient;
-use crate::state::board::{Board, BoardState, Publisher, subject};
+use crate::state::board::{BoardState, Publisher, subject};
 use crate::state::daemon::Daemon;
 use twinblk_host::rpc;
 use twinblk_host::wait::Timeout;

@@ -23,8 +23,10 @@ pub(super) fn with_deadline(mut call: Request, limit: Duration) -> Request {
 fn is_question(command: &Verb) -> bool {
     match command {
         Verb::Room {
-            size, gives_way, ..
-        } => size.is_none() && !gives_way,
+            size,
+            allows_overwrite,
+            ..
+        } => size.is_none() && !allows_overwrite,
         Verb::Adjust { dry_run, .. } => *dry_run,
         Verb::VolumeUse { .. } | Verb::WhatIf { .. } => true,
         Verb::Content { query, .. } => matches!(query, ContentQuery::CheckUnused),
@@ -37,7 +39,7 @@ fn is_question(command: &Verb) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use twinblk_api::{Code, ErrorReport, Reply};
+    use twinblk_api::{Code, Reply};
 
     use super::*;
     use crate::tests::{Peer, pair};

@@ -37,11 +37,11 @@ pub(crate) fn bind(address: SocketAddr, how: How) -> Result<(TcpListener, UdpSoc
     }
     let refuse =
         |protocol: &'static str| move |error: io::Error| bind_refusal(address, protocol, &error);
-    let listener =
-        patiently(Timeout::Brief.get(), || binding::tcp(address, how)).map_err(refuse("TCP"))?;
+    let listener = retry_while_busy(Timeout::Brief.get(), || binding::tcp(address, how))
+        .map_err(refuse("TCP"))?;
     listener.set_nonblocking(true).map_err(refuse("TCP"))?;
-    let datagrams =
-        patiently(Timeout::Brief.get(), || binding::udp(address, how)).map_err(refuse("UDP"))?;
+    let datagrams = retry_while_busy(Timeout::Brief.get(), || binding::udp(address, how))
+        .map_err(refuse("UDP"))?;
     scopes::keep_attached(&listener, address).map_err(refuse("TCP"))?;
     scopes::keep_attached(&datagrams, address).map_err(refuse("UDP"))?;
     Ok((listener, datagrams))
@@ -70,11 +70,11 @@ pub(crate) fn log_refusal(error: impl std::fmt::Display) -> ErrorReport {
 
 /// Binds, and retries while a killed predecessor still has the address: its sockets close only once the kernel has
 /// removed its io_uring.
-pub(super) fn patiently<T>(
-    patience: Duration,
+pub(super) fn retry_while_busy<T>(
+    timeout: Duration,
     bind: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
-    Wait::new(patience).retry(
+    Wait::new(timeout).retry(
         |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse,
         bind,
     )

@@ -18,7 +18,8 @@ use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Deadline, Timeout, Wait};
 use twinblk_os::mailbox::Mailbox;
 use twinblk_quorum::controller::{
-    Automation, Done, Fate, Input, NodeSnapshot, Order, OrderId, OrderRefusal, VotersSnapshot, Why,
+    Automation, Command, Done, Fate, Input, NodeSnapshot, OrderId, OrderRefusal, VotersSnapshot,
+    Why,
 };
 
 /// How many inputs may wait for the controller. It empties its mailbox many times a second: if this many wait, its
@@ -174,7 +175,7 @@ impl QuorumHandle {
     pub(crate) fn order(
         &self,
         resource: &ResourceConfig,
-        what: Order,
+        what: Command,
         timeout: Duration,
         goes_on: impl FnMut() -> bool,
     ) -> Option<Result<Done, OrderRefusal>> {
@@ -186,7 +187,7 @@ impl QuorumHandle {
     pub(crate) fn begin_order(
         &self,
         resource: &ResourceConfig,
-        what: Order,
+        what: Command,
         timeout: Duration,
     ) -> OrderUnderWay {
         self.begin_order_about(resource.id(), what, timeout)
@@ -196,7 +197,7 @@ impl QuorumHandle {
     pub(crate) fn begin_order_about(
         &self,
         resource: ResourceId,
-        what: Order,
+        what: Command,
         timeout: Duration,
     ) -> OrderUnderWay {
         let order = OrderId(self.next_order.fetch_add(1, Ordering::Relaxed));

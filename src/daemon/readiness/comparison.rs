@@ -10,7 +10,7 @@ use crate::state::daemon::Daemon;
 use twinblk_host::config::MigrationConfig;
 use twinblk_host::rpc::{self};
 use twinblk_policy::guests::definition::needs::Footprint;
-use twinblk_policy::readiness::guest::{Finding, assess_clock};
+use twinblk_policy::readiness::guest::{GuestFinding, assess_clock};
 use twinblk_policy::readiness::migration::{Migration, Route};
 
 /// Most domains in one request, which has 16 KiB.
@@ -51,7 +51,7 @@ impl Comparison {
         Migration::new(guest, &self.peer.host, &self.own, route).ok()
     }
 
-    pub(super) fn clock(&self, defined: &Footprint) -> Option<Finding> {
+    pub(super) fn clock(&self, defined: &Footprint) -> Option<GuestFinding> {
         assess_clock(defined, &self.own, &self.peer.host)
     }
 }

@@ -16,7 +16,7 @@ use twinblk_api::{Code, ErrorReport, GuestDescription, ReadinessStep, Reply, Res
 use super::permissions::{QemuAccess, create_directories, imitate, is_easier_to_reach};
 use crate::peer::relay::PeerClient;
 use crate::report::outcome::{Outcome, done};
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
 use twinblk_host::files::check_not_wider;
 use twinblk_host::rpc;
 use twinblk_host::wait::Timeout;
@@ -78,7 +78,7 @@ pub(super) fn fetch(
     path: &str,
     guest: &GuestDescription,
     qemu_uid: u32,
-    voice: &mut Voice<'_>,
+    progress: &mut Progress<'_>,
 ) -> io::Result<()> {
     // Two guests may have the same image.
     static COPYING: Guarded<()> = Guarded::new(());
@@ -116,7 +116,7 @@ pub(super) fn fetch(
         .mode(0o600)
         .open(&partial)?;
     let copied = check_not_wider(&file, source.mode).and_then(|()| {
-        receive(&mut wire, &file, len, voice)?;
+        receive(&mut wire, &file, len, progress)?;
         expect_answer(&mut wire)?;
         // libvirt does not give QEMU's user the files of QEMU's own arguments.
         imitate(
@@ -145,11 +145,11 @@ fn expect_answer(wire: &mut Wire) -> io::Result<()> {
     }
 }
 
-fn receive(wire: &mut Wire, file: &File, len: u64, voice: &mut Voice<'_>) -> io::Result<()> {
+fn receive(wire: &mut Wire, file: &File, len: u64, progress: &mut Progress<'_>) -> io::Result<()> {
     let (mut buffer, began) = (vec![0; CHUNK_LEN], clock::now());
     file.set_len(len)?;
     for offset in (0..len).step_by(CHUNK_LEN) {
-        if voice.is_unheard() {
+        if progress.is_unheard() {
             return Err(io::Error::other("the command was interrupted"));
         }
         let chunk =
@@ -161,7 +161,7 @@ fn receive(wire: &mut Wire, file: &File, len: u64, voice: &mut Voice<'_>) -> io:
         if offset.is_multiple_of(DIRTY_LEN_MAX) {
             file.sync_data()?;
         }
-        voice.remind_after(PROGRESS_INTERVAL, || {
+        progress.remind_after(PROGRESS_INTERVAL, || {
             let rate =
                 (u128::from(offset) * 1000).checked_div(clock::now().since(began).as_millis());
             resync_line(&ResyncStatus::new(

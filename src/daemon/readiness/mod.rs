@@ -14,7 +14,6 @@ use self::own_storage::OwnStorage;
 use crate::peer::relay::PeerClient;
 use crate::report::errors::guest_fault;
 use crate::report::readiness::{Subject, migration, problem, step_to_allow, step_to_share};
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::guest_state::{is_heard, primary_of};
 pub(crate) use crate::workloads::hypervisor::host_check::HostCheck;
@@ -25,7 +24,7 @@ use twinblk_host::rpc;
 use twinblk_host::wait::SCALE_KEY;
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::definition::needs::{Need, StoreKind};
-use twinblk_policy::readiness::guest::{Fact, Finding, Guest, Host, Lack, Supply, assess};
+use twinblk_policy::readiness::guest::{Fact, Guest, GuestFinding, Host, Lack, Supply, assess};
 use twinblk_policy::readiness::migration::Migration;
 
 /// Most paths in one request, which has 16 KiB.
@@ -43,14 +42,14 @@ pub(crate) struct Assessment {
 
 impl Assessment {
     fn of(
-        findings: &[Finding],
+        findings: &[GuestFinding],
         guest: &Guest,
         subject: &Subject<'_>,
         resource: Option<&str>,
     ) -> Self {
         let mut assessment = Self::default();
         let local = Vec::from_iter(findings.iter().filter_map(|finding| match finding {
-            Finding::NotReplicated {
+            GuestFinding::NotReplicated {
                 store,
                 is_local: true,
                 ..
@@ -68,12 +67,12 @@ impl Assessment {
                 ..problem(finding, subject)
             };
             match finding {
-                Finding::NotReplicated { is_local: true, .. } => {
+                GuestFinding::NotReplicated { is_local: true, .. } => {
                     problem.next.extend(
                         resource.map(|name| step_to_allow(name, &local, &guest.allowed).into()),
                     );
                 }
-                Finding::Unmet {
+                GuestFinding::Unmet {
                     need: Need::Path(path),
                     lack: Lack::Missing,
                     ..

@@ -20,7 +20,6 @@ use twinblk_policy::readiness::storage::{
 use super::HostCheck;
 use crate::peer::relay::PeerClient;
 use crate::report::readiness::{foreign_storage, steps_past_foreign_storage};
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::guest_state::primary_of;
 use twinblk_os::guarded::Guarded;

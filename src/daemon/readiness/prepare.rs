@@ -11,7 +11,7 @@ use super::comparison::Comparison;
 use super::{Assessment, copy, libvirt_failed, libvirt_guest, own_storage, permissions};
 use crate::peer::relay::PeerClient;
 use crate::report::errors::guest_fault;
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
 use crate::report::readiness::{Subject, migration, step};
 use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::host_check::{HostCheck, fingerprint};
@@ -20,7 +20,7 @@ use twinblk_host::rpc;
 use twinblk_host::wait::Timeout;
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::definition::needs::{Footprint, Need, StoreKind};
-use twinblk_policy::readiness::guest::{Finding, Guest, Lack, Remedy, Supply, assess};
+use twinblk_policy::readiness::guest::{Guest, GuestFinding, Lack, Remedy, Supply, assess};
 use twinblk_policy::readiness::migration::{Migration, Route};
 
 pub(crate) fn describe(daemon: &Daemon, domain: &str) -> Result<GuestDescription, ErrorReport> {
@@ -72,7 +72,7 @@ pub(crate) fn prepare(
     peers: &PeerClient,
     subject: &Subject<'_>,
     agreed: &[String],
-    voice: &mut Voice<'_>,
+    progress: &mut Progress<'_>,
 ) -> Result<ReadinessReport, ErrorReport> {
     let failed = |fault| libvirt_failed(daemon, &fault);
     let mut check = HostCheck::patient(daemon);
@@ -96,7 +96,7 @@ pub(crate) fn prepare(
         }
     }
     let remedies_of =
-        |finding: &Finding| finding.remedies(|path| description.files.contains_key(path));
+        |finding: &GuestFinding| finding.remedies(|path| description.files.contains_key(path));
     let words = |remedy: &Remedy| match remedy {
         Remedy::CopyFile(path) => format!(
             "{} ({})",
@@ -111,7 +111,7 @@ pub(crate) fn prepare(
         host.has_start_hook = false;
         let mut findings = assess(&guest, &[], &host);
         // The disks are what `protect` is about to replicate.
-        findings.retain(|it| !matches!(it, Finding::NotReplicated { store, .. } | Finding::NotPersistent(store) if store.kind == StoreKind::Disk));
+        findings.retain(|it| !matches!(it, GuestFinding::NotReplicated { store, .. } | GuestFinding::NotPersistent(store) if store.kind == StoreKind::Disk));
         let remedies: BTreeSet<_> = findings.iter().flat_map(remedies_of).collect();
         Ok::<_, ErrorReport>((findings, remedies))
     };
@@ -125,7 +125,7 @@ pub(crate) fn prepare(
             .iter()
             .filter(|it| agreed.contains(&words(it)))
         {
-            voice.tell(words(remedy));
+            progress.tell(words(remedy));
             let what = format!("could not {}", words(remedy));
             let done = match remedy {
                 Remedy::CopyFile(path) => copy::fetch(
@@ -134,7 +134,7 @@ pub(crate) fn prepare(
                     path,
                     &description,
                     qemu_uid()?,
-                    voice,
+                    progress,
                 ),
                 Remedy::CreateDirectory(path) => permissions::create_directories(
                     path.as_ref(),

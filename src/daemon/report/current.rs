@@ -4,7 +4,6 @@ use replicator::io::clock;
 use twinblk_api::Status;
 
 use super::status::{Moment, StatusContext, assemble};
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 
 pub(crate) fn moment() -> Moment {

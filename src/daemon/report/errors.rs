@@ -21,7 +21,7 @@ use twinblk_host::disk_users;
 use twinblk_host::system_error::remedy;
 use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::guests::{Blocked, Fault, KillReason, State};
-use twinblk_quorum::controller::{Blocker, Done, Order, OrderRefusal};
+use twinblk_quorum::controller::{Blocker, Command, Done, OrderRefusal};
 
 /// Last line of advice about disks that are lost or another one's.
 const MORE_ABOUT_DISKS: &str = "more: /usr/share/doc/twinblk/recovery.md";
@@ -106,7 +106,7 @@ fn id_of(refusal: &OrderRefusal) -> Code {
 /// Turns a refusal of the controller into what the client sees.
 pub(crate) fn refusal_report(
     refusal: &OrderRefusal,
-    order: Order,
+    order: Command,
     names: Names<'_>,
 ) -> ErrorReport {
     let explanation = names.explain(refusal, order);
@@ -120,13 +120,13 @@ pub(crate) fn refusal_report(
     let steps = match (id, order) {
         // How the resource could be served without the other voters does not help an operator who wants to stop
         // serving it.
-        (Code::NoQuorum, Order::End) => {
+        (Code::NoQuorum, Command::End) => {
             vec![format!(
                 "bring back {}, then run the command again",
                 names.other_voters()
             )]
         }
-        (Code::NoQuorum, Order::Down | Order::Secondary) => {
+        (Code::NoQuorum, Command::Down | Command::Secondary) => {
             let (node, peer) = (names.node, names.peer);
             vec![
                 format!("bring back {peer} or another voter, then run the command again"),
@@ -154,7 +154,7 @@ pub(crate) fn refusal_report(
 /// since the controller goes on with it.
 pub(crate) fn order_outcome(
     outcome: Option<Result<Done, OrderRefusal>>,
-    order: Order,
+    order: Command,
     timeout: Duration,
     names: Names<'_>,
 ) -> Result<Done, ErrorReport> {
@@ -688,7 +688,7 @@ mod tests {
     #[test]
     fn an_undecided_command_says_so_and_exits_like_a_refusal_for_the_same_reason() {
         let waited = Duration::from_secs(3);
-        for order in [Order::Primary, Order::End, Order::Down, Order::Move] {
+        for order in [Command::Primary, Command::End, Command::Down, Command::Move] {
             let report = |outcome| order_outcome(outcome, order, waited, NAMES).unwrap_err();
             let silent = report(None);
             assert_eq!((silent.is_undecided(), silent.exit), (true, exit::TIMEOUT));

@@ -6,7 +6,6 @@ use replicator::types::{NodeId, View};
 
 use super::errors::names_of;
 use super::refusals::Names;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use twinblk_host::config::ResourceConfig;
 use twinblk_quorum::controller::{Blocker, PeerClaim};

@@ -11,7 +11,7 @@ use crate::state::placement::{Chosen, Mark};
 use twinblk_host::config::{duration_text, failback_text};
 use twinblk_quorum::controller::Automation;
 use twinblk_quorum::controller::placement::{
-    Away, Busy, FAILBACKS_MAX, PlacementState, Stay, Wish, flap_limit,
+    Away, Busy, FAILBACKS_MAX, PlacementPolicy, PlacementState, Stay, flap_limit,
 };
 
 /// The facts that the description uses.
@@ -189,7 +189,7 @@ fn stay_words(told: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
         Stay::PeerAway(Away::ByHand) => format!(
             "moved here by hand; {peer} is preferred again after: twinadm up {resource} --node {peer}"
         ),
-        Stay::PeerAway(Away::OtherWish) => format!(
+        Stay::PeerAway(Away::OtherPolicy) => format!(
             "the files of {node} and {peer} differ in `prefer`, `failback` or `failover`: on the node \
                  with the right file: twinadm apply {resource}"
         ),
@@ -258,10 +258,10 @@ fn duration_words(span: Duration) -> String {
 }
 
 /// When a resource goes back, as text by which the files of two nodes are compared.
-pub(crate) fn wish_text(wish: &Wish) -> String {
-    match wish.manual && wish.failback != Failback::Never {
+pub(crate) fn policy_text(policy: &PlacementPolicy) -> String {
+    match policy.manual && policy.failback != Failback::Never {
         true => "manual".to_owned(),
-        false => failback_text(wish.failback),
+        false => failback_text(policy.failback),
     }
 }
 
@@ -340,7 +340,7 @@ mod tests {
             Stay::BackOff { left },
             Stay::PeerAway(Away::Standby),
             Stay::PeerAway(Away::Unknown),
-            Stay::PeerAway(Away::OtherWish),
+            Stay::PeerAway(Away::OtherPolicy),
             Stay::PeerAway(Away::Network),
             Stay::GuestIdle,
             Stay::Busy(Busy::Verify),

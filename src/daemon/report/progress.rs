@@ -19,7 +19,7 @@ pub(crate) const SPEAKS_EVERY: Duration = Duration::from_secs(10);
 pub(crate) const WORTH_TELLING: Duration = Duration::from_secs(1);
 
 /// Sends progress lines to a client. If the client is gone, what was begun for it is completed anyway.
-pub(crate) struct Voice<'a> {
+pub(crate) struct Progress<'a> {
     answers: &'a mut dyn Answers,
     last: Instant,
 }
@@ -37,7 +37,7 @@ impl Answers for Nobody {
     }
 }
 
-impl<'a> Voice<'a> {
+impl<'a> Progress<'a> {
     pub(crate) fn new(answers: &'a mut dyn Answers) -> Self {
         let last = clock::now();
         Self { answers, last }
@@ -78,8 +78,8 @@ mod tests {
     #[test]
     fn a_wait_after_a_silent_step_speaks_earlier() {
         let mut nobody = Nobody;
-        let mut voice = Voice::new(&mut nobody);
-        voice.last = Instant(voice.last.0 - 7_000_000_000);
-        assert!(voice.silence_left() <= Duration::from_secs(3));
+        let mut progress = Progress::new(&mut nobody);
+        progress.last = Instant(progress.last.0 - 7_000_000_000);
+        assert!(progress.silence_left() <= Duration::from_secs(3));
     }
 }

@@ -9,7 +9,7 @@ use twinblk_api::{Code, Problem};
 
 use twinblk_host::libvirt::remedy_words;
 use twinblk_policy::guests::definition::needs::{Need, StoreKind};
-use twinblk_policy::readiness::guest::{Finding, Lack, Remedy};
+use twinblk_policy::readiness::guest::{GuestFinding, Lack, Remedy};
 
 /// Whom a finding is about.
 pub(crate) struct Subject<'a> {
@@ -22,14 +22,14 @@ pub(crate) struct Subject<'a> {
     pub(crate) offers_copy: bool,
 }
 
-pub(crate) fn problem(finding: &Finding, subject: &Subject<'_>) -> Problem {
+pub(crate) fn problem(finding: &GuestFinding, subject: &Subject<'_>) -> Problem {
     let Subject {
         domain, node, home, ..
     } = subject;
     let word = quoted(domain);
     let edit = format!("on {home}: virsh edit {word}");
     match finding {
-        Finding::NotReplicated {
+        GuestFinding::NotReplicated {
             store, is_local, ..
         } => {
             let what = format!(
@@ -57,7 +57,7 @@ pub(crate) fn problem(finding: &Finding, subject: &Subject<'_>) -> Problem {
                     "if it is a LUN that both hosts reach, <shareable/> in its <disk> lets the guest move".to_owned()
                 })))
         }
-        Finding::OtherResource(store) => {
+        GuestFinding::OtherResource(store) => {
             let what = format!(
                 "{} of {domain} is {}, which belongs to another resource",
                 store.target, store.place
@@ -66,7 +66,7 @@ pub(crate) fn problem(finding: &Finding, subject: &Subject<'_>) -> Problem {
                 .why("it does not move with the guest, and the guest's backups leave it out")
                 .steps(["give the guest a new disk by `twinadm volume add RES --size SIZE --attach`, copy the data inside the guest, and detach the old one"])
         }
-        Finding::NotPersistent(store) => {
+        GuestFinding::NotPersistent(store) => {
             let what = format!(
                 "{domain} runs with {} ({}), which its definition lacks",
                 store.target, store.place
@@ -81,7 +81,7 @@ pub(crate) fn problem(finding: &Finding, subject: &Subject<'_>) -> Problem {
                     ),
                 ])
         }
-        Finding::Unmet {
+        GuestFinding::Unmet {
             need,
             lack,
             prevents_start,

@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use replicator::types::ViewNumber;
 
-use twinblk_quorum::controller::{Blocker, Keeper, Order, OrderRefusal, Precondition};
+use twinblk_quorum::controller::{Blocker, Command, Keeper, OrderRefusal, Precondition};
 
 /// The first reason of every undecided command. Commands that pass on only the reasons of a step keep it.
 pub(crate) const MAY_TAKE_EFFECT: &str = "it may still take effect";
@@ -59,12 +59,12 @@ impl Names<'_> {
     }
 
     /// The command line that gives an order again.
-    fn command(&self, order: Order) -> String {
+    fn command(&self, order: Command) -> String {
         match order {
-            Order::Move => format!("twinadm move {} {}", self.resource, self.peer),
-            Order::Force => format!("twinadm primary {} --force", self.resource),
+            Command::Move => format!("twinadm move {} {}", self.resource, self.peer),
+            Command::Force => format!("twinadm primary {} --force", self.resource),
             // `voter_order` puts the voter's name in the place of NODE.
-            Order::ReadmitVoter(_) | Order::ReplaceVoter(_) => {
+            Command::ReadmitVoter(_) | Command::ReplaceVoter(_) => {
                 format!("twinadm {} NODE", order.word())
             }
             _ => format!("twinadm {} {}", order.word(), self.resource),
@@ -72,14 +72,14 @@ impl Names<'_> {
     }
 
     /// The headline for an order that has neither succeeded nor been refused.
-    pub(crate) fn undecided(&self, order: Order) -> String {
+    pub(crate) fn undecided(&self, order: Command) -> String {
         let Names { resource, node, .. } = self;
         format!("{} {resource} on {node} is undecided", order.word())
     }
 
     /// Explains the refusal to the person who gave `order`.
     #[deny(clippy::wildcard_enum_match_arm)]
-    pub(crate) fn explain(&self, refusal: &OrderRefusal, order: Order) -> Explanation {
+    pub(crate) fn explain(&self, refusal: &OrderRefusal, order: Command) -> Explanation {
         let Names { resource, node, .. } = self;
         let verb = order.word();
         let one = |what: String, why: &str, next: String| Explanation {
@@ -118,16 +118,16 @@ impl Names<'_> {
     /// The reason in one line.
     pub(crate) fn why(&self, blocker: Blocker) -> String {
         // The same for every order.
-        self.advice(blocker, Order::Primary).0
+        self.advice(blocker, Command::Primary).0
     }
 
     /// What the person who gave `order` can do about it, one step a line.
-    pub(crate) fn next_steps(&self, blocker: Blocker, order: Order) -> Vec<String> {
+    pub(crate) fn next_steps(&self, blocker: Blocker, order: Command) -> Vec<String> {
         self.advice(blocker, order).1
     }
 
     /// The reason in one line, and what the person who gave `order` can do about it.
-    fn advice(&self, blocker: Blocker, order: Order) -> (String, Vec<String>) {
+    fn advice(&self, blocker: Blocker, order: Command) -> (String, Vec<String>) {
         let Names {
             resource,
             node,
@@ -181,7 +181,7 @@ impl Names<'_> {
                 format!("the replica on {node} is incomplete: it records an unfinished resync or a disk failure"),
                 match order {
                     // Force asks only whether the disk works.
-                    Order::Force => vec![format!("once its disk works again: twinadm attach {resource}"), again()],
+                    Command::Force => vec![format!("once its disk works again: twinadm attach {resource}"), again()],
                     _ => serve_on_peer(),
                 },
             ),
@@ -556,7 +556,7 @@ impl Names<'_> {
 }
 
 fn explain_blocked(
-    order: Order,
+    order: Command,
     names: &Names<'_>,
     blockers: &[Blocker],
     waited: Duration,
@@ -570,10 +570,10 @@ fn explain_blocked(
         _ => first,
     };
     let what = match order {
-        Order::Primary | Order::Force => {
+        Command::Primary | Command::Force => {
             format!("{node} may not become Primary for {resource}")
         }
-        Order::Move => format!("{resource} was not moved to {}", names.peer),
+        Command::Move => format!("{resource} was not moved to {}", names.peer),
         _ => format!("{} {resource} on {node} was not carried out", order.word()),
     };
     let mut why: Vec<_> = blockers.iter().map(|blocker| names.why(*blocker)).collect();
@@ -722,7 +722,7 @@ mod tests {
                 blockers: vec![blocker],
                 waited: Duration::ZERO,
             };
-            let words = NAMES.explain(&refusal, Order::Primary);
+            let words = NAMES.explain(&refusal, Command::Primary);
             assert!(!words.next.is_empty() && !words.why.is_empty(), "{words:?}");
         }
         for refusal in [
@@ -730,7 +730,7 @@ mod tests {
             OrderRefusal::Busy,
             OrderRefusal::Superseded,
         ] {
-            let words = NAMES.explain(&refusal, Order::Down);
+            let words = NAMES.explain(&refusal, Command::Down);
             assert!(!words.next.is_empty(), "{words:?}");
         }
     }
@@ -763,7 +763,7 @@ mod tests {
         let first_step = |blockers| {
             let waited = Duration::ZERO;
             let refusal = OrderRefusal::Blocked { blockers, waited };
-            NAMES.explain(&refusal, Order::Move).next.swap_remove(0)
+            NAMES.explain(&refusal, Command::Move).next.swap_remove(0)
         };
         assert!(first_step(vec![left_out]).contains("twinadm wait-sync"));
         let down = first_step(vec![left_out, Blocker::PeerNotUp]);
@@ -772,7 +772,7 @@ mod tests {
 
     #[test]
     fn a_command_about_a_voter_is_repeated_with_the_voter() {
-        let order = Order::ReplaceVoter(NodeId::ARBITRATOR);
+        let order = Command::ReplaceVoter(NodeId::ARBITRATOR);
         let steps = NAMES.next_steps(Blocker::NobodyServes, order);
         assert_eq!(steps[1], "then: twinadm voter replace NODE");
     }
@@ -789,7 +789,7 @@ mod tests {
             ],
             waited: Duration::ZERO,
         };
-        let words = NAMES.explain(&refusal, Order::Primary);
+        let words = NAMES.explain(&refusal, Command::Primary);
         assert_eq!(words.what, "kvm-b may not become Primary for vm-web");
         assert_eq!(
             words.why[1],

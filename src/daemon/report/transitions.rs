@@ -158,7 +158,7 @@ fn resync_words(snapshot: &Snapshot) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use replicator::engine::handshake::Rule;
-    use replicator::protocol::Refusal;
+    use replicator::protocol::SessionRefusal;
 
     use super::*;
     use crate::report::status::tests::serving;
@@ -231,7 +231,7 @@ mod tests {
         let (mut old, mut new) = (serving(), serving());
         old.engine.connection = ConnectionState::Connecting;
         new.engine.connection = ConnectionState::StandAlone;
-        new.engine.refused = Some(Refusal::Diverged);
+        new.engine.refused = Some(SessionRefusal::Diverged);
         new.engine.rule = Some(Rule::Diverged);
         let expected = "kvm-b Connecting → StandAlone (refused: diverged)";
         assert_eq!(sentences(&old, &new), [(expected.to_owned(), true)]);

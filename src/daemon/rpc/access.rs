@@ -72,7 +72,7 @@ fn only_reads(daemon: &Daemon, asker: Asker) -> ErrorReport {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
-    use twinblk_api::{Code, OperationRequest, Request, Verb};
+    use twinblk_api::{Code, Request, TaskRequest, Verb};
 
     use super::*;
     use crate::peer::relay::RELAYS_MAX;
@@ -214,7 +214,7 @@ mod tests {
         });
         assert_eq!(refusal.unwrap().id, Code::Busy);
         let list = Verb::Operation {
-            request: OperationRequest::List,
+            request: TaskRequest::List,
         };
         a.call(list, Some("kvm-b")).assert_accepted();
     }

@@ -21,7 +21,7 @@ use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::Uid;
 use replicator::io::clock;
 use replicator::protocol::ForwardPreamble;
-use twinblk_api::{Code, ErrorReport, REQUEST_LEN_MAX, Reply, Request};
+use twinblk_api::{Code, REQUEST_LEN_MAX, Reply, Request};
 
 use super::incoming_calls::IncomingCalls;
 use twinblk_host::wait::fixed::REQUEST_MAX;
@@ -339,7 +339,7 @@ fn parse(line: &[u8]) -> serde_json::Result<Option<Request>> {
 #[cfg(test)]
 mod tests {
     use std::io::Read;
-    use twinblk_api::{Verb, VersionInfo};
+    use twinblk_api::{ErrorReport, Verb, VersionInfo};
 
     use super::*;
     use crate::rpc::incoming_calls::CallPolicy;

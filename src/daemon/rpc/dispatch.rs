@@ -51,15 +51,10 @@ use crate::commands::{Outcome, backup, power};
 use crate::mapping::Mapper;
 use crate::migration::target::TunnelTarget;
 use crate::notifications::Notifier;
-use crate::operations::claims::Claims;
-use crate::operations::guest_pause::forwarded::{confirm_forwarded, pause_for_peer};
-use crate::operations::report::with_operations;
-use crate::operations::{EntryPoints, Operations};
 use crate::peer::relay::PeerClient;
 use crate::quorum::handle::QuorumHandle;
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
 use crate::state::automation::AutomationFile;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::fences::Fences;
 use crate::state::guest_state::StateCopies;
@@ -68,6 +63,10 @@ use crate::state::placement::PlacementFile;
 use crate::state::shards::Shards;
 use crate::state::shutdown::Shutdown;
 use crate::state::snapshot_board::SnapshotWork;
+use crate::tasks::claims::Claims;
+use crate::tasks::guest_pause::forwarded::{confirm_forwarded, pause_for_peer};
+use crate::tasks::report::with_operations;
+use crate::tasks::{EntryPoints, TaskContext};
 use twinblk_datapath::api::ShardCommand;
 use twinblk_net::forward::ClientKind;
 use twinblk_net::request::{Answers, Asker};
@@ -138,8 +137,8 @@ impl Dispatcher {
         }
     }
 
-    fn operations(&self) -> Operations<'_> {
-        Operations {
+    fn operations(&self) -> TaskContext<'_> {
+        TaskContext {
             daemon: &self.daemon,
             shards: &self.shards,
             peers: &self.peers,
@@ -376,8 +375,8 @@ impl ControlHandler for Dispatcher {
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> io::Result<()> {
-        let voice = &mut Voice::new(answers);
-        power::route(&self.daemon, &mut request, asker, voice);
+        let progress = &mut Progress::new(answers);
+        power::route(&self.daemon, &mut request, asker, progress);
         match route(&self.daemon, request, asker) {
             Ok((target, request)) => {
                 let serve = |request: Request, answers: &mut dyn Answers| match target {

@@ -36,12 +36,12 @@ use crate::commands::volume::delete::delete_volume;
 use crate::commands::volume::map::{map, unmap};
 use crate::commands::volume::refresh_guest::refresh_guest;
 use crate::commands::volume::resize::{Replicas, report_room};
-use crate::operations::guest_pause::forwarded::ForwardedPause;
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
+use crate::tasks::guest_pause::forwarded::ForwardedPause;
 use twinblk_host::config::ResourceConfig;
 use twinblk_net::request::{Answers, Asker};
 use twinblk_policy::guests::Stop;
-use twinblk_quorum::controller::Order;
+use twinblk_quorum::controller::Command;
 
 /// The type of [`carry_out`].
 pub(crate) type ResourceVerbs =
@@ -137,17 +137,22 @@ fn run(
         Verb::Detach { .. } => detach(local, claims, quorum, shards, timeout),
         Verb::Connect { .. } => set_connected(local, shards, true, timeout),
         Verb::Disconnect { .. } => {
-            let (what, voice) = (format!("{name} stays connected"), &mut Voice::new(answers));
+            let (what, progress) = (
+                format!("{name} stays connected"),
+                &mut Progress::new(answers),
+            );
             let mut forwarded = ForwardedPause::new(daemon);
-            forwarded.here(std::slice::from_ref(&resource.name), &what, voice)?;
-            forwarded.on_peer(peers, Some(name), &what, voice)?;
+            forwarded.here(std::slice::from_ref(&resource.name), &what, progress)?;
+            forwarded.on_peer(peers, Some(name), &what, progress)?;
             set_connected(local, shards, false, timeout)
         }
         Verb::PauseSync { .. } => pause_resync(local, shards, true, timeout),
         Verb::ResumeSync { .. } => pause_resync(local, shards, false, timeout),
         Verb::Room {
-            size, gives_way, ..
-        } => report_room(local, shards, size, gives_way),
+            size,
+            allows_overwrite,
+            ..
+        } => report_room(local, shards, size, allows_overwrite),
         Verb::Resize { volume, size, .. } => replicas
             .resize(volume, size, timeout, answers)
             // The next command may want to grow the filesystem.
@@ -167,7 +172,7 @@ fn run(
         Verb::Resync { max_rate, .. } => set_resync_rate(local, shards, max_rate, timeout),
         Verb::ResyncFirst { .. } => resync_first(local, &handles.resync_priorities),
         Verb::Primary { force: false, .. } => {
-            promote(local, quorum, Order::Primary, false, timeout, answers)
+            promote(local, quorum, Command::Primary, false, timeout, answers)
         }
         Verb::Primary { yes_lose, .. } => {
             let yes_lose = yes_lose.as_deref();
@@ -195,16 +200,16 @@ fn run(
         }
         Verb::GuestState { step, .. } => handles.guest_states().run(resource, &step, asker),
         Verb::Move { to, restart, .. } => {
-            let voice = &mut Voice::new(answers);
+            let progress = &mut Progress::new(answers);
             if !restart && to == daemon.peer_name() {
                 check_copies_agree(local)?;
             }
-            mover.notice_start(resource, voice);
+            mover.notice_start(resource, progress);
             let stop = match restart {
                 true => Stop::Asked,
                 false => migrate_or(local, Stop::Asked),
             };
-            mover.move_resource(stop, resource, &to, timeout, voice)
+            mover.move_resource(stop, resource, &to, timeout, progress)
         }
         Verb::PrePromote { .. } => {
             PrePromoteRunner::new(daemon, &handles.pre_promote_calls, quorum, history)

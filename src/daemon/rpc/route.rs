@@ -11,7 +11,6 @@ use crate::commands::resync::control::is_source;
 use crate::commands::resync::invalidate::invalidate_remote;
 use crate::commands::role::move_resource::{as_promotion, node_that_moves};
 use crate::commands::volume::delete::has_left;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use twinblk_net::request::Asker;
 

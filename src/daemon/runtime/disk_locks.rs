@@ -11,7 +11,6 @@ use std::path::Path;
 use nix::fcntl::OFlag;
 use replicator::io::qemu_lock;
 
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_os::listeners::DISK_LOCK;

@@ -13,7 +13,6 @@ use crate::commands::role::pre_promote::PrePromoteCalls;
 use crate::mapping::Mapper;
 use crate::monitors::scheduler::Node;
 use crate::notifications::Notifier;
-use crate::operations::claims::Claims;
 use crate::peer::relay::PeerClient;
 use crate::quorum::beacon::BeaconHandles;
 use crate::quorum::handle::QuorumHandle;
@@ -29,7 +28,6 @@ use crate::state::file_status::FileStatus;
 use crate::state::guest_moves::GuestMoves;
 use crate::state::guest_state::StateCopies;
 use crate::state::history::History;
-use crate::state::operations::OperationClaims;
 use crate::state::placement::PlacementFile;
 use crate::state::power::PowerState;
 use crate::state::process_status::ProcessStatus;
@@ -37,9 +35,11 @@ use crate::state::shards::Shards;
 use crate::state::shutdown::Shutdown;
 use crate::state::snapshot_board::SnapshotWork;
 use crate::state::store_status::StoreStatus;
+use crate::state::tasks::TaskClaims;
 use crate::state::workload_handle::WorkloadHandle;
+use crate::tasks::claims::Claims;
 use crate::workloads::watchdog::Warden;
-use crate::{Program, operations, workloads};
+use crate::{Program, tasks, workloads};
 use twinblk_host::config::{Config, WatchdogMode};
 use twinblk_net::incoming::{INCOMING_CALLS_MAX, IncomingCall};
 use twinblk_net::isolation::Isolation;
@@ -140,12 +140,12 @@ impl Handles {
             controller.node,
             config,
             FileStatus::new(publishers.files),
-            OperationClaims::new(publishers.operations),
+            TaskClaims::new(publishers.operations),
             PowerState::new(publishers.power),
             WorkloadHandle::new(publishers.workload_requests),
         ));
         if program == Program::Daemon {
-            operations::store::load(&daemon)?;
+            tasks::store::load(&daemon)?;
         }
         let shutdown = Arc::new(Shutdown::new(publishers.shutdown)?);
         let quorum = Arc::new(QuorumHandle::new(&shutdown, publishers.automation)?);
@@ -240,7 +240,7 @@ impl Handles {
 
     pub(crate) fn dispatcher(
         &self,
-        data_node: Option<(ResourceVerbs, operations::EntryPoints)>,
+        data_node: Option<(ResourceVerbs, tasks::EntryPoints)>,
     ) -> Dispatcher {
         let (resource_verbs, operation_calls) = data_node.unzip();
         Dispatcher {

@@ -11,7 +11,7 @@ use replicator::types::{NodeId, ResourceId, View, VoterSet};
 
 use crate::commands::resource::up_down::running_resources;
 use crate::commands::role::majority::votes_seen;
-use crate::state::board::{Board, BoardState};
+use crate::state::board::BoardState;
 use crate::state::daemon::{Daemon, timing};
 use crate::state::shards::Shards;
 use twinblk_host::config::ResourceConfig;

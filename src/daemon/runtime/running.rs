@@ -43,8 +43,6 @@ use crate::monitors::hooks::{self, HooksThread};
 use crate::monitors::key_rotation::KeyMonitor;
 use crate::monitors::listeners::ListenerMonitor;
 use crate::monitors::mapping::MappingMonitor;
-use crate::monitors::operations::recovery::OperationRecovery;
-use crate::monitors::operations::watch::TaskMonitor;
 use crate::monitors::peer_sync::{PeerSync, Records};
 use crate::monitors::ping::PingMonitor;
 use crate::monitors::placement::PlacementMonitor;
@@ -65,17 +63,15 @@ use crate::monitors::snapshots::growth::SnapshotGrowth;
 use crate::monitors::snapshots::health::SnapshotHealth;
 use crate::monitors::snapshots::peer::SnapshotPeer;
 use crate::monitors::start_order::StartOrderMonitor;
-use crate::operations::ENTRY_POINTS;
-use crate::operations::cancel::{Cause, end_backups};
-use crate::operations::guest_pause::forwarded::ForwardedPause;
-use crate::operations::guest_pause::{Scope, pause_guests};
+use crate::monitors::tasks::recovery::TaskRecovery;
+use crate::monitors::tasks::watch::TaskMonitor;
 use crate::preflight::prepare::{own_addresses, system};
 use crate::preflight::start::Optional;
 use crate::quorum::handle::ControllerRequest;
 use crate::quorum::store::StoreRequest;
 use crate::quorum::{beacon, store};
 use crate::report::errors::directory_refusal;
-use crate::report::progress::{Nobody, Voice};
+use crate::report::progress::{Nobody, Progress};
 use crate::rpc::control_socket::ControlServer;
 use crate::rpc::incoming_calls::{CallPolicy, IncomingCalls};
 use crate::rpc::join_issuer::Issuer;
@@ -83,6 +79,10 @@ use crate::rpc::resource_verbs;
 use crate::state::board::MonitorPublishers;
 use crate::state::daemon::timing;
 use crate::state::granted_timing::Answered;
+use crate::tasks::ENTRY_POINTS;
+use crate::tasks::cancel::{Cause, end_backups};
+use crate::tasks::guest_pause::forwarded::ForwardedPause;
+use crate::tasks::guest_pause::{Scope, pause_guests};
 use crate::workloads::unconfirmed_restart::freeze_guests;
 use crate::workloads::{self, GuestsThread};
 use twinblk_datapath as shard;
@@ -99,7 +99,7 @@ use twinblk_os::log::message_ids;
 use twinblk_os::polling::poll_until;
 use twinblk_os::threads::{STACK_LEN, are_gone, spawn_named};
 use twinblk_os::{program_pages, sd_notify};
-use twinblk_quorum::controller::{BOOT_PATIENCE, Controller, ControllerSettings, Input};
+use twinblk_quorum::controller::{BOOT_TIMEOUT, Controller, ControllerSettings, Input};
 
 /// Environment variable by which a test sets the number of shards.
 const SHARDS_OF_TEST: &str = "TWINBLK_TEST_SHARDS";
@@ -305,7 +305,7 @@ impl Running {
             self.node.notifier.announce_stop();
             // While the control socket is open: a backup needs it to remove its snapshot.
             let daemon = &self.node.daemon;
-            end_backups(daemon, Cause::DaemonExit, &mut Voice::new(&mut Nobody));
+            end_backups(daemon, Cause::DaemonExit, &mut Progress::new(&mut Nobody));
         }
         drop(control);
         self.node.shutdown.begin_stop();
@@ -437,7 +437,7 @@ impl Running {
             .map_err(|failure| failure.report(what.to_owned()));
         let mut forwarded = ForwardedPause::new(daemon);
         let there = within(fixed::STOP_PAUSE, || {
-            forwarded.on_peer(&node.peers, None, what, &mut Voice::new(&mut Nobody))
+            forwarded.on_peer(&node.peers, None, what, &mut Progress::new(&mut Nobody))
         });
         for report in [here, there].into_iter().filter_map(Result::err) {
             tracing::error!(id = report.id.code(), "{}; {}", report.why, report.what);
@@ -515,7 +515,7 @@ fn monitors(
         PlacementMonitor::new(own.placement, &handles.mover),
     );
     all.add("task-sync", PeerSync::new(Records::Operations));
-    all.add("task-recovery", OperationRecovery::default());
+    all.add("task-recovery", TaskRecovery::default());
     all.add("task-watch", TaskMonitor::new(daemon));
     all.add(
         "resync",
@@ -681,7 +681,7 @@ pub(crate) fn controller_settings(
         answered: timing(Answered::open(&flags.state_dir, config.quorum.timing).longest()),
         has_arbitrator: config.arbitrator().is_some(),
         // The clock starts when the host boots.
-        starting_until: Instant::ZERO.plus(BOOT_PATIENCE),
+        starting_until: Instant::ZERO.plus(BOOT_TIMEOUT),
         seed: clock::random_id().map_err(failed("randomness"))?,
         configured: configured
             .map(|resource| configured_as(resource, config.protocol_of(resource)))

@@ -10,12 +10,12 @@ use replicator::types::{
 };
 
 use super::handles::Handles;
-use crate::operations::reconcile::defer_add;
 use crate::quorum::store::{Persisted, StoreRequest, StoreSink};
 use crate::report::decisions::note_transition;
 use crate::report::transitions::transitions;
 use crate::state::shutdown::PanicGuard;
 use crate::state::snapshots;
+use crate::tasks::reconcile::defer_add;
 use crate::workloads::volume_access;
 use twinblk_datapath::api::{ShardEvent, ShardSink};
 use twinblk_datapath::snapshot::{AttachFailure, DiskProbes, FlushReasons, ShardSnapshot};

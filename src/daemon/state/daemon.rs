@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::{NodeId, ReplicationProtocol, ResourceId};
-use twinblk_api::Operation;
+use twinblk_api::TaskRecord;
 
 use super::board::{Board, BoardState};
 use super::file_ledger::FileLedger;
 use super::file_status::FileStatus;
 use super::memory_uses::MemoryUses;
-use super::operations::OperationClaims;
 use super::power::PowerState;
 use super::resources::Resources;
+use super::tasks::TaskClaims;
 use super::workload_handle::WorkloadHandle;
 use twinblk_datapath::save_watch::SaveWatch;
 use twinblk_host::config::{
@@ -60,7 +60,7 @@ pub(crate) struct Daemon {
     resources: Resources,
     adjusting: Guarded<()>,
     ledger: FileLedger,
-    operations: OperationClaims,
+    operations: TaskClaims,
     files: FileStatus,
     power: PowerState,
     workloads: Arc<WorkloadHandle>,
@@ -75,7 +75,7 @@ impl Daemon {
         node: NodeId,
         mut config: Config,
         files: FileStatus,
-        operations: OperationClaims,
+        operations: TaskClaims,
         power: PowerState,
         workloads: WorkloadHandle,
     ) -> Self {
@@ -174,7 +174,7 @@ impl Daemon {
         &self.ledger
     }
 
-    pub(crate) fn operations(&self) -> &OperationClaims {
+    pub(crate) fn operations(&self) -> &TaskClaims {
         &self.operations
     }
 
@@ -203,7 +203,7 @@ impl Daemon {
     }
 
     /// The applied files that other nodes still have to get, as tasks.
-    pub(crate) fn deliveries(&self) -> Vec<Operation> {
+    pub(crate) fn deliveries(&self) -> Vec<TaskRecord> {
         let delivery = |id| {
             self.ledger
                 .delivery(self.name(), (id, &self.config.node(id)?.name))

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use replicator::types::NodeId;
 use ring::digest::SHA256;
-use twinblk_api::{ErrorReport, FileState, Operation, OperationKind, OperationState};
+use twinblk_api::{ErrorReport, FileState, TaskKind, TaskRecord, TaskState};
 
 use twinblk_os::guarded::Guarded;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
@@ -132,16 +132,16 @@ impl FileLedger {
     }
 
     /// The delivery from `own` that `other` waits for, as `tasks` shows it. It has no command: it needs no operator.
-    pub(super) fn delivery(&self, own: &str, (other, name): (NodeId, &str)) -> Option<Operation> {
+    pub(super) fn delivery(&self, own: &str, (other, name): (NodeId, &str)) -> Option<TaskRecord> {
         let files = match &self.owed(other)[..] {
             [] => return None,
             [file] => file.clone(),
             all => format!("{} files", all.len()),
         };
-        let mut task = Operation::new(OperationKind::Apply, "");
+        let mut task = TaskRecord::new(TaskKind::Apply, "");
         task.id = digest(Some(&format!("{own} {name}")))[..8].to_owned();
         (task.node, task.subject) = (own.to_owned(), name.to_owned());
-        task.state = OperationState::Interrupted;
+        task.state = TaskState::Interrupted;
         let written = std::fs::metadata(self.state_dir.join(NAME));
         task.started_unix_millis =
             written.map_or(0, |it| it.mtime().unsigned_abs().saturating_mul(1000));

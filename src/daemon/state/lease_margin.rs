@@ -71,8 +71,8 @@ impl LeaseMargin {
             self.newest = until;
             let gap = until.since(before);
             self.gaps.get_or_insert_default().note(gap);
-            let patience = timing.suspicion * (100 - NARROW_PERCENT) / 100;
-            self.narrow += u64::from(gap > patience);
+            let timeout = timing.suspicion * (100 - NARROW_PERCENT) / 100;
+            self.narrow += u64::from(gap > timeout);
         }
     }
 
@@ -107,25 +107,25 @@ impl LeaseMargin {
             narrow: self.narrow,
             suggested: self.longest_gap().map(|gap| {
                 let longest = timing.lease.saturating_sub(least.unwrap_or_default());
-                let patience = match returned {
+                let timeout = match returned {
                     true => timing.suspicion,
                     false => Duration::ZERO,
                 };
-                let found = suggested(gap, longest, patience, &timing);
+                let found = suggested(gap, longest, timeout, &timing);
                 found.word().to_owned()
             }),
         })
     }
 }
 
-/// The fastest profile that tolerates `patience`, twice the delay of the slowest 1 in 10,000 answers, and the
+/// The fastest profile that tolerates `timeout`, twice the delay of the slowest 1 in 10,000 answers, and the
 /// longest delay of the last day. Delays were measured under `now`.
-fn suggested(gap: Duration, longest: Duration, patience: Duration, now: &Timing) -> TimingProfile {
+fn suggested(gap: Duration, longest: Duration, timeout: Duration, now: &Timing) -> TimingProfile {
     let late = gap.saturating_sub(now.beacon) * 2;
     let late = late.max(longest.saturating_sub(now.beacon));
     let bears = |it: &TimingProfile| {
         let timing = timing(*it);
-        timing.beacon + late <= timing.suspicion && patience <= timing.suspicion
+        timing.beacon + late <= timing.suspicion && timeout <= timing.suspicion
     };
     let found = PROFILES.into_iter().find(bears);
     found.unwrap_or(TimingProfile::Relaxed)

@@ -9,7 +9,7 @@ use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
 use twinblk_api::{PowerReport, RunIntent, StopLeftovers, StopPhase};
 
-use super::board::{Board, BoardState, Publisher, Step, subject};
+use super::board::{BoardState, Publisher, Step, subject};
 use super::daemon::Daemon;
 use twinblk_os::guarded::Guarded;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};

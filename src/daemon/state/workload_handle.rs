@@ -79,7 +79,8 @@ impl Stops {
     }
 
     fn show(self, guest: &mut GuestBoard) {
-        (guest.stop, guest.stoppers, guest.wish) = (self.stop, self.holders, self.serial);
+        (guest.stop, guest.stoppers, guest.stop_request_id) =
+            (self.stop, self.holders, self.serial);
     }
 }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use twinblk_api::{
-    BackgroundRequest, Code, ErrorReport, OperationList, OperationRequest, PowerAction,
-    PowerRequest, Reply, Request, Verb,
+    BackgroundRequest, Code, ErrorReport, PowerAction, PowerRequest, Reply, Request, TaskList,
+    TaskRequest, Verb,
 };
 
 use super::DEADLINE;
@@ -49,16 +49,14 @@ pub(super) fn parse(line: &str) -> Request {
             dry_run,
         }),
         ["cluster", "start"] => Verb::Power(PowerRequest::ClusterStart { dry_run }),
-        ["tasks"] => tasks(OperationRequest::Refresh),
-        ["tasks", "--abandon", id] => tasks(OperationRequest::Abandon {
+        ["tasks"] => tasks(TaskRequest::Refresh),
+        ["tasks", "--abandon", id] => tasks(TaskRequest::Abandon {
             id: id.to_owned(),
             dry_run,
         }),
         ["tasks", "--cancel", id] => {
             let id = id.to_owned();
-            tasks(OperationRequest::Background(BackgroundRequest::Cancel {
-                id,
-            }))
+            tasks(TaskRequest::Background(BackgroundRequest::Cancel { id }))
         }
         ["node", "evacuate"] => Verb::NodeEvacuate,
         ["status"] => Verb::Status { resource: None },
@@ -171,7 +169,7 @@ impl Answer {
 
     /// A request about tasks has succeeded.
     #[track_caller]
-    pub(crate) fn assert_accepted(self) -> OperationList {
+    pub(crate) fn assert_accepted(self) -> TaskList {
         match self.0 {
             Reply::Operations(list) => *list,
             reply => panic!("expected a list of tasks, got {reply:?}"),

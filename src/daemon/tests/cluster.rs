@@ -16,13 +16,13 @@ use super::controller::Controllers;
 use super::network::{self, Network};
 use super::shard::Shard;
 use super::supervisor::Supervisor;
-use crate::operations::ENTRY_POINTS;
 use crate::rpc::dispatch::Dispatcher;
 use crate::rpc::resource_verbs;
 use crate::runtime::args::Flags;
 use crate::runtime::handles::Handles;
 use crate::state::power::recall_intents;
-use crate::{Program, operations};
+use crate::tasks::ENTRY_POINTS;
+use crate::{Program, tasks};
 use twinblk_host::config::{Config, FileKind, MigrationConfig, SourceFile, parse};
 use twinblk_os::listeners::KeptListeners;
 use twinblk_os::polling::poll_until;
@@ -204,7 +204,7 @@ impl Cluster {
         let daemon = &handles.daemon;
         recall_intents(daemon);
         for resource in &self.config.resources {
-            operations::enforce(daemon, &handles.shards, &resource.name);
+            tasks::enforce(daemon, &handles.shards, &resource.name);
         }
         Node {
             dispatcher: Arc::new(

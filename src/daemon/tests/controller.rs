@@ -13,7 +13,7 @@ use crate::report::status::tests::{known_to_the_controller, view};
 use twinblk_host::config::Config;
 use twinblk_policy::guests::PrimaryChange;
 use twinblk_quorum::controller::{
-    Blocker, Controller, Done, EngineReport, Input, NodeSnapshot, Order, OrderId, OrderRefusal,
+    Blocker, Command, Controller, Done, EngineReport, Input, NodeSnapshot, OrderId, OrderRefusal,
     PeerClaim, ResourceSnapshot, VoterSnapshot, Why,
 };
 
@@ -108,23 +108,23 @@ impl Controllers {
         replies
     }
 
-    fn commit(&mut self, node: NodeId, resource: ResourceId, order: Order) -> OrderResult {
+    fn commit(&mut self, node: NodeId, resource: ResourceId, order: Command) -> OrderResult {
         let serves = self.serves(node, resource);
         let placement = self.resources.get_mut(&resource).unwrap();
         let before = placement.view.number;
         match (order, serves, self.move_blocker) {
-            (Order::Move, _, Some(blocker)) => {
+            (Command::Move, _, Some(blocker)) => {
                 return Err(OrderRefusal::Blocked {
                     blockers: vec![blocker],
                     waited: Duration::ZERO,
                 });
             }
-            (Order::Move, true, None) => placement.promote(node.peer(), PrimaryChange::Planned),
-            (Order::Move, false, None) if !placement.view.held => {}
-            (Order::Primary, false, _) if placement.view.held => {
+            (Command::Move, true, None) => placement.promote(node.peer(), PrimaryChange::Planned),
+            (Command::Move, false, None) if !placement.view.held => {}
+            (Command::Primary, false, _) if placement.view.held => {
                 placement.promote(node, PrimaryChange::Planned);
             }
-            (Order::Secondary, true, _) => {
+            (Command::Secondary, true, _) => {
                 placement.view.number.0 += 1;
                 placement.view.held = true;
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use replicator::engine::AdminRequest;
 use replicator::types::{AddId, Instant, NodeId, ReplicaId, ResourceId, ViewNumber};
 use twinblk_api::{
-    Code, Operation, OperationKind, OperationRequest, PowerRequest, Reply, Request, Undo, Verb,
+    Code, PowerRequest, Reply, Request, TaskKind, TaskRecord, TaskRequest, Undo, Verb,
 };
 
 use super::client::{Answer, Pending, parse};
@@ -21,12 +21,12 @@ use crate::commands::local::Local;
 use crate::monitors::peer_sync::{PeerSync, Records};
 use crate::monitors::placement::PlacementMonitor;
 use crate::monitors::scheduler::{self, Monitor};
-use crate::operations::stalls::StallWatch;
-use crate::operations::{reconcile, undo};
 use crate::peer::relay::PeerClient;
 use crate::runtime::handles::Handles;
 use crate::state::daemon::Daemon;
 use crate::state::passage::Way;
+use crate::tasks::stalls::StallWatch;
+use crate::tasks::{reconcile, undo};
 use twinblk_host::config::MigrationConfig;
 use twinblk_net::request::Asker;
 use twinblk_policy::guests::Stop;
@@ -94,13 +94,13 @@ impl Host {
     }
 
     /// A process that has not asked for the admission of its task yet.
-    pub(crate) fn task(&self, kind: OperationKind, resource: &str) -> Task<'_> {
+    pub(crate) fn task(&self, kind: TaskKind, resource: &str) -> Task<'_> {
         Task::new(self, kind, resource)
     }
 
     /// A process whose task runs.
     #[track_caller]
-    pub(crate) fn begin(&self, kind: OperationKind, resource: &str) -> Task<'_> {
+    pub(crate) fn begin(&self, kind: TaskKind, resource: &str) -> Task<'_> {
         let task = self.task(kind, resource);
         task.try_begin().assert_accepted();
         task
@@ -342,8 +342,8 @@ impl Host {
     }
 
     /// The task records that this host has, without asking the other one.
-    pub(crate) fn records(&self) -> Vec<Operation> {
-        let request = OperationRequest::List;
+    pub(crate) fn records(&self) -> Vec<TaskRecord> {
+        let request = TaskRequest::List;
         let answer = self.call(Verb::Operation { request }, None);
         answer.assert_accepted().operations
     }
@@ -373,7 +373,7 @@ impl Host {
     }
 }
 
-fn summary(task: &Operation) -> String {
+fn summary(task: &TaskRecord) -> String {
     let (kind, state) = (task.kind.word(), task.state.word());
     format!("{kind} {} on {}: {state}", task.resource, task.node)
 }

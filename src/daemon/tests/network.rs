@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::{io, thread};
 
 use replicator::protocol::{ForwardPreamble, RelayPreamble};
-use twinblk_api::{Code, ErrorReport, Reply, Request, Verb};
+use twinblk_api::{Code, Reply, Request, Verb};
 
 use super::cluster::Shared;
 use crate::peer::relay::PeerClient;

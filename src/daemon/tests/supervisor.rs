@@ -14,8 +14,8 @@ use crate::workloads::exit_log::{ExitLog, restart_of};
 use crate::workloads::hypervisor::machine_settings::settings_of;
 use twinblk_policy::guests::condition::DomainStatus;
 use twinblk_policy::guests::{
-    self, ActivationFacts, DomainState, Ended, Fault, GuestSettings, GuestTiming, Order, OrderId,
-    PauseReason, ProcessId, ResourceRole, Seen, Shortage, State, Stop,
+    self, ActivationFacts, DomainState, Ended, Fault, GuestAction, GuestSettings, GuestTiming,
+    OrderId, PauseReason, ProcessId, ResourceRole, Seen, Shortage, State, Stop,
 };
 use twinblk_quorum::controller::Timing;
 
@@ -199,7 +199,7 @@ impl Supervisor {
         }
     }
 
-    fn perform(&mut self, mut orders: Vec<(OrderId, Order)>, mut note: impl FnMut(&str)) {
+    fn perform(&mut self, mut orders: Vec<(OrderId, GuestAction)>, mut note: impl FnMut(&str)) {
         for _ in 0..ORDERS_MAX {
             if let Some(process) = self.machine.process()
                 && self.hypervisor.process != Some(process)
@@ -272,35 +272,35 @@ fn role(board: &BoardState, node: NodeId) -> ResourceRole {
 }
 
 impl Hypervisor {
-    fn perform(&mut self, order: Order, note: &mut impl FnMut(&str)) -> Result<(), Fault> {
+    fn perform(&mut self, order: GuestAction, note: &mut impl FnMut(&str)) -> Result<(), Fault> {
         match order {
-            Order::Create => {
+            GuestAction::Create => {
                 note("start");
                 return self.create();
             }
-            Order::Resume if self.domain == DomainStatus::CRASHED => {
+            GuestAction::Resume if self.domain == DomainStatus::CRASHED => {
                 return Err(Fault::Said("it has crashed".to_owned()));
             }
-            Order::Resume => self.domain = DomainState::Running.into(),
-            Order::Shutdown => {
+            GuestAction::Resume => self.domain = DomainState::Running.into(),
+            GuestAction::Shutdown => {
                 note("shut down");
                 if self.guest_runs_and_listens() {
                     self.end(Ended::ByHand);
                 }
             }
-            Order::Destroy => {
+            GuestAction::Destroy => {
                 note("destroy");
                 self.end(Ended::ByOthers);
             }
-            Order::Kill(_) => {
+            GuestAction::Kill(_) => {
                 note("kill");
                 self.end(Ended::Crashed);
             }
-            Order::Inspect if self.condition == Guest::CannotBeInspected => {
+            GuestAction::Inspect if self.condition == Guest::CannotBeInspected => {
                 return Err(Fault::TimedOut);
             }
-            Order::Look | Order::Glance | Order::Inspect => {}
-            Order::Guard(_) | Order::Freeze(_) | Order::Thaw(_) => {}
+            GuestAction::Look | GuestAction::Glance | GuestAction::Inspect => {}
+            GuestAction::Guard(_) | GuestAction::Freeze(_) | GuestAction::Thaw(_) => {}
         }
         Ok(())
     }

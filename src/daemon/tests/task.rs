@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 
 use nix::fcntl::{Flock, FlockArg};
 use twinblk_api::{
-    OPERATION_LOCKS, Operation, OperationChange, OperationKind, OperationRequest, OperationState,
-    Request, Verb,
+    OPERATION_LOCKS, Request, TaskChange, TaskKind, TaskRecord, TaskRequest, TaskState, Verb,
 };
 
 use super::client::{Answer, Pending, parse};
@@ -25,13 +24,13 @@ pub(crate) struct Task<'a> {
     host: &'a Host,
     pid: i32,
     /// The record that the process asks for.
-    pub(crate) record: Operation,
+    pub(crate) record: TaskRecord,
     _lock: Flock<File>,
 }
 
 impl<'a> Task<'a> {
-    pub(super) fn new(host: &'a Host, kind: OperationKind, resource: &str) -> Self {
-        let (pid, mut record) = (new_pid(), Operation::new(kind, resource));
+    pub(super) fn new(host: &'a Host, kind: TaskKind, resource: &str) -> Self {
+        let (pid, mut record) = (new_pid(), TaskRecord::new(kind, resource));
         record.id = format!("{pid:08x}");
         record.command = vec![record.kind.word().to_owned(), resource.to_owned()];
         let file = File::create(host.run_dir().join(OPERATION_LOCKS).join(&record.id));
@@ -58,8 +57,8 @@ impl<'a> Task<'a> {
         self.request_admission(false, DEADLINE.as_secs() * 1000)
     }
 
-    pub(crate) fn try_update(&self, change: OperationChange) -> Answer {
-        let request = OperationRequest::Update {
+    pub(crate) fn try_update(&self, change: TaskChange) -> Answer {
+        let request = TaskRequest::Update {
             id: self.record.id.clone(),
             changes: vec![change],
         };
@@ -68,7 +67,7 @@ impl<'a> Task<'a> {
     }
 
     #[track_caller]
-    pub(crate) fn update(&self, change: OperationChange) {
+    pub(crate) fn update(&self, change: TaskChange) {
         self.try_update(change).assert_accepted();
     }
 
@@ -89,7 +88,7 @@ impl<'a> Task<'a> {
 
     #[track_caller]
     pub(crate) fn finish(self) {
-        self.update(OperationChange::End(OperationState::Done, None));
+        self.update(TaskChange::End(TaskState::Done, None));
     }
 
     /// The process dies without a word to the daemon. Returns the id of its task.
@@ -99,7 +98,7 @@ impl<'a> Task<'a> {
 
     fn request_admission(&self, dry_run: bool, timeout_ms: u64) -> Pending {
         let operation = Box::new(self.record.clone());
-        let request = OperationRequest::Begin { operation, dry_run };
+        let request = TaskRequest::Begin { operation, dry_run };
         let mut call = Request::new(Verb::Operation { request }, None);
         call.timeout_ms = Some(timeout_ms);
         self.host.send(self.pid, &call)

@@ -19,7 +19,7 @@ use super::memory::SharedRoom;
 use super::process::{Mark, hold};
 use super::stopped::Stopped;
 use super::supervisor::Finished;
-use super::watchdog::{Ward, Warden};
+use super::watchdog::{Registration, Warden};
 use super::{freeze_obstacle, tracer};
 use crate::state::guardian_links::{GuardLinks, guests_in, socket_of};
 use crate::state::newer_there::NewerThere;
@@ -30,7 +30,8 @@ use twinblk_policy::guests::condition::{Condition, DomainStatus};
 use twinblk_policy::guests::definition::{Build, build_of, has_huge_pages, preserves_crash};
 use twinblk_policy::guests::freeze::FreezeObstacle;
 use twinblk_policy::guests::{
-    Bound, DomainState, Ended, Fault, Order, OrderId, PauseReason, ProcessId, Seen, definition,
+    Bound, DomainState, Ended, Fault, GuestAction, OrderId, PauseReason, ProcessId, Seen,
+    definition,
 };
 
 /// A guest's state machine has at most one job under way.
@@ -41,7 +42,7 @@ const JOBS_MAX: usize = 1;
 const INSPECT_EVERY: Duration = Duration::from_secs(60);
 
 /// An order for a driver.
-pub(super) type Job = (OrderId, Order);
+pub(super) type Job = (OrderId, GuestAction);
 
 /// One guest as its driver knows it.
 pub(super) struct Driver {
@@ -102,7 +103,7 @@ impl Driver {
     fn run(mut self, jobs: &Receiver<Job>) {
         while let Ok((id, order)) = jobs.recv() {
             let result = self.contained(|it| it.carry_out(order));
-            let looked = self.contained(|it| Ok(it.look(order == Order::Glance)));
+            let looked = self.contained(|it| Ok(it.look(order == GuestAction::Glance)));
             let (process, seen) = looked.unwrap_or_else(|fault| self.look_at_process(fault));
             let freeze_obstacle = match &self.inspection {
                 Some(known) if known.of == seen.process => known.freeze_obstacle.clone(),
@@ -145,35 +146,37 @@ impl Driver {
         })
     }
 
-    fn carry_out(&mut self, order: Order) -> Result<(), Fault> {
+    fn carry_out(&mut self, order: GuestAction) -> Result<(), Fault> {
         match order {
-            Order::Look | Order::Glance => Ok(()),
-            Order::Inspect => {
+            GuestAction::Look | GuestAction::Glance => Ok(()),
+            GuestAction::Inspect => {
                 let process = self.mark.find().ok().flatten();
                 self.inspect(process.map(|(id, _)| id)).map(drop)
             }
-            Order::Create => match self.other_guest() {
+            GuestAction::Create => match self.other_guest() {
                 Some(other) => Err(Fault::OtherGuest(other.pid)),
                 None => self.create(),
             },
-            Order::Guard(process) => {
+            GuestAction::Guard(process) => {
                 self.stopped.forget();
                 self.guard(process)
             }
-            Order::Resume | Order::Shutdown if self.mark.is_stopped() => {
+            GuestAction::Resume | GuestAction::Shutdown if self.mark.is_stopped() => {
                 Err(Fault::Said("its QEMU is stopped by SIGSTOP".to_owned()))
             }
-            Order::Resume if self.condition == Some(Condition::Suspended) => self.hypervisor.wake(),
-            Order::Resume => self.hypervisor.resume(),
-            Order::Shutdown => {
+            GuestAction::Resume if self.condition == Some(Condition::Suspended) => {
+                self.hypervisor.wake()
+            }
+            GuestAction::Resume => self.hypervisor.resume(),
+            GuestAction::Shutdown => {
                 self.stopped.note();
                 self.hypervisor.shutdown()
             }
-            Order::Destroy => {
+            GuestAction::Destroy => {
                 self.stopped.note();
                 self.hypervisor.destroy()
             }
-            Order::Freeze(_) | Order::Thaw(_) | Order::Kill(_) => {
+            GuestAction::Freeze(_) | GuestAction::Thaw(_) | GuestAction::Kill(_) => {
                 unreachable!("signals are not sent by the driver")
             }
         }
@@ -433,7 +436,7 @@ impl Driver {
         let Some(until) = self.links.until() else {
             return Ok(());
         };
-        let ward = Ward {
+        let registration = Registration {
             resource: self.id,
             name: self.resource.clone(),
             process,
@@ -442,7 +445,7 @@ impl Driver {
                 kill_after: self.kill_after,
             },
         };
-        let guarded = self.warden.guard(&ward, || self.links.until());
+        let guarded = self.warden.guard(&registration, || self.links.until());
         guarded.map_err(Fault::NoGuardian)
     }
 
@@ -589,11 +592,11 @@ mod tests {
         let newer = Fault::NewerThere(place.clone());
         driver.newer.note("vm-web", Some(place.clone()));
         assert_eq!(driver.look(false).1.astray, Some(newer.clone()));
-        assert_eq!(driver.carry_out(Order::Create), Err(newer));
+        assert_eq!(driver.carry_out(GuestAction::Create), Err(newer));
         assert_eq!(made.load(Ordering::Relaxed), 0);
         driver.newer.note("vm-web", None);
         assert_eq!(driver.look(false).1.astray, None);
-        assert_eq!(driver.carry_out(Order::Create), Ok(()));
+        assert_eq!(driver.carry_out(GuestAction::Create), Ok(()));
 
         // Somebody starts it all the same. That decides, if this node serves the volume.
         driver.newer.note("vm-web", Some(place));
@@ -613,8 +616,8 @@ mod tests {
         let answers = Arc::clone(&driver.answers);
         let jobs = driver.start().unwrap();
         // The driver sends no signals: this order stands for any bug.
-        let bug = Order::Freeze(ProcessId { pid: 1, start: 0 });
-        for (nr, job, fails) in [(0, bug, true), (1, Order::Look, false)] {
+        let bug = GuestAction::Freeze(ProcessId { pid: 1, start: 0 });
+        for (nr, job, fails) in [(0, bug, true), (1, GuestAction::Look, false)] {
             jobs.send((OrderId(nr), job)).unwrap();
             let deadline = clock::now().plus(Duration::from_secs(60));
             let answer = loop {
@@ -665,12 +668,12 @@ mod tests {
         let start = start_of(pid).unwrap();
         let guest = ProcessId { pid, start };
         fs::write(socket_of(&dir, "vm-web", guest, KILL_AFTER), "its guardian").unwrap();
-        let refused = driver.carry_out(Order::Create);
+        let refused = driver.carry_out(GuestAction::Create);
         assert_eq!(refused, Err(Fault::OtherGuest(pid)));
         assert_eq!(made.load(Ordering::Relaxed), 0);
         web.kill().unwrap();
         web.wait().unwrap();
-        assert_eq!(driver.carry_out(Order::Create), Ok(()));
+        assert_eq!(driver.carry_out(GuestAction::Create), Ok(()));
         assert_eq!(made.load(Ordering::Relaxed), 1);
     }
 }

@@ -45,7 +45,7 @@ use twinblk_os::subprocess::name_process;
 use twinblk_os::threads::{WAITER_STACK_LEN, spawn_named};
 use twinblk_policy::guests::ProcessId;
 use twinblk_policy::guests::exit::Kill;
-use twinblk_policy::guests::freeze::{FreezeGuard, Verdict};
+use twinblk_policy::guests::freeze::{FreezeGuard, GuardianAction};
 
 /// First argument with which the daemon's program runs as a guardian.
 pub(crate) const GUARDIAN: &str = "--guardian";
@@ -54,7 +54,7 @@ pub(crate) const GUARDIAN: &str = "--guardian";
 const READY: &str = "guards";
 
 /// How long a guardian may take to start.
-pub(super) const START_PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a guardian waits for the daemon's next word before it kills, if it starts late or may have missed messages.
 /// Meanwhile its guest is frozen. A daemon that works extends leases at least twice a second, and repeats as soon what
@@ -104,7 +104,7 @@ pub(super) fn start(charge: &Charge) -> Result<(), StartError> {
         // In its own process group, signals to the daemon's group do not reach it.
         .process_group(0)
         .spawn()?;
-    if let Err(error) = await_greeting(&mut child, READY, START_PATIENCE) {
+    if let Err(error) = await_greeting(&mut child, READY, START_TIMEOUT) {
         child.kill().ok();
         child.wait().ok();
         return Err(StartError::NotReady(error));
@@ -225,8 +225,8 @@ fn guard(charge: &Charge) -> io::Result<()> {
             }
         }
         let check = tracer.check_interval().filter(|_| !guardian.killed);
-        let patience = guardian.patience(now).min(check.unwrap_or(LOOK_EVERY));
-        if guardian.released || wait(&socket, &guest, now.plus(patience)) {
+        let timeout = guardian.timeout(now).min(check.unwrap_or(LOOK_EVERY));
+        if guardian.released || wait(&socket, &guest, now.plus(timeout)) {
             fs::remove_file(&charge.socket).ok();
             freezer.finish();
             if !guardian.lease.is_freezing() {
@@ -319,9 +319,9 @@ impl Guardian {
         let slept = self.suspend.look(suspended).is_some();
         let is_spared = self.spared_until.is_some_and(|until| now < until);
         match self.lease.verdict(now, self.is_confirmed) {
-            Verdict::Kill(kill) if !is_spared => Some(kill),
+            GuardianAction::Kill(kill) if !is_spared => Some(kill),
             // It may have been replaced, and nobody is left to find that out.
-            Verdict::Freeze if self.released => Some(Kill::LeaseOver),
+            GuardianAction::Freeze if self.released => Some(Kill::LeaseOver),
             _ if self.lease.until() == Instant::NEVER => None,
             _ => (self.killed || slept).then_some(Kill::Suspended),
         }
@@ -341,7 +341,7 @@ impl Guardian {
         (self.frozen.replace(freezes) != Some(freezes)).then_some(signal)
     }
 
-    fn patience(&self, now: Instant) -> Duration {
+    fn timeout(&self, now: Instant) -> Duration {
         let spared = self.spared_until.filter(|until| now < *until);
         let next = earliest(self.lease.next_deadline(now), spared);
         next.map_or(LOOK_EVERY, |at| at.since(now).min(LOOK_EVERY))
@@ -377,7 +377,7 @@ mod tests {
         let mut guardian = guardian(end);
         assert_eq!(guardian.verdict(end, Duration::ZERO), None);
         let late = end.plus(KILL_AFTER);
-        assert!(guardian.patience(end) == KILL_AFTER);
+        assert!(guardian.timeout(end) == KILL_AFTER);
         guardian.lease.renew(late);
         assert_eq!(guardian.verdict(late, Duration::ZERO), None);
         assert!(
@@ -407,7 +407,7 @@ mod tests {
         let mut late = begins(end);
         assert_eq!(late.verdict(end, Duration::ZERO), None);
         assert_eq!(late.freeze_or_thaw(end), Some(Signal::SIGSTOP));
-        assert_eq!(late.patience(end), FIRST_WORD);
+        assert_eq!(late.timeout(end), FIRST_WORD);
         let silent = end.plus(FIRST_WORD);
         assert!(late.verdict(silent, Duration::ZERO).is_some());
 
@@ -453,7 +453,7 @@ mod tests {
             assert_eq!(guardian.verdict(woke, Duration::ZERO), None);
             assert_eq!(guardian.freeze_or_thaw(woke), Some(Signal::SIGSTOP));
             assert_eq!(guardian.freeze_or_thaw(woke), None, "once");
-            assert_eq!(guardian.patience(woke), FIRST_WORD);
+            assert_eq!(guardian.timeout(woke), FIRST_WORD);
             if let Some(until) = next {
                 tell(until);
             }
@@ -478,7 +478,7 @@ mod tests {
         let mut guardian = guardian(until);
         guardian.spared_until = Some(until.plus(FIRST_WORD));
         assert_eq!(guardian.freeze_or_thaw(until), None);
-        assert_eq!(guardian.patience(until), KILL_AFTER);
+        assert_eq!(guardian.timeout(until), KILL_AFTER);
         let end = until.plus(KILL_AFTER);
         assert_eq!(guardian.verdict(end, Duration::ZERO), None);
         assert_eq!(guardian.freeze_or_thaw(end), Some(Signal::SIGSTOP));

@@ -5,7 +5,7 @@
 use std::fs;
 
 use nix::unistd::geteuid;
-use twinblk_api::{OperationKind, OperationState};
+use twinblk_api::{TaskKind, TaskState};
 
 use super::hypervisor::domain_files::DomainFiles;
 use super::hypervisor::guest_state::root_of_test;
@@ -51,12 +51,9 @@ pub(crate) fn check_access(
 fn is_being_protected(board: &Board, resource: &str) -> bool {
     let records = board.read(|board| board.operations.records.clone());
     records.iter().any(|record| {
-        record.kind == OperationKind::Protect
+        record.kind == TaskKind::Protect
             && record.resource == resource
-            && matches!(
-                record.state,
-                OperationState::Running | OperationState::Interrupted
-            )
+            && matches!(record.state, TaskState::Running | TaskState::Interrupted)
     })
 }
 

@@ -7,12 +7,12 @@ use twinblk_datapath::snapshot::NbdClient;
 
 /// Remembers the clients of one guest's volume.
 #[derive(Default)]
-pub(super) struct Hands {
+pub(super) struct VolumeClients {
     /// Clients that had the volume while the guest ran: the guest itself, and a backup perhaps.
     beside: Arc<[NbdClient]>,
 }
 
-impl Hands {
+impl VolumeClients {
     /// Whether the process `pid` is among the volume's `clients`, and these have changed since the last
     /// [`Self::look`] at a running guest. The list is replaced with each change.
     pub(super) fn may_have_reconnected(&self, pid: i32, clients: &Arc<[NbdClient]>) -> bool {
@@ -43,14 +43,14 @@ mod tests {
             ..NbdClient::default()
         };
         let (guest, backup, repair) = (client(1), client(2), client(3));
-        let mut hands = Hands::default();
-        assert!(!hands.look(true, &Arc::from([guest, backup.clone()])));
-        assert!(!hands.look(false, &Arc::from([backup.clone()])));
+        let mut volume_clients = VolumeClients::default();
+        assert!(!volume_clients.look(true, &Arc::from([guest, backup.clone()])));
+        assert!(!volume_clients.look(false, &Arc::from([backup.clone()])));
         let late = NbdClient {
             only_reads: true,
             ..NbdClient::default()
         };
-        assert!(!hands.look(false, &Arc::from([backup.clone(), late])));
-        assert!(hands.look(false, &Arc::from([backup, repair])));
+        assert!(!volume_clients.look(false, &Arc::from([backup.clone(), late])));
+        assert!(volume_clients.look(false, &Arc::from([backup, repair])));
     }
 }

@@ -14,7 +14,7 @@ use nix::errno::Errno;
 use replicator::engine::KnownReplicas;
 use replicator::io::disk::disk_error;
 use replicator::io::{BufferPool, Disk, OpenError, clock};
-use replicator::meta::evidence::{Evidence, Verdict};
+use replicator::meta::evidence::{DiskTrust, Evidence};
 use replicator::meta::layout::{BITMAP_OFFSET, SUPERBLOCK_OFFSETS};
 use replicator::meta::recovery::is_one_lost;
 use replicator::meta::superblock::unreadable_page;
@@ -102,7 +102,7 @@ impl Expected {
             let offered = OfferedDisk::new(path, path_of(disk.file()), found.clone());
             let verdict = evidence.examine(&own, &self.row, place, &offered);
             let needed = self.row.mapped_blocks(place, own.size).bytes();
-            if verdict == Verdict::Unreadable && disk.len() >= needed {
+            if verdict == DiskTrust::Unreadable && disk.len() >= needed {
                 // The error may pass, so this attach is repeated.
                 let (path, errno) = (path.clone(), Errno::EIO);
                 return Err(OpenError::Os { path, errno });
@@ -110,15 +110,15 @@ impl Expected {
             let others = paths.iter().filter(|other| *other != path);
             let others = others.chain(self.neighbours.iter().flat_map(|other| &other.disks));
             let rivals = others.filter_map(|other| offered.in_place_of(other));
-            if verdict == Verdict::Trusted
+            if verdict == DiskTrust::Trusted
                 && self.is_copied_to(&own, place)
                 && recorded.is_ambiguous((&own, &self.row, place), &offered, rivals, is_same_boot)
             {
                 ambiguous = Some(path);
             }
             // The stamp explains why the replica's own disk lacks some samples.
-            let is_explained = verdict == Verdict::Related && change != Change::NotSeen;
-            if verdict != Verdict::Trusted && !is_explained && self.is_copied_to(&own, place) {
+            let is_explained = verdict == DiskTrust::Related && change != Change::NotSeen;
+            if verdict != DiskTrust::Trusted && !is_explained && self.is_copied_to(&own, place) {
                 let known = own.devices.get(place).cloned().unwrap_or_default();
                 check_empty(
                     path,
@@ -382,7 +382,7 @@ fn check_empty(
     path: &Path,
     (opened, len): (&Path, ByteLen),
     (expected, found): (&DeviceIdentity, &DeviceIdentity),
-    verdict: Verdict,
+    verdict: DiskTrust,
 ) -> Result<(), OpenError> {
     let failed = |error| OpenError::Os {
         path: path.to_path_buf(),
@@ -390,7 +390,7 @@ fn check_empty(
     };
     let content = match content_of(opened).map_err(failed)? {
         Content::Known(content) => content,
-        _ if verdict == Verdict::Related || is_blank(opened, len).map_err(failed)? => {
+        _ if verdict == DiskTrust::Related || is_blank(opened, len).map_err(failed)? => {
             return Ok(());
         }
         Content::Nothing | Content::Unknown => "data",
@@ -586,9 +586,9 @@ mod tests {
                 fs::write(&disk, [u8::from(!is_blank); 8192]).unwrap();
             }
             let verdict = match is_copy {
-                Some(true) => Verdict::Related,
-                Some(false) => Verdict::Foreign,
-                None => Verdict::Unreadable,
+                Some(true) => DiskTrust::Related,
+                Some(false) => DiskTrust::Foreign,
+                None => DiskTrust::Unreadable,
             };
             let identity = &DeviceIdentity::default();
             check_empty(&disk, (&disk, ByteLen(8192)), (identity, identity), verdict).is_ok()

@@ -13,7 +13,7 @@ use twinblk_os::thin_holes;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 
 /// How long requests wait for a survey, from its beginning. If it takes longer, only later ones gain by it.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a survey that failed, for example because another tool was reading the pool.
 pub(super) const AGAIN_AFTER: Duration = Duration::from_secs(60);
 
@@ -36,7 +36,7 @@ impl Surveyor {
     ) -> Option<(u64, Instant)> {
         match queue.survey(place)? {
             Survey::UnderWay { number, since } => {
-                return Some((number, since.plus(PATIENCE))).filter(|(_, until)| io.now() < *until);
+                return Some((number, since.plus(TIMEOUT))).filter(|(_, until)| io.now() < *until);
             }
             Survey::Due(at) if at <= io.now() => {}
             Survey::Due(_) | Survey::Done => return None,
@@ -64,6 +64,6 @@ impl Surveyor {
             queue.end_survey(survey, None, io.now().plus(AGAIN_AFTER));
             return None;
         }
-        Some((survey, io.now().plus(PATIENCE)))
+        Some((survey, io.now().plus(TIMEOUT)))
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use nbd_frontend::{Access, Export, ExportIndex, ExportList, Refusal};
+use nbd_frontend::{Access, Export, ExportIndex, ExportList, ExportRefusal};
 use replicator::io::Socket;
 use replicator::types::ResourceId;
 use replicator::types::slab::Key;
@@ -151,7 +151,7 @@ impl Catalog {
         &self,
         cx: &Context<'_>,
         client: &Client,
-    ) -> Vec<(ExportIndex, Refusal)> {
+    ) -> Vec<(ExportIndex, ExportRefusal)> {
         let (exports, choice) = self.choice_of(cx, &Who::of(client));
         let now = |old: &Choice| exports.iter().zip(&choice).find(|(_, it)| *it == old);
         let before = client.choice.iter().enumerate();
@@ -162,7 +162,7 @@ impl Catalog {
             let offered = client.session.export(index)?;
             let could_write = offered.access == Access::ReadWrite;
             let only_reads = could_write && export.access == Access::ReadOnly;
-            let only_reads = only_reads.then(|| Refusal::NotNow(ONLY_READS_NOW.to_owned()));
+            let only_reads = only_reads.then(|| ExportRefusal::NotNow(ONLY_READS_NOW.to_owned()));
             Some((index, export.refusal.clone().or(only_reads)?))
         });
         refused.collect()
@@ -174,7 +174,7 @@ impl Catalog {
         cx: &Context<'_>,
         client: &Client,
         info: &ClientInfo,
-    ) -> Vec<(ExportIndex, Refusal)> {
+    ) -> Vec<(ExportIndex, ExportRefusal)> {
         let choice = client.choice.iter().enumerate();
         // This runs for each option of each client, of which there may be thousands after a restart, so exports
         // that are refused already are skipped.
@@ -184,7 +184,7 @@ impl Catalog {
             let index = ExportIndex(index);
             let refusal = match it.shard == cx.io.group().nr() {
                 true => refusal_here(cx, it, client.session.export(index), &info.identity)
-                    .map(Refusal::NotNow),
+                    .map(ExportRefusal::NotNow),
                 false => refusal_in(elsewhere.get_or_insert_with(|| self.shared.offers()), it),
             };
             Some((index, refusal?))
@@ -223,11 +223,11 @@ fn refusal_here(
 }
 
 /// Why what another shard offered before is no longer available; `None` if it is. `offers`: the present ones.
-fn refusal_in(offers: &[(ResourceId, Arc<Offer>)], choice: &Choice) -> Option<Refusal> {
+fn refusal_in(offers: &[(ResourceId, Arc<Offer>)], choice: &Choice) -> Option<ExportRefusal> {
     let mut exports = offers.iter().flat_map(|(_, offer)| &offer.exports);
     match exports.find(|(_, it)| it == choice) {
         Some((export, _)) => export.refusal.clone(),
-        None => Some(Refusal::NotNow(TAKEN_DOWN.to_owned())),
+        None => Some(ExportRefusal::NotNow(TAKEN_DOWN.to_owned())),
     }
 }
 
@@ -275,7 +275,7 @@ mod tests {
             Who::Local { uid: Some(0) },
         ] {
             let (_, refusal) = offered(&who);
-            assert!(matches!(refusal, Some(Refusal::NotAllowed(_))));
+            assert!(matches!(refusal, Some(ExportRefusal::NotAllowed(_))));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The NBD exports of a resource: its volumes, by name.
 
-use nbd_frontend::{Access, Export, Refusal};
+use nbd_frontend::{Access, Export, ExportRefusal};
 use replicator::types::VolumeId;
 use replicator::types::slab::Key;
 
@@ -35,7 +35,7 @@ pub(super) fn exports(
     let (name, row) = (resource.name(), &resource.setup().row);
     let (total, refusal) = (
         resource.engine().offered_blocks(),
-        refusal.map(Refusal::NotNow),
+        refusal.map(ExportRefusal::NotNow),
     );
     let named = |name: &String| format!("{name}{READ_ONLY_SUFFIX}");
     let mut offered = Vec::new();
@@ -52,7 +52,7 @@ pub(super) fn exports(
         let mut read_only = usual.read_only(named(&usual.name), aliases);
         read_only.description.push_str(READ_ONLY);
         if usual.refusal.is_none() && cx.admission.is_mapped(key, place) {
-            usual.refusal = Some(Refusal::NotNow(Denial::Mapped.describe(&usual.name)));
+            usual.refusal = Some(ExportRefusal::NotNow(Denial::Mapped.describe(&usual.name)));
         }
         let choice = Choice {
             shard: cx.io.group().nr(),
@@ -92,7 +92,7 @@ pub(super) fn refuse_held(
     for (export, choice) in offered {
         if export.access == Access::ReadWrite && export.refusal.is_none() {
             let denial = cx.holder(choice.resource, choice.place, newcomer);
-            export.refusal = denial.map(|it| Refusal::NotNow(it.describe(&export.name)));
+            export.refusal = denial.map(|it| ExportRefusal::NotNow(it.describe(&export.name)));
         }
     }
 }
@@ -109,7 +109,7 @@ pub(super) fn restrict<'a>(
                 export.description.push_str(READ_ONLY);
             }
             Ok(_) => {}
-            Err(why) => export.refusal = Some(Refusal::NotAllowed(why.clone())),
+            Err(why) => export.refusal = Some(ExportRefusal::NotAllowed(why.clone())),
         }
     }
 }

@@ -617,7 +617,8 @@ pub(super) fn accept_forwarded(
         version: VersionRange::FORWARD.max,
     };
     // This does not wait: the first bytes of a connection fit its buffer.
-    let sent = forward::be_patient(wire.socket()).and_then(|()| wire.write_all(&reply.encode()));
+    let sent =
+        forward::set_long_timeouts(wire.socket()).and_then(|()| wire.write_all(&reply.encode()));
     let (Ok(()), PreambleStatus::Accepted, Some(key)) = (sent, status, key) else {
         return None;
     };

@@ -30,7 +30,7 @@ use twinblk_os::socket_group;
 
 /// How long clients wait after a restart for this node to serve again, before they are refused. Below one second,
 /// within which every client should have an answer.
-const RETURN_PATIENCE: Duration = Duration::from_millis(900);
+const RETURN_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The socket of a resource that is up.
 struct ResourceSocket {
@@ -90,7 +90,7 @@ impl Listeners {
             shared,
         };
         match is_awaited {
-            true => io.set_timer(io.now().plus(RETURN_PATIENCE), NbdTimer::TcpAccept),
+            true => io.set_timer(io.now().plus(RETURN_TIMEOUT), NbdTimer::TcpAccept),
             false => listeners.arm_tcp_accept(io),
         }
         for InheritedSocket {
@@ -161,7 +161,7 @@ impl Listeners {
                 own,
             });
         }
-        let until = io.now().plus(RETURN_PATIENCE);
+        let until = io.now().plus(RETURN_TIMEOUT);
         let socket = ResourceSocket {
             path,
             listener,
@@ -299,7 +299,7 @@ impl Listeners {
             turning_away: None,
         });
         if awaited {
-            io.set_timer(io.now().plus(RETURN_PATIENCE), NbdTimer::IdleSocket(key));
+            io.set_timer(io.now().plus(RETURN_TIMEOUT), NbdTimer::IdleSocket(key));
         } else {
             self.turn_away(io, key);
         }

@@ -10,7 +10,7 @@
 //!
 //! 1. The newcomer waits a few iterations (*turns*) of the event loop, so that every socket is polled.
 //! 2. The other clients that may have unread data are listed. If there are none, the newcomer is served.
-//! 3. Each of them gets a [`Verdict`], again and again, until none is awaited. A disconnected client is read up to its
+//! 3. Each of them gets a [`EarlierClientAction`], again and again, until none is awaited. A disconnected client is read up to its
 //!    DISC or EOF. It is *cut off* (dropped, with its unread requests) only if `suspend-io` blocks it, if it makes no
 //!    progress for 1 s, or after 10 s in all.
 //!
@@ -71,7 +71,7 @@ struct EarlierClient {
     begun: u64,
 }
 
-/// A snapshot of an [`EarlierClient`], from which its [`Verdict`] follows.
+/// A snapshot of an [`EarlierClient`], from which its [`EarlierClientAction`] follows.
 #[derive(Clone, Copy, Debug)]
 struct ClientProgress {
     /// Its NBD session still accepts requests.
@@ -111,7 +111,7 @@ enum Waited {
 
 /// What to do about one earlier client. Only `Await` keeps the newcomer waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum EarlierClientAction {
     /// The newcomer waits for it.
     Await,
     /// Leave the client alone: it submits no more requests, or it is alive and may write concurrently with the
@@ -124,18 +124,22 @@ enum Verdict {
 }
 
 impl ClientProgress {
-    fn verdict(self, waited: Waited) -> Verdict {
+    fn verdict(self, waited: Waited) -> EarlierClientAction {
         match self.presence {
-            _ if !self.is_served => Verdict::Keep,
-            Presence::Here if !self.may_have_unread_eof => Verdict::Keep,
-            Presence::Here | Presence::Silent if self.is_proven_alive(waited) => Verdict::Keep,
-            Presence::Here if waited == Waited::Briefly => Verdict::Await,
-            Presence::Here => Verdict::Overtake,
-            Presence::Silent | Presence::Gone if self.is_suspended => Verdict::CutOff,
-            Presence::Silent | Presence::Gone if self.is_worth_waiting(waited) => Verdict::Await,
+            _ if !self.is_served => EarlierClientAction::Keep,
+            Presence::Here if !self.may_have_unread_eof => EarlierClientAction::Keep,
+            Presence::Here | Presence::Silent if self.is_proven_alive(waited) => {
+                EarlierClientAction::Keep
+            }
+            Presence::Here if waited == Waited::Briefly => EarlierClientAction::Await,
+            Presence::Here => EarlierClientAction::Overtake,
+            Presence::Silent | Presence::Gone if self.is_suspended => EarlierClientAction::CutOff,
+            Presence::Silent | Presence::Gone if self.is_worth_waiting(waited) => {
+                EarlierClientAction::Await
+            }
             // The client may only be slow to read its replies, or its host may be dead.
-            Presence::Silent if self.replies == Replies::InFlight => Verdict::Overtake,
-            Presence::Silent | Presence::Gone => Verdict::CutOff,
+            Presence::Silent if self.replies == Replies::InFlight => EarlierClientAction::Overtake,
+            Presence::Silent | Presence::Gone => EarlierClientAction::CutOff,
         }
     }
 
@@ -271,11 +275,11 @@ impl Successors {
                 .observe(client, resource, turn, waited)
                 .verdict(waited);
             match verdict {
-                Verdict::Await | Verdict::Keep => {}
-                Verdict::Overtake => client.delivery.note_passed(earlier.begun),
-                Verdict::CutOff => cut_off.push(earlier.client),
+                EarlierClientAction::Await | EarlierClientAction::Keep => {}
+                EarlierClientAction::Overtake => client.delivery.note_passed(earlier.begun),
+                EarlierClientAction::CutOff => cut_off.push(earlier.client),
             }
-            verdict == Verdict::Await
+            verdict == EarlierClientAction::Await
         });
         if entry.awaited.is_empty() {
             return false;
@@ -386,27 +390,39 @@ mod tests {
     fn who_left_is_read_to_the_end_unless_it_gets_nowhere() {
         for presence in [Presence::Gone, Presence::Silent] {
             let left = ClientProgress { presence, ..GONE };
-            assert_eq!(left.verdict(Waited::Briefly), Verdict::Await);
-            assert_eq!(left.verdict(Waited::StallTimeout), Verdict::CutOff);
+            assert_eq!(left.verdict(Waited::Briefly), EarlierClientAction::Await);
+            assert_eq!(
+                left.verdict(Waited::StallTimeout),
+                EarlierClientAction::CutOff
+            );
             let makes_progress = ClientProgress {
                 makes_progress: true,
                 ..left
             };
-            assert_eq!(makes_progress.verdict(Waited::StallTimeout), Verdict::Await);
+            assert_eq!(
+                makes_progress.verdict(Waited::StallTimeout),
+                EarlierClientAction::Await
+            );
             assert_eq!(
                 makes_progress.verdict(Waited::TotalTimeout),
-                Verdict::CutOff
+                EarlierClientAction::CutOff
             );
             let is_suspended = ClientProgress {
                 is_suspended: true,
                 ..makes_progress
             };
-            assert_eq!(is_suspended.verdict(Waited::Briefly), Verdict::CutOff);
+            assert_eq!(
+                is_suspended.verdict(Waited::Briefly),
+                EarlierClientAction::CutOff
+            );
             let at_its_end = ClientProgress {
                 is_served: false,
                 ..is_suspended
             };
-            assert_eq!(at_its_end.verdict(Waited::StallTimeout), Verdict::Keep);
+            assert_eq!(
+                at_its_end.verdict(Waited::StallTimeout),
+                EarlierClientAction::Keep
+            );
         }
     }
 
@@ -418,20 +434,26 @@ mod tests {
             replies: Replies::InFlight,
             ..GONE
         };
-        assert_eq!(reads_late.verdict(Waited::StallTimeout), Verdict::Overtake);
+        assert_eq!(
+            reads_late.verdict(Waited::StallTimeout),
+            EarlierClientAction::Overtake
+        );
         let reads = ClientProgress {
             replies: Replies::Acknowledged,
             ..reads_late
         };
-        assert_eq!(reads.verdict(Waited::Briefly), Verdict::Await);
-        assert_eq!(reads.verdict(Waited::StallTimeout), Verdict::Keep);
+        assert_eq!(reads.verdict(Waited::Briefly), EarlierClientAction::Await);
+        assert_eq!(
+            reads.verdict(Waited::StallTimeout),
+            EarlierClientAction::Keep
+        );
         let gone = ClientProgress {
             replies: Replies::InFlight,
             ..GONE
         };
         assert_eq!(
             gone.verdict(Waited::StallTimeout),
-            Verdict::CutOff,
+            EarlierClientAction::CutOff,
             "refused"
         );
     }
@@ -448,10 +470,10 @@ mod tests {
             ..busy
         };
         for unknown in [busy, is_answered] {
-            assert_eq!(unknown.verdict(Waited::Briefly), Verdict::Await);
+            assert_eq!(unknown.verdict(Waited::Briefly), EarlierClientAction::Await);
             assert_eq!(
                 unknown.verdict(Waited::StallTimeout),
-                Verdict::Overtake,
+                EarlierClientAction::Overtake,
                 "not cut off"
             );
         }
@@ -465,7 +487,7 @@ mod tests {
                 ..busy
             },
         ] {
-            assert_eq!(known.verdict(Waited::Briefly), Verdict::Keep);
+            assert_eq!(known.verdict(Waited::Briefly), EarlierClientAction::Keep);
         }
     }
 }

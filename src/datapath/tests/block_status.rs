@@ -7,7 +7,7 @@ use std::sync::Arc;
 use nbd_frontend::proto::handshake::encode_option;
 
 use super::faulty::Faults;
-use super::rig::{Node, PATIENCE, Register};
+use super::rig::{Node, Register, TIMEOUT};
 use crate::engines;
 use test_common::TestDir;
 
@@ -18,7 +18,7 @@ struct Asker(UnixStream);
 impl Asker {
     fn attach(node: &Node) -> Self {
         let mut stream = UnixStream::connect(node.socket()).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut send = 3u32.to_be_bytes().to_vec();
         send.extend(encode_option(11, &[]));
         send.extend(encode_option(

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
 
-use super::rig::{Node, PATIENCE, backends};
+use super::rig::{Node, TIMEOUT, backends};
 use crate::api::InheritedSocket;
 use test_common::TestDir;
 
@@ -16,7 +16,7 @@ fn who_waits_for_a_resource_that_does_not_come_is_turned_away() {
             let path = dir.join("idle.sock");
             let listener = UnixListener::bind(&path).unwrap();
             let mut client = UnixStream::connect(&path).unwrap();
-            client.set_read_timeout(Some(PATIENCE)).unwrap();
+            client.set_read_timeout(Some(TIMEOUT)).unwrap();
             let inherited = InheritedSocket {
                 path,
                 socket: listener.into(),

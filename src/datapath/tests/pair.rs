@@ -15,7 +15,7 @@ use replicator::types::{AddId, ConnectionState, DiskState, InSync, NodeId, Place
 
 use super::clients::pattern;
 use super::rig::{
-    Guest, MakeBackend, NBD_CONNECTIONS_MAX, Node, PATIENCE, RESOURCE, Register, SIZE, backends,
+    Guest, MakeBackend, NBD_CONNECTIONS_MAX, Node, RESOURCE, Register, SIZE, TIMEOUT, backends,
 };
 use super::tap::Tap;
 use crate::api::ShardCommand;
@@ -105,7 +105,7 @@ impl Pair {
         reason = "the pause between two looks at the disks, which report no change"
     )]
     fn wait_equal(&self) {
-        let deadline = clock::now().plus(PATIENCE);
+        let deadline = clock::now().plus(TIMEOUT);
         while self.a.image() != self.b.image() {
             assert!(clock::now() < deadline, "the replicas stay different");
             std::thread::sleep(Duration::from_millis(10));
@@ -280,7 +280,7 @@ fn a_client_that_the_peer_passes_on_is_cut_off_with_the_session() {
             Wire::Clear(stream),
             ClientKind::Unknown,
         ))));
-        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
         client.read_exact(&mut [0; PREAMBLE_REPLY_LEN]).unwrap();
         let mut guest = Guest::greet(UnixStream::from(OwnedFd::from(client)), "r0").unwrap();
         guest.write(0, &[1; 4096]);
@@ -296,7 +296,7 @@ fn strangers_on_the_data_port_are_shown_out() {
         let mut pair = Pair::start(backend);
         let dial = || {
             let stream = TcpStream::connect(pair.address).unwrap();
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
             stream
         };
         let mut rude = dial();
@@ -368,7 +368,7 @@ fn guests_that_never_read_their_answers_do_not_hold_up_the_peer() {
 /// Asks for zeroes on the condition that they take less time than a write; returns the error of the answer.
 fn ask_for_fast_zeroes(node: &Node) -> u32 {
     let mut stream = UnixStream::connect(node.socket()).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let handshake = b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\x02r0";
     stream.write_all(handshake).unwrap();
     // The greeting, then size and flags of the export.

@@ -33,7 +33,7 @@ use test_common::TestDir;
 use twinblk_net::security::Security;
 
 /// Limit for every wait, far longer than anything here takes.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const SIZE: u64 = 16 << 20;
 pub(super) const NBD_CONNECTIONS_MAX: usize = 8;
 pub(super) const RESOURCE: ResourceId = ResourceId(1);
@@ -378,7 +378,7 @@ impl Node {
 
     /// Waits for an event of the engine; those before it are forgotten.
     pub(super) fn wait_event(&mut self, wanted: impl Fn(&Event) -> bool) -> Event {
-        let deadline = clock::now().plus(PATIENCE);
+        let deadline = clock::now().plus(TIMEOUT);
         loop {
             let event = match (0..self.seen.len()).next() {
                 Some(_) => self.seen.remove(0),
@@ -405,7 +405,7 @@ impl Node {
 
     /// Waits for an event of the shard that is not its engine's.
     pub(super) fn wait_shard_event(&mut self) -> ShardEvent {
-        let deadline = clock::now().plus(PATIENCE);
+        let deadline = clock::now().plus(TIMEOUT);
         loop {
             match self.next_event(deadline) {
                 ShardEvent::Engine { event, .. } => self.seen.push(event),
@@ -416,7 +416,7 @@ impl Node {
 
     /// Waits until the published state is as wanted.
     pub(super) fn wait_state(&mut self, wanted: impl Fn(&ShardSnapshot) -> bool) {
-        let deadline = clock::now().plus(PATIENCE);
+        let deadline = clock::now().plus(TIMEOUT);
         while !self.newest.as_ref().is_some_and(&wanted) {
             let left = deadline.since(clock::now());
             match self.snapshots.recv_timeout(left) {
@@ -550,7 +550,7 @@ impl Guest {
     }
 
     pub(super) fn greet(stream: UnixStream, export: &str) -> Result<Self, ClientError> {
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut guest = Self {
             stream,
             client: Client::new(export, ReplyStyle::Structured),

@@ -14,7 +14,7 @@ use rustls::Connection;
 
 use super::clients::pattern;
 use super::pair::Pair;
-use super::rig::{PATIENCE, backends};
+use super::rig::{TIMEOUT, backends};
 use super::tap::{Tap, play};
 use twinblk_host::config::Tls;
 use twinblk_host::identity::authority::Authority;
@@ -79,7 +79,7 @@ fn a_link_within_tls_is_the_peers_and_nobody_elses() {
     let address = pair.address;
     let dial = || {
         let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream
     };
     let mut clear = dial();
@@ -92,7 +92,7 @@ fn a_link_within_tls_is_the_peers_and_nobody_elses() {
         stream.write_all(&opening().encode()).unwrap();
         assert_eq!(reply(&mut stream).unwrap(), PreambleStatus::Accepted);
         let client = security.peers(NodeId::A).call(NodeId::A.index()).unwrap();
-        let deadline = clock::now().plus(PATIENCE);
+        let deadline = clock::now().plus(TIMEOUT);
         let mut wire = Wire::Clear(stream).secure(Connection::Client(client), deadline)?;
         wire.write_all(&preamble(ResourceId(77)).encode())?;
         reply(&mut wire)

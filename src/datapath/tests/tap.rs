@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use super::rig::PATIENCE;
+use super::rig::TIMEOUT;
 
 /// Listens in the place of a node.
 pub(super) struct Tap {
@@ -76,7 +76,7 @@ impl Tap {
 
     /// Waits until a caller has got the recording, and has closed.
     pub(super) fn wait_played(&self) {
-        self.played.recv_timeout(PATIENCE).expect("no caller came");
+        self.played.recv_timeout(TIMEOUT).expect("no caller came");
     }
 }
 
@@ -119,8 +119,8 @@ impl Way {
 
 /// Sends a recording, and returns what the other end sent until it closed.
 pub(super) fn play(mut stream: TcpStream, recording: &[u8]) -> Vec<u8> {
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.set_write_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.set_write_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(recording).ok();
     let mut answer = Vec::new();
     if let Err(error) = stream.read_to_end(&mut answer) {

@@ -11,7 +11,7 @@ use std::sync::mpsc::sync_channel;
 use nbd_frontend::{ClientCommand, ClientError};
 use replicator::engine::{AdminRequest, Event, HeldReason, Input};
 use replicator::io::Disk;
-use replicator::protocol::Refusal;
+use replicator::protocol::SessionRefusal;
 use replicator::types::{
     BLOCK_LEN, BlockCount, BlockIndex, DiskState, NodeId, Role, VolumeId, VolumeRow,
 };
@@ -19,7 +19,7 @@ use replicator::types::{
 use super::clients::{POLICY, asked, greeted, pattern};
 use super::faulty::Faults;
 use super::pair::Pair;
-use super::rig::{Guest, Node, PATIENCE, RESOURCE, Register, SIZE, backends};
+use super::rig::{Guest, Node, RESOURCE, Register, SIZE, TIMEOUT, backends};
 use crate::api::ShardCommand;
 use crate::{Surroundings, engines};
 use test_common::TestDir;
@@ -127,7 +127,7 @@ fn further_volumes_come_with_a_disk_each_for_whoever_still_waits() {
             begun: Arc::new(AtomicBool::new(given_up)),
             answer,
         });
-        assert_eq!(answered.recv_timeout(PATIENCE), Ok(expected));
+        assert_eq!(answered.recv_timeout(TIMEOUT), Ok(expected));
         let count = if expected { 3 } else { 2 };
         node.wait_state(|state| state.volumes.len() == count);
     }
@@ -146,7 +146,7 @@ fn further_volumes_come_with_a_disk_each_for_whoever_still_waits() {
             begun: Arc::new(AtomicBool::new(false)),
             answer,
         });
-        assert_eq!(answered.recv_timeout(PATIENCE), Ok(expected), "{count}");
+        assert_eq!(answered.recv_timeout(TIMEOUT), Ok(expected), "{count}");
     }
     node.wait_state(|state| state.volumes.len() == 2);
     assert!(Disk::open(&third).is_ok(), "it is free");
@@ -188,7 +188,7 @@ fn a_volume_that_left_is_served_to_nobody_who_was_offered_it() {
         begun: Arc::new(AtomicBool::new(false)),
         answer,
     });
-    assert_eq!(answered.recv_timeout(PATIENCE), Ok(true));
+    assert_eq!(answered.recv_timeout(TIMEOUT), Ok(true));
     assert_eq!(asked(&mut late, GO), (7, POLICY));
 }
 
@@ -203,7 +203,7 @@ fn replicas_with_other_volumes_refuse_each_other() {
             }
         });
         for node in [&mut pair.a, &mut pair.b] {
-            node.wait_engine(|state| state.refused == Some(Refusal::Foreign));
+            node.wait_engine(|state| state.refused == Some(SessionRefusal::Foreign));
         }
     }
 }

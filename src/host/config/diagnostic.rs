@@ -110,7 +110,7 @@ impl From<&Diagnostic> for ErrorReport {
 /// The mistakes and warnings that the two passes have found so far.
 #[derive(Default)]
 pub(super) struct Findings {
-    found: Vec<Finding>,
+    found: Vec<LocatedMessage>,
     /// How many there are, kept or not, by file and by whether they are warnings.
     counts: BTreeMap<(Option<usize>, bool), usize>,
     /// The last one that was not kept.
@@ -137,7 +137,7 @@ pub(super) fn printable(text: &str, chars_max: usize) -> String {
     shown
 }
 
-struct Finding {
+struct LocatedMessage {
     span: Option<Span>,
     diagnostic: Diagnostic,
     /// It is withheld if one of these keys is invalid.
@@ -215,7 +215,7 @@ impl Findings {
         }
         diagnostic.message = printable(&diagnostic.message, MESSAGE_MAX);
         diagnostic.label = printable(&diagnostic.label, MESSAGE_MAX);
-        self.found.push(Finding {
+        self.found.push(LocatedMessage {
             span,
             diagnostic,
             premises: Vec::new(),
@@ -241,13 +241,13 @@ impl Findings {
     /// All findings by file and place, those without a place last, so that the same input gives the same list.
     pub(super) fn into_diagnostics(mut self, files: &[SourceFile]) -> Vec<Diagnostic> {
         let is_consequence =
-            |it: &Finding| it.premises.iter().any(|key| self.invalid.contains(key));
+            |it: &LocatedMessage| it.premises.iter().any(|key| self.invalid.contains(key));
         self.found.retain(|it| !is_consequence(it));
         self.found
             .sort_by_key(|finding| (finding.span.is_none(), finding.span, finding.diagnostic.id));
         let mut diagnostics: Vec<Diagnostic> = Vec::new();
         let mut long_lines = Vec::new();
-        for Finding {
+        for LocatedMessage {
             span,
             mut diagnostic,
             ..

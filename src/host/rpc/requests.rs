@@ -7,10 +7,10 @@ use twinblk_api::{
     ApplyReport, CommandOutput, ConfigChange, ContentQuery, ContentReport, Event, FileState,
     GenerationStep, GuestCheckReport, GuestDescription, GuestPart, GuestStateReport,
     GuestStateStep, HistoryReport, HostReport, HostRequirement, KeptState, Measurement,
-    MigrationSource, NetReport, NodeIntent, NotifyDigest, OperationList, OperationRequest,
-    PartReport, PathProbe, PowerReport, PowerRequest, QuorumReport, ReadinessReport, ReadinessStep,
-    ReplaceStep, ReplicaOrder, Reply, RoomReport, SnapshotReport, SnapshotStep, Status,
-    TestDelivery, Verb, VersionInfo, VolumeUse, VoteTimes, WhatIfReport, WhyReport,
+    MigrationSource, NetReport, NodeIntent, NotifyDigest, PartReport, PathProbe, PowerReport,
+    PowerRequest, QuorumReport, ReadinessReport, ReadinessStep, ReplaceStep, ReplicaOrder, Reply,
+    RoomReport, SnapshotReport, SnapshotStep, Status, TaskList, TaskRequest, TestDelivery, Verb,
+    VersionInfo, VolumeUse, VoteTimes, WhatIfReport, WhyReport,
 };
 
 use super::{Done, Rpc, millis};
@@ -72,8 +72,8 @@ requests! {
     fetch_files() -> Vec<ConfigChange> = Verb::FetchFiles,
         Reply::Adjusted { changes, .. } => changes;
 
-    room(resource: &str, size: Option<u64>, gives_way: bool) -> RoomReport =
-        Verb::Room { resource: resource.into(), size, gives_way },
+    room(resource: &str, size: Option<u64>, allows_overwrite: bool) -> RoomReport =
+        Verb::Room { resource: resource.into(), size, allows_overwrite },
         Reply::Room(report) => report;
     volume_use(resource: &str, volume: u16, may_leave: bool) -> VolumeUse =
         Verb::VolumeUse { resource: resource.into(), volume, may_leave },
@@ -134,10 +134,10 @@ requests! {
         Reply::MigrationSource(source) => *source;
 
     /// For the requests that list or change records.
-    operations(request: OperationRequest) -> OperationList = Verb::Operation { request },
+    operations(request: TaskRequest) -> TaskList = Verb::Operation { request },
         Reply::Operations(list) => *list;
     /// For the requests that return what a worker has printed.
-    command_output(request: OperationRequest) -> CommandOutput = Verb::Operation { request },
+    command_output(request: TaskRequest) -> CommandOutput = Verb::Operation { request },
         Reply::CommandOutput(output) => output;
     /// For [`PowerRequest::Report`] and [`PowerRequest::Refresh`].
     power_report(request: PowerRequest) -> PowerReport = Verb::Power(request),

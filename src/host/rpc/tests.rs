@@ -1,6 +1,6 @@
 //! Tests of replies, errors and timeouts.
 
-use twinblk_api::{GuestStateStep, OperationRequest, PowerRequest};
+use twinblk_api::{GuestStateStep, PowerRequest, TaskRequest};
 
 use super::*;
 use crate::wait::Timeout;
@@ -52,8 +52,8 @@ fn a_request_outlasts_the_one_that_it_causes() {
             describe_guest("web").time(),
         ),
         (
-            operations(OperationRequest::Refresh).time(),
-            operations(OperationRequest::List).time(),
+            operations(TaskRequest::Refresh).time(),
+            operations(TaskRequest::List).time(),
         ),
         (
             power_report(PowerRequest::Refresh).time(),

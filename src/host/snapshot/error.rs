@@ -17,7 +17,10 @@ pub enum SnapshotError {
     #[error("{error}")]
     File { path: String, error: io::Error },
     #[error("{obstacle}")]
-    Refused { disk: String, obstacle: Obstacle },
+    Refused {
+        disk: String,
+        obstacle: SnapshotBlocker,
+    },
     #[error("its path is not that of a logical volume, /dev/VG/LV")]
     NotLogical(PathBuf),
     #[error("only {} are free in its thin pool, and a full pool stops all its volumes", size_text(*free))]
@@ -44,7 +47,7 @@ pub enum SnapshotError {
 
 /// Why a disk cannot have a named snapshot.
 #[derive(Debug, thiserror::Error)]
-pub enum Obstacle {
+pub enum SnapshotBlocker {
     #[error("it is neither a file nor a logical volume like /dev/VG/LV")]
     PlainDevice,
     #[error("its filesystem makes no reflinks: {0}")]
@@ -71,15 +74,15 @@ impl From<SnapshotError> for ErrorReport {
             SnapshotError::Refused { disk, obstacle } => {
                 let refused = |id| report(id, format!("{disk} cannot have a snapshot"));
                 match obstacle {
-                    Obstacle::PlainDevice | Obstacle::NoReflinks(_) => {
+                    SnapshotBlocker::PlainDevice | SnapshotBlocker::NoReflinks(_) => {
                         refused(Code::SnapshotUnsupported)
                     }
-                    Obstacle::FilesystemFull { .. } => {
+                    SnapshotBlocker::FilesystemFull { .. } => {
                         refused(Code::NoRoom).next("free some space there")
                     }
-                    Obstacle::PoolFull { .. } => refused(Code::NoRoom)
+                    SnapshotBlocker::PoolFull { .. } => refused(Code::NoRoom)
                         .next("extend the pool (lvextend), or remove older snapshots"),
-                    Obstacle::Exists(_) => refused(Code::SnapshotExists),
+                    SnapshotBlocker::Exists(_) => refused(Code::SnapshotExists),
                 }
             }
             SnapshotError::NotLogical(disk) => of_lvm(format!("no snapshot of {}", disk.display()))

@@ -12,4 +12,4 @@ pub mod named;
 mod reflink;
 pub mod resync;
 
-pub use self::error::{Obstacle, SnapshotError};
+pub use self::error::{SnapshotBlocker, SnapshotError};

@@ -10,7 +10,7 @@ use twinblk_api::{
     SnapshotInfo, SnapshotKind, SnapshotState, SnapshotVolume, StorageOrder, StorageStep,
 };
 
-use super::{Obstacle, SnapshotError, growth, reflink};
+use super::{SnapshotBlocker, SnapshotError, growth, reflink};
 use crate::files;
 use crate::lvm::report::{Listing, Row, Usage};
 use crate::lvm::{self, LvmError, SnapshotSpace, Volume};
@@ -109,20 +109,24 @@ fn plan(
     let planned = match Volume::of(Path::new(&volume.disk)) {
         _ if disk.is_file() => plan_reflink(volume, &disk, suffix),
         Some(origin) => plan_logical(volume, &origin, suffix, groups.listing(&origin.group)?),
-        None => Err(Obstacle::PlainDevice),
+        None => Err(SnapshotBlocker::PlainDevice),
     };
     let disk = volume.disk.clone();
     planned.map_err(|obstacle| SnapshotError::Refused { disk, obstacle })
 }
 
-fn plan_reflink(volume: &mut SnapshotVolume, disk: &Path, suffix: &str) -> Result<(), Obstacle> {
+fn plan_reflink(
+    volume: &mut SnapshotVolume,
+    disk: &Path,
+    suffix: &str,
+) -> Result<(), SnapshotBlocker> {
     let directory = disk.parent().unwrap_or(disk);
-    files::try_reflink(directory).map_err(Obstacle::NoReflinks)?;
+    files::try_reflink(directory).map_err(SnapshotBlocker::NoReflinks)?;
     (volume.kind, volume.pool) = (SnapshotKind::Reflink, directory.display().to_string());
     volume.path = format!("{}{suffix}", disk.display());
     check_free_space(volume)?;
     match fs::symlink_metadata(&volume.path) {
-        Ok(_) => Err(Obstacle::Exists(volume.path.clone())),
+        Ok(_) => Err(SnapshotBlocker::Exists(volume.path.clone())),
         Err(_) => Ok(()),
     }
 }
@@ -132,8 +136,10 @@ fn plan_logical(
     origin: &Volume,
     suffix: &str,
     listing: &Listing,
-) -> Result<(), Obstacle> {
-    let row = listing.find(&origin.name).ok_or(Obstacle::PlainDevice)?;
+) -> Result<(), SnapshotBlocker> {
+    let row = listing
+        .find(&origin.name)
+        .ok_or(SnapshotBlocker::PlainDevice)?;
     let snapshot = origin.with_suffix(suffix);
     volume.path = format!("/dev/{snapshot}");
     (volume.kind, volume.pool) = match row.thin_pool() {
@@ -144,19 +150,19 @@ fn plan_logical(
         && let Some(percent @ FULL_PERCENT..) = used_percent(listing, row)
     {
         let pool = volume.pool.clone();
-        return Err(Obstacle::PoolFull { pool, percent });
+        return Err(SnapshotBlocker::PoolFull { pool, percent });
     }
     match listing.find(&snapshot.name) {
-        Some(_) => Err(Obstacle::Exists(volume.path.clone())),
+        Some(_) => Err(SnapshotBlocker::Exists(volume.path.clone())),
         None => Ok(()),
     }
 }
 
 /// The filesystem of a reflink needs room for a tenth of the volume to be overwritten.
-fn check_free_space(volume: &SnapshotVolume) -> Result<(), Obstacle> {
+fn check_free_space(volume: &SnapshotVolume) -> Result<(), SnapshotBlocker> {
     let (directory, needed) = (volume.pool.clone(), volume.size_bytes / 10);
     match files::free_bytes(directory.as_ref()) {
-        Ok(free) if free < needed => Err(Obstacle::FilesystemFull { directory, needed }),
+        Ok(free) if free < needed => Err(SnapshotBlocker::FilesystemFull { directory, needed }),
         _ => Ok(()),
     }
 }

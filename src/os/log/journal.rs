@@ -189,8 +189,8 @@ mod tests {
         let dir = TestDir::new("journal");
         let path = dir.join("socket");
         let journald = UnixDatagram::bind(&path).unwrap();
-        let patience = std::time::Duration::from_secs(10);
-        journald.set_read_timeout(Some(patience)).unwrap();
+        let timeout = std::time::Duration::from_secs(10);
+        journald.set_read_timeout(Some(timeout)).unwrap();
         let queue = queue();
         let sink = Sink {
             program: "twinblkd",

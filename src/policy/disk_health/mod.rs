@@ -40,7 +40,7 @@ pub type Speeds = [Option<Speed>; 4];
 
 /// What is wrong with a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum DiskDiagnosis {
     /// Probes fail, the last one with this errno.
     Fails(i32),
     /// A probe has had no answer for this long.
@@ -212,15 +212,15 @@ impl DiskHealth {
     }
 
     /// `None` while the disk is well.
-    pub fn verdict(&self) -> Option<Verdict> {
+    pub fn verdict(&self) -> Option<DiskDiagnosis> {
         if self.failing.is_raised {
-            Some(Verdict::Fails(self.errno))
+            Some(DiskDiagnosis::Fails(self.errno))
         } else if self.silent_windows >= SILENT_WINDOWS {
-            Some(Verdict::Hangs(WINDOW * self.silent_windows))
+            Some(DiskDiagnosis::Hangs(WINDOW * self.silent_windows))
         } else {
             self.slowness
                 .filter(|_| self.slow.is_raised)
-                .map(Verdict::Slow)
+                .map(DiskDiagnosis::Slow)
         }
     }
 }

@@ -221,11 +221,14 @@ fn an_idle_disk_that_hangs_or_fails_is_dead_until_it_answers() {
     let mut disk = Model::new(1);
     disk.millis = [29_000; 4];
     disk.run(25, IDLE, None);
-    assert_eq!(disk.health.verdict(), Some(Verdict::Hangs(5 * WINDOW)));
+    assert_eq!(
+        disk.health.verdict(),
+        Some(DiskDiagnosis::Hangs(5 * WINDOW))
+    );
     assert!(!disk.warns_within(5, IDLE));
     let verdicts = [Err(5), Err(5), Err(5), Ok(()), Ok(()), Ok(())].map(|result| {
         disk.health.note_probe(result);
-        disk.health.verdict() == Some(Verdict::Fails(5))
+        disk.health.verdict() == Some(DiskDiagnosis::Fails(5))
     });
     assert_eq!(verdicts, [false, false, true, true, true, false]);
 }

@@ -49,7 +49,7 @@ impl Unit {
 
 /// The condition of one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Finding<'a> {
+pub enum FileCondition<'a> {
     /// It can be used, or the definition needs none.
     Sound,
     /// It is missing or damaged, and this recorded content replaces it.
@@ -81,19 +81,19 @@ pub fn examine<'a>(
     present: &Unit,
     recorded: &'a Unit,
     template_len: Option<u64>,
-) -> Result<Finding<'a>, Misfit> {
+) -> Result<FileCondition<'a>, Misfit> {
     let (now, then) = (&present.layout, &recorded.layout);
     let (file, known) = (present.whole_file(part), recorded.whole_file(part));
     if known.is_some() && now.uuid != then.uuid {
         return Err(Misfit::OtherUuid(then.uuid.clone()));
     }
     if now.path(part).is_none() {
-        return Ok(Finding::Sound);
+        return Ok(FileCondition::Sound);
     }
     // The path of a TPM tells its version.
     let known = known.filter(|_| part != StatePart::Tpm || now.tpm == then.tpm);
     let Some(known) = known else {
-        return Ok(file.map_or(Finding::Absent, |_| Finding::Sound));
+        return Ok(file.map_or(FileCondition::Absent, |_| FileCondition::Sound));
     };
     let templates = now.template.as_ref().zip(then.template.as_ref());
     if part == StatePart::Nvram && templates.is_some_and(|(now, then)| now != then) {
@@ -103,7 +103,7 @@ pub fn examine<'a>(
         };
         return file
             .filter(fits)
-            .map(|_| Finding::Sound)
+            .map(|_| FileCondition::Sound)
             .ok_or(Misfit::OtherFirmware);
     }
     let is_damaged = |file: &[u8]| {
@@ -117,9 +117,9 @@ pub fn examine<'a>(
         both.is_some_and(|(now, then)| now.platform != then.platform)
     };
     match file.filter(|file| !is_damaged(file)) {
-        None => Ok(Finding::Lost(known)),
+        None => Ok(FileCondition::Lost(known)),
         Some(file) if part == StatePart::Tpm && is_other_tpm(file) => Err(Misfit::OtherTpm),
-        Some(_) => Ok(Finding::Sound),
+        Some(_) => Ok(FileCondition::Sound),
     }
 }
 

@@ -62,19 +62,22 @@ fn a_file_that_is_missing_zeroed_or_cut_anywhere_is_replaced_from_the_record() {
             let present = with(part, file);
             assert_eq!(
                 examine(part, &present, &recorded, None),
-                Ok(Finding::Lost(whole))
+                Ok(FileCondition::Lost(whole))
             );
             assert_eq!(
                 examine(other, &present, &recorded, None),
-                Ok(Finding::Sound)
+                Ok(FileCondition::Sound)
             );
             assert_eq!(continues(&recorded, &present), Fact::No);
         }
         assert_eq!(
             examine(part, &with(part, None), &nothing, None),
-            Ok(Finding::Absent)
+            Ok(FileCondition::Absent)
         );
-        assert_eq!(examine(part, &recorded, &nothing, None), Ok(Finding::Sound));
+        assert_eq!(
+            examine(part, &recorded, &nothing, None),
+            Ok(FileCondition::Sound)
+        );
     }
 }
 
@@ -91,7 +94,7 @@ fn what_a_guest_does_never_blocks_it_and_only_a_reset_ends_its_generation() {
         let present = with(part, Some(file));
         assert_eq!(
             examine(part, &present, &unit(), Some(1)),
-            Ok(Finding::Sound)
+            Ok(FileCondition::Sound)
         );
         assert_eq!(continues(&unit(), &present), wanted, "{present:?}");
     }
@@ -109,11 +112,15 @@ fn parts_of_different_guests_or_firmwares_are_not_combined() {
     );
     let mut present = with(Tpm, None);
     present.layout.tpm = Some("/tpm1.2".to_owned());
-    assert_eq!(check(Tpm, &present, 200), Ok(Finding::Absent));
+    assert_eq!(check(Tpm, &present, 200), Ok(FileCondition::Absent));
     present.layout.tpm = None;
-    assert_eq!(check(Tpm, &present, 200), Ok(Finding::Sound), "removed");
+    assert_eq!(
+        check(Tpm, &present, 200),
+        Ok(FileCondition::Sound),
+        "removed"
+    );
     present.layout.template = Some("/4M".to_owned());
-    assert_eq!(check(Nvram, &present, 200), Ok(Finding::Sound));
+    assert_eq!(check(Nvram, &present, 200), Ok(FileCondition::Sound));
     assert_eq!(check(Nvram, &present, 400), Err(Misfit::OtherFirmware));
     present.nvram = None;
     assert_eq!(check(Nvram, &present, 200), Err(Misfit::OtherFirmware));

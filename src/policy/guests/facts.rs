@@ -2,8 +2,8 @@
 //! of two hosts serves its replicated disks.
 //!
 //! For example, after a failover the daemon passes in [`ResourceRole::Primary`]. The machine reports
-//! [`State::WaitingForFence`] while the old host may still run the guest, and then emits [`Order::Create`],
-//! [`Order::Guard`] and [`Order::Resume`]. The daemon carries out each order, and reports the guest's state afterwards
+//! [`State::WaitingForFence`] while the old host may still run the guest, and then emits [`GuestAction::Create`],
+//! [`GuestAction::Guard`] and [`GuestAction::Resume`]. The daemon carries out each order, and reports the guest's state afterwards
 //! as [`Seen`].
 //!
 //! Terms:
@@ -229,10 +229,10 @@ pub struct OrderId(pub u64);
 /// An action that the state machine asks the daemon to carry out. An order to the hypervisor may take long or hang, and
 /// at most one is in flight. The three signals are sent at once, regardless of that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum GuestAction {
     /// Probe the guest's state.
     Look,
-    /// Like [`Order::Look`], but no decision depends on the answer, and the guest has probably not changed. The
+    /// Like [`GuestAction::Look`], but no decision depends on the answer, and the guest has probably not changed. The
     /// hypervisor's listing of all guests is sufficient.
     Glance,
     /// Probe the state, and also which storage currently backs the guest's disk.
@@ -276,7 +276,7 @@ pub enum Stop {
     KeptOff,
     /// Ask the guest to shut down as configured, but never end it by force, since no operator asked for force.
     /// Automatic moves use this, for example.
-    Wished,
+    Graceful,
     /// Stop the guest by the steps of `on-demote`, including force.
     Asked,
     /// Kill it at once.
@@ -296,7 +296,7 @@ impl Stop {
         let order = [
             Self::Forced,
             Self::Asked,
-            Self::Wished,
+            Self::Graceful,
             Self::KeptOff,
             Self::Migrates,
         ];

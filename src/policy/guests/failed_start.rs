@@ -12,7 +12,7 @@
 //! - It periodically observes the guest on the Primary ([`Attempt`]), and updates the guest's start history on this
 //!   node ([`Trial`]), which is stored across restarts.
 //! - Once the start has been given up, it collects that history, the node's state and the peer's answer ([`PeerSays`])
-//!   in a [`WayBack`]. If [`WayBack::obstacle`] finds no [`Obstacle`], the daemon moves the resource as `twinadm move`
+//!   in a [`WayBack`]. If [`WayBack::obstacle`] finds no [`MoveBackBlocker`], the daemon moves the resource as `twinadm move`
 //!   does, with the same checks.
 //!
 //! Invariant: a resource does not bounce between the nodes for ever. A node that failed to start the guest answers
@@ -131,7 +131,7 @@ pub struct WayBack {
 
 /// The reason why a resource is not moved back to the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Obstacle {
+pub enum MoveBackBlocker {
     /// The failure is unrelated to a move: the resource did not come from the peer, or its guest has run here for
     /// [`SETTLED`] since.
     AtHome,
@@ -156,28 +156,28 @@ pub enum Obstacle {
 impl WayBack {
     /// The reason not to move the resource back; `None` if it should move now. Obstacles that need an operator take
     /// precedence over transient ones.
-    pub fn obstacle(&self) -> Option<Obstacle> {
+    pub fn obstacle(&self) -> Option<MoveBackBlocker> {
         let local = [
-            (!self.came, Obstacle::AtHome),
-            (self.manual, Obstacle::Manual),
-            (self.still, Obstacle::Still),
-            (self.lossy, Obstacle::Lossy),
+            (!self.came, MoveBackBlocker::AtHome),
+            (self.manual, MoveBackBlocker::Manual),
+            (self.still, MoveBackBlocker::Still),
+            (self.lossy, MoveBackBlocker::Lossy),
         ];
         if let Some((_, obstacle)) = local.into_iter().find(|(holds, _)| *holds) {
             return Some(obstacle);
         }
         match &self.peer {
-            PeerSays::CouldNot(why) => Some(Obstacle::CouldNot(why.clone())),
-            PeerSays::Declines(why) => Some(Obstacle::Declined(why.clone())),
-            _ if !self.peer_ready => Some(Obstacle::PeerNotReady),
-            _ if self.paused => Some(Obstacle::Paused),
-            PeerSays::Nothing => Some(Obstacle::Unasked),
+            PeerSays::CouldNot(why) => Some(MoveBackBlocker::CouldNot(why.clone())),
+            PeerSays::Declines(why) => Some(MoveBackBlocker::Declined(why.clone())),
+            _ if !self.peer_ready => Some(MoveBackBlocker::PeerNotReady),
+            _ if self.paused => Some(MoveBackBlocker::Paused),
+            PeerSays::Nothing => Some(MoveBackBlocker::Unasked),
             PeerSays::Takes => None,
         }
     }
 }
 
-impl Obstacle {
+impl MoveBackBlocker {
     /// Whether the obstacle is transient, so that it clears without an operator.
     pub fn passes(&self) -> bool {
         matches!(self, Self::PeerNotReady | Self::Paused | Self::Unasked)
@@ -213,17 +213,17 @@ mod tests {
     }
 
     /// Whether the condition behind `obstacle` is true, regardless of other obstacles.
-    fn holds(way: &WayBack, obstacle: &Obstacle) -> bool {
+    fn holds(way: &WayBack, obstacle: &MoveBackBlocker) -> bool {
         match obstacle {
-            Obstacle::AtHome => !way.came,
-            Obstacle::Manual => way.manual,
-            Obstacle::Still => way.still,
-            Obstacle::Lossy => way.lossy,
-            Obstacle::CouldNot(_) => matches!(way.peer, PeerSays::CouldNot(_)),
-            Obstacle::Declined(_) => matches!(way.peer, PeerSays::Declines(_)),
-            Obstacle::PeerNotReady => !way.peer_ready,
-            Obstacle::Paused => way.paused,
-            Obstacle::Unasked => way.peer == PeerSays::Nothing,
+            MoveBackBlocker::AtHome => !way.came,
+            MoveBackBlocker::Manual => way.manual,
+            MoveBackBlocker::Still => way.still,
+            MoveBackBlocker::Lossy => way.lossy,
+            MoveBackBlocker::CouldNot(_) => matches!(way.peer, PeerSays::CouldNot(_)),
+            MoveBackBlocker::Declined(_) => matches!(way.peer, PeerSays::Declines(_)),
+            MoveBackBlocker::PeerNotReady => !way.peer_ready,
+            MoveBackBlocker::Paused => way.paused,
+            MoveBackBlocker::Unasked => way.peer == PeerSays::Nothing,
         }
     }
 
@@ -231,15 +231,15 @@ mod tests {
     fn exactly_one_input_moves_back_and_each_reported_obstacle_holds() {
         let why = || "no bridge".to_owned();
         let all = [
-            Obstacle::AtHome,
-            Obstacle::Manual,
-            Obstacle::Still,
-            Obstacle::Lossy,
-            Obstacle::CouldNot(why()),
-            Obstacle::Declined(why()),
-            Obstacle::PeerNotReady,
-            Obstacle::Paused,
-            Obstacle::Unasked,
+            MoveBackBlocker::AtHome,
+            MoveBackBlocker::Manual,
+            MoveBackBlocker::Still,
+            MoveBackBlocker::Lossy,
+            MoveBackBlocker::CouldNot(why()),
+            MoveBackBlocker::Declined(why()),
+            MoveBackBlocker::PeerNotReady,
+            MoveBackBlocker::Paused,
+            MoveBackBlocker::Unasked,
         ];
         let mut due = 0;
         for way in all_inputs() {

@@ -32,7 +32,7 @@ pub enum FreezeObstacle {
 
 /// What a guardian has to do with its guest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum GuardianAction {
     /// Let it run.
     Run,
     /// Freeze it, or keep it frozen.
@@ -81,16 +81,16 @@ impl FreezeGuard {
     }
 
     /// What has to be done now. `is_confirmed` says that the guest is known to be frozen.
-    pub fn verdict(&mut self, now: Instant, is_confirmed: bool) -> Verdict {
+    pub fn verdict(&mut self, now: Instant, is_confirmed: bool) -> GuardianAction {
         if self.freeze_at().is_some_and(|at| now >= at) {
             self.frozen_since = Some(self.until);
         }
         let is_spared = is_confirmed && self.is_freezing();
         match self.limit_at() {
-            _ if now >= self.kill_at() && !is_spared => Verdict::Kill(Kill::LeaseOver),
-            Some(at) if now >= at => Verdict::Kill(Kill::FreezeLimit),
-            Some(_) => Verdict::Freeze,
-            None => Verdict::Run,
+            _ if now >= self.kill_at() && !is_spared => GuardianAction::Kill(Kill::LeaseOver),
+            Some(at) if now >= at => GuardianAction::Kill(Kill::FreezeLimit),
+            Some(_) => GuardianAction::Freeze,
+            None => GuardianAction::Run,
         }
     }
 
@@ -131,7 +131,7 @@ impl FreezeGuard {
 mod tests {
     use super::*;
 
-    const LEASE_OVER: Verdict = Verdict::Kill(Kill::LeaseOver);
+    const LEASE_OVER: GuardianAction = GuardianAction::Kill(Kill::LeaseOver);
 
     fn at(millis: u64) -> Instant {
         Instant::ZERO.plus(Duration::from_millis(millis))
@@ -145,14 +145,19 @@ mod tests {
 
     #[test]
     fn only_a_confirmed_freeze_within_its_limit_spares_a_guest() {
-        use Verdict::{Freeze, Run};
+        use GuardianAction::{Freeze, Run};
         for (limit, now, unconfirmed, confirmed) in [
             (60, 1_099, Run, Run),
             (60, 1_100, Freeze, Freeze),
             (60, 1_399, Freeze, Freeze),
             (60, 1_400, LEASE_OVER, Freeze),
             (60, 60_999, LEASE_OVER, Freeze),
-            (60, 61_000, LEASE_OVER, Verdict::Kill(Kill::FreezeLimit)),
+            (
+                60,
+                61_000,
+                LEASE_OVER,
+                GuardianAction::Kill(Kill::FreezeLimit),
+            ),
             (0, 1_399, Run, Run),
             (0, 1_400, LEASE_OVER, LEASE_OVER),
         ] {
@@ -168,9 +173,9 @@ mod tests {
             guard.verdict(at(1_100), false);
             guard.permit(at(5_000));
             guard.renew(until);
-            assert_eq!(guard.verdict(at(5_000), true), Verdict::Freeze);
+            assert_eq!(guard.verdict(at(5_000), true), GuardianAction::Freeze);
             guard.permit(at(5_000));
-            assert_eq!(guard.verdict(at(5_000), true), Verdict::Run);
+            assert_eq!(guard.verdict(at(5_000), true), GuardianAction::Run);
         }
     }
 

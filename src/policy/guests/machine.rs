@@ -43,8 +43,8 @@ use replicator::types::Instant;
 use super::condition::{self, Condition, DomainStatus, Transfer, Treatment, treatment};
 use super::exit::{Kill, Restart};
 use super::facts::{
-    ActivationFacts, Arrival, DomainState, Ended, Fault, Fence, Hold, KillReason, Order, OrderId,
-    PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen, State, Stop, StopStep,
+    ActivationFacts, Arrival, DomainState, Ended, Fault, Fence, GuestAction, Hold, KillReason,
+    OrderId, PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen, State, Stop, StopStep,
 };
 use super::timing::GuestTiming;
 use authority::Authority;
@@ -176,7 +176,7 @@ impl Guest {
         &mut self,
         now: Instant,
         role: ResourceRole,
-        out: &mut Vec<(OrderId, Order)>,
+        out: &mut Vec<(OrderId, GuestAction)>,
     ) {
         self.now = self.now.max(now);
         if let Some(activation) = self.authority.set_role(self.now, role) {
@@ -192,7 +192,7 @@ impl Guest {
         order: OrderId,
         result: Result<(), Fault>,
         seen: Seen,
-        out: &mut Vec<(OrderId, Order)>,
+        out: &mut Vec<(OrderId, GuestAction)>,
     ) {
         self.now = self.now.max(now);
         let Some(finished) = self.orders.finish(order) else {
@@ -204,7 +204,7 @@ impl Guest {
         let runs = self.probe.has_seen_domain() && self.process.as_ref().is_some_and(Process::runs);
         let stays = runs && self.stopping.has_probed() && self.stopping.stop() != Stop::Migrates;
         self.migration.note_probe(order, stays);
-        if finished == Order::Create && result == Err(Fault::TimedOut) {
+        if finished == GuestAction::Create && result == Err(Fault::TimedOut) {
             self.starts.note_create_timeout(self.process.is_some());
         }
         self.note_result(finished, result);
@@ -216,7 +216,7 @@ impl Guest {
         &mut self,
         now: Instant,
         process: ProcessId,
-        out: &mut Vec<(OrderId, Order)>,
+        out: &mut Vec<(OrderId, GuestAction)>,
     ) {
         self.now = self.now.max(now);
         if self
@@ -231,7 +231,7 @@ impl Guest {
 
     /// Notes that the guest may have connected to its volume again. Without `reconnect-delay` QEMU does that only when
     /// a request has failed, and then the guest is paused until somebody resumes it.
-    pub fn handle_reconnect(&mut self, now: Instant, out: &mut Vec<(OrderId, Order)>) {
+    pub fn handle_reconnect(&mut self, now: Instant, out: &mut Vec<(OrderId, GuestAction)>) {
         self.now = self.now.max(now);
         if self.process.is_some() {
             self.probe.note_reconnect();
@@ -240,7 +240,7 @@ impl Guest {
     }
 
     /// Sets how the guest has to be stopped.
-    pub fn handle_stop(&mut self, now: Instant, stop: Stop, out: &mut Vec<(OrderId, Order)>) {
+    pub fn handle_stop(&mut self, now: Instant, stop: Stop, out: &mut Vec<(OrderId, GuestAction)>) {
         self.now = self.now.max(now);
         if stop == Stop::Migrates {
             self.migration.begin_departure();
@@ -260,7 +260,12 @@ impl Guest {
 
     /// Like [`Self::handle_stop`], for a request that directly follows a finished one. The guest is not started in
     /// between.
-    pub fn handle_next_stop(&mut self, now: Instant, stop: Stop, out: &mut Vec<(OrderId, Order)>) {
+    pub fn handle_next_stop(
+        &mut self,
+        now: Instant,
+        stop: Stop,
+        out: &mut Vec<(OrderId, GuestAction)>,
+    ) {
         self.stopping.end();
         self.handle_stop(now, stop, out);
     }
@@ -270,7 +275,7 @@ impl Guest {
         &mut self,
         now: Instant,
         arrival: Arrival,
-        out: &mut Vec<(OrderId, Order)>,
+        out: &mut Vec<(OrderId, GuestAction)>,
     ) {
         self.now = self.now.max(now);
         if self.migration.set_arrival(arrival, self.orders.last()) {
@@ -281,7 +286,7 @@ impl Guest {
 
     /// Acts on expired deadlines. The daemon calls [`Self::handle_role`] instead.
     #[cfg(test)]
-    pub(crate) fn handle_tick(&mut self, now: Instant, out: &mut Vec<(OrderId, Order)>) {
+    pub(crate) fn handle_tick(&mut self, now: Instant, out: &mut Vec<(OrderId, GuestAction)>) {
         self.now = self.now.max(now);
         self.drive(out);
     }
@@ -402,7 +407,7 @@ impl Guest {
     }
 
     /// Records the result of a probe that followed the order `after`.
-    fn note_seen(&mut self, seen: Seen, after: Order) {
+    fn note_seen(&mut self, seen: Seen, after: GuestAction) {
         let is_first_probe = !self.probe.has_probed();
         let is_first_answer = self.probe.note_seen(&seen);
         let by_state = seen
@@ -438,10 +443,10 @@ impl Guest {
         id: ProcessId,
         domain_state: Option<DomainState>,
         is_first_probe: bool,
-        after: Order,
+        after: GuestAction,
     ) {
-        let created_in = self.starts.note_process(after == Order::Create);
-        let is_fresh = after == Order::Create || created_in.is_some();
+        let created_in = self.starts.note_process(after == GuestAction::Create);
+        let is_fresh = after == GuestAction::Create || created_in.is_some();
         let started_in = match self.authority.activation() {
             _ if is_fresh => created_in,
             None if is_first_probe && self.conditions.added_elsewhere => None,
@@ -537,29 +542,31 @@ impl Guest {
             .note_exit(self.now, exit, self.conditions.standby);
     }
 
-    fn note_result(&mut self, order: Order, result: Result<(), Fault>) {
+    fn note_result(&mut self, order: GuestAction, result: Result<(), Fault>) {
         let now = self.now;
         match (order, result, &mut self.process) {
             // The hypervisor reports the guest's state, but not which storage backs its disk.
-            (Order::Inspect, Err(_), Some(_)) if self.probe.has_seen_domain() => {
+            (GuestAction::Inspect, Err(_), Some(_)) if self.probe.has_seen_domain() => {
                 self.stopping.note_failed_inspection()
             }
-            (Order::Create, result, None) => {
+            (GuestAction::Create, result, None) => {
                 let fault = result.err().unwrap_or(Fault::OtherDisk);
                 self.starts.fail(now, fault, self.probe.is_unresponsive());
             }
-            (Order::Guard(id), result, Some(process)) if process.id() == id => {
+            (GuestAction::Guard(id), result, Some(process)) if process.id() == id => {
                 process.note_guard(now, result)
             }
-            (Order::Resume, result, Some(process)) => {
+            (GuestAction::Resume, result, Some(process)) => {
                 process.note_resume(now, result.is_err() && self.probe.is_unresponsive());
                 if result.is_ok() && process.runs() {
                     self.starts.succeed();
                 }
             }
-            (Order::Shutdown, result, Some(_)) => self.stopping.note_asked(now, result.is_ok()),
+            (GuestAction::Shutdown, result, Some(_)) => {
+                self.stopping.note_asked(now, result.is_ok())
+            }
             // The hypervisor failed: end this step now, so that the process is killed.
-            (Order::Destroy, Err(_), Some(_)) => self.stopping.end_step(now),
+            (GuestAction::Destroy, Err(_), Some(_)) => self.stopping.end_step(now),
             _ => {}
         }
     }
@@ -584,7 +591,7 @@ impl Guest {
     // ---- decisions ----
 
     /// Compares the actual state with the wanted one, and appends the orders that are due.
-    fn drive(&mut self, out: &mut Vec<(OrderId, Order)>) {
+    fn drive(&mut self, out: &mut Vec<(OrderId, GuestAction)>) {
         // Only the Primary counts: on a Secondary, the guest may be paused because it is still being migrated in.
         let is_idle = self.authority.is_primary()
             && matches!(
@@ -654,7 +661,7 @@ impl Guest {
 
     /// With `restart = "always"`, makes a crash of an exit that would otherwise keep the guest off. So the limit for
     /// crashes bounds these restarts, too.
-    fn drive_restart(&mut self, out: &mut Vec<(OrderId, Order)>) {
+    fn drive_restart(&mut self, out: &mut Vec<(OrderId, GuestAction)>) {
         if !exit_facts::must_restart(self) {
             return;
         }
@@ -667,7 +674,7 @@ impl Guest {
     }
 
     /// Kills, freezes and thaws: these never wait for the hypervisor.
-    fn drive_signals(&mut self, out: &mut Vec<(OrderId, Order)>) {
+    fn drive_signals(&mut self, out: &mut Vec<(OrderId, GuestAction)>) {
         if let Some(why) = self
             .process
             .as_ref()
@@ -688,7 +695,7 @@ impl Guest {
     }
 
     /// Stands in for the orders to a frozen guest, whose QEMU answers nothing.
-    fn drive_frozen(&mut self, out: &mut Vec<(OrderId, Order)>) {
+    fn drive_frozen(&mut self, out: &mut Vec<(OrderId, GuestAction)>) {
         self.conditions.probe_after = None;
         // A warden that is started meanwhile takes no guest without a lease, so the guest is guarded anew.
         if let Some(process) = &mut self.process {
@@ -722,7 +729,7 @@ impl Guest {
         by_lease.or(is_forced.then_some(KillReason::Forced))
     }
 
-    fn kill(&mut self, why: KillReason, out: &mut Vec<(OrderId, Order)>) {
+    fn kill(&mut self, why: KillReason, out: &mut Vec<(OrderId, GuestAction)>) {
         self.note_kill(why);
         if let Some(order) = self
             .process
@@ -748,7 +755,7 @@ impl Guest {
     }
 
     /// On the Primary, gives the next order that gets the guest running: create, guard or resume.
-    fn drive_run(&mut self, out: &mut Vec<(OrderId, Order)>) {
+    fn drive_run(&mut self, out: &mut Vec<(OrderId, GuestAction)>) {
         let Some(activation) = self.authority.activation() else {
             return;
         };
@@ -772,7 +779,7 @@ impl Guest {
     }
 
     /// On the Primary, guards the guest's process, and then resumes it if that is due.
-    fn drive_resume(&mut self, out: &mut Vec<(OrderId, Order)>) {
+    fn drive_resume(&mut self, out: &mut Vec<(OrderId, GuestAction)>) {
         let now = self.now;
         let may_resume = self.authority.may_run(now) && !self.is_created_early();
         let starts = self.is_started_here();
@@ -780,7 +787,7 @@ impl Guest {
             _ if self.authority.activation().is_none() => {}
             Some(process) if !process.takes_orders(now) => {}
             Some(process) if !process.is_guarded() => {
-                self.orders.submit(Order::Guard(process.id()), out)
+                self.orders.submit(GuestAction::Guard(process.id()), out)
             }
             Some(process) if process.is_incoming() => {}
             // If the guest were resumed after its last page was sent, the target's memory would be stale.
@@ -789,7 +796,7 @@ impl Guest {
                 let departs = self.migration.departs();
                 if may_resume && process.begin_resume(now, starts, departs) {
                     self.probe.cancel_extra_probes();
-                    self.orders.submit(Order::Resume, out);
+                    self.orders.submit(GuestAction::Resume, out);
                 }
             }
             None => {}
@@ -797,7 +804,7 @@ impl Guest {
     }
 
     /// Starts a guest that is off on the Primary and may be created, if that is due.
-    fn drive_start(&mut self, activation: ActivationFacts, out: &mut Vec<(OrderId, Order)>) {
+    fn drive_start(&mut self, activation: ActivationFacts, out: &mut Vec<(OrderId, GuestAction)>) {
         let waits = self.starts.is_backing_off(self.now) || self.downtime.delays_start(self.now);
         let wanted = self.is_started_here()
             && !self.needs_manual_start()
@@ -811,12 +818,12 @@ impl Guest {
         if known && self.probe.has_probed() && wanted && !waits {
             self.downtime.note_start();
             self.starts.begin(activation.number);
-            self.orders.submit(Order::Create, out);
+            self.orders.submit(GuestAction::Create, out);
         }
     }
 
     /// Gives the next order that stops the guest.
-    fn drive_stop(&mut self, out: &mut Vec<(OrderId, Order)>) {
+    fn drive_stop(&mut self, out: &mut Vec<(OrderId, GuestAction)>) {
         let is_ours = |process: &Process| {
             !process.is_foreign() && !process.has_departed() && process.killed().is_none()
         };
@@ -826,7 +833,7 @@ impl Guest {
         let hold = self.conditions.hold;
         // Writes that bypassed replication matter only if the resource moves to the peer.
         let has_disk_mismatch = self.probe.disk_mismatch().is_some() && hold == Hold::None;
-        let steps = match hold != Hold::None && self.stopping.stop() == Stop::Wished {
+        let steps = match hold != Hold::None && self.stopping.stop() == Stop::Graceful {
             true => &SHUTDOWN_ONLY[..],
             false => &self.settings.on_demote[..],
         };
@@ -835,7 +842,7 @@ impl Guest {
             .stopping
             .next_action(self.now, steps, has_disk_mismatch, treatment)
         {
-            Some(Action::Inspect) => self.orders.submit(Order::Inspect, out),
+            Some(Action::Inspect) => self.orders.submit(GuestAction::Inspect, out),
             Some(Action::Resume) => {
                 self.demand(Demand::Resume);
                 self.drive_resume(out);
@@ -849,11 +856,11 @@ impl Guest {
                 if hold != Hold::Stopped {
                     self.downtime.note_shutdown_request(self.now);
                 }
-                self.orders.submit(Order::Shutdown, out);
+                self.orders.submit(GuestAction::Shutdown, out);
             }
             Some(Action::Destroy) => {
                 self.note_kill(KillReason::Forced);
-                self.orders.submit(Order::Destroy, out);
+                self.orders.submit(GuestAction::Destroy, out);
             }
             Some(Action::Kill) => self.kill(KillReason::Forced, out),
             None => {}
@@ -863,7 +870,7 @@ impl Guest {
     /// What the guest's condition calls for in the stop that is in force.
     fn stop_treatment(&self) -> Treatment {
         let action = match (self.stopping.stop(), self.conditions.hold) {
-            (Stop::Wished, Hold::None) => condition::Action::Failback(Transfer::Reboot),
+            (Stop::Graceful, Hold::None) => condition::Action::Failback(Transfer::Reboot),
             _ => condition::Action::Stop,
         };
         let Some(process) = self
@@ -889,13 +896,13 @@ impl Guest {
         }
     }
 
-    fn drive_probes(&mut self, out: &mut Vec<(OrderId, Order)>) {
+    fn drive_probes(&mut self, out: &mut Vec<(OrderId, GuestAction)>) {
         if self.probe.take_extra_probe() {
-            self.orders.submit(Order::Look, out);
+            self.orders.submit(GuestAction::Look, out);
         } else if self.probe.is_due(self.now) {
             let order = match self.is_settled() && self.conditions.probe_after.is_none() {
-                true => Order::Glance,
-                false => Order::Look,
+                true => GuestAction::Glance,
+                false => GuestAction::Look,
             };
             self.orders.submit(order, out);
         }

@@ -25,7 +25,7 @@
 //!
 //! This module only decides; it uses no processes, libvirt or clocks. There is one [`Guest`] state machine for each
 //! guest on each node. Its inputs are the node's [`ResourceRole`] and the reports of hypervisor and kernel ([`Seen`]).
-//! Its outputs are [`Order`]s, which the daemon carries out.
+//! Its outputs are [`GuestAction`]s, which the daemon carries out.
 
 pub mod condition;
 pub mod definition;
@@ -45,11 +45,11 @@ mod timing;
 mod watchdog;
 
 pub use facts::{
-    ActivationFacts, Arrival, Blocked, DomainState, Ended, Fault, Fence, Hold, KillReason, Order,
-    OrderId, PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen, Shortage, State, Stop,
-    StopStep,
+    ActivationFacts, Arrival, Blocked, DomainState, Ended, Fault, Fence, GuestAction, Hold,
+    KillReason, OrderId, PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen, Shortage,
+    State, Stop, StopStep,
 };
-pub use failed_start::{Attempt, Obstacle, PeerSays, SETTLED, Trial, WayBack};
+pub use failed_start::{Attempt, MoveBackBlocker, PeerSays, SETTLED, Trial, WayBack};
 pub use machine::{CRASHES_MAX, ExitMemo, Guest, GuestSettings, Memo, STARTS_MAX};
 pub use room::{Room, Tenant, set_memory_limit};
 pub use timing::GuestTiming;

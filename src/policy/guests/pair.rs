@@ -99,7 +99,7 @@ struct Host {
     hangs: bool,
     vm: Option<Vm>,
     /// The order that the hypervisor has, with the number of the daemon process that gave it.
-    asked: Option<(u64, OrderId, Order)>,
+    asked: Option<(u64, OrderId, GuestAction)>,
     /// Number of the current daemon process; it grows with each restart.
     life: u64,
     activation: Option<(u64, PrimaryChange)>,
@@ -418,7 +418,7 @@ impl World {
             return;
         };
         let asker_runs = self.runs(node) && self.hosts[node].life == life;
-        if matches!(order, Order::Guard(_)) && !asker_runs {
+        if matches!(order, GuestAction::Guard(_)) && !asker_runs {
             return;
         }
         let result = if ok {
@@ -436,26 +436,26 @@ impl World {
             });
         } else if self.hosts[node].hangs {
             // The daemon hears of it when it stops hanging.
-            self.hosts[node].asked = Some((life, id, Order::Look));
+            self.hosts[node].asked = Some((life, id, GuestAction::Look));
         }
     }
 
-    fn carry_out(&mut self, node: usize, order: Order) -> Result<(), Fault> {
+    fn carry_out(&mut self, node: usize, order: GuestAction) -> Result<(), Fault> {
         let until = Some(self.lease_of(node));
         let host = &mut self.hosts[node];
         match (order, &mut host.vm) {
-            (Order::Create, None) => {
+            (GuestAction::Create, None) => {
                 self.vms += 1;
                 host.vm = Some(Vm::new(self.vms));
             }
-            (Order::Guard(id), Some(vm)) if vm.id == id && host.activation.is_some() => {
+            (GuestAction::Guard(id), Some(vm)) if vm.id == id && host.activation.is_some() => {
                 vm.guardian = until;
                 host.linked = true;
             }
-            (Order::Resume, Some(vm)) if !vm.is_exiting => vm.cpu_on = true,
-            (Order::Destroy, Some(_)) => host.kill(),
-            (Order::Look | Order::Glance | Order::Inspect, _) => {}
-            (Order::Shutdown, _) => {}
+            (GuestAction::Resume, Some(vm)) if !vm.is_exiting => vm.cpu_on = true,
+            (GuestAction::Destroy, Some(_)) => host.kill(),
+            (GuestAction::Look | GuestAction::Glance | GuestAction::Inspect, _) => {}
+            (GuestAction::Shutdown, _) => {}
             _ => return Err(Fault::Said("no".to_owned())),
         }
         Ok(())
@@ -479,7 +479,7 @@ impl World {
     fn drive(
         &mut self,
         node: usize,
-        what: impl FnOnce(&mut Guest, Instant, &mut Vec<(OrderId, Order)>),
+        what: impl FnOnce(&mut Guest, Instant, &mut Vec<(OrderId, GuestAction)>),
     ) {
         if !self.runs(node) {
             return;
@@ -502,24 +502,24 @@ impl World {
         }
     }
 
-    fn perform(&mut self, node: usize, order_id: OrderId, order: Order) {
+    fn perform(&mut self, node: usize, order_id: OrderId, order: GuestAction) {
         let unguarded = self.mutant == Mutant::RunsUnguarded;
         let host = &mut self.hosts[node];
         let vm = host.vm.as_mut();
         match order {
-            Order::Freeze(id) => {
+            GuestAction::Freeze(id) => {
                 vm.filter(|vm| vm.id == id)
                     .into_iter()
                     .for_each(|vm| vm.frozen = true);
             }
-            Order::Thaw(id) => {
+            GuestAction::Thaw(id) => {
                 vm.filter(|vm| vm.id == id)
                     .into_iter()
                     .for_each(|vm| vm.frozen = false);
             }
-            Order::Kill(id) if vm.is_some_and(|vm| vm.id == id) => host.kill(),
-            Order::Kill(_) => {}
-            Order::Guard(_) if unguarded => {
+            GuestAction::Kill(id) if vm.is_some_and(|vm| vm.id == id) => host.kill(),
+            GuestAction::Kill(_) => {}
+            GuestAction::Guard(_) if unguarded => {
                 // The mutant claims to have started a guardian.
                 let seen = self.look(node);
                 self.drive(node, |guest, now, out| {

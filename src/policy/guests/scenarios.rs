@@ -3,7 +3,7 @@
 //!
 //! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
 //! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
-//! pending and completes it. `Order::Look` is a probe of the guest's state. Freeze, thaw and kill are collected in
+//! pending and completes it. `GuestAction::Look` is a probe of the guest's state. Freeze, thaw and kill are collected in
 //! `signals`.
 //!
 //! An *activation* is one term of the node as Primary, which serves the disks. Its *lease* is the peer's promise not to
@@ -44,8 +44,8 @@ struct Host {
     guardian: Option<bool>,
     /// What a check finds behind its disk instead of the resource.
     astray: Option<Fault>,
-    asked: Option<(OrderId, Order)>,
-    signals: Vec<Order>,
+    asked: Option<(OrderId, GuestAction)>,
+    signals: Vec<GuestAction>,
     /// How many checks nothing depended on.
     glances: u32,
 }
@@ -84,7 +84,7 @@ impl Host {
     /// A Primary whose first check has found no guest.
     fn primary(change: PrimaryChange) -> Self {
         let mut host = Self::new(true);
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
         host.becomes(activation(1, change, None));
         host
     }
@@ -107,29 +107,31 @@ impl Host {
     }
 
     fn starts(&mut self) {
-        self.answers(Order::Create);
+        self.answers(GuestAction::Create);
         let vm = self.vm.unwrap();
-        self.answers(Order::Guard(vm));
-        self.answers(Order::Resume);
+        self.answers(GuestAction::Guard(vm));
+        self.answers(GuestAction::Resume);
         assert_eq!(self.guest.state(), State::Running { unguarded: None });
     }
 
-    fn tell(&mut self, what: impl FnOnce(&mut Guest, Instant, &mut Vec<(OrderId, Order)>)) {
+    fn tell(&mut self, what: impl FnOnce(&mut Guest, Instant, &mut Vec<(OrderId, GuestAction)>)) {
         let mut out = Vec::new();
         what(&mut self.guest, self.now, &mut out);
         self.take(out);
     }
 
-    fn take(&mut self, orders: Vec<(OrderId, Order)>) {
+    fn take(&mut self, orders: Vec<(OrderId, GuestAction)>) {
         for (id, order) in orders {
             match order {
-                Order::Freeze(_) | Order::Thaw(_) | Order::Kill(_) => self.signals.push(order),
+                GuestAction::Freeze(_) | GuestAction::Thaw(_) | GuestAction::Kill(_) => {
+                    self.signals.push(order)
+                }
                 asked => {
                     assert_eq!(self.asked, None, "one at a time");
-                    self.glances += u32::from(asked == Order::Glance);
+                    self.glances += u32::from(asked == GuestAction::Glance);
                     // Apart from that, it is a check like any other.
                     let asked = match asked {
-                        Order::Glance => Order::Look,
+                        GuestAction::Glance => GuestAction::Look,
                         asked => asked,
                     };
                     self.asked = Some((id, asked));
@@ -137,7 +139,10 @@ impl Host {
             }
         }
         // Answered at once, with the state as it is.
-        if let Some((id, _)) = self.asked.take_if(|(_, asked)| *asked == Order::Inspect) {
+        if let Some((id, _)) = self
+            .asked
+            .take_if(|(_, asked)| *asked == GuestAction::Inspect)
+        {
             let (seen, mut out) = (self.seen(), Vec::new());
             self.guest.set_condition(self.condition);
             self.guest.handle_done(self.now, id, Ok(()), seen, &mut out);
@@ -165,7 +170,7 @@ impl Host {
     }
 
     #[track_caller]
-    fn answers_with(&mut self, order: Order, result: Result<(), Fault>) {
+    fn answers_with(&mut self, order: GuestAction, result: Result<(), Fault>) {
         let asked = self.asked.take();
         let Some((id, _)) = asked.filter(|(_, asked)| *asked == order) else {
             panic!(
@@ -175,7 +180,7 @@ impl Host {
         };
         if result.is_ok() {
             match order {
-                Order::Create => {
+                GuestAction::Create => {
                     self.made += 1;
                     self.vm = Some(ProcessId {
                         pid: 7,
@@ -184,8 +189,8 @@ impl Host {
                     // libvirt reports this in the same way as a pause by somebody.
                     self.domain = DomainState::Paused(PauseReason::Other);
                 }
-                Order::Resume => (self.domain, self.condition) = (DomainState::Running, None),
-                Order::Destroy => self.ends(Ended::ByHand),
+                GuestAction::Resume => (self.domain, self.condition) = (DomainState::Running, None),
+                GuestAction::Destroy => self.ends(Ended::ByHand),
                 _ => {}
             }
         }
@@ -195,7 +200,7 @@ impl Host {
     }
 
     #[track_caller]
-    fn answers(&mut self, order: Order) {
+    fn answers(&mut self, order: GuestAction) {
         self.answers_with(order, Ok(()));
     }
 
@@ -206,7 +211,7 @@ impl Host {
         }
     }
 
-    fn took_signals(&mut self) -> Vec<Order> {
+    fn took_signals(&mut self) -> Vec<GuestAction> {
         core::mem::take(&mut self.signals)
     }
 }
@@ -237,19 +242,19 @@ fn after_a_takeover_the_guest_waits_for_the_fence() {
     assert!(matches!(host.guest.state(), State::WaitingForFence { .. }));
     host.wait(SECOND);
     // Not a moment too early: it only checks.
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.asked, None);
     host.wait(SECOND / 10);
     host.starts();
 }
 
-/// The hypervisor's listing of all guests (`Order::Glance`) suffices for a guest in a steady state, but not after an
+/// The hypervisor's listing of all guests (`GuestAction::Glance`) suffices for a guest in a steady state, but not after an
 /// exit or a stop request.
 #[test]
 fn a_guest_is_only_glanced_at_while_nothing_depends_on_it() {
     let mut host = Host::running();
     let check = |host: &mut Host, glances| {
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
         assert_eq!(core::mem::take(&mut host.glances), glances);
     };
     host.glances = 0;
@@ -283,14 +288,14 @@ fn a_guest_beside_the_mirror_is_told_of_and_never_started() {
     assert!(host.guest.can_start());
     host.astray = Some(past());
     host.wait(5 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.guest.state(), State::Unmirrored(past()));
     assert!(!host.guest.can_start(), "nor is it given away by itself");
     // Its guardian was killed, and cannot be started again for a while.
     host.guardian = Some(false);
     host.wait(5 * SECOND);
-    host.answers(Order::Look);
-    let guard = Order::Guard(host.vm.unwrap());
+    host.answers(GuestAction::Look);
+    let guard = GuestAction::Guard(host.vm.unwrap());
     host.answers_with(guard, Err(Fault::NoGuardian("no memory".to_owned())));
     assert_eq!(host.guest.state(), State::Unmirrored(past()));
     host.guardian = None;
@@ -298,7 +303,7 @@ fn a_guest_beside_the_mirror_is_told_of_and_never_started() {
     host.answers(guard);
     host.astray = None;
     host.wait(5 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.guest.state(), State::Running { unguarded: None });
 
     // A backup begins, and within a minute somebody wants to give the resource away.
@@ -324,11 +329,11 @@ fn a_guest_beside_the_mirror_is_told_of_and_never_started() {
 
     let mut host = Host::primary(PrimaryChange::Planned);
     host.astray = Some(past());
-    host.answers_with(Order::Create, Err(past()));
+    host.answers_with(GuestAction::Create, Err(past()));
     let blocked = State::Blocked(Blocked::StartFailed(past()));
     assert_eq!(host.guest.state(), blocked, "after one try");
     host.wait(60 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!((host.asked, host.made), (None, 0));
 }
 
@@ -339,30 +344,30 @@ fn a_guest_that_has_newer_data_elsewhere_is_started_by_people_alone() {
     let newer = || Fault::NewerThere("kvm-a, where vda is /images/web.b".to_owned());
     let mut host = Host::new(true);
     host.astray = Some(newer());
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert!(
         !host.guest.can_start(),
         "the other host hears that before it moves anything"
     );
     host.becomes(activation(1, PrimaryChange::Planned, None));
-    host.answers_with(Order::Create, Err(newer()));
+    host.answers_with(GuestAction::Create, Err(newer()));
     let blocked = State::Blocked(Blocked::StartFailed(newer()));
     assert_eq!(host.guest.state(), blocked, "after one try");
     host.wait(600 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!((host.asked, host.made), (None, 0));
 
     let vm = ProcessId { pid: 9, start: 9 };
     (host.vm, host.domain, host.astray) = (Some(vm), DomainState::Running, None);
     host.wait(5 * SECOND);
-    host.answers(Order::Look);
-    host.answers(Order::Guard(vm));
+    host.answers(GuestAction::Look);
+    host.answers(GuestAction::Guard(vm));
     assert_eq!(host.guest.state(), State::Running { unguarded: None });
 
     // It is never started by itself (`on-failover = "leave"`).
     let mut host = Host::new(false);
     host.astray = Some(newer());
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.becomes(activation(1, PrimaryChange::Unplanned, None));
     assert_eq!(host.guest.state(), blocked, "and people are told");
 }
@@ -371,17 +376,17 @@ fn a_guest_that_has_newer_data_elsewhere_is_started_by_people_alone() {
 #[test]
 fn a_guest_without_a_guardian_stays_paused() {
     let mut host = Host::primary(PrimaryChange::Planned);
-    host.answers(Order::Create);
+    host.answers(GuestAction::Create);
     let vm = host.vm.unwrap();
     host.answers_with(
-        Order::Guard(vm),
+        GuestAction::Guard(vm),
         Err(Fault::NoGuardian("no memory".to_owned())),
     );
     assert_eq!(host.asked, None);
     assert!(matches!(host.guest.state(), State::WaitingToRetry { .. }));
     host.wait(5 * SECOND);
-    host.answers(Order::Guard(vm));
-    host.answers(Order::Resume);
+    host.answers(GuestAction::Guard(vm));
+    host.answers(GuestAction::Resume);
 }
 
 /// A short silence of the peer is not noticed, and a longer one freezes the guest. A lease that returns thaws it, and
@@ -395,13 +400,13 @@ fn a_lost_lease_freezes_then_kills_and_one_that_returns_thaws() {
     host.wait(SECOND * 12 / 10);
     assert_eq!(host.took_signals(), []);
     host.wait(SECOND / 10);
-    assert_eq!(host.took_signals(), [Order::Freeze(vm)]);
+    assert_eq!(host.took_signals(), [GuestAction::Freeze(vm)]);
     assert_eq!(host.guest.state(), State::Frozen);
     let end = host.now.plus(SECOND);
     host.becomes(activation(1, PrimaryChange::Planned, Some(end)));
-    assert_eq!(host.took_signals(), [Order::Thaw(vm)]);
+    assert_eq!(host.took_signals(), [GuestAction::Thaw(vm)]);
     host.wait(SECOND * 15 / 10);
-    assert_eq!(host.took_signals(), [Order::Kill(vm)]);
+    assert_eq!(host.took_signals(), [GuestAction::Kill(vm)]);
     assert_eq!(host.guest.state(), State::Killing(KillReason::LeaseOver));
 }
 
@@ -412,11 +417,11 @@ fn a_hung_hypervisor_delays_no_kill() {
     let vm = host.vm.unwrap();
     host.wait(6 * SECOND);
     assert!(
-        matches!(host.asked, Some((_, Order::Look))),
+        matches!(host.asked, Some((_, GuestAction::Look))),
         "and no answer"
     );
     host.becomes(SUPERSEDED);
-    assert_eq!(host.took_signals(), [Order::Kill(vm)]);
+    assert_eq!(host.took_signals(), [GuestAction::Kill(vm)]);
 }
 
 /// Both outcomes of `secondary`: the guest shuts down when asked, or is ended after its time.
@@ -424,22 +429,22 @@ fn a_hung_hypervisor_delays_no_kill() {
 fn an_order_stops_the_guest_as_configured() {
     let mut host = Host::running();
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
-    host.answers(Order::Shutdown);
+    host.answers(GuestAction::Shutdown);
     assert!(!host.guest.is_stopped());
     host.ends(Ended::ByHand);
     assert!(host.guest.is_stopped());
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.wait(10 * SECOND);
     assert!(
-        !matches!(host.asked, Some((_, Order::Create))),
+        !matches!(host.asked, Some((_, GuestAction::Create))),
         "it stays off"
     );
 
     let mut host = Host::running();
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
-    host.answers(Order::Shutdown);
+    host.answers(GuestAction::Shutdown);
     host.wait(60 * SECOND);
-    host.answers(Order::Destroy);
+    host.answers(GuestAction::Destroy);
     assert!(host.guest.is_stopped());
 }
 
@@ -449,10 +454,10 @@ fn a_destroy_that_fails_becomes_a_kill() {
     let mut host = Host::running();
     let vm = host.vm.unwrap();
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
-    host.answers(Order::Shutdown);
+    host.answers(GuestAction::Shutdown);
     host.wait(60 * SECOND);
-    host.answers_with(Order::Destroy, Err(Fault::TimedOut));
-    assert_eq!(host.took_signals(), [Order::Kill(vm)]);
+    host.answers_with(GuestAction::Destroy, Err(Fault::TimedOut));
+    assert_eq!(host.took_signals(), [GuestAction::Kill(vm)]);
 }
 
 /// The command was refused after all: the guest that it stopped starts again.
@@ -460,9 +465,9 @@ fn a_destroy_that_fails_becomes_a_kill() {
 fn a_guest_stopped_for_nothing_starts_again() {
     let mut host = Host::running();
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
-    host.answers(Order::Shutdown);
+    host.answers(GuestAction::Shutdown);
     host.ends(Ended::ByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::No, out));
     host.starts();
 }
@@ -473,11 +478,11 @@ fn a_guest_that_crashes_is_started_here_until_it_flaps() {
     let mut host = Host::running();
     for _ in 0..CRASHES_MAX {
         host.ends(Ended::Crashed);
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
         host.starts();
     }
     host.ends(Ended::Crashed);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.guest.state(), State::Blocked(Blocked::Flapping));
 }
 
@@ -495,7 +500,7 @@ fn a_guest_that_was_killed_while_the_daemon_was_stopped_has_not_crashed() {
         host.now = host.now.plus(5 * SECOND);
         host.becomes(leased(&host));
         host.ends(Ended::Crashed);
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
         host.starts();
     }
 }
@@ -506,14 +511,14 @@ fn a_frozen_node_starts_no_guest_again_but_what_an_order_brings() {
     let mut host = Host::running();
     host.guest.set_still(true);
     host.ends(Ended::Crashed);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.guest.state(), State::Ended);
     assert_eq!(host.asked, None);
     host.becomes(ResourceRole::Secondary { superseded: false });
     host.becomes(activation(2, PrimaryChange::Planned, None));
     host.starts();
     host.ends(Ended::Crashed);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.guest.state(), State::Ended);
     // Resuming as Primary, or a restart of the daemon, is no operator's command.
     host.becomes(ResourceRole::Secondary { superseded: false });
@@ -528,10 +533,10 @@ fn a_frozen_node_starts_no_guest_again_but_what_an_order_brings() {
 fn a_guest_that_was_switched_off_stays_off() {
     let mut host = Host::running();
     host.ends(Ended::ByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.guest.state(), State::OffByHand);
     host.wait(20 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.asked, None);
 }
 
@@ -541,13 +546,13 @@ fn a_guest_that_runs_already_is_adopted() {
     let mut host = Host::new(true);
     let vm = ProcessId { pid: 9, start: 9 };
     (host.vm, host.domain) = (Some(vm), DomainState::Running);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.took_signals(), [], "the peer may have taken over");
     host.becomes(activation(1, PrimaryChange::None, None));
-    host.answers(Order::Guard(vm));
+    host.answers(GuestAction::Guard(vm));
     assert_eq!(host.guest.state(), State::Running { unguarded: None });
     // The previous daemon process may have been killed while the guest was frozen.
-    assert_eq!(host.took_signals(), [Order::Thaw(vm)]);
+    assert_eq!(host.took_signals(), [GuestAction::Thaw(vm)]);
 }
 
 /// A guardian that died is missed at the next check, and another one is started.
@@ -556,15 +561,15 @@ fn a_guest_gets_another_guardian_when_its_own_died() {
     let mut host = Host::new(true);
     let vm = ProcessId { pid: 9, start: 9 };
     (host.vm, host.domain) = (Some(vm), DomainState::Running);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.becomes(activation(1, PrimaryChange::None, None));
     host.guardian = Some(true);
-    host.answers(Order::Guard(vm));
+    host.answers(GuestAction::Guard(vm));
     host.wait(20 * SECOND);
     host.guardian = Some(false);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.guardian = Some(true);
-    host.answers(Order::Guard(vm));
+    host.answers(GuestAction::Guard(vm));
     assert_eq!(host.guest.state(), State::Running { unguarded: None });
 }
 
@@ -576,8 +581,8 @@ fn a_left_over_of_before_another_nodes_turn_is_killed() {
         let vm = ProcessId { pid: 9, start: 9 };
         (host.vm, host.domain) = (Some(vm), DomainState::Running);
         host.becomes(role);
-        host.answers(Order::Look);
-        assert_eq!(host.took_signals(), [Order::Kill(vm)]);
+        host.answers(GuestAction::Look);
+        assert_eq!(host.took_signals(), [GuestAction::Kill(vm)]);
     }
 }
 
@@ -585,11 +590,11 @@ fn a_left_over_of_before_another_nodes_turn_is_killed() {
 #[test]
 fn a_guest_that_is_passed_on_is_left_alone() {
     let mut host = Host::with(|settings| settings.forwards = true);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.becomes(SUPERSEDED);
     (host.vm, host.domain) = (Some(ProcessId { pid: 9, start: 9 }), DomainState::Running);
     host.wait(20 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.wait(20 * SECOND);
     assert_eq!(host.took_signals(), []);
 }
@@ -600,12 +605,12 @@ fn a_guest_that_is_passed_on_is_left_alone() {
 fn a_guest_that_was_passed_on_does_not_outlive_a_loss() {
     for lossy in [false, true] {
         let mut host = Host::with(|settings| settings.forwards = true);
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
         host.becomes(SUPERSEDED);
         let vm = ProcessId { pid: 9, start: 9 };
         (host.vm, host.domain) = (Some(vm), DomainState::Running);
         host.wait(20 * SECOND);
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
         let ResourceRole::Primary(activation) = activation(1, PrimaryChange::Unplanned, None)
         else {
             unreachable!()
@@ -614,7 +619,7 @@ fn a_guest_that_was_passed_on_does_not_outlive_a_loss() {
             lossy,
             ..activation
         }));
-        let killed = host.took_signals().contains(&Order::Kill(vm));
+        let killed = host.took_signals().contains(&GuestAction::Kill(vm));
         assert_eq!(killed, lossy);
     }
 }
@@ -624,13 +629,13 @@ fn a_guest_that_was_passed_on_does_not_outlive_a_loss() {
 #[test]
 fn a_guest_found_where_nothing_is_passed_on_had_the_volume_and_is_killed() {
     let mut host = Host::primary(PrimaryChange::Planned);
-    host.answers_with(Order::Create, Err(Fault::Said("busy".to_owned())));
+    host.answers_with(GuestAction::Create, Err(Fault::Said("busy".to_owned())));
     host.becomes(SUPERSEDED);
     let vm = ProcessId { pid: 9, start: 9 };
     (host.vm, host.domain) = (Some(vm), DomainState::Running);
     host.wait(20 * SECOND);
-    host.answers(Order::Look);
-    assert_eq!(host.took_signals(), [Order::Kill(vm)]);
+    host.answers(GuestAction::Look);
+    assert_eq!(host.took_signals(), [GuestAction::Kill(vm)]);
 }
 
 /// A command to stop does not rely on earlier checks: somebody may have started the guest since.
@@ -638,7 +643,7 @@ fn a_guest_found_where_nothing_is_passed_on_had_the_volume_and_is_killed() {
 fn a_guest_is_stopped_only_when_a_look_after_the_order_says_so() {
     let mut host = Host::running();
     host.ends(Ended::ByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert!(host.guest.is_stopped());
     host.wait(5 * SECOND);
     // A check is under way that was made before the command.
@@ -649,9 +654,9 @@ fn a_guest_is_stopped_only_when_a_look_after_the_order_says_so() {
     assert!(!host.guest.is_stopped());
     let vm = ProcessId { pid: 9, start: 9 };
     (host.vm, host.domain) = (Some(vm), DomainState::Running);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert!(!host.guest.is_stopped());
-    host.answers(Order::Shutdown);
+    host.answers(GuestAction::Shutdown);
     host.ends(Ended::ByHand);
     assert!(host.guest.is_stopped());
 }
@@ -670,7 +675,7 @@ fn a_guest_does_not_outlive_a_loss() {
         serves: false,
         lease: None,
     }));
-    assert_eq!(host.took_signals(), [Order::Kill(vm)]);
+    assert_eq!(host.took_signals(), [GuestAction::Kill(vm)]);
 }
 
 /// Its administrator repairs its disk from outside while a glitch makes the node step down and return.
@@ -678,7 +683,7 @@ fn a_guest_does_not_outlive_a_loss() {
 fn a_guest_that_was_switched_off_stays_off_after_a_mere_return() {
     let mut host = Host::running();
     host.ends(Ended::ByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.becomes(INACTIVE);
     host.becomes(activation(2, PrimaryChange::None, None));
     assert_eq!(host.guest.state(), State::OffByHand);
@@ -692,16 +697,16 @@ fn a_guest_that_was_switched_off_stays_off_after_a_mere_return() {
 fn a_shutdown_that_was_not_heard_is_asked_for_again() {
     let mut host = Host::running();
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
-    host.answers_with(Order::Shutdown, Err(Fault::TimedOut));
+    host.answers_with(GuestAction::Shutdown, Err(Fault::TimedOut));
     host.wait(SECOND);
-    host.answers(Order::Shutdown);
+    host.answers(GuestAction::Shutdown);
     host.wait(14 * SECOND);
-    assert!(!matches!(host.asked, Some((_, Order::Shutdown))));
+    assert!(!matches!(host.asked, Some((_, GuestAction::Shutdown))));
     if host.asked.is_some() {
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
     }
     host.wait(SECOND);
-    host.answers(Order::Shutdown);
+    host.answers(GuestAction::Shutdown);
     host.ends(Ended::ByHand);
     assert!(host.guest.is_stopped());
 }
@@ -712,7 +717,7 @@ fn a_guest_that_shuts_down_with_its_host_is_not_started_again() {
     let mut host = Host::running();
     host.wait(6 * SECOND);
     host.domain = DomainState::ShuttingDown;
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.ends(Ended::Never);
     host.wait(60 * SECOND);
     assert_eq!(host.guest.state(), State::OffByHand);
@@ -722,17 +727,17 @@ fn a_guest_that_shuts_down_with_its_host_is_not_started_again() {
 #[test]
 fn a_guest_to_be_left_is_not_started_but_killed_all_the_same() {
     let mut host = Host::new(false);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.becomes(activation(1, PrimaryChange::Planned, None));
     host.wait(6 * SECOND);
     assert_eq!(host.guest.state(), State::Left);
     let vm = ProcessId { pid: 9, start: 9 };
     (host.vm, host.domain) = (Some(vm), DomainState::Running);
-    host.answers(Order::Look);
-    host.answers(Order::Guard(vm));
+    host.answers(GuestAction::Look);
+    host.answers(GuestAction::Guard(vm));
     host.becomes(INACTIVE);
     host.wait(SECOND / 2);
-    assert_eq!(host.took_signals(), [Order::Freeze(vm)]);
+    assert_eq!(host.took_signals(), [GuestAction::Freeze(vm)]);
     host.becomes(SUPERSEDED);
-    assert_eq!(host.took_signals(), [Order::Kill(vm)]);
+    assert_eq!(host.took_signals(), [GuestAction::Kill(vm)]);
 }

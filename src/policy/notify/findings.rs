@@ -12,11 +12,11 @@
 use std::collections::BTreeMap;
 
 use replicator::types::NodeId;
-use twinblk_api::{Code, Operation, OperationKind, Problem, Severity, Status, Topic, Urgency};
+use twinblk_api::{Code, Problem, Severity, Status, TaskKind, TaskRecord, Topic, Urgency};
 
 /// The most urgent evidence for a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct TopicEvidence {
     /// Whether and how soon it is reported.
     pub urgency: Urgency,
     /// The problem behind it; `None` if the topic needs no details.
@@ -24,9 +24,9 @@ pub struct Finding {
 }
 
 /// A node's current findings, one for each topic.
-pub(crate) type Findings = BTreeMap<Topic, Finding>;
+pub(crate) type Findings = BTreeMap<Topic, TopicEvidence>;
 
-impl From<Urgency> for Finding {
+impl From<Urgency> for TopicEvidence {
     fn from(urgency: Urgency) -> Self {
         Self {
             urgency,
@@ -48,7 +48,7 @@ pub fn of_host(
     node: NodeId,
     silent: &[NodeId],
     status: &Status,
-    operations: &[Operation],
+    operations: &[TaskRecord],
 ) -> Findings {
     let mut findings = Findings::new();
     let is_peer_running = (status.cluster.arbitrator.iter())
@@ -76,10 +76,10 @@ pub fn of_host(
     }
     let is_alone = silent.contains(&node.peer());
     for problem in status.problems().into_iter().filter(Problem::is_alarm) {
-        let modifies_resource = |operation: &&Operation| {
+        let modifies_resource = |operation: &&TaskRecord| {
             operation.is_running()
                 && !operation.is_stalled()
-                && !matches!(operation.kind, OperationKind::Backup | OperationKind::Clone)
+                && !matches!(operation.kind, TaskKind::Backup | TaskKind::Clone)
                 && problem
                     .resource
                     .as_deref()
@@ -97,7 +97,7 @@ pub fn of_host(
         {
             findings.insert(
                 topic,
-                Finding {
+                TopicEvidence {
                     urgency,
                     problem: Some(problem),
                 },
@@ -135,9 +135,9 @@ fn topic_of(problem: &Problem) -> Topic {
 }
 
 /// `task` is a running task that modifies the problem's resource.
-fn urgency_of(problem: &Problem, is_alone: bool, task: Option<&OperationKind>) -> Option<Urgency> {
+fn urgency_of(problem: &Problem, is_alone: bool, task: Option<&TaskKind>) -> Option<Urgency> {
     let has_task = task.is_some();
-    let has_clients = !matches!(task, Some(OperationKind::Create | OperationKind::Remove));
+    let has_clients = !matches!(task, Some(TaskKind::Create | TaskKind::Remove));
     let code = problem.id;
     if matches!(code, Code::Unknown(_)) {
         return Some(Urgency::Fault);

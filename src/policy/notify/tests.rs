@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use replicator::types::{Instant, NodeId};
 use twinblk_api::{
-    Code, NodeIntent, NotifyDigest, Operation, OperationKind, Problem, Topic, Urgency, samples,
+    Code, NodeIntent, NotifyDigest, Problem, TaskKind, TaskRecord, Topic, Urgency, samples,
 };
 
 use super::exits::{ExitReport, WAIT_MAX};
@@ -308,7 +308,7 @@ fn a_missing_replica_is_a_fault_unless_it_resyncs_or_its_host_is_down() {
 
 #[test]
 fn a_task_delays_the_report_of_a_warning_but_not_of_a_critical_problem() {
-    use OperationKind as Kind;
+    use TaskKind as Kind;
     for (kind, code, urgency) in [
         (Kind::Resize, Code::Held, Urgency::Fault),
         (Kind::Apply, Code::Unserved, Urgency::Fault),
@@ -323,7 +323,7 @@ fn a_task_delays_the_report_of_a_warning_but_not_of_a_critical_problem() {
     ] {
         let mut status = samples::healthy();
         status.resources[0].problem = Some(code);
-        let task = Operation::new(kind.clone(), &status.resources[0].name);
+        let task = TaskRecord::new(kind.clone(), &status.resources[0].name);
         let found = of_host(NodeId::A, &[], &status, &[task]);
         let worst = found.values().map(|finding| finding.urgency).max();
         assert_eq!(worst, Some(urgency), "{code:?} during {kind:?}");

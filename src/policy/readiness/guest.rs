@@ -2,8 +2,8 @@
 //! with all the guest's data.
 //!
 //! For example, the guest uses a libvirt network that is running on the standby host, but is not set to autostart. A
-//! failover would work today, and fail after a reboot. [`assess`] reports that as a [`Finding`], and
-//! [`Finding::remedies`] proposes the fix.
+//! failover would work today, and fail after a reboot. [`assess`] reports that as a [`GuestFinding`], and
+//! [`GuestFinding::remedies`] proposes the fix.
 //!
 //! A guest's definition yields a [`Footprint`]: its *needs* (networks, files, CPUs, memory) and its *stores* (disks and
 //! other places that it writes to). The daemon probes the host for each need, and passes the results in as [`Fact`]s. A
@@ -122,7 +122,7 @@ pub struct Host {
 
 /// One reason why the guest would not start after a failover, or would lack something.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub enum GuestFinding {
     /// The host does not meet a need.
     Unmet {
         /// The need.
@@ -238,14 +238,14 @@ impl Host {
 }
 
 /// All findings for running `guest` on `host`. `all` are the guests that the host must be able to run at once.
-pub fn assess(guest: &Guest, all: &[Guest], host: &Host) -> Vec<Finding> {
+pub fn assess(guest: &Guest, all: &[Guest], host: &Host) -> Vec<GuestFinding> {
     let mut findings = Vec::new();
     for store in guest.stores() {
         let finding = assess_store(store, guest, host);
         findings.extend(finding.filter(|finding| !findings.contains(finding)));
     }
     for fact in host.facts_behind(&guest.defined.needs) {
-        findings.extend(lack(fact, guest, all).map(|lack| Finding::Unmet {
+        findings.extend(lack(fact, guest, all).map(|lack| GuestFinding::Unmet {
             prevents_start: prevents_start(&fact.need, &lack, host),
             need: fact.need.clone(),
             lack,
@@ -259,17 +259,17 @@ pub fn assess_clock(
     defined: &Footprint,
     here: &HostProfile,
     home: &HostProfile,
-) -> Option<Finding> {
+) -> Option<GuestFinding> {
     let (here, home) = (here.utc_offsets.clone(), home.utc_offsets.clone());
     let differs = here != home && !here.is_empty() && !home.is_empty();
-    (differs && defined.needs.contains(&Need::TimeZone)).then_some(Finding::Unmet {
+    (differs && defined.needs.contains(&Need::TimeZone)).then_some(GuestFinding::Unmet {
         need: Need::TimeZone,
         lack: Lack::OtherZone { here, home },
         prevents_start: false,
     })
 }
 
-fn assess_store(store: &Store, guest: &Guest, host: &Host) -> Option<Finding> {
+fn assess_store(store: &Store, guest: &Guest, host: &Host) -> Option<GuestFinding> {
     let is_defined = (guest.defined.stores.iter()).any(|defined| {
         defined.target == store.target || defined.export.is_some() && defined.export == store.export
     });
@@ -280,8 +280,8 @@ fn assess_store(store: &Store, guest: &Guest, host: &Host) -> Option<Finding> {
     if let Some(resource) = resource.filter(|name| host.resources.iter().any(|known| known == name))
     {
         return match guest.resource.as_ref().is_none_or(|own| own == resource) {
-            true => (!is_defined).then(|| Finding::NotPersistent(store.clone())),
-            false => Some(Finding::OtherResource(store.clone())),
+            true => (!is_defined).then(|| GuestFinding::NotPersistent(store.clone())),
+            false => Some(GuestFinding::OtherResource(store.clone())),
         };
     }
     let facts = host.facts_behind(store.backing.as_slice());
@@ -291,7 +291,7 @@ fn assess_store(store: &Store, guest: &Guest, host: &Host) -> Option<Finding> {
     let is_local = !store.is_shared && !is_on_server && !guest.is_allowed(&store.place);
     let is_foreign = is_local && guest.is_foreign(&store.place);
     let is_missing = is(Supply::Lacking(Lack::Missing)) && !host.has_start_hook;
-    (is_local || store.kind != StoreKind::Directory).then(|| Finding::NotReplicated {
+    (is_local || store.kind != StoreKind::Directory).then(|| GuestFinding::NotReplicated {
         store: store.clone(),
         is_local,
         is_foreign,
@@ -362,7 +362,7 @@ fn prevents_start(need: &Need, lack: &Lack, host: &Host) -> bool {
     }
 }
 
-impl Finding {
+impl GuestFinding {
     /// Whether a start on this host would fail now.
     pub fn prevents_start(&self) -> bool {
         match self {
@@ -454,9 +454,9 @@ mod tests {
         }
     }
 
-    fn lacks(findings: Vec<Finding>) -> Vec<(Lack, bool)> {
+    fn lacks(findings: Vec<GuestFinding>) -> Vec<(Lack, bool)> {
         let lack = |finding| match finding {
-            Finding::Unmet {
+            GuestFinding::Unmet {
                 lack,
                 prevents_start,
                 ..
@@ -481,7 +481,7 @@ mod tests {
             let found = assess(&web, &[], &host(&[(&path, supply)]));
             assert_eq!(
                 found,
-                [Finding::NotReplicated {
+                [GuestFinding::NotReplicated {
                     store: disk("/data", None),
                     is_local,
                     is_foreign: false,
@@ -493,7 +493,7 @@ mod tests {
         }
         let apart = disk("data", Some("data"));
         let found = assess(&guest(&[], core::slice::from_ref(&apart)), &[], &host(&[]));
-        assert_eq!(found, [Finding::OtherResource(apart)]);
+        assert_eq!(found, [GuestFinding::OtherResource(apart)]);
         let foreign = guest(&[], &[disk("x", Some("vm-webshop"))]);
         assert!(assess(&foreign, &[], &host(&[]))[0].prevents_departure());
     }
@@ -509,7 +509,7 @@ mod tests {
         };
         assert_eq!(
             assess(&plugged, &[], &host(&[])),
-            [Finding::NotPersistent(volume)]
+            [GuestFinding::NotPersistent(volume)]
         );
     }
 
@@ -620,7 +620,7 @@ mod tests {
             let found = assess(&guest(&[need(0)], &[]), &[], &host);
             prop_assert_eq!(found.len(), missing.len());
             for at in missing {
-                let finding = Finding::Unmet { need: need(at), lack: Lack::Missing, prevents_start: !has_start_hook };
+                let finding = GuestFinding::Unmet { need: need(at), lack: Lack::Missing, prevents_start: !has_start_hook };
                 prop_assert!(found.contains(&finding));
             }
         }

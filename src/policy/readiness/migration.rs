@@ -11,7 +11,7 @@ mod tests;
 
 use twinblk_api::{HostProfile, PresentGuest};
 
-use super::guest::{Finding, Guest, Host, Lack, Supply, assess};
+use super::guest::{Guest, GuestFinding, Host, Lack, Supply, assess};
 use super::processor::lost_features;
 use crate::guests::definition::XmlError;
 use crate::guests::definition::needs::migration::{Anchor, MigrationProfile};
@@ -132,7 +132,7 @@ impl<'a> Migration<'a> {
         blockers.extend(is_other.then_some(Blocker::OtherUuid));
         blockers.extend(self.of_hosts());
         for finding in assess(&self.further_needs(defined), &[], host) {
-            if let Finding::Unmet {
+            if let GuestFinding::Unmet {
                 need,
                 lack,
                 prevents_start: true,

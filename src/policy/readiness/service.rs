@@ -2,7 +2,7 @@
 //!
 //! A service is a set of systemd units, mounts of replicated volumes, and floating IP addresses that fail over
 //! together. For example, if its database unit is enabled on the standby host, systemd would start it at boot without
-//! its data. The daemon collects [`Facts`] about the host, [`judge`] turns them into [`Finding`]s, and each finding's
+//! its data. The daemon collects [`Facts`] about the host, [`judge`] turns them into [`ServiceFinding`]s, and each finding's
 //! [`Effect`] says how serious it is.
 
 pub mod network;
@@ -92,7 +92,7 @@ pub struct MountFacts {
 
 /// One reason why a host is not ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub enum ServiceFinding {
     /// Software is missing.
     Lacks(Lack),
     /// The unit with this name has a fault.
@@ -136,7 +136,7 @@ pub enum MountFault {
     MountedAtBoot,
 }
 
-/// What follows from a [`Finding`].
+/// What follows from a [`ServiceFinding`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// The service is not started.
@@ -150,7 +150,7 @@ pub enum Effect {
     Impaired,
 }
 
-impl Finding {
+impl ServiceFinding {
     /// How serious the finding is.
     pub fn effect(&self) -> Effect {
         match self {
@@ -167,21 +167,21 @@ impl Finding {
 }
 
 /// All reasons why the host is not ready; empty if it is.
-pub fn judge(facts: &Facts) -> Vec<Finding> {
+pub fn judge(facts: &Facts) -> Vec<ServiceFinding> {
     let mut found = Vec::new();
     for unit in &facts.units {
         let faults = unit.faults(facts.is_here);
-        found.extend(faults.map(|fault| Finding::Unit(unit.name.clone(), fault)));
+        found.extend(faults.map(|fault| ServiceFinding::Unit(unit.name.clone(), fault)));
     }
     for address in &facts.addresses {
         let fault = facts.network.check(address, facts.is_here).err();
-        found.extend(fault.map(|fault| Finding::Address(address.cidr.ip, fault)));
+        found.extend(fault.map(|fault| ServiceFinding::Address(address.cidr.ip, fault)));
     }
     for mount in &facts.mounts {
         let faults = mount.faults(facts.is_here);
-        found.extend(faults.map(|fault| Finding::Mount(mount.path.clone(), fault)));
+        found.extend(faults.map(|fault| ServiceFinding::Mount(mount.path.clone(), fault)));
     }
-    found.extend(facts.lacks.iter().cloned().map(Finding::Lacks));
+    found.extend(facts.lacks.iter().cloned().map(ServiceFinding::Lacks));
     found
 }
 
@@ -231,7 +231,8 @@ mod tests {
             }],
             ..Facts::default()
         };
-        let effects = |facts: &Facts| Vec::from_iter(judge(facts).iter().map(Finding::effect));
+        let effects =
+            |facts: &Facts| Vec::from_iter(judge(facts).iter().map(ServiceFinding::effect));
         assert_eq!(effects(&facts), [Effect::NoStart; 2]);
         facts.is_here = true;
         assert_eq!(effects(&facts), []);

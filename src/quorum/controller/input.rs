@@ -3,7 +3,7 @@
 //! disk fails, the resource's *engine* (its data path) reports [`EngineReport::PeerDiskFailed`], and the controller
 //! asks the voters to remove the peer from the in-sync set.
 //!
-//! An [`Order`] is an operator's command. A *view* is the three voters' numbered record of the Primary (the *Primary of
+//! An [`Command`] is an operator's command. A *view* is the three voters' numbered record of the Primary (the *Primary of
 //! record*) and the in-sync replicas (`in_sync`). An Add puts a replica into `in_sync`, and a Leave takes out the
 //! Primary's own. A *hold* is a view in which no node promotes itself. A *session* is one replication connection. R19
 //! and the like cite docs/dev/rules.md.
@@ -55,7 +55,7 @@ pub enum Input {
         /// The resource.
         resource: ResourceId,
         /// The order.
-        what: Order,
+        what: Command,
         /// When to give up if the order still has to wait for something.
         deadline: Instant,
     },
@@ -111,7 +111,7 @@ pub struct OrderId(pub u64);
 
 /// What an operator, or the daemon on an operator's behalf, can order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum Command {
     /// Make this node Primary. Done when the view is committed and the engine was activated.
     Primary,
     /// Make this node Primary over the data that it has, whatever the view and the voters say. The operator knows
@@ -158,7 +158,7 @@ pub enum Order {
     },
 }
 
-impl Order {
+impl Command {
     /// The order as it is typed, without its arguments.
     pub fn word(self) -> &'static str {
         match self {

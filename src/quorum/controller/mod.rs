@@ -6,7 +6,7 @@
 //! Each node has one controller, a pure state machine without I/O. It owns the views and leases of all resources of its
 //! node, as voter and as proposer; the arbitrator runs the same code without resources of its own. It knows nothing of
 //! blocks, sessions or guests: each resource's replication *engine* reports facts ([`EngineReport`]) and gets commands
-//! ([`EngineCommand`]). An operator's command is an [`Order`]. R7, R8 and the like cite docs/dev/rules.md.
+//! ([`EngineCommand`]). An operator's command is an [`Command`]. R7, R8 and the like cite docs/dev/rules.md.
 //!
 //! | folder | subject |
 //! |---|---|
@@ -70,7 +70,7 @@ use replicator::types::{
 };
 
 pub use consensus::record::VoterRecord;
-pub use input::{Automation, EngineReport, Input, Order, OrderId, ReplicaFacts, ReplicaMark};
+pub use input::{Automation, Command, EngineReport, Input, OrderId, ReplicaFacts, ReplicaMark};
 pub use lease::{Timing, TimingError};
 pub use order::{Done, OrderRefusal};
 pub use output::{
@@ -80,7 +80,7 @@ pub use output::{
 pub use promotion::precondition::{Check, Precondition};
 pub use promotion::what_if::Fate;
 pub use promotion::why::{ForceLoss, GrantFacts, LeaseFacts, Why};
-pub use resource::BOOT_PATIENCE;
+pub use resource::BOOT_TIMEOUT;
 pub use rules::Rules;
 pub use wire::codec::CodecError;
 pub use wire::header::{Header, Versions};
@@ -116,7 +116,7 @@ pub struct ControllerSettings {
     pub answered: Timing,
     /// Whether the cluster has an arbitrator.
     pub has_arbitrator: bool,
-    /// Until this time both hosts may still be booting after one power cut: see [`BOOT_PATIENCE`].
+    /// Until this time both hosts may still be booting after one power cut: see [`BOOT_TIMEOUT`].
     pub starting_until: Instant,
     /// Randomness for back-off and for the ids of new data generations.
     pub seed: u128,
@@ -729,7 +729,7 @@ impl Controller {
 }
 
 /// Parks or unparks this node, for a stop of the whole cluster. A parked node does not become Primary of any
-/// resource, and its [`Order::HandOver`] steps down after the flush without asking the peer to take over: the view
+/// resource, and its [`Command::HandOver`] steps down after the flush without asking the peer to take over: the view
 /// stays, as after a restart of this process. Takes effect with the next [`Input::Tick`].
 pub fn set_parked(controller: &mut Controller, is_parked: bool) {
     controller.me.is_parked = is_parked;

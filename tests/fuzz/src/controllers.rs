@@ -19,7 +19,7 @@ use twinblk_host::identity::SECRET_LEN;
 use twinblk_host::identity::sealing::DatagramKeys;
 use twinblk_quorum::controller::wire::header::HEADER_LEN;
 use twinblk_quorum::controller::{
-    Action, Configured, Controller, ControllerSettings, DATAGRAM_LEN_MAX, Datagram, Input, Order,
+    Action, Command, Configured, Controller, ControllerSettings, DATAGRAM_LEN_MAX, Datagram, Input,
     OrderId, Timing, VoterRecord,
 };
 use twinblk_quorum::paths::Probe;
@@ -85,7 +85,7 @@ fn run(controller: Controller, node: NodeId, data: &[u8], strays: Strays) -> Vot
         let order = Input::Order {
             order: OrderId(1),
             resource: RESOURCE,
-            what: Order::Primary,
+            what: Command::Primary,
             deadline: START.plus(Duration::from_secs(60)),
         };
         voter.settle(order, 0);

@@ -12,7 +12,7 @@ use nbd_frontend::proto::reply::ReplyStyle;
 use nbd_frontend::session::limits::{REQUEST_BYTES_MAX, REQUEST_COUNT_MAX};
 use nbd_frontend::{
     Access, BlockStatus, BufferPool, Client, ClientCommand, CloseReason, Completion, Export,
-    ExportList, Outbox, Output, Phase, Refusal, Request, RequestKind, Session, StatusExtent,
+    ExportList, ExportRefusal, Outbox, Output, Phase, Request, RequestKind, Session, StatusExtent,
 };
 
 const SIZE: u64 = 1 << 20;
@@ -199,7 +199,7 @@ struct Server {
 
 impl Server {
     fn new(mode: Mode) -> Self {
-        let refusal = (mode == Mode::Refused).then(|| Refusal::NotNow("not now".to_owned()));
+        let refusal = (mode == Mode::Refused).then(|| ExportRefusal::NotNow("not now".to_owned()));
         let mut read_only = Export::new("ro", SIZE);
         read_only.access = Access::ReadOnly;
         let mut writable = Export::new("rw", SIZE);

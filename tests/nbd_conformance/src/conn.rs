@@ -16,7 +16,7 @@ use crate::wire::{Reader, is_string, opt, option, rep};
 
 /// A server that says nothing for this long has hung. Longer than any healthy disk needs for what is
 /// asked here.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Longest message that a server may send in a handshake.
 const REPLY_LEN_MAX: u32 = 1 << 20;
@@ -45,13 +45,13 @@ impl Conn {
         let opened = match endpoint {
             Endpoint::Tcp(address) => TcpStream::connect(address).and_then(|stream| {
                 stream.set_nodelay(true)?;
-                stream.set_read_timeout(Some(PATIENCE))?;
-                stream.set_write_timeout(Some(PATIENCE))?;
+                stream.set_read_timeout(Some(TIMEOUT))?;
+                stream.set_write_timeout(Some(TIMEOUT))?;
                 Ok(Stream::Tcp(stream))
             }),
             Endpoint::Unix(path) => UnixStream::connect(path).and_then(|stream| {
-                stream.set_read_timeout(Some(PATIENCE))?;
-                stream.set_write_timeout(Some(PATIENCE))?;
+                stream.set_read_timeout(Some(TIMEOUT))?;
+                stream.set_write_timeout(Some(TIMEOUT))?;
                 Ok(Stream::Unix(stream))
             }),
         };

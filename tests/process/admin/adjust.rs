@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use test_common::files::{edit, sparse_file};
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{hold_for, wait_for, wait_until};
 
 const NEW: &str = "vm-mail";
@@ -48,7 +48,7 @@ fn a_resource_comes_and_goes_without_a_restart() {
     cluster.follow(A, &unknown, "twinadm adjust");
     // The other node gets a signal, which does the same.
     cluster.signal(B, Signal::SIGHUP);
-    wait_until("the other node knows it", PATIENCE, || {
+    wait_until("the other node knows it", TIMEOUT, || {
         cluster.adm(B, &["role", NEW]).code == Some(0)
     });
     assert_eq!(cluster.adm(A, &["adjust", "--dry-run"]).ok(), "");
@@ -67,7 +67,7 @@ fn a_resource_comes_and_goes_without_a_restart() {
     drop((guest, mail));
     // It is like any other resource: the survivor takes it over, and what was up comes up again.
     cluster.kill(A);
-    let mut mail = wait_for("the survivor serves it", PATIENCE, || {
+    let mut mail = wait_for("the survivor serves it", TIMEOUT, || {
         Nbd::attach(&on_b, NEW, limit).ok()
     });
     assert_eq!(mail.read(8192, 4096).unwrap(), [2; 4096]);

@@ -12,7 +12,7 @@ use test_common::files::{edit, sparse_file};
 use testkit::writer::Writer;
 
 use super::adjust::write_resource;
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{am_root, have, occupy, program, wait_until};
 
 const WEB: &str = "resources.d/vm-web.toml";
@@ -34,7 +34,7 @@ fn append(cluster: &Cluster, node: usize, name: &str, line: &str) {
 #[track_caller]
 fn wait_same(cluster: &Cluster, node: usize, name: &str) {
     let is_same = || text(cluster, node, name) == text(cluster, A, name);
-    wait_until("the file arrives", 2 * PATIENCE, is_same);
+    wait_until("the file arrives", 2 * TIMEOUT, is_same);
 }
 
 fn with_own_directories(setup: &Setup) -> Cluster {
@@ -73,7 +73,7 @@ fn an_apply_whose_daemon_is_killed_at_any_step_is_finished_by_the_same_command()
     let mut cluster = with_own_directories(&Setup::default());
     cluster.start_all(&[A, B, ARBITRATOR]);
     let apply_everywhere = |cluster: &Cluster| {
-        wait_until("all nodes are reached", 2 * PATIENCE, || {
+        wait_until("all nodes are reached", 2 * TIMEOUT, || {
             let ran = cluster.adm(A, &["apply"]);
             assert!(!ran.stderr.contains("E0510"), "{ran:?}");
             ran.code == Some(0) && !ran.stdout.contains("is away")
@@ -203,7 +203,7 @@ fn files_reach_every_node_and_no_edit_is_overwritten() {
     cluster.adm(A, &["apply"]).ok();
     append(&cluster, B, WEB, "# Only b.\n");
     cluster.start(B).unwrap();
-    wait_until("the conflict is shown", 2 * PATIENCE, || {
+    wait_until("the conflict is shown", 2 * TIMEOUT, || {
         conflicts(&cluster) == json!([WEB])
     });
     assert_contains!(text(&cluster, B, WEB).unwrap(), "# Only b.");
@@ -215,7 +215,7 @@ fn keys_are_set_on_all_nodes_or_none_and_daemons_restart_in_turn() {
     cluster.bring_up().unwrap();
     let run =
         |cluster: &Cluster, node, line: &str| cluster.adm(node, &Vec::from_iter(line.split(' ')));
-    wait_until("all nodes are reached", 2 * PATIENCE, || {
+    wait_until("all nodes are reached", 2 * TIMEOUT, || {
         run(&cluster, B, "apply").stderr.contains("all nodes run")
     });
     let workload = Writer::start(cluster.workload(&[A])).unwrap();
@@ -237,7 +237,7 @@ fn keys_are_set_on_all_nodes_or_none_and_daemons_restart_in_turn() {
     );
     assert_eq!(run(&cluster, A, "apply -n").ok(), "");
     run(&cluster, A, "set --unset log.level --unset verify.schedule").ok();
-    wait_until("the level is back", PATIENCE, || {
+    wait_until("the level is back", TIMEOUT, || {
         logged(B, r#""warn" → "info""#) > 0
     });
     assert_eq!(logged(B, r#""info" → "warn""#), 0);
@@ -473,7 +473,7 @@ fn one_command_gives_the_hosts_other_addresses_or_changes_nothing() {
     let is_back = files().iter().all(|file| !file.contains("2001:db8"));
     assert!(is_back, "{said}");
     cluster.wait_both_up_to_date(A);
-    wait_until("no problem is left", PATIENCE, || {
+    wait_until("no problem is left", TIMEOUT, || {
         cluster.adm(A, &["status", "--check"]).code == Some(0)
     });
     workload.finish().unwrap();
@@ -572,7 +572,7 @@ fn init_and_join_need_no_editor() {
         assert_eq!(text(&cluster, node, CLUSTER), text(&cluster, A, CLUSTER));
         cluster.start(node).unwrap();
     }
-    wait_until("all voters are met", PATIENCE, || {
+    wait_until("all voters are met", TIMEOUT, || {
         let status = cluster.ask_status_of_all(A);
         status.is_some_and(|it| it["cluster"]["voters_seen"] == 3)
     });

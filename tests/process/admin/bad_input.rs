@@ -17,15 +17,13 @@ use std::time::Duration;
 use test_common::files::edit;
 use twinblk_host::lock::{LockError, PrivilegedLock};
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, RES, Setup, TIMEOUT};
 use crate::support::programs::{Ran, am_root, hold_for, occupy, twinadm, wait_for};
 
 /// Starts a daemon that cannot start; returns its message and exit code.
 fn refused_start(cluster: &Cluster, node: usize) -> Ran {
     let mut child = cluster.daemon(node).stderr(Stdio::piped()).spawn().unwrap();
-    wait_for("the daemon gives up", PATIENCE, || {
-        child.try_wait().unwrap()
-    });
+    wait_for("the daemon gives up", TIMEOUT, || child.try_wait().unwrap());
     let output = child.wait_with_output().unwrap();
     Ran {
         code: output.status.code(),
@@ -82,7 +80,7 @@ fn orders_that_cannot_be_carried_out_say_why_and_what_next() {
         "metadata is there"
     );
     cluster.start(A).unwrap();
-    wait_for("the daemon answers", PATIENCE, || cluster.status(A));
+    wait_for("the daemon answers", TIMEOUT, || cluster.status(A));
     assert!(
         cluster
             .adm(A, &["up", "vm-none"])

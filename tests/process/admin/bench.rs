@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, RES, Setup, TIMEOUT};
 use crate::support::programs::{twinadm, wait_for};
 
 /// `bench net` measures the connection between the nodes, with its TLS setting. A node that is away and a
@@ -65,8 +65,8 @@ fn a_measured_volume_has_its_data_on_both_disks_and_a_chart() {
         .filter(|line| line.contains(']') && line.ends_with(" %"));
     assert_eq!(bars.count(), 7, "{text}");
     assert_contains!(text, "  verdict  ");
-    let attach = || Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE).ok();
-    let read = wait_for("guests may attach", PATIENCE, attach).read(4096, 1 << 20);
+    let attach = || Nbd::attach(&cluster.nbd_socket(A), RES, TIMEOUT).ok();
+    let read = wait_for("guests may attach", TIMEOUT, attach).read(4096, 1 << 20);
     assert!(read.unwrap() == data);
     cluster.adm(A, &["down", RES]).ok();
     cluster.kill_and_compare_disks();
@@ -104,6 +104,6 @@ fn a_killed_measurement_of_a_volume_leaves_its_data_its_peer_and_its_guests() {
     measuring.wait().unwrap();
 
     cluster.wait_both_up_to_date(A);
-    let mut guest = wait_for("guests may attach", PATIENCE, || attach().ok());
+    let mut guest = wait_for("guests may attach", TIMEOUT, || attach().ok());
     assert!(guest.read(4096, 1 << 20).unwrap() == data);
 }

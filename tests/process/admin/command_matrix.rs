@@ -9,7 +9,7 @@ use serde_json::{Deserializer, Value, json};
 use test_common::TestDir;
 use test_common::files::{open_for_writing, sparse_file};
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup, pair};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, TIMEOUT, pair};
 use crate::support::programs::{Ran, now, poll, run, twinadm};
 
 const DISK_LEN: u64 = 8 << 20;
@@ -382,7 +382,7 @@ fn recover(cluster: &mut Cluster) {
     }
     set_disk_len(cluster, DISK_LEN);
     let mut refused = None;
-    let recovered = poll(2 * PATIENCE, || {
+    let recovered = poll(2 * TIMEOUT, || {
         for node in [B, A] {
             let mut tries = 0..5;
             while let Some(words) = next_step(node, &cluster.ask_status(node)?) {

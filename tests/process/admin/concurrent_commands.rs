@@ -19,7 +19,7 @@ use testkit::cluster::WORKLOAD_BLOCKS;
 use testkit::writer::{Access, Plan, Writer};
 
 use crate::guests::is_running;
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{now, wait_for, wait_until};
 
 /// Orders about who serves. None gives an acknowledged write up. `SELF` stands for the node that gets the order, and
@@ -147,7 +147,7 @@ impl Crowd<'_> {
             if !lives(cluster, node) {
                 cluster.restart(node);
             }
-            wait_for("the daemon answers", PATIENCE, || cluster.query(node));
+            wait_for("the daemon answers", TIMEOUT, || cluster.query(node));
         }
         for node in [A, B] {
             for order in OPPOSITES {
@@ -175,7 +175,7 @@ impl Crowd<'_> {
         if order == KILL {
             println!("{}: SIGKILL", NAMES[node]);
             cluster.signal(node, Signal::SIGKILL);
-            wait_until("the daemon has ended", PATIENCE, || !lives(cluster, node));
+            wait_until("the daemon has ended", TIMEOUT, || !lives(cluster, node));
             return String::new();
         }
         let words = order.split(' ').map(|word| match word {

@@ -22,12 +22,12 @@ use testkit::nbd::{Nbd, NbdError};
 use testkit::writer::Writer;
 
 use crate::alone::nbd_abuse::descriptors;
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup, Tcp};
+use crate::support::cluster::{A, B, Cluster, RES, Setup, TIMEOUT, Tcp};
 use crate::support::programs::{have, now, program, wait_for, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(20);
 /// How long a client waits for the daemon to serve again.
-const RETURN_PATIENCE: Duration = Duration::from_millis(900);
+const RETURN_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// A guest on `kvm-a`. It tries again at once, so that it notices any moment in which nothing listens.
 fn start_guest(cluster: &Cluster) -> Writer {
@@ -184,7 +184,7 @@ fn a_guest_that_writes_sees_no_error_when_the_daemon_starts_again() {
         qemu.iter().for_each(Qemu::goes_on);
         let begun = now();
         let again = cluster.adm(A, &["reexec"]);
-        in_time &= begun.elapsed() < RETURN_PATIENCE;
+        in_time &= begun.elapsed() < RETURN_TIMEOUT;
         println!("{} in {:?}", again.stderr.trim(), begun.elapsed());
         assert_eq!(again.code, Some(0), "{again:?}");
         assert_contains!(again.stderr, RES);
@@ -195,7 +195,7 @@ fn a_guest_that_writes_sees_no_error_when_the_daemon_starts_again() {
         Path::new(&format!("/proc/{pid}")).exists(),
         "it is the same process"
     );
-    wait_until("nothing more is open than before", PATIENCE, || {
+    wait_until("nothing more is open than before", TIMEOUT, || {
         descriptors(&cluster) <= before
     });
     // With files that a daemon could not start with, nothing happens.
@@ -420,7 +420,7 @@ fn a_socket_of_the_service_manager_starts_the_daemon_and_stays() {
             &["systemd-socket-activate", &listen, "--fdname=vm-web"],
         )
     });
-    let mut guest = wait_for("the first client is served", PATIENCE, || {
+    let mut guest = wait_for("the first client is served", TIMEOUT, || {
         Nbd::attach(&socket, RES, LIMIT).ok()
     });
     guest.write(0, &[6; 512]).unwrap();

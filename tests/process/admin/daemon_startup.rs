@@ -11,7 +11,7 @@ use test_common::files::edit;
 use twinblk_api::{Reply, Status, Verb};
 
 use crate::costs::idle::{assert_arbitrator_is_small, start_arbitrator_from_copy};
-use crate::support::cluster::{A, ARBITRATOR, Cluster, PATIENCE, Setup};
+use crate::support::cluster::{A, ARBITRATOR, Cluster, Setup, TIMEOUT};
 use crate::support::programs::{am_root, have, occupy, run, wait_for};
 
 /// Three nodes with metrics, and without a resource.
@@ -30,7 +30,7 @@ fn address(cluster: &Cluster, node: usize) -> SocketAddr {
 /// Waits until the arbitrator answers.
 fn status(cluster: &Cluster) -> Status {
     let ask = || cluster.ask(ARBITRATOR, Verb::Status { resource: None });
-    match wait_for("it answers", PATIENCE, ask) {
+    match wait_for("it answers", TIMEOUT, ask) {
         Reply::Status(status) => *status,
         other => panic!("a status, not {other:?}"),
     }
@@ -177,7 +177,7 @@ fn a_second_daemon_on_the_same_directories_or_node_is_refused() {
 #[test]
 fn a_store_of_another_node_or_a_damaged_one_is_refused_and_kept() {
     let mut lab = with_arbitrator();
-    lab.terminate(ARBITRATOR, PATIENCE);
+    lab.terminate(ARBITRATOR, TIMEOUT);
     fs::create_dir_all(lab.dir.join("kvm-a")).unwrap();
     fs::rename(lab.state_dir(ARBITRATOR), lab.state_dir(A)).unwrap();
     assert_refused(&lab, A, "kvm-a", 1, &["belongs to node arb", "--state-dir"]);
@@ -195,7 +195,7 @@ fn the_arbitrator_answers_sends_connections_away_and_stops_on_sigterm() {
     assert_eq!(status.cluster.name, "lab");
     assert!(status.resources.is_empty());
     let mut stream = TcpStream::connect(address(&lab, ARBITRATOR)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(
         stream.read(&mut [0; 1]).unwrap_or(0),
         0,
@@ -206,7 +206,7 @@ fn the_arbitrator_answers_sends_connections_away_and_stops_on_sigterm() {
         Ok(Reply::Error(report)) => assert_eq!(report.exit, 4, "{report:?}"),
         other => panic!("a refusal, not {other:?}"),
     }
-    lab.terminate(ARBITRATOR, PATIENCE);
+    lab.terminate(ARBITRATOR, TIMEOUT);
     assert!(!lab.control_socket(ARBITRATOR).exists());
 }
 
@@ -253,7 +253,7 @@ fn too_few_descriptors_are_named_wherever_the_start_runs_out_of_them() {
         fs::write(cluster.log(A), "").unwrap();
         cluster.spawn(A, limited.args(daemon.get_args())).unwrap();
         // With no descriptor to spare it runs, but cannot answer.
-        let has_ended = wait_for("it ends or runs", PATIENCE, || match cluster.check() {
+        let has_ended = wait_for("it ends or runs", TIMEOUT, || match cluster.check() {
             Ok(()) => cluster.control_socket(A).exists().then_some(false),
             Err(_) => Some(true),
         });

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use test_common::files::write_with_mode;
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::wait_for;
 
 /// Story: a hook asks a service that does not answer, and ends that by a timeout. It also takes much memory, on a
@@ -21,7 +21,7 @@ fn a_hook_can_end_what_it_started_and_is_not_spared_like_the_daemon() {
         told.display()
     );
     put_hooks(&cluster, &directory, &["post-promote"], &script);
-    let told = wait_for("the hook has ended", PATIENCE, || {
+    let told = wait_for("the hook has ended", TIMEOUT, || {
         fs::read_to_string(&told).ok()
     });
     assert_eq!(told, "124 0\n");
@@ -51,7 +51,7 @@ fn hooks_follow_a_resource_from_node_to_node_and_to_its_end() {
     put_hooks(&cluster, &directory, &hooks, &script);
 
     let follows = |what: String| {
-        wait_for(&what, PATIENCE, || {
+        wait_for(&what, TIMEOUT, || {
             let text = fs::read_to_string(&told).unwrap_or_default();
             text.lines().any(|line| line == what).then_some(())
         });
@@ -63,7 +63,7 @@ fn hooks_follow_a_resource_from_node_to_node_and_to_its_end() {
     follows(format!("post-demote kvm-a {RES}"));
     follows(format!("post-promote kvm-b {RES}"));
     // An orderly stop waits for the hook.
-    cluster.terminate(B, PATIENCE);
+    cluster.terminate(B, TIMEOUT);
     let text = fs::read_to_string(&told).unwrap();
     let last = format!("post-demote kvm-b {RES}");
     assert!(text.lines().any(|line| line == last), "{text}");
@@ -82,7 +82,7 @@ fn a_daemon_that_starts_again_in_its_place_calls_no_hook_for_that() {
     let hooks = ["post-promote", "post-demote"];
     put_hooks(&cluster, &directory, &hooks, &script);
     let promoted = |times: usize| {
-        wait_for("it is told who serves", PATIENCE, || {
+        wait_for("it is told who serves", TIMEOUT, || {
             let text = fs::read_to_string(&told).unwrap_or_default();
             let count = text
                 .lines()
@@ -116,7 +116,7 @@ fn a_hook_for_roles_does_not_wait_for_one_that_tells_people() {
     cluster.kill(B);
     let is_there = |name: &str| {
         let file = cluster.dir.join(name);
-        wait_for(name, PATIENCE, || file.exists().then_some(()));
+        wait_for(name, TIMEOUT, || file.exists().then_some(()));
     };
     is_there("begun");
     cluster.adm(A, &["secondary", RES]).ok();
@@ -142,7 +142,7 @@ fn nothing_waits_for_a_hook_that_hangs() {
     put_hooks(&cluster, &directory, &hooks, &script);
     let hangs = |cluster: &Cluster, node: usize| {
         let begun = cluster.dir.join(format!("post-promote-{}", NAMES[node]));
-        wait_for("the hook has begun", PATIENCE, || {
+        wait_for("the hook has begun", TIMEOUT, || {
             begun.exists().then_some(())
         });
     };

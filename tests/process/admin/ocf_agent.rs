@@ -8,7 +8,7 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 use test_common::files::write_with_mode;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{Ran, have, run, twinadm, wait_for};
 
 // Exit codes of the Open Cluster Framework.
@@ -160,7 +160,7 @@ fn a_demotion_that_nobody_can_record_fails() {
     cluster.kill(ARBITRATOR);
     expect(&cluster, A, "demote", ERR_GENERIC);
     cluster.start(ARBITRATOR).unwrap();
-    wait_for("the arbitrator is met again", PATIENCE, || {
+    wait_for("the arbitrator is met again", TIMEOUT, || {
         (cluster.ask_status(A)?["cluster"]["voters_seen"] == 2).then_some(())
     });
     expect(&cluster, A, "demote", SUCCESS);

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use test_common::files::{open_for_writing, sparse_file};
 use testkit::nbd::Nbd;
-use twinblk_api::{Operation, OperationKind};
+use twinblk_api::{TaskKind, TaskRecord};
 
 use super::tasks::{interrupt, interrupt_restore, task};
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, Setup, TIMEOUT};
 use crate::support::programs::{am_root, wait_for};
 
 const MIB: u64 = 1 << 20;
@@ -28,7 +28,7 @@ fn running() -> (Cluster, [PathBuf; 2]) {
 }
 
 fn wait_until_all_are_met(cluster: &Cluster) {
-    wait_for("all voters are met", PATIENCE, || {
+    wait_for("all voters are met", TIMEOUT, || {
         let shown = cluster.adm(A, &["status", "--json"]);
         let status: serde_json::Value = serde_json::from_str(&shown.stdout).ok()?;
         (status["cluster"]["voters_seen"] == 3).then_some(())
@@ -405,7 +405,7 @@ fn an_adoption_goes_on_where_it_was() {
     // Undoes the second half of the order: the view leaves A out, and its disks are gone.
     cluster.adm(B, &["wait-sync", NEW, "--timeout", "20s"]).ok();
     cluster.adm(A, &["down", NEW]).ok();
-    wait_for("the view names one node", PATIENCE, || {
+    wait_for("the view names one node", TIMEOUT, || {
         let status = cluster.adm(B, &["status", NEW, "--json"]).ok();
         let status: serde_json::Value = serde_json::from_str(&status).ok()?;
         (status["resources"][0]["in_sync"] == serde_json::json!([NAMES[B]])).then_some(())
@@ -443,7 +443,7 @@ fn an_interrupted_clone_cannot_be_resumed_into_what_create_has_made() {
 fn create_and_adopt_abandon_whatever_else_was_to_create_the_resource() {
     let (cluster, pools) = running();
     let named = [A, B].map(|node| format!("{}:{}", NAMES[node], pools[node].display()));
-    let protect = |name| Operation::new(OperationKind::Protect, name);
+    let protect = |name| TaskRecord::new(TaskKind::Protect, name);
     interrupt(&cluster, A, "beef", &protect(NEW));
     interrupt(&cluster, A, "cafe", &protect("vm-2"));
     interrupt_restore(&cluster, B, "face", "vm-2");

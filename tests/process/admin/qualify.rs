@@ -11,7 +11,7 @@ use test_common::files::{edit, write_with_mode};
 use testkit::libvirt::Libvirt;
 use twinblk_api::QUALIFY_RESOURCE as SCRATCH;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{Ran, have_own_hosts, poll, wait_until};
 
 /// A serving pair whose hosts have no libvirt. The scratch resource needs a directory for each.
@@ -63,7 +63,7 @@ fn scratch_on(cluster: &Cluster, node: usize) -> Option<Value> {
 fn start_until_served(cluster: &Cluster) -> Child {
     let child = start(cluster, "qualify --yes --only speed");
     let is_served = || scratch_on(cluster, A).filter(|it| it["role"] == "Primary");
-    if poll(4 * PATIENCE, is_served).is_none() {
+    if poll(4 * TIMEOUT, is_served).is_none() {
         signal(&child, Signal::SIGKILL);
         panic!("it is not served: {:?}", end(child));
     }
@@ -101,7 +101,7 @@ fn remains(cluster: &Cluster) -> Vec<String> {
 
 #[track_caller]
 fn wait_clean(cluster: &Cluster) {
-    poll(4 * PATIENCE, || remains(cluster).is_empty().then_some(()));
+    poll(4 * TIMEOUT, || remains(cluster).is_empty().then_some(()));
     assert_eq!(remains(cluster), [""; 0]);
 }
 
@@ -222,7 +222,7 @@ fn nothing_is_left_after_ctrl_c_a_kill_or_the_crash_of_either_host() {
         write_with_mode(&hooks.join(hook), &script, 0o755);
     }
     fs::rename(&hooks, cluster.dir.join("etc/hooks")).unwrap();
-    wait_until("hooks are called", PATIENCE, || told.exists());
+    wait_until("hooks are called", TIMEOUT, || told.exists());
 
     // Ctrl-C: the command itself cleans up. Meanwhile it excludes another run, but no other task.
     let child = start_until_served(&cluster);
@@ -239,7 +239,7 @@ fn nothing_is_left_after_ctrl_c_a_kill_or_the_crash_of_either_host() {
     let disks = [A, B].map(|node| pool(&cluster, node).join(format!("{SCRATCH}.img")));
     for path in [&claim, &disks[0], &disks[1]] {
         let child = start(&cluster, "qualify --yes --only speed");
-        wait_until("it has come so far", 4 * PATIENCE, || path.exists());
+        wait_until("it has come so far", 4 * TIMEOUT, || path.exists());
         signal(&child, Signal::SIGKILL);
         end(child);
         wait_clean(&cluster);
@@ -275,7 +275,7 @@ fn a_second_run_removes_what_an_abandoned_one_has_left() {
     cluster.kill(B);
     signal(&child, Signal::SIGKILL);
     end(child);
-    wait_until("it is abandoned", PATIENCE, || {
+    wait_until("it is abandoned", TIMEOUT, || {
         let status = cluster.ask_status_of_all(A).unwrap();
         let id = status["operations"][0]["id"].as_str();
         id.inspect(|id| drop(cluster.adm(A, &["tasks", "--abandon", id])))

@@ -13,7 +13,7 @@ use serde_json::Value;
 use test_common::TestDir;
 use twinblk_api::REQUEST_LEN_MAX;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{Ran, am_root, have, now, run, twinadm, wait_for};
 
 /// How long a node that is not there may keep an operator waiting: connecting is tried for 3 s at
@@ -82,7 +82,7 @@ impl Watcher {
 
     /// Exit code and stderr once it ended by itself.
     fn end(mut self) -> (Option<i32>, String) {
-        let status = wait_for("the watcher ends", PATIENCE, || {
+        let status = wait_for("the watcher ends", TIMEOUT, || {
             self.child.try_wait().unwrap()
         });
         let mut text = String::new();
@@ -144,7 +144,7 @@ fn an_order_that_waits_tells_what_for_through_another_node() {
     let mut cluster = Setup::default().timing("default").serving();
     cluster.kill(A);
     cluster.restart(B);
-    wait_for("it is up again", PATIENCE, || {
+    wait_for("it is up again", TIMEOUT, || {
         let status = cluster.query(B)?;
         (status["up"] == true).then_some(())
     });
@@ -190,7 +190,7 @@ fn events_and_a_watched_status_stream_through_the_other_node() {
 /// Starts a client on A that watches B's events, as soon as it gets some: there may be no place yet, and a busy machine
 /// may not answer in time.
 fn watcher(cluster: &Cluster) -> Watcher {
-    wait_for("a place is free", PATIENCE, || {
+    wait_for("a place is free", TIMEOUT, || {
         let mut watcher = Watcher::start(&mut command(cluster, A, NAMES[B], &["events2", RES]));
         let mut line = String::new();
         let count = watcher.lines.read_line(&mut line).unwrap();
@@ -214,7 +214,7 @@ fn a_stream_from_a_host_that_vanished_ends() {
     assert_contains!(words, "no answer in time");
     cluster.isolate(B, false);
     // Fails if the places of the ended streams were not freed.
-    wait_for("it is passed on", PATIENCE, || {
+    wait_for("it is passed on", TIMEOUT, || {
         let ran = through(&cluster, A, B, &["status", "--json"]);
         (ran.code == Some(0)).then_some(())
     });
@@ -347,7 +347,7 @@ fn a_relay_that_does_not_wait_for_the_answer_is_closed() {
 fn each_address_of_the_other_node_is_tried() {
     let mut cluster = Setup::default().tls("off").prepare();
     cluster.start(B).unwrap();
-    wait_for("the daemon answers", PATIENCE, || {
+    wait_for("the daemon answers", TIMEOUT, || {
         let ran = cluster.adm(B, &["version"]);
         ran.stdout.contains("kvm-b").then_some(())
     });
@@ -360,7 +360,7 @@ fn each_address_of_the_other_node_is_tried() {
     let more = format!("\"127.0.0.1:1\", \"{}\", {own}", silent.0);
     fs::write(&file, text.replace(&own, &more)).unwrap();
     cluster.start(A).unwrap();
-    wait_for("the daemon answers", PATIENCE, || cluster.status(A));
+    wait_for("the daemon answers", TIMEOUT, || cluster.status(A));
     assert_eq!(status(&cluster, A, B)["node"], NAMES[B]);
 
     cluster.kill(B);

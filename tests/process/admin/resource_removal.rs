@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use test_common::files::sparse_file;
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, RES, Setup, TIMEOUT};
 use crate::support::programs::{twinadm, wait_for};
 
 const MIB: u64 = 1 << 20;
@@ -65,7 +65,7 @@ fn a_wrong_file_of_another_resource_does_not_prevent_a_removal() {
     let wrong = cluster.resource_file().with_file_name("cut.toml");
     fs::write(&wrong, "[resource.cut").unwrap();
     cluster.demote(A);
-    wait_for("it is removed", PATIENCE, || {
+    wait_for("it is removed", TIMEOUT, || {
         let removed = cluster.adm(B, &["remove", RES, "--yes"]);
         (removed.code == Some(0)).then_some(())
     });
@@ -82,7 +82,7 @@ fn a_name_is_free_again_once_its_resource_is_removed() {
     let refused = cluster.adm(B, &["remove", RES]).exits(4);
     assert_contains!(refused, "E0486", "uses it on kvm-a");
     drop(nbd);
-    let served = wait_for("the client is gone", PATIENCE, || {
+    let served = wait_for("the client is gone", TIMEOUT, || {
         let refused = cluster.adm(B, &["remove", RES]).exits(4);
         refused.contains("is Primary of it").then_some(refused)
     });
@@ -215,7 +215,7 @@ fn a_removal_that_a_kill_breaks_off_is_finished_by_the_same_order() {
         cluster.kill(dies);
         order.wait().unwrap();
         cluster.start(dies).unwrap();
-        wait_for("it is removed, or was", PATIENCE, || {
+        wait_for("it is removed, or was", TIMEOUT, || {
             let again = cluster.adm(dies, &["remove", RES, "--yes"]);
             matches!(again.code, Some(0 | 7)).then_some(())
         });

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::Value;
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, RES, Setup, TIMEOUT};
 use crate::support::newer_version::{Network, Program};
 use crate::support::programs::{wait_for, wait_until};
 
@@ -32,7 +32,7 @@ fn seen_by(cluster: &Cluster, node: usize) -> Value {
 fn wait_for_all(cluster: &Cluster, primary: usize) {
     cluster.wait_both_up_to_date(primary);
     for node in [A, B] {
-        wait_until("all voters are seen", PATIENCE, || {
+        wait_until("all voters are seen", TIMEOUT, || {
             seen_by(cluster, node)["voters_seen"] == 3
         });
     }
@@ -44,7 +44,7 @@ fn wait_for_all(cluster: &Cluster, primary: usize) {
 /// The host that serves dies. The other one takes over, with everything that was written.
 fn fail_over(cluster: &mut Cluster, from: usize, written: &mut u8) {
     cluster.kill(from);
-    let mut nbd = wait_for("the other host serves", PATIENCE, || {
+    let mut nbd = wait_for("the other host serves", TIMEOUT, || {
         Nbd::attach(&cluster.nbd_socket(1 - from), RES, LIMIT).ok()
     });
     assert_eq!(nbd.read(0, 4096).unwrap(), [*written; 4096]);
@@ -84,7 +84,7 @@ fn while_one_host_has_a_newer_version_each_takes_over_from_the_other() {
 fn an_arbitrator_with_no_version_in_common_is_named_as_that() {
     let (cluster, network) = pair();
     network.install(ARBITRATOR, Program::Foreign);
-    wait_for("the status names it", PATIENCE, || {
+    wait_for("the status names it", TIMEOUT, || {
         let why = seen_by(&cluster, A)["version_mismatch"].take();
         why.as_str()?.starts_with("arb runs a newer").then_some(())
     });
@@ -97,7 +97,7 @@ fn a_host_with_no_version_in_common_is_named_as_that() {
     let (cluster, network) = pair();
     network.install(B, Program::Foreign);
     let said = "kvm-b runs a newer version of twinblk";
-    let why = wait_for("the status names it", PATIENCE, || {
+    let why = wait_for("the status names it", TIMEOUT, || {
         let why = seen_by(&cluster, A)["version_mismatch"].take();
         why.as_str().map(str::to_owned)
     });
@@ -108,6 +108,6 @@ fn a_host_with_no_version_in_common_is_named_as_that() {
     assert_contains!(why, said);
     let log = fs::read_to_string(cluster.dir.join("kvm-a.log")).unwrap();
     assert_contains!(log, said);
-    let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE).unwrap();
+    let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, TIMEOUT).unwrap();
     nbd.write(0, &[1; 4096]).unwrap();
 }

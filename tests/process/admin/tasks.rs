@@ -9,9 +9,9 @@ use std::time::Duration;
 use nix::fcntl::{Flock, FlockArg};
 use serde_json::{Value, json};
 use testkit::nbd::Nbd;
-use twinblk_api::{OPERATION_LOCKS, Operation, OperationKind};
+use twinblk_api::{OPERATION_LOCKS, TaskKind, TaskRecord};
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{hold_for, wait_for, wait_until};
 
 /// An operation runs while this lives.
@@ -21,7 +21,7 @@ type Running = Flock<File>;
 fn ask(cluster: &Cluster, node: usize, request: &Value) -> Value {
     let path = cluster.run_dir(node).join("control.sock");
     let mut socket = UnixStream::connect(path).unwrap();
-    socket.set_read_timeout(Some(2 * PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(2 * TIMEOUT)).unwrap();
     let call = json!({ "verb": "operation", "request": request, "timeout_ms": 0 });
     socket.write_all(format!("{call}\n").as_bytes()).unwrap();
     let lines = serde_json::Deserializer::from_reader(socket).into_iter::<Value>();
@@ -31,13 +31,8 @@ fn ask(cluster: &Cluster, node: usize, request: &Value) -> Value {
         .unwrap()
 }
 
-pub(crate) fn begin(
-    cluster: &Cluster,
-    node: usize,
-    id: &str,
-    kind: OperationKind,
-) -> Option<Running> {
-    begin_on(cluster, node, id, &Operation::new(kind, RES))
+pub(crate) fn begin(cluster: &Cluster, node: usize, id: &str, kind: TaskKind) -> Option<Running> {
+    begin_on(cluster, node, id, &TaskRecord::new(kind, RES))
 }
 
 /// Leaves a restore into `resource` that was killed before it wrote.
@@ -46,12 +41,12 @@ pub(crate) fn interrupt_restore(cluster: &Cluster, node: usize, id: &str, resour
         cluster,
         node,
         id,
-        &Operation::new(OperationKind::Restore, resource),
+        &TaskRecord::new(TaskKind::Restore, resource),
     );
 }
 
 /// Leaves an operation that was killed in its first step.
-pub(crate) fn interrupt(cluster: &Cluster, node: usize, id: &str, operation: &Operation) {
+pub(crate) fn interrupt(cluster: &Cluster, node: usize, id: &str, operation: &TaskRecord) {
     let running = begin_on(cluster, node, id, operation).unwrap();
     update(cluster, node, id, &json!({ "step": "the first one" }));
     drop(running);
@@ -60,7 +55,7 @@ pub(crate) fn interrupt(cluster: &Cluster, node: usize, id: &str, operation: &Op
     }
 }
 
-fn begin_on(cluster: &Cluster, node: usize, id: &str, new: &Operation) -> Option<Running> {
+fn begin_on(cluster: &Cluster, node: usize, id: &str, new: &TaskRecord) -> Option<Running> {
     let file = File::create(cluster.run_dir(node).join(OPERATION_LOCKS).join(id)).unwrap();
     let lock = Flock::lock(file, FlockArg::LockExclusive).unwrap();
     let mut operation = json!(new);
@@ -102,7 +97,7 @@ pub(crate) fn task(cluster: &Cluster, node: usize, id: &str) -> Value {
 
 /// Waits until the daemon has cleaned up after a killed command, and returns the record of that.
 pub(crate) fn ended_recovery(cluster: &Cluster, node: usize) -> Value {
-    wait_for("the daemon has recovered", 4 * PATIENCE, || {
+    wait_for("the daemon has recovered", 4 * TIMEOUT, || {
         let is_ended = |it: &Value| it["is_recovery"] == true && it["state"] != "running";
         tasks(cluster, node).into_iter().find(is_ended)
     })
@@ -111,13 +106,13 @@ pub(crate) fn ended_recovery(cluster: &Cluster, node: usize) -> Value {
 #[test]
 fn a_restore_that_was_killed_before_it_wrote_is_not_done() {
     let cluster = Setup::default().timing("default").serving();
-    let running = begin(&cluster, A, "1", OperationKind::Restore).unwrap();
+    let running = begin(&cluster, A, "1", TaskKind::Restore).unwrap();
     update(&cluster, A, "1", &json!({ "incomplete": [0] }));
     drop(running);
     let recovery = ended_recovery(&cluster, A);
     assert_eq!(recovery["state"], "failed", "{recovery}");
     assert_contains!(recovery["error"].to_string(), "earlier content");
-    Nbd::attach(&cluster.export_socket(A, RES), RES, PATIENCE).unwrap();
+    Nbd::attach(&cluster.export_socket(A, RES), RES, TIMEOUT).unwrap();
 }
 
 #[test]
@@ -137,13 +132,7 @@ fn the_advice_to_finish_a_restore_holds_after_the_primary_has_changed() {
 fn a_half_written_copy_of_a_removed_resource_is_only_to_be_removed() {
     let mut cluster = Setup::default().timing("default").serving();
     // No worker knows this kind, so the lock stays although the volume has no marker.
-    let running = begin(
-        &cluster,
-        A,
-        "beef",
-        OperationKind::Other("scramble".to_owned()),
-    )
-    .unwrap();
+    let running = begin(&cluster, A, "beef", TaskKind::Other("scramble".to_owned())).unwrap();
     update(&cluster, A, "beef", &json!({ "incomplete": [0] }));
     cluster.adm(A, &["secondary", RES]).ok();
     drop(running);
@@ -166,7 +155,7 @@ fn a_task_that_was_overtaken_can_only_be_abandoned() {
     let cluster = Setup::default().timing("default").serving();
     // The volume is gone, or it is larger already.
     for (id, volume, code) in [("beef", "1", 7), ("cafe", "0", 4)] {
-        let mut resize = Operation::new(OperationKind::Resize, RES);
+        let mut resize = TaskRecord::new(TaskKind::Resize, RES);
         resize.subject = volume.to_owned();
         interrupt(&cluster, A, id, &resize);
         let label = format!("{RES}/{volume}");
@@ -178,7 +167,7 @@ fn a_task_that_was_overtaken_can_only_be_abandoned() {
 
 #[test]
 fn a_task_is_done_once_its_goal_holds_and_no_sooner() {
-    use OperationKind::{Create, Reexec, Resize, Set, VolumeAdd, VolumeDel};
+    use TaskKind::{Create, Reexec, Resize, Set, VolumeAdd, VolumeDel};
     let cluster = Setup::default()
         .timing("relaxed")
         .disk_len(2 << 20)
@@ -203,7 +192,7 @@ fn a_task_is_done_once_its_goal_holds_and_no_sooner() {
         (Reexec, "", "reexec --all".to_owned()),
     ];
     for (number, (kind, resource, line)) in rows.into_iter().enumerate() {
-        let (id, mut killed) = (number.to_string(), Operation::new(kind, resource));
+        let (id, mut killed) = (number.to_string(), TaskRecord::new(kind, resource));
         // With a subject of its own, no command takes it over.
         killed.subject = "other".to_owned();
         killed.command = line.split(' ').map(str::to_owned).collect();
@@ -211,7 +200,7 @@ fn a_task_is_done_once_its_goal_holds_and_no_sooner() {
         let is_done = |node| task(&cluster, node, &id)["state"] == "done";
         hold_for(Duration::from_secs(3), || assert!(!is_done(A), "{line}"));
         cluster.adm(A, &Vec::from_iter(line.split(' '))).ok();
-        wait_until(&line, 2 * PATIENCE, || is_done(A) && is_done(B));
+        wait_until(&line, 2 * TIMEOUT, || is_done(A) && is_done(B));
         assert_contains!(
             cluster.adm(B, &["tasks", "--resume", &id]).exits(0),
             "finished already"
@@ -222,12 +211,12 @@ fn a_task_is_done_once_its_goal_holds_and_no_sooner() {
 #[test]
 fn a_drain_leaves_a_resource_to_its_operation() {
     let cluster = Setup::default().timing("default").serving();
-    let running = begin(&cluster, A, "beef", OperationKind::Restore).unwrap();
+    let running = begin(&cluster, A, "beef", TaskKind::Restore).unwrap();
     let drain = || cluster.adm(A, &["node", "drain", NAMES[A]]);
     assert_contains!(drain().exits(4), "still serves vm-web", "task beef");
     assert_eq!(cluster.query(A).unwrap()["role"], "Primary");
     drop(running);
-    wait_until("it has ended", PATIENCE, || {
+    wait_until("it has ended", TIMEOUT, || {
         task(&cluster, A, "beef")["state"] != "running"
     });
     drain().ok();
@@ -242,12 +231,7 @@ fn an_operation_excludes_others_on_both_hosts_until_its_process_ends() {
         let begun = thread::scope(|scope| {
             let race = |node| {
                 scope.spawn(move || {
-                    begin(
-                        cluster,
-                        node,
-                        &format!("{round}{node}"),
-                        OperationKind::Resize,
-                    )
+                    begin(cluster, node, &format!("{round}{node}"), TaskKind::Resize)
                 })
             };
             [A, B].map(race).map(|it| it.join().unwrap())
@@ -259,7 +243,7 @@ fn an_operation_excludes_others_on_both_hosts_until_its_process_ends() {
         &cluster,
         B,
         "beef",
-        OperationKind::Other("defragment".to_owned()),
+        TaskKind::Other("defragment".to_owned()),
     )
     .unwrap();
     update(&cluster, B, "beef", &json!({ "step": "sort the blocks" }));
@@ -319,12 +303,12 @@ fn an_operation_excludes_others_on_both_hosts_until_its_process_ends() {
 
     // A dead host blocks nothing, and its operation may not continue afterwards.
     cluster.kill(B);
-    wait_until("it is missed", PATIENCE, || {
+    wait_until("it is missed", TIMEOUT, || {
         task(&cluster, A, "beef")["state"] == "interrupted"
     });
-    drop(begin(&cluster, A, "cafe", OperationKind::Backup).unwrap());
+    drop(begin(&cluster, A, "cafe", TaskKind::Backup).unwrap());
     cluster.start(B).unwrap();
-    wait_until("it is learned", PATIENCE, || {
+    wait_until("it is learned", TIMEOUT, || {
         task(&cluster, B, "cafe").is_object()
     });
     assert_contains!(
@@ -362,7 +346,7 @@ fn commands_run_in_the_background_of_the_other_host(cluster: &mut Cluster) {
         cluster.passed_on(asked, A, &Vec::from_iter(words))
     };
     let ended = |cluster: &Cluster, id: &str| {
-        wait_for("the task ends", 4 * PATIENCE, || {
+        wait_for("the task ends", 4 * TIMEOUT, || {
             Some(task(cluster, B, id.trim()))
                 .filter(|it| it["state"] == "done" || it["state"] == "failed")
         })
@@ -399,7 +383,7 @@ fn commands_run_in_the_background_of_the_other_host(cluster: &mut Cluster) {
     assert_contains!(read(&id).stderr, "has no access");
 
     cluster.restart(A);
-    let log = wait_for("its log is kept", PATIENCE, || {
+    let log = wait_for("its log is kept", TIMEOUT, || {
         Some(cluster.adm(B, &["tasks", "--log", id.trim()])).filter(|it| it.code == Some(0))
     });
     assert_contains!(log.stdout, "backup 1");
@@ -412,21 +396,15 @@ fn commands_run_in_the_background_of_the_other_host(cluster: &mut Cluster) {
 #[test]
 fn a_host_that_was_away_rejoins_only_once_it_has_stored_the_incomplete_volumes() {
     let mut cluster = Setup::default().timing("default").serving();
-    cluster.terminate(B, PATIENCE);
+    cluster.terminate(B, TIMEOUT);
     // No worker knows this kind, so the lock stays although the volume has no marker.
-    let _running = begin(
-        &cluster,
-        A,
-        "1",
-        OperationKind::Other("scramble".to_owned()),
-    )
-    .unwrap();
+    let _running = begin(&cluster, A, "1", TaskKind::Other("scramble".to_owned())).unwrap();
     assert_eq!(
         update(&cluster, A, "1", &json!({ "incomplete": [0] }))["reply"],
         "operations"
     );
     let assert_locked = |cluster: &Cluster, node| {
-        let refusal = Nbd::attach(&cluster.export_socket(node, RES), RES, PATIENCE)
+        let refusal = Nbd::attach(&cluster.export_socket(node, RES), RES, TIMEOUT)
             .err()
             .unwrap();
         assert_contains!(refusal.to_string(), "rolled back or restored");
@@ -436,7 +414,7 @@ fn a_host_that_was_away_rejoins_only_once_it_has_stored_the_incomplete_volumes()
     cluster.adm(A, &["disconnect", RES]).ok();
     cluster.start(B).unwrap();
     let store = cluster.state_dir(B).join("operations.json");
-    wait_until("it is stored", PATIENCE, || store.exists());
+    wait_until("it is stored", TIMEOUT, || store.exists());
     fs::remove_file(&store).unwrap();
     fs::create_dir(&store).unwrap();
     update(&cluster, A, "1", &json!({ "step": "go on" }));
@@ -450,7 +428,7 @@ fn a_host_that_was_away_rejoins_only_once_it_has_stored_the_incomplete_volumes()
 
     cluster.fail_over_to(B);
     assert_locked(&cluster, B);
-    wait_until("it is missed", PATIENCE, || {
+    wait_until("it is missed", TIMEOUT, || {
         task(&cluster, B, "1")["state"] == "interrupted"
     });
     assert_contains!(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use testkit::nbd::Nbd;
 
 use crate::nbd::clients::qemu_io;
-use crate::support::cluster::{A, ARBITRATOR, B, LIMIT, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, LIMIT, RES, Setup, TIMEOUT};
 use crate::support::programs::{have, wait_for};
 use crate::support::records::reboot;
 
@@ -119,11 +119,11 @@ fn a_stopped_primary_without_a_client_hands_over_first() {
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[3; 4096]).unwrap();
     drop(nbd);
-    wait_for("the client is gone", PATIENCE, || {
+    wait_for("the client is gone", TIMEOUT, || {
         let clients = cluster.query(A)?["volumes"][0]["nbd_clients"].as_u64();
         (clients == Some(0)).then_some(())
     });
-    cluster.terminate(A, PATIENCE);
+    cluster.terminate(A, TIMEOUT);
     let log = cluster.logs();
     assert_contains!(log, "handed over");
     cluster.wait_primary(B);
@@ -138,7 +138,7 @@ fn a_stopped_primary_with_a_client_serves_again_when_it_returns() {
     let mut cluster = Setup::default().serving();
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[3; 4096]).unwrap();
-    cluster.terminate(A, PATIENCE);
+    cluster.terminate(A, TIMEOUT);
     drop(nbd);
     cluster.start(A).unwrap();
     let serving = cluster.wait_any_primary();
@@ -156,10 +156,10 @@ fn a_planned_stop_and_reboot_of_both_loses_nothing() {
         let mut nbd = cluster.attach(A);
         nbd.write(0, &[7; 4096]).unwrap();
         for node in order {
-            cluster.terminate(node, PATIENCE);
+            cluster.terminate(node, TIMEOUT);
         }
         drop(nbd);
-        cluster.terminate(ARBITRATOR, PATIENCE);
+        cluster.terminate(ARBITRATOR, TIMEOUT);
         for node in [A, B] {
             assert!(reboot(&cluster, node), "left open");
         }

@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, ARBITRATOR, B, LIMIT, NAMES, PATIENCE, RES, Setup, Topology};
+use crate::support::cluster::{A, ARBITRATOR, B, LIMIT, NAMES, RES, Setup, TIMEOUT, Topology};
 use crate::support::programs::{am_root, have, hold_for, now, wait_for};
 
 /// The lease of the `fast` profile, and the time by which a check may be late.
@@ -58,7 +58,7 @@ fn a_primary_cut_off_from_both_answers_nothing_and_steps_down_when_healed() {
     // When the last request was sent that was answered: the answer itself may be noticed late on a busy machine.
     let mut last_answered = cut;
     let mut attached = Some(old);
-    let mut new = wait_for("the peer serves", PATIENCE, || {
+    let mut new = wait_for("the peer serves", TIMEOUT, || {
         if let Some(nbd) = &mut attached {
             let asked = now();
             match nbd.read(0, 4096) {
@@ -224,7 +224,7 @@ fn without_the_arbitrator_a_cut_link_stops_both_until_it_works_again() {
         }
     });
     cluster.isolate(A, false);
-    let serving = wait_for("one of them serves", PATIENCE, || {
+    let serving = wait_for("one of them serves", TIMEOUT, || {
         let answers = |node: &usize| read(*node).is_ok_and(|bytes| bytes == [1; 4096]);
         [A, B].into_iter().find(answers)
     });

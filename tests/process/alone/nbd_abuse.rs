@@ -12,7 +12,7 @@ use testkit::nbd::Nbd;
 
 use crate::costs::idle::{resident, resident_max, unshared};
 use crate::nbd::tcp::{Site, option, reply};
-use crate::support::cluster::{A, Cluster, PATIENCE, RES, Setup, Tcp};
+use crate::support::cluster::{A, Cluster, RES, Setup, TIMEOUT, Tcp};
 use crate::support::programs::{have, hold_for, now, program, skip, wait_for, wait_until};
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(20);
@@ -69,7 +69,7 @@ pub(crate) fn descriptors(cluster: &Cluster) -> usize {
 
 /// Waits until the daemon has no more descriptors open than before.
 pub(crate) fn no_descriptor_is_left(cluster: &Cluster, before: usize) {
-    wait_until("the connections are closed", PATIENCE, || {
+    wait_until("the connections are closed", TIMEOUT, || {
         descriptors(cluster) <= before
     });
 }
@@ -375,7 +375,7 @@ fn a_daemon_without_descriptors_serves_on_and_accepts_again() {
     let strangers: Vec<UnixStream> = (0..50)
         .map(|_| UnixStream::connect(cluster.nbd_socket(A)).unwrap())
         .collect();
-    wait_until("all descriptors are taken", PATIENCE, || {
+    wait_until("all descriptors are taken", TIMEOUT, || {
         descriptors(&cluster) >= most
     });
     // Longer than a takeover takes.

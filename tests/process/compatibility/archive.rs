@@ -21,7 +21,7 @@ use testkit::nbd::Nbd;
 use testkit::scratch::entries;
 
 use super::kept;
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, Topology};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, TIMEOUT, Topology};
 use crate::support::concurrency::Turn;
 use crate::support::programs::{am_root, have, program, twinadm, wait_until};
 
@@ -51,7 +51,7 @@ pub(super) fn prepare(programs: &Path, resource: &'static str) -> Option<Cluster
         programs: programs.into(),
         dir: Some(PLACE.into()),
         keep: true,
-        timeout: 4 * PATIENCE,
+        timeout: 4 * TIMEOUT,
         cluster_name: "lab",
         resource_name: resource,
         topology: Topology::PrivateLoopback,
@@ -103,11 +103,11 @@ pub(super) fn pack(mut cluster: Cluster, archive: &Path, more: &[&str]) {
     let version = cluster.adm(A, &["--version"]).ok();
     fs::write(cluster.dir.join("VERSION"), version).unwrap();
     for node in [B, A, ARBITRATOR] {
-        cluster.terminate(node, PATIENCE);
+        cluster.terminate(node, TIMEOUT);
     }
     cluster.libvirts = [None, None];
     for host in HOSTS {
-        wait_until("the disks are unmounted", PATIENCE, || {
+        wait_until("the disks are unmounted", TIMEOUT, || {
             program("umount", &[&disks_dir(host)]).code == Some(0)
         });
     }
@@ -130,7 +130,7 @@ pub(super) fn wait_in_sync(cluster: &Cluster, resource: &str) -> usize {
             && status["in_sync"].as_array().map(Vec::len) == Some(2)
             && peers.is_some_and(|all| all.iter().all(|volume| volume["disk"] == "UpToDate"))
     };
-    testkit::cluster::wait_for(&format!("{resource} is in sync"), 4 * PATIENCE, || {
+    testkit::cluster::wait_for(&format!("{resource} is in sync"), 4 * TIMEOUT, || {
         HOSTS.into_iter().find(serves_in_sync)
     })
 }

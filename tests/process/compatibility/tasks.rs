@@ -6,7 +6,7 @@ use serde_json::json;
 use testkit::nbd::Nbd;
 
 use super::archive::{PLACE, assert_volume, json, labelled, open, wait_in_sync};
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, PATIENCE};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, TIMEOUT};
 use crate::support::programs::{program, wait_until};
 
 fn start(release: &str) -> Option<Cluster> {
@@ -28,7 +28,7 @@ fn records_are_obeyed(release: &str) {
     };
     assert_contains!(cluster.adm(B, &["dump"]).ok(), "keep-daily = 3");
     for host in [A, B] {
-        wait_until("the restore is listed as interrupted", PATIENCE, || {
+        wait_until("the restore is listed as interrupted", TIMEOUT, || {
             let tasks = json(&cluster, host, &["tasks"]);
             let mut all = tasks["operations"].as_array().unwrap().iter();
             all.any(|task| task["kind"] == "restore" && task["state"] == "interrupted")

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::json;
 
 use super::archive::{PLACE, assert_volume, json, labelled, open, wait_in_sync};
-use crate::support::cluster::{A, ARBITRATOR, B, PATIENCE, pair};
+use crate::support::cluster::{A, ARBITRATOR, B, TIMEOUT, pair};
 use crate::support::programs::wait_until;
 
 const BLOCK_LEN: usize = 4096;
@@ -75,7 +75,7 @@ fn a_layout_a_snapshot_and_backups_of_0_2_0_are_read_and_continued() {
     cluster.adm(B, &["down", "wide"]).ok();
     cluster.wait_both_up_to_date(A);
     let file = cluster.config_dir(B).join("resources.d/shaped.toml");
-    wait_until("kvm-b has the applied edit", PATIENCE, || {
+    wait_until("kvm-b has the applied edit", TIMEOUT, || {
         fs::read_to_string(&file).unwrap().contains("priority = 7")
     });
     let assert_generation = |generation| {

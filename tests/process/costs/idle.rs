@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::admin::adjust::write_resource;
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, Setup, TIMEOUT};
 use crate::support::programs::{hold_for, now, poll, wait_for};
 
 const MIB: u64 = 1 << 20;
@@ -121,7 +121,7 @@ fn idle_resources_are_looked_after_and_taken_over_together() {
         let before = writes(&cluster);
         cluster.kill(primary);
         let mut served = 0;
-        poll(PATIENCE, || {
+        poll(TIMEOUT, || {
             let status = cluster.ask_status_of_all(survivor)?;
             let resources = status["resources"].as_array()?.iter();
             served = resources.filter(|it| it["role"] == "Primary").count();

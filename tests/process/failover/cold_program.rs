@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::guests::stopped::guardian;
-use crate::support::cluster::{B, PATIENCE, Setup};
+use crate::support::cluster::{B, Setup, TIMEOUT};
 use crate::support::programs::wait_until;
 
 /// A guardian outlives the daemon, and an upgrade of the program. So it has to hold its own pages.
@@ -13,7 +13,7 @@ fn a_standby_and_a_guardian_have_all_of_their_code_in_memory() {
         return;
     };
     for pid in [hosts.pid(B), guardian(&hosts).cast_unsigned()] {
-        wait_until("all code is resident", PATIENCE, || {
+        wait_until("all code is resident", TIMEOUT, || {
             let maps = fs::read_to_string(format!("/proc/{pid}/smaps")).unwrap();
             // The program comes before the libraries.
             let (_, code) = maps.split_once(" r-xp ").unwrap();

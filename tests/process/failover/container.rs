@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use test_common::TestDir;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, Setup, TIMEOUT};
 use crate::support::programs::{Ran, am_root, have, program, run, wait_until};
 
 /// Makes containers of the image, one at a time.
@@ -76,7 +76,7 @@ fn token(cluster: &Cluster) -> String {
 }
 
 fn wait_heard(cluster: &Cluster, voters: u8) {
-    wait_until("both hosts hear so many voters", PATIENCE, || {
+    wait_until("both hosts hear so many voters", TIMEOUT, || {
         let mut all = [A, B].into_iter().map(|it| cluster.ask_status(it));
         all.all(|it| it.is_some_and(|it| it["cluster"]["voters_seen"] == voters))
     });
@@ -121,7 +121,7 @@ fn the_image_joins_and_keeps_its_vote_when_its_container_is_replaced() {
     cluster.passed_on(A, ARBITRATOR, &["reexec"]).ok();
 
     // runc passes SIGTERM on to the container's first process, and ends with its exit code.
-    cluster.terminate(ARBITRATOR, PATIENCE);
+    cluster.terminate(ARBITRATOR, TIMEOUT);
     wait_heard(&cluster, 2);
     let refused = run(&mut engine.create(Some(&engine.volume("other")), &token)).exits(4);
     assert_contains!(refused, "its earlier volume", "twinadm node replace arb");
@@ -130,5 +130,5 @@ fn the_image_joins_and_keeps_its_vote_when_its_container_is_replaced() {
     start(&mut cluster);
     cluster.wait_both_up_to_date(A);
     cluster.fail_over_to(B);
-    cluster.terminate(ARBITRATOR, PATIENCE);
+    cluster.terminate(ARBITRATOR, TIMEOUT);
 }

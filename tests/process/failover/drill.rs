@@ -7,7 +7,7 @@ use testkit::nbd::NbdError;
 
 use crate::failover::node_drain::wait_held_back;
 use crate::storage::verify::while_guests_write;
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{Ran, run, twinadm, wait_for};
 
 /// Longer than a takeover lasts on a busy machine.
@@ -76,7 +76,7 @@ fn a_drill_of_the_secondary_leaves_the_volume_where_it_is() {
 fn a_drill_that_is_too_short_for_a_takeover_is_refused() {
     let cluster = Setup::default().timing("relaxed").serving();
     let view = cluster.wait_both_up_to_date(A)["view"].clone();
-    let refused = wait_for("kvm-b knows who serves", PATIENCE, || {
+    let refused = wait_for("kvm-b knows who serves", TIMEOUT, || {
         let refused = drill(&cluster, A, &[NAMES[A], "--for", "10s", "--dry-run"]);
         (refused.code == Some(4)).then_some(refused.stderr)
     });
@@ -94,7 +94,7 @@ fn a_drill_that_would_do_harm_is_refused() {
     cluster.kill(ARBITRATOR);
     // The node that would survive is asked what would happen.
     for node in [A, B] {
-        wait_for("its loss is noticed", PATIENCE, || {
+        wait_for("its loss is noticed", TIMEOUT, || {
             (cluster.ask_status(node)?["cluster"]["voters_seen"] == 2).then_some(())
         });
     }

@@ -8,7 +8,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use test_common::files::write_with_mode;
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{Ran, have, run, wait_for};
 
 const SETTINGS: &str = "agent=fence_test\nip=10.0.0.11\npassword=rosebud\npcmk_host_list=kvm-a\n";
@@ -103,7 +103,7 @@ impl Fencing {
 /// Status and history as `twinadm` prints them on `node`, once it serves alone and nobody has heard the other node for
 /// a while.
 fn alone(cluster: &Cluster, node: usize) -> (Value, String) {
-    let status = wait_for("nobody hears the other node", PATIENCE, || {
+    let status = wait_for("nobody hears the other node", TIMEOUT, || {
         let said = cluster.adm(node, &["-o", "json", "status"]).stdout;
         let status: Value = serde_json::from_str(&said).ok()?;
         let resource = &status["resources"][0];
@@ -156,7 +156,7 @@ fn only_a_host_that_fell_silent_and_serves_nothing_is_restarted() {
     assert_eq!(asked, ASKED_STATUS);
 
     cluster.rejoin(A);
-    cluster.terminate(B, PATIENCE);
+    cluster.terminate(B, TIMEOUT);
     let (status, history) = alone(&cluster, A);
     let nothing = (String::new(), String::new());
     assert_eq!(fencing.call(&status, &history, "0", "0"), nothing);
@@ -225,7 +225,7 @@ fn guests_are_released_only_by_an_agent_that_succeeds() {
 
     // The next daemon process has never heard the other host.
     cluster.restart(B);
-    let status = wait_for("the arbitrator was asked", PATIENCE, || {
+    let status = wait_for("the arbitrator was asked", TIMEOUT, || {
         let status = cluster.ask_status_of_all(B)?;
         let unheard = status["cluster"]["arbitrator"]["hears_peer"] == false;
         (unheard && status["resources"][0]["role"] == "Primary").then_some(status)

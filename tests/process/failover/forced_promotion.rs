@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, ARBITRATOR, B, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{hold_for, wait_for};
 use crate::support::records::with_record;
 
@@ -132,7 +132,7 @@ fn what_force_would_serve_is_not_called_old_when_it_is_half_a_copy() {
     cluster.start(B).unwrap();
     cluster.wait_field(B, "/peers/0/volumes/0/replication", "PausedSyncT");
     // Status shows that before the metadata have it.
-    wait_for("it has recorded the resync", PATIENCE, || {
+    wait_for("it has recorded the resync", TIMEOUT, || {
         let stored = cluster.adm(B, &["dump-md", RES]).stdout;
         stored.contains("\nstate SyncTarget").then_some(())
     });
@@ -164,7 +164,7 @@ fn a_primary_that_sees_nobody_stays_up_and_says_what_helps() {
     let mut cluster = Setup::default().serving();
     cluster.kill(ARBITRATOR);
     cluster.kill(B);
-    wait_for("the majority is missed", PATIENCE, || {
+    wait_for("the majority is missed", TIMEOUT, || {
         let status = cluster.adm(A, &["status", "--json"]).ok();
         let status: Value = serde_json::from_str(&status).unwrap();
         (status["cluster"]["quorum"] == false).then_some(())
@@ -189,12 +189,12 @@ fn two_replicas_that_may_not_serve_do_not_point_at_each_other() {
     cluster.start_all(&[ARBITRATOR, A, B]);
     for (node, peer) in [(A, NAMES[B]), (B, NAMES[A])] {
         let either = format!("{peer} cannot serve it either");
-        wait_for("it has heard of the other replica", PATIENCE, || {
+        wait_for("it has heard of the other replica", TIMEOUT, || {
             let why = cluster.adm(node, &["why", RES]).ok();
             why.contains(&either).then_some(())
         });
         // On a busy machine it may not hear the other node for a moment.
-        let refused = wait_for("the refusal says so, too", PATIENCE, || {
+        let refused = wait_for("the refusal says so, too", TIMEOUT, || {
             let refused = cluster.adm(node, &["primary", RES]).exits(4);
             refused.contains(&either).then_some(refused)
         });

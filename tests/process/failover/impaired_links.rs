@@ -8,7 +8,7 @@ use nbd_frontend::client::ClientCommand;
 use serde_json::Value;
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup, Topology};
+use crate::support::cluster::{A, B, Cluster, RES, Setup, TIMEOUT, Topology};
 use crate::support::programs::{am_root, have};
 
 /// A switch without jumbo frames, between hosts that send them.
@@ -30,7 +30,7 @@ fn serving(second_path: bool) -> Option<(Cluster, Nbd)> {
         .timing("default")
         .serving();
     cluster.wait_status(A, "it uses the first path", uses(0));
-    let nbd = Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE * 2).unwrap();
+    let nbd = Nbd::attach(&cluster.nbd_socket(A), RES, TIMEOUT * 2).unwrap();
     Some((cluster, nbd))
 }
 

@@ -3,13 +3,13 @@
 use serde_json::Value;
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::wait_for;
 
 /// Waits until only an operator's order keeps `node` from taking over.
 #[track_caller]
 pub(crate) fn wait_held_back(cluster: &Cluster, node: usize, word: &str) {
-    wait_for("nothing else is in the way", PATIENCE, || {
+    wait_for("nothing else is in the way", TIMEOUT, || {
         let ran = cluster.adm(node, &["why", RES, "-o", "json"]);
         let why: Value = serde_json::from_str(&ran.stdout).ok()?;
         let unmet: Vec<_> = why["preconditions"]
@@ -48,7 +48,7 @@ fn a_drained_node_and_a_pair_in_maintenance_take_nothing_over_until_told() {
     assert_contains!(said, "twinadm move RES kvm-b");
     std::fs::remove_dir(&obstacle).unwrap();
     // A client that no `[guest]` names: `drain` reports that it stays behind.
-    let used = Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE).unwrap();
+    let used = Nbd::attach(&cluster.nbd_socket(A), RES, TIMEOUT).unwrap();
     let drained = cluster.adm(A, &["node", "drain", NAMES[A]]);
     assert_eq!(drained.code, Some(0), "{drained:?}");
     assert_contains!(drained.stderr, "1 moved to kvm-b");
@@ -75,7 +75,7 @@ fn a_drained_node_and_a_pair_in_maintenance_take_nothing_over_until_told() {
     cluster.rejoin(B);
     for node in [A, B] {
         cluster.adm(node, &["maintenance", "on"]).ok();
-        wait_for("that is the only problem", PATIENCE, || {
+        wait_for("that is the only problem", TIMEOUT, || {
             let told = told(&cluster, node);
             (told["maintenance"] == true && told["problems"] == 1).then_some(())
         });

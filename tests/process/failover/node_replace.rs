@@ -10,13 +10,13 @@ use std::{fs, thread};
 use nix::sys::signal::Signal;
 use test_common::files::{open_for_writing, sparse_file};
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{Ran, wait_until};
 
 const MIB: u64 = 1 << 20;
 
 fn write(cluster: &Cluster, node: usize, at: u8) {
-    let mut nbd = cluster.attach_once_served(node, PATIENCE);
+    let mut nbd = cluster.attach_once_served(node, TIMEOUT);
     nbd.write(u64::from(at) * MIB, &[at; 4096]).unwrap();
     nbd.flush().unwrap();
 }
@@ -66,10 +66,10 @@ fn replace(cluster: &mut Cluster, on: usize, node: usize, flags: &[&str]) -> Ran
 fn every_machine_is_replaced_beginning_with_the_one_that_has_the_ca_key() {
     let mut cluster = Setup::default().tls("required").timing("default").serving();
     write(&cluster, A, 1);
-    wait_until("the arbitrator objects to new keys", PATIENCE, || {
+    wait_until("the arbitrator objects to new keys", TIMEOUT, || {
         let mut socket =
             UnixStream::connect(cluster.run_dir(ARBITRATOR).join("control.sock")).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let call = serde_json::json!({ "verb": "replace", "step": "check-gone", "lost": NAMES[A] });
         socket.write_all(format!("{call}\n").as_bytes()).unwrap();
         let reply = BufReader::new(socket).lines().next().unwrap().unwrap();
@@ -87,7 +87,7 @@ fn every_machine_is_replaced_beginning_with_the_one_that_has_the_ca_key() {
     interrupted.kill().unwrap();
     interrupted.wait().unwrap();
     replace(&mut cluster, B, A, &[]).ok();
-    wait_until("the old keys are deleted", PATIENCE, || {
+    wait_until("the old keys are deleted", TIMEOUT, || {
         [B, ARBITRATOR]
             .iter()
             .all(|it| !cluster.state_dir(*it).join("keys.next").exists())
@@ -236,7 +236,7 @@ fn a_guest_fails_over_to_a_host_that_did_not_know_it() {
         .ok();
     hosts.wait_both_up_to_date(A);
     hosts.lose(A);
-    wait_until("kvm-b takes over", 3 * PATIENCE, || {
+    wait_until("kvm-b takes over", 3 * TIMEOUT, || {
         hosts.query(B).is_some_and(|it| it["role"] == "Primary")
     });
     hosts.wait_guest(B, "running");

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{Ran, have, wait_until};
 use crate::support::stepped::Stepped;
 
@@ -118,7 +118,7 @@ fn the_files_change_only_for_a_dropped_replica_and_change_back_if_the_peer_dies(
         assert!(!names_pool(&cluster, B));
         cluster.start(A).unwrap();
         cluster.wait_both_up_to_date(A);
-        wait_until("the peer has the old paths", PATIENCE, || {
+        wait_until("the peer has the old paths", TIMEOUT, || {
             !names_pool(&cluster, A)
         });
         cluster.adm(B, &words).ok();

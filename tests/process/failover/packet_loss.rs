@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use testkit::nbd::{Nbd, NbdError};
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{am_root, have, hold_for, wait_for};
 
 /// How long the guest waits for an answer before it asks the other node.
@@ -72,7 +72,7 @@ fn nodes_that_lose_30_percent_of_all_packets_decide_nothing_wrong() {
     hold_for(Duration::from_secs(5), || guest.turn(&cluster));
     let is_served = |guest: &mut Guest, times: usize| {
         let wanted = guest.acknowledged + times;
-        wait_for("the guest is served", PATIENCE, || {
+        wait_for("the guest is served", TIMEOUT, || {
             guest.turn(&cluster);
             (guest.acknowledged >= wanted).then_some(())
         });

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::guests::add_guest;
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{am_root, have, poll, wait_for};
 
 fn word(cluster: &Cluster, node: usize) -> Option<String> {
@@ -13,7 +13,7 @@ fn word(cluster: &Cluster, node: usize) -> Option<String> {
 
 #[track_caller]
 fn wait_word(cluster: &Cluster, node: usize, wanted: &str) {
-    wait_for(wanted, PATIENCE, || {
+    wait_for(wanted, TIMEOUT, || {
         (word(cluster, node)? == wanted).then_some(())
     });
 }
@@ -40,7 +40,7 @@ fn a_resource_goes_home_by_itself_and_stays_where_people_put_it() {
     assert_contains!(shown.stdout, "prefer:kvm-a failback:not-ready");
     cluster.start(A).unwrap();
     cluster.wait_both_up_to_date(A);
-    wait_for("the reason is noted", PATIENCE, || {
+    wait_for("the reason is noted", TIMEOUT, || {
         let told = cluster.adm(B, &["history", RES]).stdout;
         told.contains("back to its preferred node").then_some(())
     });
@@ -61,7 +61,7 @@ fn a_resource_goes_home_by_itself_and_stays_where_people_put_it() {
     cluster.kill(A);
     cluster.rejoin(A);
     wait_word(&cluster, B, "by-hand");
-    wait_for("the other node knows it, too", PATIENCE, || {
+    wait_for("the other node knows it, too", TIMEOUT, || {
         place(&cluster, A)
             .contains("moved to kvm-b by hand at")
             .then_some(())
@@ -83,7 +83,7 @@ fn a_move_says_that_it_is_not_recorded_and_is_recorded_later() {
         "{moved:?}"
     );
     std::fs::remove_dir(&obstacle).unwrap();
-    wait_for("the move is recorded", PATIENCE, || {
+    wait_for("the move is recorded", TIMEOUT, || {
         let text = std::fs::read_to_string(cluster.state_dir(A).join("placement")).ok()?;
         text.contains("away vm-web").then_some(())
     });
@@ -111,7 +111,7 @@ fn a_preference_is_adjusted_while_it_serves() {
 /// Waits until `node` reaches the address of `[quorum] ping`, or does not.
 #[track_caller]
 fn wait_reached(cluster: &Cluster, node: usize, wanted: bool) {
-    wait_for("what is reached", PATIENCE, || {
+    wait_for("what is reached", TIMEOUT, || {
         let ran = cluster.adm(node, &["status", "-o", "json"]);
         let status: Value = serde_json::from_str(&ran.stdout).ok()?;
         (status["cluster"]["ping"][0]["reached"] == wanted).then_some(())
@@ -153,7 +153,7 @@ fn guests_on_a_host_without_their_network_shut_down_together() {
         hosts.adm(node, &["wait-sync", "vm-mail"]).ok();
     }
     let wait_both = |node: usize, state: &str| {
-        let found = poll(PATIENCE * 3, || {
+        let found = poll(TIMEOUT * 3, || {
             let ran = hosts.adm(node, &["status", "-o", "json"]);
             let status: Value = serde_json::from_str(&ran.stdout).ok()?;
             let mut guests = status["resources"]
@@ -201,10 +201,10 @@ fn a_host_that_lost_the_guests_network_gives_them_to_the_other() {
     let told = cluster.adm(A, &["status"]);
     assert_contains!(told.stdout, "127.0.0.2 of [quorum] ping");
     // Five lost answers, ten seconds of waiting, and a question to the other host every five seconds.
-    wait_for("the other host serves", PATIENCE * 3, || {
+    wait_for("the other host serves", TIMEOUT * 3, || {
         (cluster.query(B)?["role"] == "Primary").then_some(())
     });
-    wait_for("it is told why", PATIENCE, || {
+    wait_for("it is told why", TIMEOUT, || {
         let told = cluster.adm(A, &["history", RES]);
         let why = "kvm-a does not reach 127.0.0.2, but kvm-b does";
         told.stdout.contains(why).then_some(())

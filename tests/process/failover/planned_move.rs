@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use testkit::writer::Writer;
 
-use crate::support::cluster::{A, ARBITRATOR, B, LIMIT, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, LIMIT, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{now, wait_for};
 
 /// The lease of a dead Primary with timing `default`, for which a planned change must not wait.
@@ -22,7 +22,7 @@ fn a_primary_is_moved_under_load_without_waiting_for_a_lease() {
         workload.tolerates_errors = true;
         let writer = Writer::start(workload).unwrap();
         let served_by = |node: usize| {
-            wait_for("a write is acknowledged", PATIENCE, || {
+            wait_for("a write is acknowledged", TIMEOUT, || {
                 writer.progress().last.filter(|(_, by)| *by == node)
             });
         };
@@ -113,7 +113,7 @@ fn a_primary_goes_there_and_back_without_a_pause() {
         cluster.adm(node, &[verb, RES]).ok();
     }
     for node in [A, B] {
-        wait_for("both copies count", PATIENCE, || {
+        wait_for("both copies count", TIMEOUT, || {
             let said = cluster.adm(node, &["dstate", RES]).ok();
             (said == "UpToDate/UpToDate\n").then_some(())
         });

@@ -8,7 +8,7 @@ use serde_json::Value;
 use test_common::files::write_with_mode;
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{am_root, have, wait_for, wait_until};
 
 /// Puts a hook beside the configuration in `etc`.
@@ -118,7 +118,7 @@ fn a_hook_that_hangs_delays_a_takeover_and_does_not_prevent_it() {
         &format!("echo $$ > {}; exec sleep 600", pid.display()),
     );
     cluster.kill(A);
-    wait_for("it has taken over", PATIENCE * 2, || {
+    wait_for("it has taken over", TIMEOUT * 2, || {
         (cluster.query(B)?["role"] == "Primary").then_some(())
     });
     let history = cluster.adm(B, &["history", RES]).ok();
@@ -132,7 +132,7 @@ fn a_hook_that_cannot_be_run_prevents_nothing_and_its_cause_is_named() {
     let mut cluster = asking("fast");
     let etc = cluster.dir.join("etc");
     let wait_named = |cluster: &Cluster, node: usize, cause: &str| {
-        wait_for(cause, PATIENCE, || {
+        wait_for(cause, TIMEOUT, || {
             let history = cluster.adm(node, &["history", RES]).ok();
             let mut lines = history.lines();
             lines
@@ -181,11 +181,11 @@ fn a_node_that_is_wrongly_confirmed_as_dead_acknowledges_nothing_and_raises_an_a
     let mut cluster = Setup::default().firewalled().timing("relaxed").serving();
     cluster.attach(A).write(0, &[1; 4096]).unwrap();
     let socket = cluster.nbd_socket(A);
-    let mut old = wait_for("a client is attached", PATIENCE, || {
+    let mut old = wait_for("a client is attached", TIMEOUT, || {
         Nbd::attach(&socket, RES, Duration::from_millis(500)).ok()
     });
     cluster.isolate(A, true);
-    wait_until("the word is taken", PATIENCE, || {
+    wait_until("the word is taken", TIMEOUT, || {
         cluster.adm(B, &["confirm-fenced", NAMES[A]]).code == Some(0)
     });
     cluster.wait_primary(B);
@@ -193,7 +193,7 @@ fn a_node_that_is_wrongly_confirmed_as_dead_acknowledges_nothing_and_raises_an_a
     cluster.attach(B).write(4096, &[3; 4096]).unwrap();
 
     cluster.isolate(A, false);
-    wait_for("there is an alarm", PATIENCE, || {
+    wait_for("there is an alarm", TIMEOUT, || {
         let history = cluster.adm(B, &["history", RES]).ok();
         history
             .contains("kvm-a was confirmed as dead, but has run")

@@ -12,7 +12,7 @@ use test_common::files::sparse_file;
 use testkit::nbd::Nbd;
 
 use crate::costs::idle::resident;
-use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::now;
 use crate::support::records::reboot;
 
@@ -257,7 +257,7 @@ fn under_a_a_peer_that_hangs_costs_no_more_memory_than_guests_may_be_ahead() {
         symlink(disk, cluster.disk(node)).unwrap();
     }
     cluster.bring_up().unwrap();
-    let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE).unwrap();
+    let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, TIMEOUT).unwrap();
     let before = resident(cluster.pid(A));
     let mut seen = Vec::new();
     // It gets more tries, since a busy machine may slow the guest down, which then proves nothing.

@@ -7,9 +7,7 @@ use std::time::Duration;
 use test_common::files::{edit, open_for_writing, sparse_file};
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{
-    A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup, pair,
-};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, RES, Setup, TIMEOUT, pair};
 use crate::support::programs::{hold_for, now, wait_for};
 
 const MIB: u64 = 1 << 20;
@@ -30,7 +28,7 @@ fn wait_without_vote(cluster: &Cluster, node: usize) {
 fn an_arbitrator_whose_store_is_lost_votes_again_by_one_order() {
     let mut cluster = Setup::default().serving();
     lose_voter_store(&mut cluster, ARBITRATOR);
-    wait_for("it is missed", PATIENCE, || {
+    wait_for("it is missed", TIMEOUT, || {
         let shown = cluster.adm(A, &["status", "--json"]).stdout;
         let status: serde_json::Value = serde_json::from_str(&shown).ok()?;
         (status["cluster"]["voters_seen"] == 2).then_some(())
@@ -533,7 +531,7 @@ fn a_host_of_another_name_does_not_take_the_place_of_the_one_that_is_left() {
         );
     }
     cluster.restart(B);
-    wait_for("it does not start", PATIENCE, || {
+    wait_for("it does not start", TIMEOUT, || {
         let log = fs::read_to_string(cluster.dir.join("kvm-b.log")).unwrap();
         log.contains("kvm-b is not the same node as before")
             .then_some(())
@@ -564,7 +562,7 @@ fn a_replica_that_was_put_back_to_a_backup_is_noticed() {
     // Like a nightly snapshot of volumes in use.
     copy_replica(&cluster, B, "", ".kept");
     write(&cluster, 5);
-    cluster.terminate(B, PATIENCE);
+    cluster.terminate(B, TIMEOUT);
     copy_replica(&cluster, B, ".kept", "");
     cluster.rejoin(B);
     assert_both_hold(&mut cluster, &[(5, 7)]);

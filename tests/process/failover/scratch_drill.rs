@@ -8,7 +8,7 @@ use testkit::nbd::Nbd;
 use testkit::writer::{Plan, Recovery, Writer};
 use twinblk_api::QUALIFY_RESOURCE as SCRATCH;
 
-use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::wait_for;
 
 /// `kvm-a` serves both resources.
@@ -32,7 +32,7 @@ fn scratch(cluster: &Cluster, node: usize) -> Option<Value> {
 
 fn wait_mirrored(cluster: &Cluster, primary: usize) {
     for node in [A, B] {
-        wait_for("the scratch resource is in sync", PATIENCE, || {
+        wait_for("the scratch resource is in sync", TIMEOUT, || {
             let status = scratch(cluster, node)?;
             let is_mirrored = status["view_primary"] == NAMES[primary]
                 && status["in_sync"].as_array()?.len() == 2
@@ -60,7 +60,7 @@ fn fail_over(cluster: &Cluster, from: usize, time_ms: u64) {
     let writer = Writer::start(writer).unwrap();
     writer.wait_for_writes(WORKLOAD_BLOCKS).unwrap();
     assert_eq!(cut(cluster, from, time_ms)["reply"], "done");
-    wait_for("the other host takes over", PATIENCE, || {
+    wait_for("the other host takes over", TIMEOUT, || {
         (scratch(cluster, 1 - from)?["role"] == "Primary").then_some(())
     });
     drop(writer);

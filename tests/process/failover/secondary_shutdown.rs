@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{hold_for, now};
 
 /// Shorter than the wait for a broken link, and longer than a busy machine takes to change the view.
@@ -66,7 +66,7 @@ fn guests_do_not_wait_for_a_secondary_that_leaves_in_order() {
     }
     holds_nobody(
         &mut cluster,
-        |cluster| cluster.terminate(B, PATIENCE),
+        |cluster| cluster.terminate(B, TIMEOUT),
         |cluster| cluster.start(B).unwrap(),
     );
 }
@@ -80,7 +80,7 @@ fn without_an_arbitrator_a_secondary_that_leaves_in_order_holds_nobody() {
     holds_nobody(
         &mut cluster,
         |cluster| {
-            cluster.terminate(B, PATIENCE);
+            cluster.terminate(B, TIMEOUT);
             // Longer than any lease of this profile.
             hold_for(Duration::from_secs(2), || {});
         },

@@ -17,7 +17,7 @@ use twinblk_host::voter_store::{StoreIdentity, VoterStore};
 use self::arbitrator::{Arbitrator, OTHER_PROGRAM, name};
 use self::pairs::Pairs;
 use crate::costs::idle::{resident, unshared};
-use crate::support::cluster::{A, ARBITRATOR, B, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, RES, Setup, TIMEOUT};
 use crate::support::programs::{now, wait_for};
 
 /// Pairs of one arbitrator, and those of them that are behind one switch.
@@ -223,7 +223,7 @@ fn a_further_pair_joins_a_running_arbitrator_by_one_command() {
     let refusal = add(&first.dir.join("etc/twinblk.toml")).stderr;
     assert_contains!(refusal, "it serves a cluster called lab,");
     add(&file).ok();
-    wait_for("all voters are met", PATIENCE, || {
+    wait_for("all voters are met", TIMEOUT, || {
         (second.ask_status(A)?["cluster"]["voters_seen"] == 3).then_some(())
     });
     second.adm(A, &["primary", RES]).ok();
@@ -244,7 +244,7 @@ fn a_further_pair_joins_a_running_arbitrator_by_one_command() {
         cluster.wait_primary(B);
         cluster.attach(B).write(0, &[7; 4096]).unwrap();
     }
-    first.terminate(ARBITRATOR, PATIENCE);
+    first.terminate(ARBITRATOR, TIMEOUT);
     assert!(
         !first
             .run_dir(ARBITRATOR)

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::support::cluster::{A, B, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, RES, Setup, TIMEOUT};
 use crate::support::programs::{am_root, have, wait_for};
 
 /// Offset of the kind of a datagram's first part in a UDP packet, in bits (docs/dev/protocol.md).
@@ -30,7 +30,7 @@ fn a_promotion_that_times_out_is_undecided_and_is_withdrawn_when_the_voters_are_
     assert_eq!(last["error"]["undecided"], true, "{last}");
 
     cluster.nft("delete table inet votes");
-    let history = wait_for("the promotion is withdrawn", PATIENCE, || {
+    let history = wait_for("the promotion is withdrawn", TIMEOUT, || {
         let history = cluster.adm(A, &["history", RES]).ok();
         history.contains("Recover cancelled").then_some(history)
     });

@@ -3,7 +3,7 @@
 use replicator::types::{Ballot, InSync, NodeId, View, ViewCause};
 
 use crate::guests::LIMIT;
-use crate::support::cluster::{A, ARBITRATOR, B, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, RES, Setup, TIMEOUT};
 use crate::support::programs::wait_for;
 use crate::support::records::with_record;
 
@@ -44,7 +44,7 @@ fn a_takeover_that_the_other_node_finishes_starts_the_guest() {
 
     cluster.start(ARBITRATOR).unwrap();
     cluster.start(A).unwrap();
-    wait_for("kvm-a has finished it", PATIENCE, || {
+    wait_for("kvm-a has finished it", TIMEOUT, || {
         let noted = cluster.adm(A, &["history", RES]).ok();
         noted.contains("kvm-b serves instead of").then_some(())
     });

@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use twinblk_api::OperationKind;
+use twinblk_api::TaskKind;
 
 use super::{BOOT, DOMAIN, LIMIT, serve_guest};
 use crate::admin::adjust::write_resource;
@@ -52,7 +52,7 @@ fn a_stopped_guest_stays_off_through_a_move_a_failover_and_a_restart() {
         false
     );
 
-    let resize = begin(&hosts, A, "beef", OperationKind::Resize).unwrap();
+    let resize = begin(&hosts, A, "beef", TaskKind::Resize).unwrap();
     let restart = || hosts.adm(B, &["restart", RES, "--force"]);
     assert_contains!(restart().exits(4), "web is not restarted", "task beef");
     drop(resize);

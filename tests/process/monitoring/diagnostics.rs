@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use test_common::TestDir;
 
-use crate::support::cluster::{A, ARBITRATOR, B, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, RES, Setup, TIMEOUT};
 use crate::support::programs::{have, program, skip, twinadm, wait_for};
 
 /// The private keys in a node's state directory: the bytes as they are stored, and as PEM, which people
@@ -114,7 +114,7 @@ fn top_takes_a_terminal_and_gives_it_back() {
     let mut screen = terminal.stdout.take().unwrap();
     let mut seen = Vec::new();
     let has = |seen: &[u8], text: &str| String::from_utf8_lossy(seen).contains(text);
-    wait_for("the resource is on the screen", PATIENCE, || {
+    wait_for("the resource is on the screen", TIMEOUT, || {
         let mut buffer = [0; 4096];
         let count = screen.read(&mut buffer).unwrap();
         seen.extend(&buffer[..count]);

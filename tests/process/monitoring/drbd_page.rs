@@ -5,7 +5,7 @@ use std::fs;
 use test_common::files::edit;
 use testkit::libvirt::{self, Libvirt};
 
-use crate::support::cluster::{A, ARBITRATOR, B, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, RES, Setup, TIMEOUT};
 use crate::support::programs::{poll, run, skip};
 
 const PAGE: &str = include_str!("../../../docs/drbd.md");
@@ -66,7 +66,7 @@ fn the_example_for_users_of_drbd_ends_with_a_protected_guest() {
         }
         let line = command.replace("bench net", "bench net --time 1s") + " 2>&1";
         let (shown, mut printed) = (wording(&shown), String::new());
-        poll(PATIENCE, || {
+        poll(TIMEOUT, || {
             printed = wording(&run(&mut cluster.shell(node, &line)).ok());
             (printed == shown || !command.contains("status")).then_some(())
         });

@@ -6,7 +6,7 @@ use std::io::Write;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{wait_for, wait_until};
 
 #[track_caller]
@@ -34,7 +34,7 @@ fn met<'v>(report: &'v Value, name: &str) -> &'v Value {
 #[track_caller]
 fn wait_why(cluster: &Cluster, about: usize, verdict: &str) -> Value {
     let mut last = Value::Null;
-    wait_for(&format!("{} is {verdict}", NAMES[about]), PATIENCE, || {
+    wait_for(&format!("{} is {verdict}", NAMES[about]), TIMEOUT, || {
         last = why(cluster, about, about);
         (last["verdict"] == verdict).then(|| last.clone())
     })
@@ -61,7 +61,7 @@ fn why_says_what_keeps_a_node_from_being_primary_and_what_helps() {
         "{text}"
     );
     assert_contains!(text, "twinadm move vm-web kvm-b");
-    wait_for("all three are seen", PATIENCE, || {
+    wait_for("all three are seen", TIMEOUT, || {
         let text = cluster.adm(B, &["why", RES]).ok();
         text.contains("3 of 3 seen, 2 needed").then_some(())
     });
@@ -104,7 +104,7 @@ fn why_says_what_keeps_a_node_from_being_primary_and_what_helps() {
     // Alone, it lacks only a majority of the voters.
     cluster.kill(ARBITRATOR);
     cluster.kill(A);
-    let alone = wait_for("its grant is over", PATIENCE, || {
+    let alone = wait_for("its grant is over", TIMEOUT, || {
         let report = why(&cluster, B, B);
         (met(&report, "peer-gone") == true && met(&report, "majority") == false).then_some(report)
     });
@@ -127,7 +127,7 @@ fn quorum_show_names_the_voters_and_what_they_recorded() {
     let mut cluster = Setup::default().serving();
     for node in [A, B, ARBITRATOR] {
         // The arbitrator and the data nodes greet each other once a second.
-        let report = wait_for("all three are seen", PATIENCE, || {
+        let report = wait_for("all three are seen", TIMEOUT, || {
             let report = json(&cluster, node, &["quorum", "show"]);
             (report["votes_seen"] == 3).then_some(report)
         });
@@ -146,7 +146,7 @@ fn quorum_show_names_the_voters_and_what_they_recorded() {
         assert_eq!(report["timing"]["profile"], "fast");
     }
     cluster.kill(ARBITRATOR);
-    let text = wait_for("its silence is noticed", PATIENCE, || {
+    let text = wait_for("its silence is noticed", TIMEOUT, || {
         let text = cluster.adm(A, &["quorum", "show"]).ok();
         text.contains("arb arbitrator silent for").then_some(text)
     });
@@ -163,7 +163,7 @@ fn history(cluster: &Cluster, node: usize) -> Vec<Value> {
 /// Waits until the node has noted this. It does so after the fact, and so later than others may notice it.
 #[track_caller]
 fn wait_noted(cluster: &Cluster, node: usize, kind: &str, words: &str) {
-    wait_for(words, PATIENCE, || {
+    wait_for(words, TIMEOUT, || {
         let entries = history(cluster, node);
         let mut texts = entries.iter().filter(|it| it["kind"] == kind);
         texts
@@ -201,7 +201,7 @@ fn decisions_explain_themselves_after_a_restart_too() {
     let refused = cluster.adm(A, &["move", RES, NAMES[B]]);
     assert_eq!(refused.code, Some(4), "{refused:?}");
     let file = cluster.state_dir(A).join("history.log");
-    wait_for("it is written down", PATIENCE, || {
+    wait_for("it is written down", TIMEOUT, || {
         let text = fs::read_to_string(&file).ok()?;
         text.contains("refused, E0419").then_some(())
     });
@@ -236,7 +236,7 @@ fn why_tells_a_primary_without_a_lease_from_one_that_serves() {
     let mut cluster = Setup::default().serving();
     cluster.kill(ARBITRATOR);
     cluster.signal(B, Signal::SIGSTOP);
-    let held = wait_for("the lease is over", PATIENCE, || {
+    let held = wait_for("the lease is over", TIMEOUT, || {
         let report = why(&cluster, A, A);
         (report["lease"]["lapsed"] == true).then_some(report)
     });
@@ -250,7 +250,7 @@ fn why_tells_a_primary_without_a_lease_from_one_that_serves() {
     );
     assert!(held["help"].to_string().contains("twinadm quorum show"));
     cluster.signal(B, Signal::SIGCONT);
-    wait_until("the lease is back", PATIENCE, || {
+    wait_until("the lease is back", TIMEOUT, || {
         why(&cluster, A, A)["lease"]["lapsed"] == false
     });
 }
@@ -269,7 +269,7 @@ fn fate(cluster: &Cluster, asked: usize, dead: usize) -> Value {
 fn wait_fate(cluster: &Cluster, asked: usize, dead: usize, wanted: &str) -> Value {
     wait_for(
         &format!("without {} it {wanted}", NAMES[dead]),
-        PATIENCE,
+        TIMEOUT,
         || {
             let told = fate(cluster, asked, dead);
             (told["fate"] == wanted).then_some(told)
@@ -307,7 +307,7 @@ fn what_if_foretells_what_then_happens() {
     let held = wait_fate(&cluster, A, B, "held");
     assert_eq!(held["primary_then"], Value::Null);
     cluster.kill(A);
-    let alone = wait_for("its grant is over", PATIENCE, || {
+    let alone = wait_for("its grant is over", TIMEOUT, || {
         let report = why(&cluster, B, B);
         (met(&report, "peer-gone") == true).then_some(report)
     });
@@ -326,13 +326,13 @@ fn a_pair_that_meets_and_replicates_nothing_says_why() {
         cluster.adm(node, &["up", RES]).ok();
     }
     for (node, peer) in [(A, NAMES[B]), (B, NAMES[A])] {
-        wait_for("events2 has the verdict", PATIENCE, || {
+        wait_for("events2 has the verdict", TIMEOUT, || {
             let events = cluster.adm(node, &["events2", "--now"]).ok();
             let has = events.contains(" rule:no-primary verdict:idle");
             has.then_some(())
         });
         let line = "(idle, no node is Primary: no-primary)";
-        wait_for("the log has it", PATIENCE, || {
+        wait_for("the log has it", TIMEOUT, || {
             let says = |it: &str| it.contains(peer) && it.contains(line);
             cluster.logs().lines().any(says).then_some(())
         });

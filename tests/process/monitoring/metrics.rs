@@ -10,7 +10,7 @@ use std::time::Duration;
 use testkit::nbd::Nbd;
 use twinblk_api::{METRICS, Metric};
 
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, RES, Setup, TIMEOUT};
 use crate::support::programs::{now, occupy, program, skip, wait_for};
 
 /// A cluster whose `kvm-a` was started with metrics at that port.
@@ -24,7 +24,7 @@ fn with_metrics() -> (Cluster, u16) {
     let listen = format!("[metrics]\nlisten = \"{address}\"\n");
     fs::write(&path, text.replace("[metrics]\nlisten = \"\"\n", &listen)).unwrap();
     // An address that is taken is a problem, which ends without another restart.
-    cluster.terminate(A, PATIENCE);
+    cluster.terminate(A, TIMEOUT);
     cluster.start(A).unwrap();
     cluster.wait_problem(A, "W0355", &address.to_string());
     drop(held);
@@ -70,10 +70,10 @@ fn metrics_say_what_status_says() {
     } else {
         B
     };
-    let mut guest = Nbd::attach(&cluster.nbd_socket(serving), RES, PATIENCE).unwrap();
+    let mut guest = Nbd::attach(&cluster.nbd_socket(serving), RES, TIMEOUT).unwrap();
     guest.write(0, &[7; 4096]).unwrap();
     guest.flush().unwrap();
-    let text = wait_for("the client is counted", PATIENCE, || {
+    let text = wait_for("the client is counted", TIMEOUT, || {
         let text = page(port, "/metrics");
         let clients = value(
             &text,
@@ -182,13 +182,13 @@ fn clients_that_are_none_are_sent_away() {
     let begun = now();
     let mut endless = TcpStream::connect(("127.0.0.1", port)).unwrap();
     // Cut off by length, or by time: its end comes either way.
-    while endless.write_all(&[b'a'; 4096]).is_ok() && begun.elapsed() < PATIENCE {}
+    while endless.write_all(&[b'a'; 4096]).is_ok() && begun.elapsed() < TIMEOUT {}
     assert!(begun.elapsed() < Duration::from_secs(5));
     let silent: Vec<_> = (0..40)
         .map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap())
         .collect();
     // Their places come free after two seconds.
-    wait_for("somebody is served again", PATIENCE, || {
+    wait_for("somebody is served again", TIMEOUT, || {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
         stream
             .set_read_timeout(Some(Duration::from_secs(5)))

@@ -3,7 +3,7 @@
 //! A busy machine adds decisions of its own, such as a peer that is left out for a moment. So times and the numbers of
 //! views are masked, and the real history may have more lines than the page.
 
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, RES, Setup, TIMEOUT};
 use crate::support::programs::poll;
 
 const PAGE: &str = include_str!("../../../docs/operations.md");
@@ -48,7 +48,7 @@ fn wait_noted(cluster: &Cluster, lines: &[String]) {
     let wanted: Vec<_> = lines.iter().filter(|it| is_decision(it)).collect();
     assert!(wanted.len() >= 3, "{lines:#?}");
     let mut real = Vec::new();
-    let found = poll(PATIENCE, || {
+    let found = poll(TIMEOUT, || {
         real = printed(cluster, &["history", RES, "--last", "1000"]);
         wanted.iter().all(|it| real.contains(it)).then_some(())
     });
@@ -81,7 +81,7 @@ fn the_page_for_operators_shows_what_a_cluster_prints() {
     wait_noted(&cluster, &why);
     let (wanted, mut real) = (lasting(why), Vec::new());
     // Until the wait after its start is over, it says more.
-    poll(PATIENCE, || {
+    poll(TIMEOUT, || {
         real = lasting(printed(&cluster, &["why", RES]));
         (real == wanted).then_some(())
     });
@@ -96,7 +96,7 @@ fn the_page_for_operators_shows_what_a_cluster_prints() {
 #[track_caller]
 fn wait_written_down(cluster: &Cluster, node: usize, words: &str) {
     let file = cluster.state_dir(node).join("history.log");
-    crate::support::programs::wait_for(words, PATIENCE, || {
+    crate::support::programs::wait_for(words, TIMEOUT, || {
         let text = std::fs::read_to_string(&file).ok()?;
         text.contains(words).then_some(())
     });

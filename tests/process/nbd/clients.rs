@@ -12,7 +12,7 @@ use nbd_frontend::ClientCommand;
 use test_common::TestDir;
 use testkit::nbd::{Nbd, NbdError};
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{have, hold_for, now, program, skip, wait_for};
 
 /// `nbdinfo` sees the export under its name, its size, and what it can do.
@@ -489,8 +489,8 @@ fn the_sockets_are_where_the_files_say() {
     let foreign = dir.join("somebody.sock");
     let _foreign = UnixListener::bind(&foreign).unwrap();
     cluster.restart(A);
-    wait_for("the volume is served again", PATIENCE, || {
-        Nbd::attach(&socket, RES, PATIENCE).ok()
+    wait_for("the volume is served again", TIMEOUT, || {
+        Nbd::attach(&socket, RES, TIMEOUT).ok()
     });
     assert!(foreign.exists());
 }

@@ -12,7 +12,7 @@ use nbd_frontend::ClientCommand;
 use testkit::nbd::{Nbd, NbdError};
 
 use crate::nbd::tcp::{option, reply};
-use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup, Tcp};
+use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, RES, Setup, TIMEOUT, Tcp};
 use crate::support::programs::{have, now, program, wait_for, wait_until};
 use crate::support::records::reboot;
 
@@ -56,7 +56,7 @@ impl Carrier {
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        wait_for("the carrier listens", PATIENCE, || {
+        wait_for("the carrier listens", TIMEOUT, || {
             socket.exists().then_some(())
         });
         Self { process, socket }
@@ -115,7 +115,7 @@ fn a_local_client_does_not_count_as_a_forwarded_one() {
         cluster.ask_json(A, &request).unwrap()["reply"].take()
     };
     let _forwarded = carrier.attach().unwrap();
-    wait_until("it is counted", PATIENCE, || reply(1) == "done");
+    wait_until("it is counted", TIMEOUT, || reply(1) == "done");
     assert_eq!(reply(2), "error");
 }
 
@@ -152,11 +152,11 @@ fn no_tool_writes_beside_a_guest_of_either_host() {
         later.read(0, 4096).unwrap_err();
         assert_eq!(by_tcp().read(0, 4096).unwrap(), [1; 4096]);
         drop(guests);
-        wait_until("the resent write succeeds", PATIENCE, || {
+        wait_until("the resent write succeeds", TIMEOUT, || {
             by_tcp().write(0, &[3; 4096]).is_ok()
         });
         for mut tool in tools() {
-            wait_until("the tool writes", PATIENCE, || {
+            wait_until("the tool writes", TIMEOUT, || {
                 tool.write(0, &[3; 4096]).is_ok()
             });
         }
@@ -187,7 +187,7 @@ fn a_client_of_the_secondary_works_on_the_primarys_volume() {
         let status = cluster.query(node)?;
         status["volumes"][0]["nbd_clients"].as_u64()
     };
-    wait_until("both count their clients", PATIENCE, || {
+    wait_until("both count their clients", TIMEOUT, || {
         (clients(A), clients(B)) == (Some(2), Some(1))
     });
     // `down` on the Secondary is refused because of the client, as on the Primary, and names it.
@@ -199,7 +199,7 @@ fn a_client_of_the_secondary_works_on_the_primarys_volume() {
     assert_contains!(refused, "passed on by the peer");
     // A client that closed in order is not counted any more.
     drop(there);
-    wait_until("it has left", PATIENCE, || {
+    wait_until("it has left", TIMEOUT, || {
         (clients(A), clients(B)) == (Some(1), Some(0))
     });
 }
@@ -220,7 +220,7 @@ fn what_was_sent_before_a_goodbye_is_passed_on_though_nobody_listens() {
                 .unwrap();
         }
         there.leave().unwrap();
-        wait_for("all of it is written", PATIENCE, || {
+        wait_for("all of it is written", TIMEOUT, || {
             let found = here.read(0, u32::try_from(COUNT * 512).unwrap()).unwrap();
             found.iter().all(|it| *it == round).then_some(())
         });
@@ -280,7 +280,7 @@ fn whoever_was_superseded_is_not_passed_on() {
     guest.attach().err().unwrap();
     let guest = Carrier::new(&cluster, B);
     // Both nodes have just changed roles, and connect again.
-    let mut nbd = wait_for("it is passed on", PATIENCE, || guest.attach().ok());
+    let mut nbd = wait_for("it is passed on", TIMEOUT, || guest.attach().ok());
     assert_eq!(nbd.read(0, 4096).unwrap(), [0x42; 4096]);
 }
 
@@ -303,7 +303,7 @@ fn whoever_was_passed_on_when_writes_were_lost_does_not_get_the_volume_here_eith
     cluster.adm(A, &["move", RES, NAMES[B]]).ok();
     cluster.wait_primary(B);
     assert!(old.attach().is_err());
-    wait_for("the log says why", PATIENCE, || {
+    wait_for("the log says why", TIMEOUT, || {
         cluster.logs().find("lost acknowledged writes")
     });
     Carrier::new(&cluster, B).attach().unwrap();
@@ -325,7 +325,7 @@ fn a_takeover_cuts_those_who_were_passed_on() {
     let early = carrier.attach();
     assert!(begun.elapsed() < Duration::from_millis(1500));
     drop(early);
-    let mut own = wait_for("the survivor serves", PATIENCE, || carrier.attach().ok());
+    let mut own = wait_for("the survivor serves", TIMEOUT, || carrier.attach().ok());
     assert_eq!(own.read(0, 4096).unwrap(), [0x31; 4096]);
     own.write(0, &[0x32; 4096]).unwrap();
 }
@@ -345,7 +345,7 @@ fn a_client_that_comes_before_its_volume_is_served_when_that_is_here() {
         };
         let before = threads();
         let mut early = UnixStream::connect(&carrier.socket).unwrap();
-        wait_until("the carrier has connected", PATIENCE, || threads() > before);
+        wait_until("the carrier has connected", TIMEOUT, || threads() > before);
         early.set_read_timeout(Some(LIMIT)).unwrap();
         cluster.adm(B, &["primary", RES]).ok();
         early.read_exact(&mut [0; 18]).unwrap();

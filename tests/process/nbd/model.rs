@@ -15,7 +15,7 @@ use nbd_frontend::{ClientCommand, ClientReply};
 use testkit::Random;
 use testkit::nbd::{Endpoint, Nbd};
 
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, RES, Setup, TIMEOUT};
 use crate::support::programs::wait_for;
 
 const LEN: usize = 64 << 20;
@@ -129,7 +129,7 @@ fn compare(mut cluster: Cluster, primary: usize, model: &[u8]) {
 /// Attaches to the node that serves.
 fn attach(cluster: &Cluster, style: ReplyStyle) -> Nbd {
     let limit = Duration::from_secs(20);
-    wait_for("a node serves", PATIENCE, || {
+    wait_for("a node serves", TIMEOUT, || {
         let nodes = [A, B].into_iter();
         nodes
             .filter_map(|node| {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, PATIENCE, Setup, Tcp};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, Setup, TIMEOUT, Tcp};
 use crate::support::programs::{hold_for, wait_for};
 
 /// Connections to each socket.
@@ -46,7 +46,7 @@ fn bare_connects_cause_no_work_for_a_disk_or_the_peer() {
         ..Setup::default()
     };
     let cluster = setup.serving();
-    let before = wait_for("the pair is at rest", PATIENCE, || {
+    let before = wait_for("the pair is at rest", TIMEOUT, || {
         let first = counters(&cluster);
         hold_for(Duration::from_millis(300), || ());
         (counters(&cluster) == first).then_some(first)
@@ -74,7 +74,7 @@ fn bare_connects_cause_no_work_for_a_disk_or_the_peer() {
 
     // One request of a guest does show, on both nodes.
     cluster.attach(A).write(0, &[1; 4096]).unwrap();
-    wait_for("a write is counted", PATIENCE, || {
+    wait_for("a write is counted", TIMEOUT, || {
         let after = counters(&cluster);
         (after[A] != before[A] && after[B] != before[B]).then_some(())
     });

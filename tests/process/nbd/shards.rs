@@ -8,7 +8,7 @@ use testkit::writer::Writer;
 use crate::admin::adjust::write_resource;
 use crate::costs::idle::sleeps;
 use crate::nbd::tcp::Site;
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup, Tcp};
+use crate::support::cluster::{A, B, Cluster, RES, Setup, TIMEOUT, Tcp};
 use crate::support::programs::{have, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -91,7 +91,7 @@ fn two_guests_on_two_event_loops_get_through_a_restart_and_a_takeover() {
     // The peer connects to the returned node, by one port for both resources.
     cluster.start(A).unwrap();
     for name in [RES, SECOND] {
-        wait_for("both are equal again", PATIENCE * 2, || {
+        wait_for("both are equal again", TIMEOUT * 2, || {
             let waited = cluster.adm(B, &["wait-sync", name, "--timeout", "5s"]);
             (waited.code == Some(0)).then_some(())
         });

@@ -17,7 +17,7 @@ use test_common::authority::{Authority, Use};
 use test_common::files::edit;
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup, Tcp};
+use crate::support::cluster::{A, B, Cluster, RES, Setup, TIMEOUT, Tcp};
 use crate::support::programs::{Ran, have, now, occupy, program, wait_for, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -387,7 +387,7 @@ fn a_backup_host_reads_what_it_cannot_write() {
     assert!(fs::read(&copy).unwrap()[..64 << 10] == [9; 64 << 10]);
     let other = site.client("other");
     assert!(!site.serves(&other));
-    wait_for("the log names it", PATIENCE, || {
+    wait_for("the log names it", TIMEOUT, || {
         let logs = site.cluster.logs();
         logs.contains("names the certificate CN=other")
             .then_some(())
@@ -409,7 +409,7 @@ fn a_backup_does_not_hold_up_a_change_of_roles() {
     let mut answer = [0; 18 + 8 + 2];
     backup.read_exact(&mut answer).unwrap();
     assert_eq!(answer[27] & 0b10, 0b10, "READ_ONLY");
-    wait_for("it counts as a client", PATIENCE, || {
+    wait_for("it counts as a client", TIMEOUT, || {
         let status = cluster.status(A)?;
         (status["volumes"][0]["nbd_clients"] == 1).then_some(())
     });
@@ -443,7 +443,7 @@ fn certificates_are_read_again_on_sighup() {
     .unwrap();
     assert!(site.serves(&old), "not before the signal");
     site.cluster.signal(A, Signal::SIGHUP);
-    wait_until("the revoked client is refused", PATIENCE, || {
+    wait_until("the revoked client is refused", TIMEOUT, || {
         !site.serves(&old)
     });
     assert!(site.serves(&good));
@@ -451,7 +451,7 @@ fn certificates_are_read_again_on_sighup() {
     // A set that cannot be used.
     fs::write(site.cluster.tls_dir().join("server-key.pem"), "no key").unwrap();
     site.cluster.signal(A, Signal::SIGHUP);
-    wait_for("it is said in the log", PATIENCE, || {
+    wait_for("it is said in the log", TIMEOUT, || {
         site.cluster.logs().contains("stay in use").then_some(())
     });
     assert!(site.serves(&good) && !site.serves(&old));
@@ -463,7 +463,7 @@ fn certificates_are_read_again_on_sighup() {
     let new = site.cluster.dir.join("client-new");
     write_client(&next, &new, "new");
     site.cluster.signal(A, Signal::SIGHUP);
-    wait_for("the new client is served", PATIENCE, || {
+    wait_for("the new client is served", TIMEOUT, || {
         site.serves(&new).then_some(())
     });
     assert!(!site.serves(&good));
@@ -527,7 +527,7 @@ fn a_listener_that_cannot_be_opened_is_a_problem_until_it_can() {
     cluster.attach(A).write(0, &[3; 4096]).unwrap();
     cluster.wait_problem(A, "W0355", &cluster.nbd_address(A).to_string());
     cluster.wait_problem(B, "W0355", "ca-cert.pem");
-    wait_until("it is critical on the Primary", PATIENCE, || {
+    wait_until("it is critical on the Primary", TIMEOUT, || {
         cluster.adm(A, &["status", "--nagios"]).code == Some(2)
     });
     // A restart loses nothing, so an upgrade is not held up.

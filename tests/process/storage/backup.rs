@@ -13,7 +13,7 @@ use test_common::TestDir;
 use test_common::files::{edit, open_for_writing, sparse_file};
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{Ran, am_root, have, now, program, run, wait_for, wait_until};
 
 const PAGE: &str = include_str!("../../../docs/backup.md");
@@ -100,8 +100,8 @@ impl Pair {
 
     fn attach(&self, node: usize, volume: u16) -> Nbd {
         let (socket, export) = (self.cluster.nbd_socket(node), format!("{RES}/{volume}"));
-        wait_for("it serves", PATIENCE, || {
-            Nbd::attach(&socket, &export, PATIENCE).ok()
+        wait_for("it serves", TIMEOUT, || {
+            Nbd::attach(&socket, &export, TIMEOUT).ok()
         })
     }
 
@@ -426,7 +426,7 @@ fn a_backup_that_is_killed_at_any_step_loses_nothing() {
                 [&[1, 2][..], &[1, 2, 3], &[2, 3]].contains(&&*whole),
                 "{call} {nth}: {whole:?}"
             );
-            wait_until("the reservation has ended", PATIENCE, || {
+            wait_until("the reservation has ended", TIMEOUT, || {
                 pair.cluster.adm(A, &words).code != Some(4)
             });
             assert_eq!(pair.assert_whole(&dir).len(), 2, "{call} {nth}");
@@ -717,7 +717,7 @@ fn bad_targets_and_broken_chains_are_refused_and_nothing_is_lost() {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    wait_until("it copies", PATIENCE, || image(&pair.dir, 3, 0).exists());
+    wait_until("it copies", TIMEOUT, || image(&pair.dir, 3, 0).exists());
     let second = pair.try_backup(B, &pair.dir, &[]);
     kill(Pid::from_raw(slow.id().cast_signed()), Signal::SIGTERM).unwrap();
     assert_eq!(slow.wait().unwrap().code(), Some(130));

@@ -10,7 +10,7 @@ use test_common::files::{open_for_writing, sparse_file, write_with_mode};
 use testkit::nbd::Nbd;
 
 use super::two_volumes::add_log;
-use crate::support::cluster::{A, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, Cluster, RES, Setup, TIMEOUT};
 use crate::support::programs::{Ran, am_root, have, run, twinadm};
 
 const PAGE: &str = include_str!("../../../docs/backup.md");
@@ -29,7 +29,7 @@ fn pair() -> (Cluster, PathBuf) {
 fn back_up(cluster: &Cluster, dir: &Path, contents: [&[u8]; 2]) {
     for (volume, content) in contents.into_iter().enumerate() {
         let export = format!("{RES}/{volume}");
-        let mut nbd = Nbd::attach(&cluster.nbd_socket(A), &export, PATIENCE).unwrap();
+        let mut nbd = Nbd::attach(&cluster.nbd_socket(A), &export, TIMEOUT).unwrap();
         for (mebibyte, data) in (0_u64..).zip(content.chunks(1 << 20)) {
             nbd.write(mebibyte << 20, data).unwrap();
         }

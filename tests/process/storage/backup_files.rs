@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use test_common::files::edit;
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, RES, Setup, TIMEOUT};
 use crate::support::programs::run;
 
 const LEN: usize = 256 << 10;
@@ -131,7 +131,7 @@ fn a_half_written_volume_is_neither_backed_up_nor_served_although_no_task_says_s
     }
     cluster.start_all(&[A, B]);
     let primary = cluster.wait_any_primary();
-    assert!(Nbd::attach(&cluster.nbd_socket(primary), RES, PATIENCE).is_err());
+    assert!(Nbd::attach(&cluster.nbd_socket(primary), RES, TIMEOUT).is_err());
     cluster.wait_both_up_to_date(primary);
     for node in [A, B] {
         cluster.wait_problem(node, "W0311", "repeat the restore");

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use test_common::TestDir;
 use test_common::files::sparse_file;
 
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, RES, Setup, TIMEOUT};
 use crate::support::programs::{am_root, have, program, run, wait_for, wait_until};
 
 const MIB: u64 = 1 << 20;
@@ -80,7 +80,7 @@ fn backups(cluster: &Cluster) -> Vec<Value> {
 }
 
 fn wait_copying(cluster: &Cluster) -> Value {
-    wait_for("a backup copies", 3 * PATIENCE, || {
+    wait_for("a backup copies", 3 * TIMEOUT, || {
         let mut all = backups(cluster).into_iter();
         all.find(|it| it["state"] == "running" && it["progress"]["done_bytes"].as_u64() > Some(0))
     })
@@ -100,7 +100,7 @@ fn a_backup_that_survives_kill_9_is_cancelled_from_the_other_host_and_frees_its_
     let mut backup = start_slow_backup(&cluster, &to);
     let task = wait_copying(&cluster);
     target.freeze();
-    wait_until("it hangs", PATIENCE, || {
+    wait_until("it hangs", TIMEOUT, || {
         let status = fs::read_to_string(format!("/proc/{}/status", backup.id()));
         status.unwrap().contains("State:\tD")
     });
@@ -113,7 +113,7 @@ fn a_backup_that_survives_kill_9_is_cancelled_from_the_other_host_and_frees_its_
     assert_eq!(backup.try_wait().unwrap(), None);
     assert_eq!(backups(&cluster)[0]["state"], "interrupted");
     cluster.wait_field(A, "/volumes/0/nbd_clients", 0);
-    let mut client = cluster.attach_once_served(A, PATIENCE);
+    let mut client = cluster.attach_once_served(A, TIMEOUT);
     client.write(0, &[8; 4096]).unwrap();
     client.leave().unwrap();
 
@@ -174,7 +174,7 @@ fn a_cluster_stop_ends_a_scheduled_backup_which_is_repeated_after_the_start() {
     let second = wait_copying(&cluster);
     assert_ne!(first["id"], second["id"]);
 
-    cluster.terminate(A, PATIENCE);
+    cluster.terminate(A, TIMEOUT);
 
     let descriptors = fs::read_dir(format!("/proc/{}/fd", second["pid"]));
     assert_eq!(descriptors.map_or(0, Iterator::count), 0);

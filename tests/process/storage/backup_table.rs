@@ -5,7 +5,7 @@ use std::fs;
 use replicator::io::clock::unix_millis;
 use serde_json::json;
 
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, RES, Setup, TIMEOUT};
 use crate::support::programs::{have, wait_until};
 
 const HOUR: u64 = 3600;
@@ -44,7 +44,7 @@ fn each_due_time_gets_one_backup_whichever_host_is_left() {
     };
     let wait_fulfilled = |node: usize, due: u64| {
         let event = format!("\"due_unix_seconds\":{due}");
-        wait_until("the backup is made", 3 * PATIENCE, || {
+        wait_until("the backup is made", 3 * TIMEOUT, || {
             fs::read_to_string(&logs[node]).unwrap().contains(&event)
         });
     };

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, RES, Setup, TIMEOUT};
 use crate::support::programs::{have, program};
 use crate::support::reflinks::Reflinks;
 
@@ -29,7 +29,7 @@ fn a_disk_has_snapshots_whether_it_or_its_directory_is_nocow() {
     chattr("+c", disks[B].parent().unwrap());
     cluster.bring_up().unwrap();
 
-    let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE).unwrap();
+    let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, TIMEOUT).unwrap();
     nbd.write(0, &[7; 8192]).unwrap();
     cluster.adm(A, &["snapshot", "create", RES, "then"]).ok();
     nbd.write(0, &[8; 8192]).unwrap();

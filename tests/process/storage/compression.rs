@@ -3,7 +3,7 @@
 use nbd_frontend::ClientCommand;
 use serde_json::Value;
 
-use crate::support::cluster::{A, B, Cluster, PATIENCE, Setup};
+use crate::support::cluster::{A, B, Cluster, Setup, TIMEOUT};
 use crate::support::programs::wait_for;
 
 /// Data that LZ4 shrinks, and of which no two blocks are equal.
@@ -15,7 +15,7 @@ fn log_lines(len: usize) -> Vec<u8> {
 /// Waits until `status` on `node` has the resource's entry under `compression` as wanted.
 #[track_caller]
 fn wait_compression(cluster: &Cluster, node: usize, is_wanted: impl Fn(&Value) -> bool) {
-    wait_for("status shows the compression", PATIENCE, || {
+    wait_for("status shows the compression", TIMEOUT, || {
         let status = cluster.ask_status(node)?;
         is_wanted(&status["compression"][0]).then_some(())
     });

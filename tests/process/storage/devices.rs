@@ -16,7 +16,7 @@ use testkit::nbd::Nbd;
 
 use crate::nbd::clients::map;
 use crate::nbd::shards::bring_up;
-use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup, Tcp};
+use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, RES, Setup, TIMEOUT, Tcp};
 use crate::support::programs::{am_root, have, hold_for, program, skip, wait_for};
 
 /// Another resource than the first.
@@ -256,7 +256,7 @@ fn what_others_wrote_to_the_disk_of_a_resource_that_was_down_is_noticed() {
         cluster.adm(B, &["up", RES]).ok();
         cluster.wait_both_up_to_date(A);
     }
-    cluster.terminate(B, PATIENCE);
+    cluster.terminate(B, TIMEOUT);
     cluster.rejoin(B);
 
     cluster.adm(B, &["down", RES]).ok();
@@ -704,14 +704,14 @@ fn a_disk_that_hangs_keeps_no_other_resource_from_the_next_daemon() {
 
     let old = cluster.pid(A);
     cluster.signal(A, Signal::SIGTERM);
-    wait_for("it has done all that it can", 4 * PATIENCE, || {
+    wait_for("it has done all that it can", 4 * TIMEOUT, || {
         let stat = fs::read_to_string(format!("/proc/{old}/stat")).unwrap();
         stat.contains(") Z ").then_some(())
     });
     let left = fs::read_dir(format!("/proc/{old}/task")).unwrap().count();
     assert!(left > 1, "it waits for the disk");
     cluster.start(A).unwrap();
-    wait_for("the next one serves the others", 2 * PATIENCE, || {
+    wait_for("the next one serves the others", 2 * TIMEOUT, || {
         let moved = cluster.adm(A, &["move", OTHER, "kvm-a"]);
         (moved.code == Some(0)).then_some(())
     });
@@ -755,7 +755,7 @@ fn what_was_up_is_attached_once_its_device_is_there() {
     cluster.wait_both_up_to_date(A);
     // A stop does not wait for the next try.
     start_without_disk(&mut cluster);
-    cluster.terminate(B, PATIENCE);
+    cluster.terminate(B, TIMEOUT);
     drop(cluster);
 }
 

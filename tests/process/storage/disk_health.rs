@@ -14,7 +14,7 @@ use testkit::Random;
 use testkit::nbd::Nbd;
 use twinblk_api::Code;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, RES, Setup, TIMEOUT};
 use crate::support::fault_disks::{Fault, FaultDisk, can_run};
 use crate::support::programs::{have, hold_for, now, program, wait_for};
 
@@ -34,7 +34,7 @@ impl Filesystem {
         fs::create_dir_all(at).unwrap();
         let image = at.with_extension("raw");
         let disk = FaultDisk::start(image.clone(), 16 << 20).unwrap();
-        wait_for("the disk exists", PATIENCE, || {
+        wait_for("the disk exists", TIMEOUT, || {
             disk.is_mounted().then_some(())
         });
         let [image, directory] = [&*image, at].map(|path| path.to_str().unwrap());

@@ -8,7 +8,7 @@ use replicator::meta::SAMPLES_OFFSETS;
 use test_common::files::{open_for_writing, sparse_file};
 
 use super::devices::Loops;
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, RES, Setup, TIMEOUT};
 use crate::support::programs::{am_root, have, wait_for};
 use crate::support::records::reboot;
 
@@ -32,7 +32,7 @@ fn byte_on(disk: &Path) -> u8 {
 
 fn wait_for_sample(cluster: &Cluster, node: usize, byte: u8) {
     let checksum = crc32c::crc32c(&[byte; 512]).to_le_bytes();
-    wait_for("the sample is recorded", PATIENCE, || {
+    wait_for("the sample is recorded", TIMEOUT, || {
         let (meta, mut slot) = (File::open(cluster.meta(node)).unwrap(), [0; 256]);
         meta.read_exact_at(&mut slot, SAMPLES_OFFSETS[0].0).unwrap();
         slot.chunks(4).any(|word| word == checksum).then_some(())
@@ -156,14 +156,14 @@ fn without_identity_a_secondary_refuses_a_strangers_disk_and_fills_a_blank_one()
     plug(&cluster, B, &own);
     cluster.bring_up().unwrap();
     write(&cluster, A, 7);
-    cluster.terminate(B, PATIENCE);
+    cluster.terminate(B, TIMEOUT);
     plug(&cluster, B, &foreign);
     cluster.start(B).unwrap();
     wait_for_refusal(&cluster, B);
     cluster.adm(B, &["down", RES]).ok();
     let asked = cluster.with_state(B, &["create-md", RES, "--force"]);
     assert_contains!(asked.exits(4), "--yes-overwrite");
-    cluster.terminate(B, PATIENCE);
+    cluster.terminate(B, TIMEOUT);
     plug(&cluster, B, &blank);
     cluster.bring_up_peer();
     assert_eq!([byte_on(&foreign), byte_on(&blank)], [9, 7]);
@@ -179,7 +179,7 @@ fn a_clone_that_matches_every_sample_is_refused_or_compared() {
     plug(&cluster, B, &own);
     cluster.bring_up().unwrap();
     cluster.attach(A).write(0, &[7; 4096]).unwrap();
-    cluster.terminate(B, PATIENCE);
+    cluster.terminate(B, TIMEOUT);
     let device = open_for_writing(&clone);
     device.write_all_at(&[7; 4096], 0).unwrap();
     device.write_all_at(&[9; 4096], AT).unwrap();
@@ -189,7 +189,7 @@ fn a_clone_that_matches_every_sample_is_refused_or_compared() {
     plug(&cluster, B, &clone);
     cluster.start(B).unwrap();
     wait_for_refusal(&cluster, B);
-    cluster.terminate(B, PATIENCE);
+    cluster.terminate(B, TIMEOUT);
     assert_eq!(byte_on(&clone), 9);
     // Without the original, it may be the same disk in another slot.
     drop(own_loop);
@@ -239,7 +239,7 @@ fn data_without_a_signature_outlast_a_first_primary_that_could_not_ask_for_them(
         cluster.adm(A, &["primary", RES]).ok();
         cluster.start(B).unwrap();
         cluster.adm(B, &["up", RES]).ok();
-        wait_for("the operator is asked", PATIENCE, || {
+        wait_for("the operator is asked", TIMEOUT, || {
             cluster
                 .status(B)?
                 .to_string()

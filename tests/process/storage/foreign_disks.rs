@@ -10,7 +10,7 @@ use serde_json::Value;
 use test_common::files::{open_for_writing, sparse_file};
 
 use crate::nbd::shards::bring_up;
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::wait_for;
 
 const MIB: u64 = 1 << 20;
@@ -138,7 +138,7 @@ fn the_first_primary_does_not_copy_an_empty_disk_over_the_data() {
 }
 
 fn wait_until_they_know_each_other(cluster: &Cluster) {
-    wait_for("they know each other", PATIENCE, || {
+    wait_for("they know each other", TIMEOUT, || {
         let asked = cluster.passed_on(A, B, &["status"]);
         (asked.code == Some(0)).then_some(())
     });

@@ -14,7 +14,7 @@ use test_common::files::sparse_file;
 use testkit::nbd::Nbd;
 
 use crate::nbd::shards::bring_up;
-use crate::support::cluster::{A, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, RES, Setup, TIMEOUT};
 use crate::support::fault_disks::{FaultDisk, can_run};
 use crate::support::programs::{am_root, have, hold_for, program, wait_for};
 
@@ -78,7 +78,7 @@ fn a_hung_disk_stalls_only_its_own_resource(mkfs: &str) {
     symlink(meta, cluster.meta(A)).unwrap();
     cluster.bring_up().unwrap();
     bring_up(&cluster, HEALTHY);
-    let attach = |name| Nbd::attach(&cluster.export_socket(A, name), name, 4 * PATIENCE).unwrap();
+    let attach = |name| Nbd::attach(&cluster.export_socket(A, name), name, 4 * TIMEOUT).unwrap();
     let [mut guest, mut neighbour] = [RES, HEALTHY].map(attach);
     let mut readers = [RES; READERS].map(attach);
     // Its extent is in the activity log afterwards, so that further writes go straight to the disk.
@@ -151,7 +151,7 @@ fn a_resize_that_waits_for_a_file_server_stalls_no_other_resource() {
         .args(["-c", r#"echo $$ > "$0" && exec nbdfuse "$@""#])
         .arg(&pid_file);
     let disk = FaultDisk::start_by(server, image.clone(), DISK_LEN).unwrap();
-    wait_for("the disk is mounted", PATIENCE, || {
+    wait_for("the disk is mounted", TIMEOUT, || {
         disk.is_mounted().then_some(())
     });
     let setup = Setup::default().disk_len(DISK_LEN as u64);
@@ -160,7 +160,7 @@ fn a_resize_that_waits_for_a_file_server_stalls_no_other_resource() {
     symlink(image, cluster.disk(A)).unwrap();
     cluster.bring_up().unwrap();
     bring_up(&cluster, HEALTHY);
-    let mut neighbour = Nbd::attach(&cluster.export_socket(A, HEALTHY), HEALTHY, PATIENCE).unwrap();
+    let mut neighbour = Nbd::attach(&cluster.export_socket(A, HEALTHY), HEALTHY, TIMEOUT).unwrap();
     let pid = fs::read_to_string(pid_file).unwrap();
     std::thread::scope(|scope| {
         let server = Stopped(Pid::from_raw(pid.trim().parse().unwrap()));

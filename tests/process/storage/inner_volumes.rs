@@ -7,7 +7,7 @@ use test_common::files::{edit, sparse_file};
 use testkit::nbd::Nbd;
 
 use crate::storage::volume_add::bytes;
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::wait_for;
 use crate::support::stepped::Stepped;
 
@@ -70,8 +70,8 @@ fn extend(cluster: &Cluster, volume: u16, size: &str) -> crate::support::program
 
 fn attach(cluster: &Cluster, node: usize, volume: u16) -> Nbd {
     let export = format!("{RES}/{volume}");
-    wait_for("the volume is served", PATIENCE, || {
-        Nbd::attach(&cluster.nbd_socket(node), &export, PATIENCE).ok()
+    wait_for("the volume is served", TIMEOUT, || {
+        Nbd::attach(&cluster.nbd_socket(node), &export, TIMEOUT).ok()
     })
 }
 
@@ -123,12 +123,12 @@ fn inner_volumes_grow_and_leave_and_all_data_stay() {
     let client = attach(&cluster, A, 1);
     assert_contains!(cluster.adm(B, &del).exits(4), "connections");
     drop(client);
-    wait_for("the client is gone", PATIENCE, || {
+    wait_for("the client is gone", TIMEOUT, || {
         (cluster.status(A)?["volumes"][1]["nbd_clients"] == 0).then_some(())
     });
     cluster.adm(B, &del).ok();
     cluster.adm(B, &del).ok();
-    assert!(Nbd::attach(&cluster.nbd_socket(A), "vm-web/1", PATIENCE).is_err());
+    assert!(Nbd::attach(&cluster.nbd_socket(A), "vm-web/1", TIMEOUT).is_err());
     assert!(guest.read(0, 1 << 20).unwrap() == pattern(2, MIB));
     cluster.wait_field(A, "/volumes/1/nbd_clients", 1);
     drop(guest);

@@ -4,7 +4,7 @@ use std::os::unix::fs::FileExt;
 
 use test_common::files::open_for_writing;
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup, pair};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT, pair};
 use crate::support::programs::wait_for;
 
 const MIB: u64 = 1 << 20;
@@ -136,7 +136,7 @@ fn a_replica_that_never_held_anything_cannot_be_invalidated_and_then_forced() {
     let refused = cluster.adm(B, &order).exits(4);
     assert_contains!(refused, "E0425");
     cluster.kill(A);
-    wait_for("kvm-a counts as lost", PATIENCE, || {
+    wait_for("kvm-a counts as lost", TIMEOUT, || {
         (cluster.ask_status(B)?["cluster"]["voters_seen"] == 2).then_some(())
     });
     let asked = cluster.adm(B, &["primary", RES, "--force"]).exits(4);

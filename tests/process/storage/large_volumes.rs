@@ -7,7 +7,7 @@ use std::time::Duration;
 use nbd_frontend::ClientCommand;
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, PATIENCE, RES, Setup, pair};
+use crate::support::cluster::{A, B, RES, Setup, TIMEOUT, pair};
 use crate::support::programs::wait_for;
 
 const DISK_LEN: u64 = 12 << 40;
@@ -30,8 +30,8 @@ fn a_secondary_of_twelve_tebibytes_gets_scattered_blocks_while_the_guest_writes(
         .disk_len(DISK_LEN)
         .timing("default")
         .serving();
-    cluster.terminate(B, PATIENCE);
-    let mut guest = Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE).unwrap();
+    cluster.terminate(B, TIMEOUT);
+    let mut guest = Nbd::attach(&cluster.nbd_socket(A), RES, TIMEOUT).unwrap();
     for batch in 0..BLOCKS / DEPTH {
         for nr in batch * DEPTH..(batch + 1) * DEPTH {
             let (offset, data, fua) = (offset(nr), &content(nr), false);

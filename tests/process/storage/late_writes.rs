@@ -21,7 +21,7 @@ use test_common::TestDir;
 
 const CHILD_FILE: &str = "TWINBLK_TEST_LATE_WRITE_FILE";
 const CHILD_BACKEND: &str = "TWINBLK_TEST_LATE_WRITE_BACKEND";
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The process that is killed; not a test by itself.
 #[test]
@@ -193,10 +193,7 @@ fn the_device_of_a_killed_process_is_free_only_when_its_last_write_has_landed() 
         filesystem.thaw().unwrap();
         let begin = Instant::now();
         while let Err(error) = Disk::open(&path) {
-            assert!(
-                error.is_transient() && begin.elapsed() < PATIENCE,
-                "{error}"
-            );
+            assert!(error.is_transient() && begin.elapsed() < TIMEOUT, "{error}");
             std::thread::sleep(Duration::from_millis(10));
         }
         writer.child.wait().unwrap();

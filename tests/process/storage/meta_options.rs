@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use serde_json::Value;
 use test_common::files::open_for_writing;
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup, pair};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT, pair};
 use crate::support::programs::{program, wait_until};
 
 const MIB: u64 = 1 << 20;
@@ -82,7 +82,7 @@ fn checksums_are_switched_on_under_a_guest_and_keep_wrong_data_from_it() {
     spoil(&cluster, secondary, 9 * MIB, b"rot");
     let mut guest = cluster.attach(primary);
     assert_eq!(guest.read(MIB, 8192).unwrap(), [1; 8192]);
-    wait_until("it is written again", PATIENCE, || {
+    wait_until("it is written again", TIMEOUT, || {
         counted(&cluster, primary, "mended_blocks") == 1
     });
     cluster.adm(primary, &["verify", RES, "--wait"]).ok();

@@ -3,7 +3,7 @@
 use test_common::files::open_for_writing;
 
 use crate::storage::foreign_disks::Qemu;
-use crate::support::cluster::{A, ARBITRATOR, B, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{wait_for, wait_until};
 
 use std::fs::{File, OpenOptions};
@@ -38,7 +38,7 @@ fn metadata_is_shown_while_a_guest_writes_and_after_its_daemon_died() {
         assert!(shown.contains(part), "{part:?} not in\n{shown}");
     }
     cluster.kill(A);
-    let shown = wait_for("the lock is let go", PATIENCE, || {
+    let shown = wait_for("the lock is let go", TIMEOUT, || {
         let shown = cluster.adm(A, &["dump-md", RES]).ok();
         shown.contains(" in-use:no ").then_some(shown)
     });
@@ -102,7 +102,7 @@ fn metadata_that_a_removed_volume_left_do_not_speak_for_the_new_disk() {
     cluster.adm(B, &["create-md", RES, "--force"]).ok();
     cluster.adm(B, &["up", RES]).ok();
     cluster.wait_both_up_to_date(A);
-    cluster.terminate(B, PATIENCE);
+    cluster.terminate(B, TIMEOUT);
     assert_eq!(std::fs::read(cluster.disk(B)).unwrap()[..4096], [7; 4096]);
 }
 
@@ -216,7 +216,7 @@ fn what_a_guest_wrote_to_its_old_disk_is_kept_until_somebody_decides() {
             NAMES[keep],
             "--yes-discard",
         ];
-        wait_until("the other node has heard who serves", PATIENCE, || {
+        wait_until("the other node has heard who serves", TIMEOUT, || {
             cluster.adm(keep, &resolve).code == Some(0)
         });
         cluster.wait_both_up_to_date(keep);

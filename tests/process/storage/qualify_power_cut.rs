@@ -15,7 +15,7 @@ use test_common::files::open_for_writing;
 use testkit::Random;
 use testkit::writer::Writer;
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::fault_disks::{Fault, FaultDisk, SECTOR_LEN, can_run};
 use crate::support::programs::{have, now, program, wait_for, wait_until};
 
@@ -44,7 +44,7 @@ impl Site {
             .prepare();
         let dir = TestDir::new("plug");
         let disk = FaultDisk::start(dir.join("disk"), DISK_LEN).unwrap();
-        wait_until("the disk is there", PATIENCE, || disk.is_mounted());
+        wait_until("the disk is there", TIMEOUT, || disk.is_mounted());
         let mut site = Self {
             cluster,
             disk,
@@ -122,7 +122,7 @@ impl Site {
     /// Waits until the command has had time to confirm a vote that is newer than the present one.
     fn wait_for_votes(&self) {
         let view = || self.scratch()["view"].as_u64();
-        let wanted = wait_for("the view is known", PATIENCE, view) + 6;
+        let wanted = wait_for("the view is known", TIMEOUT, view) + 6;
         wait_until("votes are taken", RUN_TIMEOUT, || view() >= Some(wanted));
     }
 
@@ -146,14 +146,14 @@ impl Site {
         // What the filesystem still has in memory is lost with the host.
         self.disk.break_bytes(Fault::Swallow, 0..usize::MAX);
         self.cluster.kill(B);
-        wait_until("the filesystem is unmounted", PATIENCE, || {
+        wait_until("the filesystem is unmounted", TIMEOUT, || {
             program("umount", &[&self.mount_point()]).code == Some(0)
         });
         // The mount namespaces of other tests have copied the mount, and keep its page cache until its directory goes.
         fs::remove_dir_all(self.mount_point()).unwrap();
         fs::create_dir(self.mount_point()).unwrap();
         let image = self.dir.join("disk").display().to_string();
-        wait_until("the loop device is gone", PATIENCE, || {
+        wait_until("the loop device is gone", TIMEOUT, || {
             program("losetup", &["--associated", &image])
                 .ok()
                 .is_empty()
@@ -293,7 +293,7 @@ fn a_disk_that_ignores_flushes_is_named_and_the_advice_repairs_what_else_it_has_
     let advice = text(&checks[2], "next");
     let store = cluster.state_dir(B).join("voter-store");
     assert_contains!(advice, &format!("mv {} ", store.display()));
-    cluster.terminate(B, PATIENCE);
+    cluster.terminate(B, TIMEOUT);
     fs::rename(&store, store.with_extension("old")).unwrap();
     cluster.start(B).unwrap();
     cluster.follow(B, advice, "twinadm up all");
@@ -331,7 +331,7 @@ fn a_clean_reboot_or_a_killed_daemon_proves_nothing() {
 
     site.cluster.wait_both_up_to_date(A);
     site.start();
-    site.cluster.terminate(B, PATIENCE);
+    site.cluster.terminate(B, TIMEOUT);
     site.wait_told("kvm-b is gone");
     site.boot();
     let checks = site.checks(1);

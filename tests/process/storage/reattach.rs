@@ -1,6 +1,6 @@
 //! Disks that work again are used again without a command, unless a command has detached them.
 
-use crate::support::cluster::{A, B, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, RES, Setup, TIMEOUT};
 use crate::support::fault_disks::{Fault, can_run};
 use crate::support::programs::{wait_for, wait_until};
 
@@ -89,7 +89,7 @@ fn the_secondarys_disk_serves_if_only_it_returns() {
     cluster.wait_field(B, "/volumes/0/disk", "Failed");
     cluster.set_disk(B, None);
     cluster.wait_field(B, "/volumes/0/disk", "UpToDate");
-    let primary = wait_for("a host serves from that disk alone", PATIENCE, || {
+    let primary = wait_for("a host serves from that disk alone", TIMEOUT, || {
         [A, B].into_iter().find(|node| {
             let status = cluster.resource_status(*node, RES).unwrap_or_default();
             status["role"] == "Primary" && status["in_sync"] == serde_json::json!(["kvm-b"])
@@ -111,7 +111,7 @@ fn attach_gives_up_no_unflushed_write_that_an_absent_peer_has() {
     cluster.wait_field(A, "/volumes/0/disk", "Failed");
     cluster.pause(B, true);
     cluster.set_disk(A, None);
-    wait_until("the peer is lost", PATIENCE, || {
+    wait_until("the peer is lost", TIMEOUT, || {
         cluster
             .typed_status(A, None)
             .is_some_and(|status| status.cluster.voters_seen == 2)

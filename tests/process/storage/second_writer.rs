@@ -12,7 +12,7 @@ use test_common::files::open_for_writing;
 
 use super::devices::Loops;
 use super::volume_del::IdleGuest;
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, RES, Setup, TIMEOUT};
 use crate::support::programs::{am_root, have, hold_for, program, wait_until};
 
 /// Not at a place that is sampled.
@@ -55,7 +55,7 @@ fn qemus_tools_are_locked_out_of_replicas_also_during_a_reexec() {
     });
     cluster.wait_both_up_to_date(A);
     cluster.adm(B, &["down", RES]).ok();
-    wait_until("it is unlocked", PATIENCE, || !is_locked(&disk));
+    wait_until("it is unlocked", TIMEOUT, || !is_locked(&disk));
 
     // Under this name, only its lock gives it away. It ends when its input is closed.
     let tool = cluster.dir.join("tool");
@@ -84,11 +84,11 @@ fn change_while_down(cluster: &Cluster, change: impl FnOnce(&fs::File)) {
 fn a_file_that_was_written_while_down_never_overwrites_its_peer_and_is_mended() {
     let mut cluster = Setup::default().serving();
     cluster.attach(A).write(0, &[7; 4096]).unwrap();
-    cluster.terminate(B, PATIENCE);
+    cluster.terminate(B, TIMEOUT);
     cluster.rejoin(B);
     assert!(!cluster.log_text(B).contains("while it was down"));
 
-    cluster.terminate(B, PATIENCE);
+    cluster.terminate(B, TIMEOUT);
     let disk = open_for_writing(cluster.disk(B));
     disk.write_all_at(&[9], AT).unwrap();
     cluster.rejoin(B);
@@ -127,7 +127,7 @@ fn a_file_that_was_written_while_down_never_overwrites_its_peer_and_is_mended() 
         cluster.adm(B, &["primary", RES]).ok();
         if !hides_it {
             // The guest may have run on that disk, so its writes stay until they are given up.
-            wait_until("it asks", PATIENCE, || {
+            wait_until("it asks", TIMEOUT, || {
                 (cluster.adm(A, &["status"]).stdout).contains("split-brain")
             });
             assert_eq!(byte_on(&cluster, A), 9);
@@ -135,7 +135,7 @@ fn a_file_that_was_written_while_down_never_overwrites_its_peer_and_is_mended() 
             cluster.adm(A, &give_up).ok();
             cluster.adm(B, &["connect", RES]).ok();
         }
-        wait_until("it is mended", PATIENCE, || byte_on(&cluster, A) == 0);
+        wait_until("it is mended", TIMEOUT, || byte_on(&cluster, A) == 0);
         cluster.wait_both_up_to_date(B);
         assert_eq!(byte_on(&cluster, B), 0);
         cluster.adm(B, &["move", RES, "kvm-a"]).ok();
@@ -150,9 +150,9 @@ fn a_touch_costs_neither_the_only_copy_nor_two_replicas_their_service() {
     let touch = |cluster: &Cluster, node| {
         program("touch", &[cluster.disk(node).to_str().unwrap()]).ok();
     };
-    cluster.terminate(B, PATIENCE);
+    cluster.terminate(B, TIMEOUT);
     cluster.attach(A).write(AT, &[7; 4096]).unwrap();
-    cluster.terminate(A, PATIENCE);
+    cluster.terminate(A, TIMEOUT);
     touch(&cluster, A);
     cluster.start(A).unwrap();
     cluster.wait_primary(A);

@@ -23,7 +23,7 @@ use testkit::clock::now;
 use testkit::nbd::Nbd;
 
 use crate::storage::volume_add::{bytes, log_disk};
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{command_behind, have, wait_for, wait_until};
 use crate::support::reflinks::Reflinks;
 
@@ -67,8 +67,8 @@ impl Lab {
     fn attach(&self, node: usize, resource: &str) -> [Nbd; 2] {
         let socket = self.cluster.export_socket(node, resource);
         [0, 1].map(|volume| {
-            let attach = || Nbd::attach(&socket, &format!("{resource}/{volume}"), PATIENCE).ok();
-            wait_for("clients are admitted", 2 * PATIENCE, attach)
+            let attach = || Nbd::attach(&socket, &format!("{resource}/{volume}"), TIMEOUT).ok();
+            wait_for("clients are admitted", 2 * TIMEOUT, attach)
         })
     }
 
@@ -337,7 +337,7 @@ fn bad_input_is_refused_and_earlier_snapshots_stay() {
     assert_contains!(lab.cluster.adm(A, &slow).exits(9), "does not answer");
     lab.fill(A, 3);
     drop(stalled);
-    wait_until("it is removed", PATIENCE, || lab.list(A).len() == 2);
+    wait_until("it is removed", TIMEOUT, || lab.list(A).len() == 2);
 
     // The peer does not answer, so the suspension cannot make this write durable.
     lab.cluster.attach(A).write(0, &content(3)[0]).unwrap();
@@ -350,7 +350,7 @@ fn bad_input_is_refused_and_earlier_snapshots_stay() {
     lab.fill(A, 3);
     lab.cluster.wait_both_up_to_date(A);
     // On a busy machine it may have been taken after the peer was left out, or not be removed yet.
-    wait_until("it is gone", PATIENCE, || {
+    wait_until("it is gone", TIMEOUT, || {
         lab.snapshot(A, "remove", "x");
         lab.list(A).len() == 2
     });
@@ -365,13 +365,13 @@ fn bad_input_is_refused_and_earlier_snapshots_stay() {
     lab.cluster.wait_in_sync(A, 1);
     assert_contains!(lab.snapshot(A, "remove", "lost").exits(6), "on kvm-a only");
     lab.cluster.rejoin(B);
-    wait_until("it is a problem", PATIENCE, || lab.has_problem(B, "W0310"));
+    wait_until("it is a problem", TIMEOUT, || lab.has_problem(B, "W0310"));
     assert_contains!(
         lab.cluster.adm(B, &["status"]).stdout,
         "lost of vm-web on kvm-b is invalid"
     );
     lab.snapshot(A, "remove", "lost").ok();
-    wait_until("that is over", PATIENCE, || !lab.has_problem(B, "W0310"));
+    wait_until("that is over", TIMEOUT, || !lab.has_problem(B, "W0310"));
 
     assert!(lab.served(A, RES) == content(3));
     lab.cluster
@@ -456,7 +456,7 @@ fn a_kill_at_any_step_of_create_leaves_no_torn_snapshot_and_the_guest_writing() 
             mkfifo(&fifo, Mode::S_IRWXU).unwrap();
         }
         let mut command = lab.begin(primary, &["snapshot", "create", RES, &name]);
-        wait_until("it is prepared here", PATIENCE, || record.exists());
+        wait_until("it is prepared here", TIMEOUT, || record.exists());
         if step != "prepare" {
             lab.cluster.wait_field(primary, "/suspended", "user");
         }
@@ -467,7 +467,7 @@ fn a_kill_at_any_step_of_create_leaves_no_torn_snapshot_and_the_guest_writing() 
         }
         if step == "commit there" {
             let is_ready = || fs::read_to_string(&record).unwrap().contains("\"ready\"");
-            wait_until("it is committed here", PATIENCE, is_ready);
+            wait_until("it is committed here", TIMEOUT, is_ready);
         }
         let dead = lab.kill_host(victim, primary);
         command.kill().unwrap();
@@ -487,7 +487,7 @@ fn a_kill_at_any_step_of_create_leaves_no_torn_snapshot_and_the_guest_writing() 
         drop(reader);
 
         primary = lab.heal(dead);
-        wait_until("the next one is taken", 2 * PATIENCE, || {
+        wait_until("the next one is taken", 2 * TIMEOUT, || {
             lab.snapshot(primary, "create", "next").code == Some(0)
         });
         for copy in lab.list(primary).iter().filter(|it| it["name"] == name) {
@@ -570,7 +570,7 @@ fn a_kill_at_any_step_of_rollback_ends_in_the_old_or_the_new_state_on_both() {
         // A host that returns with its record must not roll back what was written since.
         lab.fill(serving, 100 + stamp);
         primary = lab.heal(dead);
-        wait_until("the records end", PATIENCE, || {
+        wait_until("the records end", TIMEOUT, || {
             !lab.has_problem(A, "W0311") && !lab.has_problem(B, "W0311")
         });
         assert!(

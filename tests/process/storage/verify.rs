@@ -6,7 +6,7 @@ use serde_json::Value;
 use test_common::files::open_for_writing;
 use testkit::writer::{Recovery, Writer};
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup, pair};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT, pair};
 use crate::support::programs::wait_until;
 use crate::support::records::reboot;
 
@@ -96,7 +96,7 @@ fn replicas_are_compared_after_an_unclean_boot_and_an_overdue_verify_is_a_proble
     std::fs::write(cluster.state_dir(B).join("verifies"), records.to_string()).unwrap();
     cluster.rejoin(B);
     cluster.wait_problem(B, "W0173", "overdue");
-    wait_until("the difference is found", 3 * PATIENCE, || {
+    wait_until("the difference is found", 3 * TIMEOUT, || {
         cluster
             .status(A)
             .is_some_and(|status| status["problem"] == "W0140")
@@ -176,7 +176,7 @@ fn a_lost_record_of_differences_permits_no_repair_and_ends_with_a_verify() {
     cluster.rejoin(B);
     cluster.wait_both_up_to_date(A);
     let says = |words: &str| cluster.adm(B, &["status", "--json"]).stdout.contains(words);
-    wait_until("it is reported", PATIENCE, || {
+    wait_until("it is reported", TIMEOUT, || {
         says("lost its record") && says("unreadable.differences")
     });
     let refused = cluster.adm(A, &["verify", RES, "--repair"]).exits(4);
@@ -184,7 +184,7 @@ fn a_lost_record_of_differences_permits_no_repair_and_ends_with_a_verify() {
 
     std::fs::remove_file(cluster.state_dir(B).join("unreadable.differences")).unwrap();
     // A verify counts only if it ends in a later second than the loss.
-    wait_until("the advice has helped", PATIENCE, || {
+    wait_until("the advice has helped", TIMEOUT, || {
         cluster.adm(A, &["verify", RES, "--wait"]).ok();
         !says("W0372")
     });

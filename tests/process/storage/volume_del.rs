@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use test_common::files::sparse_file;
 use testkit::nbd::Nbd;
-use twinblk_api::{Operation, OperationKind};
+use twinblk_api::{TaskKind, TaskRecord};
 
 use crate::admin::tasks::interrupt;
 use crate::storage::verify::while_guests_write;
@@ -124,7 +124,7 @@ fn a_new_resource_with_wrong_metadata_is_not_taken_for_the_removed_one() {
 #[test]
 fn the_removal_of_the_last_volume_ends_an_interrupted_one() {
     let (cluster, log) = with_log();
-    let mut earlier = Operation::new(OperationKind::VolumeDel, RES);
+    let mut earlier = TaskRecord::new(TaskKind::VolumeDel, RES);
     earlier.subject = "1".to_owned();
     interrupt(&cluster, A, "beef", &earlier);
     cluster.demote(A);

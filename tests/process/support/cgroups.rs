@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE};
+use crate::support::cluster::{A, B, Cluster, NAMES, TIMEOUT};
 use crate::support::programs::{am_root, have, poll, program, skip};
 
 /// Enters the cgroup `$0`, if there is one, and leaves nothing else mounted of any hierarchy; `$1` is an empty
@@ -135,7 +135,7 @@ impl Cgroups {
 impl Drop for Cgroups {
     fn drop(&mut self) {
         let Some(top) = &self.top else { return };
-        poll(PATIENCE, || {
+        poll(TIMEOUT, || {
             self.remove(top);
             (!top.exists()).then_some(())
         });

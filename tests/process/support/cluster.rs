@@ -16,7 +16,7 @@ use crate::support::programs::twinadm;
 /// The resource.
 pub(crate) const RES: &str = "vm-web";
 /// How long a healthy pair may take for anything.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Defines [`Setup`], with a method for each field that sets it.
 macro_rules! setup {
@@ -105,7 +105,7 @@ impl Setup {
             programs: twinadm().parent().unwrap().into(),
             dir: Some(dir.to_path_buf()),
             keep: true,
-            timeout: PATIENCE,
+            timeout: TIMEOUT,
             volatile: self.volatile,
             cluster_name: "lab",
             resource_name: RES,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use testkit::fault_disk;
 
-use crate::support::cluster::PATIENCE;
+use crate::support::cluster::TIMEOUT;
 use crate::support::programs::{skip, wait_for};
 
 pub(crate) use testkit::fault_disk::{Fault, FaultDisk, NbdFile, SECTOR_LEN};
@@ -17,7 +17,7 @@ pub(crate) fn can_run() -> bool {
 /// Mounts an NBD export over `path`, where a file is created.
 pub(crate) fn mount(path: PathBuf, uri: &str) -> NbdFile {
     let file = NbdFile::start(path, uri).unwrap();
-    wait_for("nbdfuse has mounted the export", PATIENCE, || {
+    wait_for("nbdfuse has mounted the export", TIMEOUT, || {
         file.is_mounted().then_some(())
     });
     file

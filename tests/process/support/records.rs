@@ -9,7 +9,7 @@ use replicator::types::{ResourceId, VoterId};
 use twinblk_host::voter_store::{OpenStoreError, StoreIdentity, VoterStore};
 use twinblk_quorum::controller::VoterRecord;
 
-use crate::support::cluster::{Cluster, NAMES, PATIENCE, RES};
+use crate::support::cluster::{Cluster, NAMES, RES, TIMEOUT};
 use crate::support::programs::wait_for;
 
 /// Reads or changes the record of a node whose daemon does not run.
@@ -28,7 +28,7 @@ pub(crate) fn with_record<T>(
         Err(OpenStoreError::Locked { .. }) => None,
         opened => Some(opened.unwrap()),
     };
-    let mut store = wait_for("the voter store is free", PATIENCE, open);
+    let mut store = wait_for("the voter store is free", TIMEOUT, open);
     let resource = ResourceId::of_name(RES);
     let mut record = *store.record(resource).expect("it has voted");
     let result = change(&mut record);

@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 
 use twinblk_api::OPERATION_LOCKS;
 
-use super::cluster::{Cluster, PATIENCE};
+use super::cluster::{Cluster, TIMEOUT};
 use super::programs::{Ran, wait_for};
 
 const SOCKET: &str = "control.sock";
@@ -54,7 +54,7 @@ impl Stepped {
                 daemon.write_all(request.as_bytes()).unwrap();
                 std::thread::spawn(move || std::io::copy(&mut daemon, &mut client));
             }
-            let next = wait_for("a request, or the end", PATIENCE, || {
+            let next = wait_for("a request, or the end", TIMEOUT, || {
                 match self.listener.accept() {
                     Ok((client, _)) => Some(Some(client)),
                     Err(_) => self.child.try_wait().unwrap().map(|_| None),

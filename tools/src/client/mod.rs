@@ -27,7 +27,7 @@ use twinblk_host::rpc::{RpcError, Silence};
 use twinblk_host::wait::{Timeout, Wait};
 
 /// How long to retry while the socket is missing or refuses: a daemon that restarts is back by then.
-pub(crate) const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A job may list all snapshots of a resource.
 const JOB_LEN_MAX: u64 = 16 << 20;
@@ -42,12 +42,12 @@ pub(crate) struct Conversation {
 impl Conversation {
     fn open(
         run_dir: &Path,
-        patience: Duration,
+        time_limit: Duration,
         request: &Request,
         wait: Option<Duration>,
     ) -> Result<Self, ErrorReport> {
         let socket = run_dir.join("control.sock");
-        let stream = connect(&socket, patience)?;
+        let stream = connect(&socket, time_limit)?;
         let mut line = serde_json::to_string(request)
             .map_err(|error| unreachable_daemon(&socket, &error.into()))?;
         line.push('\n');
@@ -153,8 +153,8 @@ pub(crate) fn check_socket(run_dir: &Path) -> Result<(), ErrorReport> {
         .map_err(|error| unreachable_daemon(&socket, &error))
 }
 
-fn connect(socket: &Path, patience: Duration) -> Result<UnixStream, ErrorReport> {
-    Wait::new(patience)
+fn connect(socket: &Path, timeout: Duration) -> Result<UnixStream, ErrorReport> {
+    Wait::new(timeout)
         .retry(may_come, || UnixStream::connect(socket))
         .map_err(|error| unreachable_daemon(socket, &error))
 }

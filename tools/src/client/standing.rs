@@ -96,7 +96,7 @@ impl Standing {
 }
 
 /// What this node knows of the voters' decisions about its replica.
-pub(crate) enum Verdict {
+pub(crate) enum KnownStanding {
     Known(Standing),
     /// No view can count on it: it never held data, its resource has ended, or the view names no replica here.
     Unneeded,
@@ -104,7 +104,7 @@ pub(crate) enum Verdict {
     Unknown,
 }
 
-impl Verdict {
+impl KnownStanding {
     pub(crate) fn of(
         context: &Context,
         state_dir: &Path,
@@ -242,7 +242,7 @@ mod tests {
 
     fn may_go(in_sync: &[&str], replica: Option<u128>, yes: Option<&str>) -> bool {
         let replica = replica.map(ReplicaId);
-        Verdict::Known(standing(in_sync))
+        KnownStanding::Known(standing(in_sync))
             .check_may_go(("vm-web", "kvm-a"), replica, yes, "twinadm x")
             .is_ok()
     }
@@ -265,9 +265,12 @@ mod tests {
         test_common::assert_unknown_never_permits(
             |[is_peer_in_sync, is_other_replica, is_typed]| {
                 let (verdict, word) = match is_peer_in_sync {
-                    Some(true) => (Verdict::Known(standing(&["kvm-a", "kvm-b"])), "vm-web@7"),
-                    Some(false) => (Verdict::Known(standing(&["kvm-a"])), "vm-web@7"),
-                    None => (Verdict::Unknown, "vm-web@0"),
+                    Some(true) => (
+                        KnownStanding::Known(standing(&["kvm-a", "kvm-b"])),
+                        "vm-web@7",
+                    ),
+                    Some(false) => (KnownStanding::Known(standing(&["kvm-a"])), "vm-web@7"),
+                    None => (KnownStanding::Unknown, "vm-web@0"),
                 };
                 let replica =
                     is_other_replica.map(|is_other| ReplicaId(0xa + u128::from(is_other)));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use twinblk_api::ErrorReport;
 use twinblk_host::rpc::{Rpc, RpcError};
 
-use super::{CONNECT_PATIENCE, Conversation};
+use super::{CONNECT_TIMEOUT, Conversation};
 use crate::context::{Context, Failure};
 
 impl From<RpcError> for Failure {
@@ -21,16 +21,16 @@ pub(crate) struct Pending<R> {
 }
 
 impl<R> Pending<R> {
-    /// Waits for a missing socket as long as `patience` says.
+    /// Waits for a missing socket as long as `timeout` says.
     pub(crate) fn open(
         context: &Context,
-        patience: Duration,
+        timeout: Duration,
         node: Option<&str>,
         request: Rpc<R>,
     ) -> Result<Self, ErrorReport> {
         let time = request.time();
         let conversation =
-            Conversation::open(&context.run_dir, patience, &request.call(node), Some(time))?;
+            Conversation::open(&context.run_dir, timeout, &request.call(node), Some(time))?;
         if time.is_zero() && request.call(node).timeout_ms.is_none() {
             conversation.shorten_timeout(context)?;
         }
@@ -58,7 +58,7 @@ pub(crate) fn begin<R>(
     node: Option<&str>,
     request: Rpc<R>,
 ) -> Result<Pending<R>, ErrorReport> {
-    Pending::open(context, CONNECT_PATIENCE, node, request)
+    Pending::open(context, CONNECT_TIMEOUT, node, request)
 }
 
 /// Like [`begin`], but prints the progress, and returns the reply.
@@ -72,16 +72,16 @@ pub(crate) fn send<R>(
 
 /// Like [`send`], to the node of `--node`.
 pub(crate) fn query<R>(context: &Context, request: Rpc<R>) -> Result<R, RpcError> {
-    query_within(context, CONNECT_PATIENCE, request)
+    query_within(context, CONNECT_TIMEOUT, request)
 }
 
-/// Like [`query`], but waits for a missing socket as long as `patience` says.
+/// Like [`query`], but waits for a missing socket as long as `timeout` says.
 pub(crate) fn query_within<R>(
     context: &Context,
-    patience: Duration,
+    timeout: Duration,
     request: Rpc<R>,
 ) -> Result<R, RpcError> {
-    Pending::open(context, patience, context.node.as_deref(), request)?
+    Pending::open(context, timeout, context.node.as_deref(), request)?
         .finish(|message| context.tell(message))
 }
 

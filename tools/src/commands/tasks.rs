@@ -7,16 +7,15 @@ use std::process::Command;
 
 use serde_json::json;
 use twinblk_api::{
-    BackgroundRequest, Code, ErrorReport, Operation, OperationList, OperationRequest,
-    OperationState, exit,
+    BackgroundRequest, Code, ErrorReport, TaskList, TaskRecord, TaskRequest, TaskState, exit,
 };
 
 use crate::cli;
 use crate::client::orders::{put_plan, snapshot};
 use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
-use crate::operations::task::{background, request};
 use crate::render::tasks::{task_status, tasks_text};
+use crate::tasks::task::{background, request};
 
 const SCHEMA: &str = "twinblk.tasks/1";
 
@@ -57,24 +56,24 @@ pub(crate) fn tasks(context: &Context, arguments: &cli::Tasks) -> Result<u8, Fai
 }
 
 /// The operations and the background tasks of both hosts.
-fn list_all(context: &Context) -> Result<(OperationList, Vec<Operation>), ErrorReport> {
+fn list_all(context: &Context) -> Result<(TaskList, Vec<TaskRecord>), ErrorReport> {
     let node = context.node.as_deref();
-    let list = request(context, node, OperationRequest::Refresh)?;
+    let list = request(context, node, TaskRequest::Refresh)?;
     let with_peer = list.peer_error.is_none();
-    let started = OperationRequest::Background(BackgroundRequest::List { with_peer });
+    let started = TaskRequest::Background(BackgroundRequest::List { with_peer });
     Ok((list, request(context, node, started)?.operations))
 }
 
-fn with_started(mut list: OperationList, started: Vec<Operation>) -> OperationList {
+fn with_started(mut list: TaskList, started: Vec<TaskRecord>) -> TaskList {
     background::merge(&mut list.operations, started);
     list
 }
 
 fn find_started<'a>(
-    list: &OperationList,
-    started: &'a [Operation],
+    list: &TaskList,
+    started: &'a [TaskRecord],
     id: &str,
-) -> Result<&'a Operation, ErrorReport> {
+) -> Result<&'a TaskRecord, ErrorReport> {
     started.iter().find(|it| it.id == id).ok_or_else(|| {
         let why = match &list.peer_error {
             Some(why) => format!("it may be one of {why}"),
@@ -84,7 +83,7 @@ fn find_started<'a>(
     })
 }
 
-fn log(context: &Context, task: &Operation) -> Result<u8, Failure> {
+fn log(context: &Context, task: &TaskRecord) -> Result<u8, Failure> {
     let id = task.id.clone();
     let output = background::output(context, Some(&task.node), BackgroundRequest::Log { id })?;
     match context.output {
@@ -97,7 +96,7 @@ fn log(context: &Context, task: &Operation) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-fn cancel(context: &Context, list: OperationList, id: &str) -> Result<u8, Failure> {
+fn cancel(context: &Context, list: TaskList, id: &str) -> Result<u8, Failure> {
     let refused =
         |why: String| Code::TaskNotCancelled.error(format!("task {id} is not cancelled"), why);
     if list.deliveries.iter().any(|it| it.id == id) {
@@ -112,7 +111,7 @@ fn cancel(context: &Context, list: OperationList, id: &str) -> Result<u8, Failur
             format!("task {id} is not interrupted"),
             "a start or a shutdown cannot be withdrawn",
         );
-        return Err(Code::OperationRunning
+        return Err(Code::TaskRunning
             .error(what, why)
             .next("wait until it has ended: twinadm tasks")
             .into());
@@ -143,12 +142,12 @@ fn cancel(context: &Context, list: OperationList, id: &str) -> Result<u8, Failur
 }
 
 /// `task` is its record after the daemon has answered.
-fn tell_cancelled(context: &Context, id: &str, task: Option<&Operation>) {
+fn tell_cancelled(context: &Context, id: &str, task: Option<&TaskRecord>) {
     context.tell_result(&match task.map(|it| &it.state) {
-        Some(OperationState::Running) => {
+        Some(TaskState::Running) => {
             format!("task {id} is being interrupted; what it has changed stays")
         }
-        Some(OperationState::Done) => format!("task {id} has ended already"),
+        Some(TaskState::Done) => format!("task {id} has ended already"),
         _ if task.is_some_and(|it| MOVES.contains(&it.kind.word())) => {
             format!("task {id} is cancelled; the daemon completes a move that has begun")
         }
@@ -159,7 +158,7 @@ fn tell_cancelled(context: &Context, id: &str, task: Option<&Operation>) {
     }
 }
 
-fn find<'a>(list: &'a OperationList, id: &str) -> Result<&'a Operation, ErrorReport> {
+fn find<'a>(list: &'a TaskList, id: &str) -> Result<&'a TaskRecord, ErrorReport> {
     list.operations
         .iter()
         .find(|it| it.id == id)
@@ -171,7 +170,7 @@ fn find<'a>(list: &'a OperationList, id: &str) -> Result<&'a Operation, ErrorRep
 
 fn show(
     context: &Context,
-    list: OperationList,
+    list: TaskList,
     background: &[String],
     resource: Option<&str>,
 ) -> Result<u8, Failure> {
@@ -204,7 +203,7 @@ fn show(
 }
 
 /// The task with `yes_lose` in the place of the confirmation that it was given, which may name an older view.
-fn confirmed(task: &Operation, yes_lose: Option<&str>) -> Operation {
+fn confirmed(task: &TaskRecord, yes_lose: Option<&str>) -> TaskRecord {
     let mut task = task.clone();
     if let Some(what) = yes_lose.filter(|_| !task.command.is_empty()) {
         task.command.retain(|it| !it.starts_with("--yes-lose="));
@@ -213,12 +212,12 @@ fn confirmed(task: &Operation, yes_lose: Option<&str>) -> Operation {
     task
 }
 
-fn resume(context: &Context, here: &str, task: &Operation) -> Result<u8, Failure> {
+fn resume(context: &Context, here: &str, task: &TaskRecord) -> Result<u8, Failure> {
     let refused = |id: Code, why: String| id.error(format!("task {} is not resumed", task.id), why);
     if task.is_running() {
-        return Err(refused(Code::OperationRunning, "it is running".to_owned()).into());
+        return Err(refused(Code::TaskRunning, "it is running".to_owned()).into());
     }
-    if task.state == OperationState::Done {
+    if task.state == TaskState::Done {
         let message = format!("task {} is finished already", task.id);
         return context.tell_as(&json!({ "changed": false, "message": message }), &message);
     }
@@ -238,7 +237,7 @@ fn resume(context: &Context, here: &str, task: &Operation) -> Result<u8, Failure
 }
 
 /// The task's command, with the options of this process.
-fn command_of(context: &Context, task: &Operation) -> io::Result<Command> {
+fn command_of(context: &Context, task: &TaskRecord) -> io::Result<Command> {
     let mut command = background::own_command(context)?;
     let has = |flags: &[&str]| task.command.iter().any(|it| flags.contains(&it.as_str()));
     if let Some(node) = context.node.as_ref().filter(|_| !has(&["--node"])) {
@@ -253,7 +252,7 @@ fn command_of(context: &Context, task: &Operation) -> io::Result<Command> {
     Ok(command)
 }
 
-fn abandon(context: &Context, list: &OperationList, task: &Operation) -> Result<u8, Failure> {
+fn abandon(context: &Context, list: &TaskList, task: &TaskRecord) -> Result<u8, Failure> {
     let (id, dry_run) = (task.id.clone(), context.dry_run);
     // Only its own node can drop what it has to undo.
     let node = if list.peer_error.is_none() {
@@ -261,11 +260,7 @@ fn abandon(context: &Context, list: &OperationList, task: &Operation) -> Result<
     } else {
         &list.node
     };
-    request(
-        context,
-        Some(node),
-        OperationRequest::Abandon { id, dry_run },
-    )?;
+    request(context, Some(node), TaskRequest::Abandon { id, dry_run })?;
     let id = &task.id;
     if dry_run {
         let step = task.is_unfinished().then(|| format!("abandon task {id}"));
@@ -280,13 +275,13 @@ fn abandon(context: &Context, list: &OperationList, task: &Operation) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use twinblk_api::OperationKind;
+    use twinblk_api::TaskKind;
 
     use super::*;
 
     #[test]
     fn a_resumed_command_gets_the_new_confirmation() {
-        let mut task = Operation::new(OperationKind::Remove, "r");
+        let mut task = TaskRecord::new(TaskKind::Remove, "r");
         task.command = ["remove", "--yes-lose=r@3", "r"].map(str::to_owned).into();
         assert_eq!(
             confirmed(&task, Some("r@4")).command,

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use twinblk_api::text::resync_line;
-use twinblk_api::{OperationProgress, ResyncStatus};
+use twinblk_api::{ResyncStatus, TaskProgress};
 
 use crate::context::clock::now;
 use crate::context::{Context, Output};
@@ -13,7 +13,7 @@ use crate::context::{Context, Output};
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Also gets the progress of every copy of this process.
-pub(crate) static OBSERVER: OnceLock<fn(OperationProgress)> = OnceLock::new();
+pub(crate) static OBSERVER: OnceLock<fn(TaskProgress)> = OnceLock::new();
 
 pub(crate) struct CopyProgress<'a> {
     context: &'a Context,
@@ -40,7 +40,7 @@ impl<'a> CopyProgress<'a> {
         let rate = (bytes * 1000).checked_div((now - began).as_millis());
         let rate = rate.and_then(|it| u64::try_from(it).ok());
         if let Some(observe) = OBSERVER.get() {
-            let mut progress = OperationProgress::default();
+            let mut progress = TaskProgress::default();
             (progress.done_bytes, progress.total_bytes) = (done, total);
             progress.rate_bytes_per_second = rate;
             observe(progress);

@@ -1,14 +1,14 @@
 //! Formats operations, for `tasks` and `status`.
 
 use twinblk_api::text::{duration, resync_line};
-use twinblk_api::{Operation, ResyncStatus, rfc3339_seconds};
+use twinblk_api::{ResyncStatus, TaskRecord, rfc3339_seconds};
 
 const HEAD: [&str; 7] = [
     "TASK", "KIND", "RESOURCE", "NODE", "STATE", "STARTED", "TIME",
 ];
 
 /// A table of operations. Unfinished and failed ones have details below their row, and with `verbose` all do.
-pub(crate) fn tasks_text(operations: &[Operation], unix_millis: u64, verbose: bool) -> String {
+pub(crate) fn tasks_text(operations: &[TaskRecord], unix_millis: u64, verbose: bool) -> String {
     let rows = (operations.iter()).map(|it| (row(it, unix_millis), details(it, verbose)));
     table(HEAD, rows)
 }
@@ -37,19 +37,19 @@ pub(crate) fn table<const N: usize>(
 }
 
 /// An operation on one line, which changes only with its state.
-pub(crate) fn task_line(it: &Operation) -> String {
-    let (kind, state) = (it.kind.word(), it.state.word());
+pub(crate) fn task_line(record: &TaskRecord) -> String {
+    let (kind, state) = (record.kind.word(), record.state.word());
     printable(&format!(
         "task {}: {kind} of {} on {}, {state}",
-        it.id,
-        resource(it),
-        it.node
+        record.id,
+        resource(record),
+        record.node
     ))
 }
 
 /// The lines of an operation in `status`.
-pub(crate) fn task_status(it: &Operation) -> String {
-    entry(&task_line(it), &details(it, false))
+pub(crate) fn task_status(record: &TaskRecord) -> String {
+    entry(&task_line(record), &details(record, false))
 }
 
 fn entry(head: &str, details: &[String]) -> String {
@@ -62,15 +62,15 @@ fn printable(text: &str) -> String {
     text.replace(char::is_control, "?")
 }
 
-fn resource(it: &Operation) -> &str {
-    if it.resource.is_empty() {
+fn resource(record: &TaskRecord) -> &str {
+    if record.resource.is_empty() {
         "all"
     } else {
-        &it.resource
+        &record.resource
     }
 }
 
-fn row(it: &Operation, unix_millis: u64) -> [String; HEAD.len()] {
+fn row(it: &TaskRecord, unix_millis: u64) -> [String; HEAD.len()] {
     let end = it
         .ended_unix_millis
         .or(it.is_running().then_some(unix_millis));
@@ -89,21 +89,23 @@ fn row(it: &Operation, unix_millis: u64) -> [String; HEAD.len()] {
     .map(str::to_owned)
 }
 
-fn details(it: &Operation, verbose: bool) -> Vec<String> {
+fn details(record: &TaskRecord, verbose: bool) -> Vec<String> {
     let mut lines = Vec::new();
-    if it.is_recovery {
-        let kind = it.kind.word();
+    if record.is_recovery {
+        let kind = record.kind.word();
         lines.push(format!(
             "recovery: the {kind} was interrupted, and this is the daemon's work afterwards"
         ));
     }
-    if (verbose || it.is_unfinished()) && !it.command.is_empty() {
-        lines.push(format!("command: {}", it.command_line()));
+    if (verbose || record.is_unfinished()) && !record.command.is_empty() {
+        lines.push(format!("command: {}", record.command_line()));
     }
-    if it.is_running() || it.is_interrupted() {
-        lines.extend(it.step.iter().map(|step| format!("step: {step}")));
-        lines.extend(it.progress.map(|progress| {
-            let rate = progress.rate_bytes_per_second.filter(|_| it.is_running());
+    if record.is_running() || record.is_interrupted() {
+        lines.extend(record.step.iter().map(|step| format!("step: {step}")));
+        lines.extend(record.progress.map(|progress| {
+            let rate = progress
+                .rate_bytes_per_second
+                .filter(|_| record.is_running());
             resync_line(&ResyncStatus::new(
                 progress.done_bytes,
                 progress.total_bytes,
@@ -112,34 +114,42 @@ fn details(it: &Operation, verbose: bool) -> Vec<String> {
             ))
         }));
     }
-    if it.is_running() {
-        let since = it.stalled_since_unix_millis.map(rfc3339_seconds);
+    if record.is_running() {
+        let since = record.stalled_since_unix_millis.map(rfc3339_seconds);
         lines.extend(since.map(|since| format!("stalled: no progress since {since}")));
-        lines.extend(it.waiting_for.iter().map(|it| format!("waiting for {it}")));
+        lines.extend(
+            record
+                .waiting_for
+                .iter()
+                .map(|it| format!("waiting for {it}")),
+        );
     }
-    if !it.incomplete.is_empty() {
-        let volumes = it
+    if !record.incomplete.is_empty() {
+        let volumes = record
             .incomplete
             .iter()
-            .map(|nr| format!("{}/{nr}", it.resource));
+            .map(|nr| format!("{}/{nr}", record.resource));
         lines.push(format!(
             "incomplete: {}",
             volumes.collect::<Vec<_>>().join(", ")
         ));
     }
-    lines.extend(it.error.iter().map(|error| format!("error: {error}")));
-    if it.is_interrupted() && !it.command.is_empty() {
-        let host = if it.kind.follows_primary() {
+    lines.extend(record.error.iter().map(|error| format!("error: {error}")));
+    if record.is_interrupted() && !record.command.is_empty() {
+        let host = if record.kind.follows_primary() {
             "the Primary"
         } else {
-            &it.node
+            &record.node
         };
         lines.push(format!(
             "to finish it, on {host}: twinadm tasks --resume {}",
-            it.id
+            record.id
         ));
-        if !it.needs_recovery() {
-            lines.push(format!("to forget it: twinadm tasks --abandon {}", it.id));
+        if !record.needs_recovery() {
+            lines.push(format!(
+                "to forget it: twinadm tasks --abandon {}",
+                record.id
+            ));
         }
     }
     lines
@@ -147,14 +157,14 @@ fn details(it: &Operation, verbose: bool) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use twinblk_api::OperationKind;
+    use twinblk_api::TaskKind;
 
     use super::*;
 
     #[test]
     fn a_recovery_does_not_pass_for_the_command_itself() {
-        let mut operation = Operation::new(OperationKind::Qualify, "scratch");
-        let is_marked = |it: &Operation| task_status(it).contains("the qualify was interrupted");
+        let mut operation = TaskRecord::new(TaskKind::Qualify, "scratch");
+        let is_marked = |it: &TaskRecord| task_status(it).contains("the qualify was interrupted");
         assert!(!is_marked(&operation));
         operation.is_recovery = true;
         assert!(is_marked(&operation));

@@ -1,6 +1,6 @@
 //! Why a node is Primary or not, for people: the answer, the evidence, and what helps.
 
-use twinblk_api::{PreconditionReport, Verdict, ViewReport, WhyReport};
+use twinblk_api::{NodeRelation, PreconditionReport, ViewReport, WhyReport};
 
 use super::history::entry_line;
 use super::quorum::span;
@@ -8,7 +8,7 @@ use super::quorum::span;
 /// The whole report; each line ends with a newline. Preconditions that are met are left out unless `every` is
 /// set.
 pub fn why_text(report: &WhyReport, every: bool) -> String {
-    let serves = report.verdict == Verdict::Primary;
+    let serves = report.verdict == NodeRelation::Primary;
     let mut lines = vec![format!("{}.", report.summary)];
     let checks = report.preconditions.iter();
     let checks = checks.filter(|it| every || it.met == Some(false));
@@ -68,12 +68,12 @@ fn guest_words(report: &WhyReport) -> Option<String> {
     }
 }
 
-fn precondition_line(it: &PreconditionReport) -> Option<String> {
-    let mark = match it.met? {
+fn precondition_line(report: &PreconditionReport) -> Option<String> {
+    let mark = match report.met? {
         true => "yes",
         false => "NO",
     };
-    Some(format!("  {mark:<3}  {:<15}  {}", it.name, it.text))
+    Some(format!("  {mark:<3}  {:<15}  {}", report.name, report.text))
 }
 
 fn label(name: &str, words: &str) -> String {
@@ -166,7 +166,7 @@ mod tests {
             generated: String::new(),
             node: "kvm-b".to_owned(),
             resource: "vm-web".to_owned(),
-            verdict: Verdict::Waiting,
+            verdict: NodeRelation::Waiting,
             summary: "kvm-b is not Primary for vm-web: kvm-a may still serve".to_owned(),
             preconditions: vec![
                 precondition("up", Some(true), "the resource is up on kvm-b"),

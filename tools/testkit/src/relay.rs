@@ -378,7 +378,7 @@ fn readable_within(socket: &impl AsFd, limit: Duration) -> bool {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
     struct Bench {
         relay: Relay,
@@ -393,7 +393,7 @@ mod tests {
             let pair = ports::bind_pair(loopback).unwrap();
             real.push(pair.0);
             tcp.push(pair.1);
-            pair.2.set_read_timeout(Some(PATIENCE)).unwrap();
+            pair.2.set_read_timeout(Some(TIMEOUT)).unwrap();
             udp.push(pair.2);
         }
         let relay = Relay::start(&real, |_| loopback).unwrap();
@@ -438,7 +438,7 @@ mod tests {
             ),
             None
         );
-        bench.udp[1].set_read_timeout(Some(PATIENCE)).unwrap();
+        bench.udp[1].set_read_timeout(Some(TIMEOUT)).unwrap();
         assert!(
             ask(
                 &bench.udp[2],
@@ -471,7 +471,7 @@ mod tests {
         far.set_read_timeout(Some(Duration::from_millis(200)))
             .unwrap();
         assert!(far.read(&mut buffer).is_err());
-        near.set_read_timeout(Some(PATIENCE)).unwrap();
+        near.set_read_timeout(Some(TIMEOUT)).unwrap();
         far.write_all(b"back").unwrap();
         near.read_exact(&mut buffer[..4]).unwrap();
         assert_eq!(&buffer[..4], b"back");
@@ -482,7 +482,7 @@ mod tests {
         let bench = bench();
         let mut near = TcpStream::connect(bench.relay.door(0, 1).unwrap()).unwrap();
         let (mut far, _) = bench.tcp[1].accept().unwrap();
-        far.set_read_timeout(Some(PATIENCE)).unwrap();
+        far.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut buffer = [0; 8];
         bench.relay.set(0, 1, LinkFault::Flip(5), true);
         for (sent, arrives) in [(b"abcd", b"abcd"), (b"efgh", b"e\x99gh")] {
@@ -507,7 +507,7 @@ mod tests {
             bench.udp[1].set_read_timeout(short).unwrap();
             assert_eq!(ask(&bench.udp[0], door, &[7; 600], &bench.udp[1]), None);
             bench.relay.set(0, 1, fault, false);
-            bench.udp[1].set_read_timeout(Some(PATIENCE)).unwrap();
+            bench.udp[1].set_read_timeout(Some(TIMEOUT)).unwrap();
             let mut buffer = [0; 1000];
             assert_eq!(bench.udp[1].recv(&mut buffer).unwrap(), 600, "{fault:?}");
         }
@@ -552,7 +552,7 @@ mod tests {
         let bench = bench();
         let mut near = TcpStream::connect(bench.relay.door(0, 1).unwrap()).unwrap();
         let (mut far, _) = bench.tcp[1].accept().unwrap();
-        far.set_read_timeout(Some(PATIENCE)).unwrap();
+        far.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut buffer = [0; 8];
         near.write_all(b"before").unwrap();
         far.read_exact(&mut buffer[..6]).unwrap();
@@ -568,7 +568,7 @@ mod tests {
         ));
 
         bench.relay.isolate(1, false);
-        far.set_read_timeout(Some(PATIENCE)).unwrap();
+        far.set_read_timeout(Some(TIMEOUT)).unwrap();
         let ended = far.read(&mut buffer);
         assert!(
             matches!(ended, Ok(0) | Err(_)),
@@ -576,7 +576,7 @@ mod tests {
         );
         let mut near = TcpStream::connect(bench.relay.door(0, 1).unwrap()).unwrap();
         let (mut far, _) = bench.tcp[1].accept().unwrap();
-        far.set_read_timeout(Some(PATIENCE)).unwrap();
+        far.set_read_timeout(Some(TIMEOUT)).unwrap();
         near.write_all(b"after").unwrap();
         far.read_exact(&mut buffer[..5]).unwrap();
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::support::Scratch;
 use twinblk_api::{
-    Code, ErrorReport, Event, LastVerify, Reply, Request, Status, VERIFY_DONE, Verb, VersionInfo,
+    Code, Event, LastVerify, Reply, Request, Status, VERIFY_DONE, Verb, VersionInfo,
 };
 
 /// The documented sample, as a daemon sends it.

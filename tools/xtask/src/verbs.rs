@@ -28,14 +28,14 @@ pub(crate) struct Bug {
 pub(crate) const BUGS: &[Bug] = &[
     Bug {
         name: "exclusion",
-        file: "src/policy/operations/exclusion.rs",
+        file: "src/policy/tasks/exclusion.rs",
         old: "\n    let running =",
         new: "\n    if PLANTED { return None; }\n    let running =",
     },
     // A new host does not learn which volumes are incomplete.
     Bug {
         name: "reconciliation",
-        file: "src/policy/operations/merge.rs",
+        file: "src/policy/tasks/merge.rs",
         old: "None if incomplete.is_empty() => return None,",
         new: "None if PLANTED || incomplete.is_empty() => return None,",
     },

@@ -514,7 +514,7 @@ impl Engine {
     /// really end, they are only counted.
     fn give_up_disk_ops(&mut self, out: &mut Outbox) {
         self.disk.stall.forget_ops();
-        for what in self.disk.ops.give_up() {
+        for what in self.disk.ops.abandon() {
             self.route_disk_result(what, Err(DiskError::Timeout), out);
         }
     }

@@ -221,7 +221,7 @@ impl PendingOps {
     }
 
     /// Gives up the operations under way, and returns the purposes of those on data. They count until they end (R14).
-    pub(super) fn give_up(&mut self) -> Vec<DiskOp> {
+    pub(super) fn abandon(&mut self) -> Vec<DiskOp> {
         let mut waiting = Vec::new();
         for key in self.table.keys() {
             match self.table.get_mut(key) {

@@ -313,10 +313,15 @@ impl LocalDisk {
 
     /// Drops the protection of the data that `create-md` found on this disk, so that a resync may overwrite them. The
     /// peer is about to become the first Primary, and the operator was told what this disk holds.
-    pub(crate) fn give_way(&mut self, now: Instant, out: &mut Outbox) {
+    pub(crate) fn allow_overwrite_by_peer(&mut self, now: Instant, out: &mut Outbox) {
         let replica = self.replica.as_ref();
         if replica.is_some_and(|replica| replica.superblock.current().is_protected()) {
-            self.record(now, Superblock::give_way, MetaThen::Nothing, out);
+            self.record(
+                now,
+                Superblock::allow_overwrite_by_peer,
+                MetaThen::Nothing,
+                out,
+            );
         }
     }
 

@@ -79,14 +79,14 @@ impl Watch {
         self.oldest().filter(|_| self.overtaken)
     }
 
-    /// When no operation of this kind will have ended for `patience`, even if the device does other things.
-    fn stuck_at(&self, patience: Duration) -> Option<Instant> {
-        Some(self.oldest()?.max(self.last_own_end).plus(patience))
+    /// When no operation of this kind will have ended for `timeout`, even if the device does other things.
+    fn stuck_at(&self, timeout: Duration) -> Option<Instant> {
+        Some(self.oldest()?.max(self.last_own_end).plus(timeout))
     }
 
-    /// When no operation of any kind will have ended for `patience`, even if the queue is long.
-    fn silent_at(&self, patience: Duration) -> Option<Instant> {
-        Some(self.oldest()?.max(self.last_end).plus(patience))
+    /// When no operation of any kind will have ended for `timeout`, even if the queue is long.
+    fn silent_at(&self, timeout: Duration) -> Option<Instant> {
+        Some(self.oldest()?.max(self.last_end).plus(timeout))
     }
 }
 
@@ -345,14 +345,14 @@ impl LocalDisk {
 
     fn doubtful_at(&self, config: &EngineConfig) -> Option<Instant> {
         let timeout = config.disk_timeout?;
-        let patience = timeout / Engine::DISK_DOUBT_PARTS;
+        let time_limit = timeout / Engine::DISK_DOUBT_PARTS;
         let stall = &self.stall;
         let of_data = stall.earliest_of(|device| {
             let zeroes = device.zeroes.stuck_at(timeout);
             let slow = earliest(zeroes, device.flushes.stuck_at(timeout));
-            earliest(device.data.silent_at(patience), slow)
+            earliest(device.data.silent_at(time_limit), slow)
         });
-        let at = earliest(of_data, stall.meta.silent_at(patience));
+        let at = earliest(of_data, stall.meta.silent_at(time_limit));
         let with_peer = (stall.peer_failed_at)
             .filter(|at| stall.oldest_op_began().is_some_and(|began| began <= *at));
         earliest(at, with_peer).filter(|_| self.is_attached())
@@ -377,8 +377,8 @@ impl LocalDisk {
     /// Until this time, no operation that is under way or begins from now on can be late or make the disk
     /// doubtful, in any order of their ends.
     pub(crate) fn prompt_until(&self, config: &EngineConfig) -> Option<Instant> {
-        let patience = config.disk_timeout? / Engine::DISK_DOUBT_PARTS;
-        Some(self.stall.oldest_op_began()?.plus(patience))
+        let timeout = config.disk_timeout? / Engine::DISK_DOUBT_PARTS;
+        Some(self.stall.oldest_op_began()?.plus(timeout))
     }
 
     /// Whether an operation is late and was not given up. On a Primary this means that no other replica can serve

@@ -65,7 +65,7 @@ impl Congestion {
     const BURST: Duration = Duration::from_millis(100);
     /// How long guests wait for a peer that the view does without and whose disk does nothing: longer than most
     /// flushes take beside a resync.
-    const PATIENCE: Duration = Duration::from_secs(2);
+    const TIMEOUT: Duration = Duration::from_secs(2);
 
     /// Begins a pause. It is twice as long as the last one if that ended less than ten times its length ago.
     fn begin(&mut self, now: Instant) {
@@ -360,7 +360,7 @@ impl Engine {
         let waiting = earliest(self.throttle.busy_since(), admitted)?;
         // Zeroes over a disk may have begun hours ago, before the peer returned or owed anything.
         let since = waiting.max(session.disk_idle_since());
-        Some(since.plus(Congestion::PATIENCE))
+        Some(since.plus(Congestion::TIMEOUT))
     }
 
     /// The view does without the peer: leaves it behind if that is because of its lag.

@@ -13,7 +13,7 @@ use crate::engine::disk::AttachState;
 use crate::engine::resize::volumes::{awaits_view_of, means_same_volumes, resource_id_for_peer};
 use crate::engine::role::split_brain::{known_view, serves_in_other_view, was_forced_apart_from};
 use crate::engine::{Action, CloseReason, Engine, Event, Outbox, VerifyEnd};
-use crate::protocol::{Hello, Message, Refusal, ReplicaClaim};
+use crate::protocol::{Hello, Message, ReplicaClaim, SessionRefusal};
 use crate::types::time::earliest;
 use crate::types::{InSync, Instant, ReplicationProtocol, SessionId, View};
 
@@ -228,7 +228,7 @@ impl Engine {
         self.end_greeting(out);
     }
 
-    fn on_refused(&mut self, refusal: Refusal, out: &mut Outbox) {
+    fn on_refused(&mut self, refusal: SessionRefusal, out: &mut Outbox) {
         self.peer.refused = Some(refusal);
         out.push(Action::Event(Event::Refused(refusal)));
         self.end_session(CloseReason::Refused(refusal), out);
@@ -248,17 +248,23 @@ impl Engine {
         }
         let (mut decision, mut rule) = match means_same_volumes(&self.config, own, peer) {
             true => handshake::decide(own, peer),
-            false => (SyncDecision::Refuse(Refusal::Foreign), Rule::Foreign),
+            false => (SyncDecision::Refuse(SessionRefusal::Foreign), Rule::Foreign),
         };
         if decision == SyncDecision::ForwardTarget && was_forced_apart_from(&self.disk, peer) {
             // Without its disk the Primary does not say which history its guests know.
-            (decision, rule) = (SyncDecision::Refuse(Refusal::Diverged), Rule::Diverged);
+            (decision, rule) = (
+                SyncDecision::Refuse(SessionRefusal::Diverged),
+                Rule::Diverged,
+            );
         }
         let is_refused = matches!(decision, SyncDecision::Refuse(_));
         let has_other_history =
             !is_refused && serves_in_other_view(&self.config, &self.authority, &self.disk, peer);
         if has_other_history {
-            (decision, rule) = (SyncDecision::Refuse(Refusal::Diverged), Rule::Diverged);
+            (decision, rule) = (
+                SyncDecision::Refuse(SessionRefusal::Diverged),
+                Rule::Diverged,
+            );
         }
         // The stricter of both, since only one side may have the new configuration yet.
         let agreed = own.protocol.stricter(peer.protocol);
@@ -412,15 +418,15 @@ impl Engine {
             }
             Message::BitmapEnd => self.on_bitmap_end(out),
             Message::ResyncReady if source => {
-                self.peer.note_payment(self.now);
+                self.peer.record_peer_progress(self.now);
                 self.on_resync_ready(out);
             }
             Message::ResyncRequest { id, range, digests } if source => {
-                self.peer.note_payment(self.now);
+                self.peer.record_peer_progress(self.now);
                 self.on_resync_request(id, range, digests, out);
             }
             Message::ResyncAck { id: _, range } if source => {
-                self.peer.note_payment(self.now);
+                self.peer.record_peer_progress(self.now);
                 self.peer.link_health.note_delivered(range);
                 self.on_resync_ack(range, out);
             }
@@ -657,7 +663,7 @@ impl Engine {
     /// Called before something is requested from the peer. If the peer owed nothing so far, its time starts now.
     pub(crate) fn note_debt(&mut self) {
         if !self.peer_owes() {
-            self.peer.note_payment(self.now);
+            self.peer.record_peer_progress(self.now);
         }
         if !self.owes_disk() {
             self.peer.note_debts_paid(self.now);
@@ -682,7 +688,7 @@ impl Engine {
     /// When the peer will have owed something for so long that its disk must be hanging.
     fn peer_stalls_at(&self) -> Option<Instant> {
         let session = self.peer.session.as_ref()?;
-        let stall = session.last_payment.plus(Self::PEER_STALLED_AFTER);
+        let stall = session.last_peer_progress.plus(Self::PEER_STALLED_AFTER);
         let stall = Some(stall).filter(|_| self.peer_owes());
         earliest(stall, self.rounds.barrier_stalls_at())
     }

@@ -6,14 +6,14 @@
 
 use crate::engine::Engine;
 use crate::meta::Superblock;
-use crate::protocol::{Hello, Refusal, ReplicaClaim};
+use crate::protocol::{Hello, ReplicaClaim, SessionRefusal};
 use crate::types::{ReplicationProtocol, ViewNumber};
 
 /// What this side does in the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncDecision {
     /// No session with this peer.
-    Refuse(Refusal),
+    Refuse(SessionRefusal),
     /// Stay connected and wait: no node is Primary, or there is nothing to replicate now.
     Idle,
     /// This side is the Primary, and the peer, which is in `in_sync`, has everything.
@@ -95,16 +95,16 @@ impl Rule {
     }
 
     /// The rule by which a session is refused for this reason, whichever side refused it.
-    pub(super) fn of_refusal(refusal: Refusal) -> Option<Self> {
+    pub(super) fn of_refusal(refusal: SessionRefusal) -> Option<Self> {
         Some(match refusal {
-            Refusal::Foreign => Self::Foreign,
-            Refusal::Diverged => Self::Diverged,
-            Refusal::SizeMismatch => Self::SizeMismatch,
-            Refusal::BothActive => Self::BothActive,
-            Refusal::Sealed => Self::Sealed,
-            Refusal::NotAsSaid => Self::NotAsSaid,
+            SessionRefusal::Foreign => Self::Foreign,
+            SessionRefusal::Diverged => Self::Diverged,
+            SessionRefusal::SizeMismatch => Self::SizeMismatch,
+            SessionRefusal::BothActive => Self::BothActive,
+            SessionRefusal::Sealed => Self::Sealed,
+            SessionRefusal::NotAsSaid => Self::NotAsSaid,
             // Only in the protocol: no rule refuses for this reason.
-            Refusal::UnknownReplica => return None,
+            SessionRefusal::UnknownReplica => return None,
         })
     }
 }
@@ -113,16 +113,19 @@ impl Rule {
 /// same volumes (`means_same_volumes`).
 pub fn decide(local: &Hello, peer: &Hello) -> (SyncDecision, Rule) {
     if peer.volume != local.volume || peer.node == local.node {
-        return (SyncDecision::Refuse(Refusal::Foreign), Rule::Foreign);
+        return (SyncDecision::Refuse(SessionRefusal::Foreign), Rule::Foreign);
     }
     match (local.active, peer.active) {
-        (Some(_), Some(_)) => (SyncDecision::Refuse(Refusal::BothActive), Rule::BothActive),
+        (Some(_), Some(_)) => (
+            SyncDecision::Refuse(SessionRefusal::BothActive),
+            Rule::BothActive,
+        ),
         (None, None) => (SyncDecision::Idle, Rule::NoPrimary),
         (Some(active), None) if is_superseded(active, peer) => {
-            (SyncDecision::Refuse(Refusal::Sealed), Rule::Sealed)
+            (SyncDecision::Refuse(SessionRefusal::Sealed), Rule::Sealed)
         }
         (None, Some(active)) if is_superseded(active, local) => {
-            (SyncDecision::Refuse(Refusal::Sealed), Rule::Sealed)
+            (SyncDecision::Refuse(SessionRefusal::Sealed), Rule::Sealed)
         }
         (Some(_), None) => decide_pair(local, peer, Side::Source),
         (None, Some(_)) => decide_pair(peer, local, Side::Target),
@@ -166,7 +169,10 @@ fn decide_pair(primary: &Hello, secondary: &Hello, side: Side) -> (SyncDecision,
         let is_unshared = |lineage| Superblock::is_unshared(lineage, target.replica);
         if counts && target.data_generation.is_some_and(is_unshared) {
             // The Primary's hello does not say which history its guests know, but it is not this one.
-            return (SyncDecision::Refuse(Refusal::Diverged), Rule::Diverged);
+            return (
+                SyncDecision::Refuse(SessionRefusal::Diverged),
+                Rule::Diverged,
+            );
         }
         let whole = !target.blank && !target.inconsistent && !target.lost_volatile;
         let decision = if counts && whole {
@@ -178,7 +184,7 @@ fn decide_pair(primary: &Hello, secondary: &Hello, side: Side) -> (SyncDecision,
     };
     if source.size_blocks > target.size_blocks {
         return (
-            SyncDecision::Refuse(Refusal::SizeMismatch),
+            SyncDecision::Refuse(SessionRefusal::SizeMismatch),
             Rule::SizeMismatch,
         );
     }
@@ -187,7 +193,10 @@ fn decide_pair(primary: &Hello, secondary: &Hello, side: Side) -> (SyncDecision,
         target.data_generation.is_some() && target.data_generation != source.data_generation;
     if has_other_lineage && !is_unfinished_copy(source, target) {
         crate::rare!("two histories meet");
-        return (SyncDecision::Refuse(Refusal::Diverged), Rule::Diverged);
+        return (
+            SyncDecision::Refuse(SessionRefusal::Diverged),
+            Rule::Diverged,
+        );
     }
     // Also if its disk has failed since, so that it does not claim to be blank.
     let is_protected =
@@ -196,7 +205,10 @@ fn decide_pair(primary: &Hello, secondary: &Hello, side: Side) -> (SyncDecision,
     if is_protected || (is_new && !is_as_said(source, target)) {
         // `create-md --assume-clean` promised that nothing is copied to this replica, or its data are protected: it
         // may hold the newer data.
-        return (SyncDecision::Refuse(Refusal::NotAsSaid), Rule::NotAsSaid);
+        return (
+            SyncDecision::Refuse(SessionRefusal::NotAsSaid),
+            Rule::NotAsSaid,
+        );
     }
     if primary.defers_resync && !counts {
         // The peer could not keep up, and guests must not wait for it: it catches up later.
@@ -525,7 +537,7 @@ mod tests {
                             || decision == SyncDecision::MirrorSource
                     );
                 } else {
-                    let refused = SyncDecision::Refuse(Refusal::NotAsSaid);
+                    let refused = SyncDecision::Refuse(SessionRefusal::NotAsSaid);
                     assert_eq!((decision, rule), (refused, Rule::NotAsSaid));
                 }
             }
@@ -539,7 +551,10 @@ mod tests {
         b.replica.as_mut().unwrap().data_generation = Some(DataGeneration(2));
         assert_eq!(
             decision(&a, &b),
-            (SyncDecision::Refuse(Refusal::Diverged), Rule::Diverged)
+            (
+                SyncDecision::Refuse(SessionRefusal::Diverged),
+                Rule::Diverged
+            )
         );
     }
 
@@ -628,7 +643,7 @@ mod tests {
         b.seal = ViewNumber(3);
         assert_eq!(
             decision(&a, &b),
-            (SyncDecision::Refuse(Refusal::Sealed), Rule::Sealed)
+            (SyncDecision::Refuse(SessionRefusal::Sealed), Rule::Sealed)
         );
     }
 
@@ -641,7 +656,7 @@ mod tests {
         b.view = ViewNumber(4);
         assert_eq!(
             decision(&a, &b),
-            (SyncDecision::Refuse(Refusal::Sealed), Rule::Sealed)
+            (SyncDecision::Refuse(SessionRefusal::Sealed), Rule::Sealed)
         );
     }
 
@@ -684,7 +699,10 @@ mod tests {
             b.replica.as_mut().unwrap().data_generation = Some(lineage);
             assert_eq!(
                 decision(&a, &b),
-                (SyncDecision::Refuse(Refusal::Diverged), Rule::Diverged)
+                (
+                    SyncDecision::Refuse(SessionRefusal::Diverged),
+                    Rule::Diverged
+                )
             );
         }
     }

@@ -24,7 +24,7 @@ use super::resync::source::SourceSync;
 use super::resync::target::TargetSync;
 use super::resync::throttle::Advice;
 use super::{Action, Engine, EngineConfig, Outbox};
-use crate::protocol::{Hello, Message, Refusal, ReplicaClaim};
+use crate::protocol::{Hello, Message, ReplicaClaim, SessionRefusal};
 use crate::types::{
     BlockIndex, BlockRange, ConnectionState, Instant, ReplicaId, ReplicationProtocol, SessionId,
     ViewNumber,
@@ -39,7 +39,7 @@ pub(crate) struct PeerLink {
     disconnected_at: Option<Instant>,
     link_health: LinkHealth,
     connect_wanted: bool,
-    refused: Option<Refusal>,
+    refused: Option<SessionRefusal>,
     /// A record on which the session depends is being made durable; the peer's messages wait.
     recording: bool,
 }
@@ -79,7 +79,7 @@ impl PeerLink {
     }
 
     /// Why the last session was refused, by either side.
-    pub(crate) fn refusal(&self) -> Option<Refusal> {
+    pub(crate) fn refusal(&self) -> Option<SessionRefusal> {
         self.refused
     }
 
@@ -266,7 +266,7 @@ impl PeerLink {
         // If the peer only knows an older or newer view, this resolves itself.
         let lasting = self
             .refused
-            .is_some_and(|why| !matches!(why, Refusal::Sealed | Refusal::BothActive));
+            .is_some_and(|why| !matches!(why, SessionRefusal::Sealed | SessionRefusal::BothActive));
         match (greeted, self.connect_wanted && !lasting) {
             (true, _) => ConnectionState::Connected,
             (false, true) => ConnectionState::Connecting,
@@ -322,9 +322,9 @@ impl PeerLink {
     }
 
     /// The peer did something that this side waited for.
-    pub(crate) fn note_payment(&mut self, now: Instant) {
+    pub(crate) fn record_peer_progress(&mut self, now: Instant) {
         if let Some(session) = &mut self.session {
-            session.last_payment = now;
+            session.last_peer_progress = now;
         }
     }
 
@@ -337,7 +337,7 @@ impl PeerLink {
 
     /// The peer's disk has completed something.
     pub(crate) fn note_disk_answer(&mut self, now: Instant) {
-        self.note_payment(now);
+        self.record_peer_progress(now);
         if let Some(session) = &mut self.session {
             session.disk_seen = now;
         }

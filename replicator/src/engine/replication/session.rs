@@ -37,7 +37,7 @@ pub(crate) struct Session {
     began: Instant,
     pub(super) last_received: Instant,
     /// When the peer last did something that this side waited for, or began to owe something.
-    pub(crate) last_payment: Instant,
+    pub(crate) last_peer_progress: Instant,
     /// Everything sent before this time was answered, except writes sent during the last barrier.
     pub(super) debts_since: Instant,
     /// When the peer's disk is last known to have completed something; [`Instant::ZERO`]: not in this session.
@@ -96,7 +96,7 @@ impl Session {
             peer_leaves: false,
             began: now,
             last_received: now,
-            last_payment: now,
+            last_peer_progress: now,
             debts_since: now,
             disk_seen: Instant::ZERO,
             pinged: None,

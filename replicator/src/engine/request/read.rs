@@ -177,7 +177,7 @@ impl Engine {
             self.end_session(CloseReason::Protocol, out);
             return;
         }
-        self.peer.note_payment(self.now);
+        self.peer.record_peer_progress(self.now);
         let data = data.and_then(|data| {
             if data.len() as u64 == range.len().0 {
                 Ok(data)

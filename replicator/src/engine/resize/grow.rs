@@ -110,7 +110,7 @@ pub(crate) struct Grow {
     /// A piece is being zeroed, perhaps for a growth given up since. The next piece waits, because it may be the same
     /// blocks.
     zeroing: bool,
-    order: Option<Order>,
+    order: Option<GrowRequest>,
     report: Option<GrowReport>,
     /// The view in which this node last reported new blocks as durable, and their end: the next view may include them
     /// already.
@@ -230,7 +230,7 @@ enum Stage {
 
 /// An order to make the volume larger, on the Primary.
 #[derive(Clone, Debug)]
-struct Order {
+struct GrowRequest {
     id: WriteId,
     range: BlockRange,
     /// The view in which the order began: another view may name another replica.
@@ -325,7 +325,7 @@ impl Engine {
             return self.grow.end_report(GrowEnd::NoRoom, out);
         }
         let id = WriteId(number);
-        self.grow.order = Some(Order {
+        self.grow.order = Some(GrowRequest {
             id,
             range,
             view,

@@ -13,7 +13,7 @@ use crate::types::{BlockCount, View, ViewNumber};
 /// The order under way, and how many have ended.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Shrink {
-    order: Option<Order>,
+    order: Option<ShrinkRequest>,
     ended: u64,
 }
 
@@ -42,7 +42,7 @@ impl Shrink {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Order {
+struct ShrinkRequest {
     /// Blocks of the volumes that stay.
     to: BlockCount,
     /// The view in which nobody had the volume.
@@ -66,7 +66,7 @@ impl Engine {
         // It would go on into the volume, and its repairs are writes.
         self.end_verify(VerifyEnd::Stopped, out);
         let told = false;
-        self.shrink.order = Some(Order { to, view, told });
+        self.shrink.order = Some(ShrinkRequest { to, view, told });
         out.push(Action::Event(Event::VolumeClosed));
     }
 
@@ -100,7 +100,7 @@ impl Engine {
             return;
         }
         crate::rare!("a volume leaves while the others are served");
-        self.shrink.order = Some(Order {
+        self.shrink.order = Some(ShrinkRequest {
             told: true,
             ..order
         });

@@ -88,7 +88,7 @@ impl Engine {
         // The view counts on the peer's replica, which says itself that it is not whole.
         let stranger = self.authority.peer_in_sync() && !sync.equalise;
         self.peer.set_stranger(stranger);
-        self.peer.note_payment(self.now);
+        self.peer.record_peer_progress(self.now);
         self.enter(
             Phase::SyncSource(SourceSync {
                 sync,

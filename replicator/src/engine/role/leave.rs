@@ -15,13 +15,13 @@ pub(crate) struct Leave {
     /// Session and view of the Leave that the peer was last asked to prepare.
     asked: Option<(SessionId, ViewNumber)>,
     /// An operator takes the disk from this Primary, which waits until the peer has every acknowledged write.
-    give_up: Option<GiveUp>,
+    abandon: Option<GiveUp>,
 }
 
 impl Leave {
     /// Whether a working disk is about to be given up.
     pub(crate) fn gives_up_disk(&self) -> bool {
-        self.give_up.is_some()
+        self.abandon.is_some()
     }
 
     /// The Leave that the peer was asked to prepare will never become a view.
@@ -31,8 +31,8 @@ impl Leave {
 
     /// An equal peer has made the writes up to `epoch` durable. A round that began before the order does not count.
     pub(crate) fn note_peer_flushed(&mut self, epoch: WriteEpoch) {
-        if matches!(self.give_up, Some(GiveUp::PeerFlush(awaited)) if awaited <= epoch) {
-            self.give_up = Some(GiveUp::PeerWrites);
+        if matches!(self.abandon, Some(GiveUp::PeerFlush(awaited)) if awaited <= epoch) {
+            self.abandon = Some(GiveUp::PeerWrites);
         }
     }
 }
@@ -59,13 +59,13 @@ impl Engine {
             self.missed.forget();
             self.stop_local_disk(DiskError::Gone, out);
         } else if !self.has_spare_disk() {
-            self.leave.give_up = None;
+            self.leave.abandon = None;
         } else if self.disk.may_be_ahead() {
             // Not only if `flush-sync` is off now: it may have been a moment ago, and so may protocol A.
-            self.leave.give_up = Some(GiveUp::PeerFlush(self.rounds.open_epoch()));
+            self.leave.abandon = Some(GiveUp::PeerFlush(self.rounds.open_epoch()));
             self.want_round(out);
         } else {
-            self.leave.give_up = Some(GiveUp::PeerWrites);
+            self.leave.abandon = Some(GiveUp::PeerWrites);
         }
     }
 
@@ -82,9 +82,9 @@ impl Engine {
     /// the connection broke or the peer lost power before that, it would have to serve without some of them, although
     /// this disk has them. Meanwhile new writes and flushes follow protocol C (`protocol_now`), so this ends.
     pub(crate) fn pump_give_up(&mut self, out: &mut Outbox) {
-        self.leave.give_up = self.leave.give_up.filter(|_| self.has_spare_disk());
-        if self.leave.give_up == Some(GiveUp::PeerWrites) && self.write_log.ahead_bytes() == 0 {
-            self.leave.give_up = None;
+        self.leave.abandon = self.leave.abandon.filter(|_| self.has_spare_disk());
+        if self.leave.abandon == Some(GiveUp::PeerWrites) && self.write_log.ahead_bytes() == 0 {
+            self.leave.abandon = None;
             self.mark_missed_writes();
             self.give_up_local_disk(out);
         }

@@ -4,7 +4,7 @@
 use super::handshake::Rule;
 use super::pair::{Shape, area_of, new_superblock};
 use super::*;
-use crate::protocol::Refusal;
+use crate::protocol::SessionRefusal;
 use crate::types::ReplicaId;
 
 const LOOK: AdminRequest = AdminRequest::Verify(VerifyOrder::Start { repair: false });
@@ -135,7 +135,7 @@ fn said_of_one_or_of_disks_that_differ_it_counts_for_nothing() {
         if said[B.index()] != 0 {
             assert_eq!(
                 pair.snapshot(B).refused,
-                Some(Refusal::NotAsSaid),
+                Some(SessionRefusal::NotAsSaid),
                 "{said:?}"
             );
             assert_eq!(pair.durable(B, 50), block(0xbd), "{said:?}");
@@ -246,7 +246,7 @@ fn protected_data_are_overwritten_only_once_somebody_has_agreed() {
             pair.add_peer(A);
             pair.assert_replicas_equal();
         } else {
-            assert_eq!(pair.snapshot(B).refused, Some(Refusal::NotAsSaid));
+            assert_eq!(pair.snapshot(B).refused, Some(SessionRefusal::NotAsSaid));
             assert_eq!(pair.durable(B, 50), block(0xbd));
         }
     }

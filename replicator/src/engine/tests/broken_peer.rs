@@ -79,7 +79,7 @@ fn messages() -> Vec<Message> {
         Message::Pong,
         Message::Ping,
         Message::Goodbye,
-        Message::Refused(Refusal::Foreign),
+        Message::Refused(SessionRefusal::Foreign),
         Message::Hello(Box::new(hello())),
     ];
     for id in ids() {

@@ -2,7 +2,7 @@
 
 use super::pair::{Shape, area_of, new_superblock};
 use super::*;
-use crate::protocol::Refusal;
+use crate::protocol::SessionRefusal;
 
 /// B's disk fails and is attached again. Its metadata may be unable to record that, so that only the voter store knows.
 fn fail_and_attach(pair: &mut Pair, is_recorded: bool) {
@@ -104,7 +104,7 @@ fn what_was_found_on_a_disk_stays_protected_when_it_fails() {
             pair.add_peer(A);
             pair.assert_replicas_equal();
         } else {
-            assert_eq!(pair.snapshot(B).refused, Some(Refusal::NotAsSaid));
+            assert_eq!(pair.snapshot(B).refused, Some(SessionRefusal::NotAsSaid));
             assert_eq!(pair.durable(B, 50), block(0xbd));
         }
     }
@@ -134,7 +134,7 @@ fn what_was_said_of_a_disk_still_counts_when_it_fails() {
                 pair.add_peer(A);
                 pair.assert_replicas_equal();
             } else {
-                assert_eq!(pair.snapshot(B).refused, Some(Refusal::NotAsSaid));
+                assert_eq!(pair.snapshot(B).refused, Some(SessionRefusal::NotAsSaid));
                 assert_eq!(pair.durable(B, 50), block(0xbd), "{said:?}");
             }
         }

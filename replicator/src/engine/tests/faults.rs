@@ -153,7 +153,7 @@ impl Pair {
             for side in [node.peer(), node] {
                 let engine = &mut self.nodes[side.index()].engine;
                 engine.now = self.now;
-                engine.peer.note_payment(engine.now);
+                engine.peer.record_peer_progress(engine.now);
                 self.input(
                     side,
                     Input::Received {

@@ -318,7 +318,7 @@ fn a_volume_that_is_growing_is_not_cut_short_by_another() {
     pair.state(B).engine.config.row = row(1, FIRST);
     start(&mut pair, B, FIRST);
     pair.connect();
-    let refused = Event::Refused(crate::protocol::Refusal::Foreign);
+    let refused = Event::Refused(crate::protocol::SessionRefusal::Foreign);
     assert!(pair.saw(B, |event| *event == refused));
     // If another view was made instead, the second volume joins.
     let mut pair = Pair::in_sync();
@@ -421,7 +421,7 @@ fn a_join_that_was_given_up_keeps_no_node_away() {
         pair.connect();
         start(&mut pair, B, FIRST);
         pair.connect();
-        let refused = Event::Refused(crate::protocol::Refusal::Foreign);
+        let refused = Event::Refused(crate::protocol::SessionRefusal::Foreign);
         for node in [A, B] {
             assert!(!pair.saw(node, |event| *event == refused), "{node:?}");
         }
@@ -442,7 +442,7 @@ fn a_node_that_accepted_a_join_is_not_refused_for_it() {
     pair.crash(A);
     start(&mut pair, A, BOTH);
     pair.connect();
-    let refused = Event::Refused(crate::protocol::Refusal::Foreign);
+    let refused = Event::Refused(crate::protocol::SessionRefusal::Foreign);
     for node in [A, B] {
         assert!(!pair.saw(node, |event| *event == refused), "{node:?}");
         assert_eq!(
@@ -457,7 +457,7 @@ fn a_node_that_accepted_a_join_is_not_refused_for_it() {
 /// it.
 #[test]
 fn a_volume_that_left_is_missed_by_nobody() {
-    let refused = Event::Refused(crate::protocol::Refusal::Foreign);
+    let refused = Event::Refused(crate::protocol::SessionRefusal::Foreign);
     let mut pair = Pair::in_sync();
     configure(&mut pair, &[A, B]);
     order(&mut pair);
@@ -515,7 +515,7 @@ fn a_node_that_has_just_started_is_not_refused_for_a_volume_that_waits() {
     configure(&mut pair, &[B]);
     pair.crash(B);
     pair.connect();
-    let refused = Event::Refused(crate::protocol::Refusal::Foreign);
+    let refused = Event::Refused(crate::protocol::SessionRefusal::Foreign);
     assert!(!pair.saw(A, |event| *event == refused));
     assert_eq!(pair.snapshot(A).connection, ConnectionState::Connected);
     start(&mut pair, B, FIRST);
@@ -541,7 +541,7 @@ fn a_primary_without_a_disk_is_not_refused_by_the_peer_that_starts() {
     pair.admin(A, AdminRequest::Detach);
     pair.crash(B);
     pair.connect();
-    let refused = Event::Refused(crate::protocol::Refusal::Foreign);
+    let refused = Event::Refused(crate::protocol::SessionRefusal::Foreign);
     for node in [A, B] {
         assert!(!pair.saw(node, |event| *event == refused), "{node:?}");
     }

@@ -2,7 +2,7 @@
 //! copied further, although somebody did.
 
 use super::*;
-use crate::protocol::{Message, Refusal};
+use crate::protocol::{Message, SessionRefusal};
 use crate::types::{DataGeneration, InSync, VoterId, VoterSet};
 
 /// A was left alone by B and served on, in `later` views more. Then the arbitrator was put back to a copy from before
@@ -37,7 +37,7 @@ fn assert_refused(pair: &mut Pair) {
     pair.connect();
     for node in [A, B] {
         let state = pair.snapshot(node);
-        assert_eq!(state.refused, Some(Refusal::Diverged));
+        assert_eq!(state.refused, Some(SessionRefusal::Diverged));
         assert_eq!(state.rule, Some(handshake::Rule::Diverged));
     }
     assert_eq!((pair.disk(A, 2), pair.disk(A, 3)), (block(2), block(0)));
@@ -403,7 +403,7 @@ fn what_was_forced_alone_is_not_served_to_guests_of_a_primary_without_a_disk() {
     pair.run();
     pair.connect();
     for node in [A, B] {
-        assert_eq!(pair.snapshot(node).refused, Some(Refusal::Diverged));
+        assert_eq!(pair.snapshot(node).refused, Some(SessionRefusal::Diverged));
     }
     assert_eq!(pair.disk(B, 3), block(3));
 }
@@ -450,7 +450,7 @@ fn marks_of_a_disk_that_had_failed_prove_nothing_after_force() {
     pair.restart(A);
     force(&mut pair, A);
     pair.connect();
-    assert_eq!(pair.snapshot(A).refused, Some(Refusal::Diverged));
+    assert_eq!(pair.snapshot(A).refused, Some(SessionRefusal::Diverged));
 }
 
 /// Whichever of the two is forced, the other one may have what it lacks.
@@ -471,7 +471,7 @@ fn a_whole_copy_is_kept_when_the_other_one_is_forced() {
         pair.input(forced.peer(), Input::Learned(Box::new(view)));
         pair.run();
         pair.connect();
-        assert_eq!(pair.snapshot(A).refused, Some(Refusal::Diverged));
+        assert_eq!(pair.snapshot(A).refused, Some(SessionRefusal::Diverged));
         assert_eq!(pair.disk(A, 1), block(1));
     }
 }

@@ -21,7 +21,7 @@ use self::truth::Truth;
 use super::put_back::Backup;
 use super::*;
 use crate::engine::handshake::{SyncDecision, decide};
-use crate::protocol::{Hello, Message, Refusal};
+use crate::protocol::{Hello, Message, SessionRefusal};
 use crate::types::InSync;
 
 /// Two blocks, in different extents of the activity log.
@@ -166,7 +166,7 @@ impl World {
 
     /// Whether the node was last refused, or refused its peer, because there are two histories.
     fn has_diverged(&self, node: NodeId) -> bool {
-        self.engine(node).peer.refusal() == Some(Refusal::Diverged)
+        self.engine(node).peer.refusal() == Some(SessionRefusal::Diverged)
     }
 
     fn view(&self) -> View {

@@ -60,7 +60,7 @@ use core::time::Duration;
 
 use self::pair::{Pair, block};
 use super::*;
-use crate::protocol::Refusal;
+use crate::protocol::SessionRefusal;
 use crate::types::{
     ByteLen, ByteOffset, DiskError, DiskState, Instant, NodeId, OpId, Payload, QuiesceId,
     ReplicationProtocol, ReplicationState, ResourceId, ResyncRate, Role, SessionId, View,

@@ -7,7 +7,7 @@ use super::*;
 use crate::meta::SuperblockWriter;
 use crate::meta::layout::SUPERBLOCK_OFFSETS;
 use crate::meta::superblock::choose;
-use crate::protocol::Refusal;
+use crate::protocol::SessionRefusal;
 use crate::types::ReplicaId;
 
 /// Writes block 7 past the engine, which has ended, and records that as the daemon does.
@@ -33,7 +33,7 @@ fn neither_copy_is_overwritten_before_somebody_decides() {
     pair.written(A, 8, 8);
     pair.connect();
     for node in [A, B] {
-        assert_eq!(pair.snapshot(node).refused, Some(Refusal::Diverged));
+        assert_eq!(pair.snapshot(node).refused, Some(SessionRefusal::Diverged));
     }
     let facts = pair.facts(B).unwrap();
     assert!(facts.outside_writes && !facts.eligible && !facts.stranger);
@@ -61,7 +61,7 @@ fn a_disk_that_a_guest_wrote_to_does_not_serve_for_a_primary_without_a_disk() {
     let read = pair.read(A, 7);
     pair.connect();
     for node in [A, B] {
-        assert_eq!(pair.snapshot(node).refused, Some(Refusal::Diverged));
+        assert_eq!(pair.snapshot(node).refused, Some(SessionRefusal::Diverged));
     }
     for request in [write, read] {
         assert_eq!(pair.answer(request), None);
@@ -142,6 +142,6 @@ fn a_disk_that_a_guest_wrote_to_is_not_equal_because_it_was_declared_so() {
     }
     pair.found(A);
     pair.connect();
-    assert_eq!(pair.snapshot(B).refused, Some(Refusal::NotAsSaid));
+    assert_eq!(pair.snapshot(B).refused, Some(SessionRefusal::NotAsSaid));
     assert_eq!(pair.durable(B, 7), block(0x99));
 }

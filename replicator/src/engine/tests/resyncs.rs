@@ -367,7 +367,8 @@ fn a_replaced_disk_is_made_whole_and_another_lineage_is_refused() {
     pair.step_down(A);
     pair.written(B, 1, 9);
     pair.connect();
-    assert!(pair.saw(A, |event| *event == Event::Refused(Refusal::Diverged)));
+    assert!(pair.saw(A, |event| *event
+        == Event::Refused(SessionRefusal::Diverged)));
     assert_eq!(pair.disk(A, 1), block(0));
 }
 

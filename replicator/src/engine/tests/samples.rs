@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::meta::ReplicaState;
-use crate::meta::evidence::{Candidate, Evidence, Verdict};
+use crate::meta::evidence::{Candidate, DiskTrust, Evidence};
 use crate::meta::page::PageBytes;
 use crate::meta::samples::{SAMPLES_OFFSETS, Slot, decode};
 use crate::meta::superblock::Sampling;
@@ -30,7 +30,7 @@ impl Candidate for Offered<'_> {
 }
 
 /// Restarts B after a crash, as the daemon does: its disk is examined first.
-fn examine_and_restart(pair: &mut Pair) -> Verdict {
+fn examine_and_restart(pair: &mut Pair) -> DiskTrust {
     let superblock = pair.recovered(B).superblock.current().clone();
     let identity = pair.state(B).devices.first().cloned().unwrap_or_default();
     let meta = &pair.state(B).meta;
@@ -67,7 +67,7 @@ fn after_any_crash_a_new_disk_is_doubted_exactly_until_a_full_resync_has_taken_i
             pair.crash(B);
             pair.state(B).disk = super::disk::Disk::default();
             pair.state(B).devices = devices(new);
-            assert_eq!(examine_and_restart(&mut pair), Verdict::Foreign);
+            assert_eq!(examine_and_restart(&mut pair), DiskTrust::Foreign);
 
             pair.start_link();
             pair.step(steps);

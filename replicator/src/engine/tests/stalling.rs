@@ -560,9 +560,9 @@ fn a_peer_without_a_disk_timeout_hides_a_hung_disk_for_a_while_only() {
     let mut pair = half_hung(B);
     pair.state(B).engine.config.disk_timeout = None;
     pair.write(A, 6, 6);
-    let patience = Engine::PEER_STALLED_AFTER * Engine::SLOW_DISK_TIMEOUTS;
+    let timeout = Engine::PEER_STALLED_AFTER * Engine::SLOW_DISK_TIMEOUTS;
     let timed_out = |pair: &Pair| pair.count(A, |event| *event == Event::Disconnected);
-    use_the_other(&mut pair, patience);
+    use_the_other(&mut pair, timeout);
     assert_eq!(timed_out(&pair), 0, "it may be slow");
     // After this time the peer was asked to flush.
     use_the_other(

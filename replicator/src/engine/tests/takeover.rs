@@ -223,7 +223,7 @@ fn a_sealed_view_gets_no_session_and_the_primary_hears_of_it() {
     pair.run();
     pair.input(B, Input::ProposalAborted);
     pair.connect();
-    let refused = Event::Refused(Refusal::Sealed);
+    let refused = Event::Refused(SessionRefusal::Sealed);
     assert!(pair.saw(A, |event| *event == refused));
     pair.input(A, Input::StepDown);
     pair.run();
@@ -245,7 +245,7 @@ fn a_restarted_successor_takes_nothing_from_the_primary_it_replaced() {
     pair.crash(B);
     pair.attach(B);
     pair.connect();
-    let refused = Event::Refused(Refusal::Sealed);
+    let refused = Event::Refused(SessionRefusal::Sealed);
     assert!(pair.saw(A, |event| *event == refused));
     pair.recover(B);
     assert_eq!(pair.read_back(B, 3)[0], 2);

@@ -295,8 +295,8 @@ impl Engine {
         }
     }
 
-    fn give_up_verify_reads(&mut self, patience: Duration, out: &mut Outbox) {
-        let is_late = |it: &Compare| it.asked.is_some_and(|at| self.now.since(at) >= patience);
+    fn give_up_verify_reads(&mut self, timeout: Duration, out: &mut Outbox) {
+        let is_late = |it: &Compare| it.asked.is_some_and(|at| self.now.since(at) >= timeout);
         let compares = self.verify.compares.iter();
         let late: Vec<Key> = compares
             .filter_map(|(key, it)| (it.ours.is_none() && is_late(it)).then_some(key))
@@ -316,7 +316,7 @@ impl Engine {
     ) {
         // While the peer owes something else, digests do not show that it will come.
         if self.owes_only_digests() {
-            self.peer.note_payment(self.now);
+            self.peer.record_peer_progress(self.now);
         }
         if self.verify.owed == 0 {
             self.end_session(CloseReason::Protocol, out);
@@ -457,9 +457,9 @@ impl Engine {
 
     /// Gives up late reads.
     pub(crate) fn tick_comparing(&mut self, out: &mut Outbox) {
-        if let Some(patience) = self.verify.take_overdue(self.now, &self.config) {
-            self.give_up_verify_reads(patience, out);
-            self.give_up_digest_reads(patience, out);
+        if let Some(timeout) = self.verify.take_overdue(self.now, &self.config) {
+            self.give_up_verify_reads(timeout, out);
+            self.give_up_digest_reads(timeout, out);
         }
     }
 

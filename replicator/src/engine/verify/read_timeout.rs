@@ -23,7 +23,7 @@ impl Verify {
     /// When the oldest read that a verify still waits for becomes late.
     fn read_due(&self, config: &EngineConfig) -> Option<Instant> {
         let oldest = earliest(self.oldest_read(), self.oldest_digest_read())?;
-        Some(oldest.plus(comparing_patience(config)))
+        Some(oldest.plus(compare_timeout(config)))
     }
 
     pub(crate) fn read_deadline(&self, config: &EngineConfig) -> Option<Instant> {
@@ -39,11 +39,11 @@ impl Verify {
         self.late_since = late.then(|| self.late_since.unwrap_or(now));
         self.late_since
             .take_if(|since| now >= since.plus(Engine::LATE_GRACE))?;
-        Some(comparing_patience(config))
+        Some(compare_timeout(config))
     }
 }
 
-fn comparing_patience(config: &EngineConfig) -> Duration {
+fn compare_timeout(config: &EngineConfig) -> Duration {
     let most = COMPARING_TIME_MAX;
     config.disk_timeout.map_or(most, |it| it.min(most))
 }

@@ -112,8 +112,8 @@ impl Engine {
         }
     }
 
-    pub(super) fn give_up_digest_reads(&mut self, patience: Duration, out: &mut Outbox) {
-        let is_late = |it: &Digesting| it.began.is_some_and(|at| self.now.since(at) >= patience);
+    pub(super) fn give_up_digest_reads(&mut self, timeout: Duration, out: &mut Outbox) {
+        let is_late = |it: &Digesting| it.began.is_some_and(|at| self.now.since(at) >= timeout);
         let late: Vec<Key> = (self.verify.digesting.iter())
             .filter_map(|(key, it)| is_late(it).then_some(key))
             .collect();

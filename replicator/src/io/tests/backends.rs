@@ -16,7 +16,7 @@ use crate::io::{
 };
 
 /// Far beyond what anything here takes; a test that needs it has failed.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn backends() -> Vec<Box<dyn Backend>> {
     let mut all: Vec<Box<dyn Backend>> = vec![Box::new(Portable::new().unwrap())];
@@ -33,7 +33,7 @@ fn wait_for(backend: &mut dyn Backend, count: usize) -> Vec<Completion> {
     let mut done = Vec::new();
     while done.len() < count {
         assert!(
-            clock::now().since(begin) < PATIENCE,
+            clock::now().since(begin) < TIMEOUT,
             "{} of {count} completions",
             done.len()
         );
@@ -323,7 +323,7 @@ fn a_device_without_space_and_a_read_only_descriptor_give_their_errno() {
 
 fn pair(backend: &dyn Backend) -> (Socket, UnixStream) {
     let (ours, theirs) = UnixStream::pair().unwrap();
-    theirs.set_read_timeout(Some(PATIENCE)).unwrap();
+    theirs.set_read_timeout(Some(TIMEOUT)).unwrap();
     (backend.adopt(OwnedFd::from(ours)).unwrap(), theirs)
 }
 
@@ -555,12 +555,12 @@ fn a_wake_from_another_thread_ends_the_wait_each_time() {
         });
         for _ in 0..100 {
             backend
-                .turn(Wait::at_most(PATIENCE), &mut Vec::new())
+                .turn(Wait::at_most(TIMEOUT), &mut Vec::new())
                 .unwrap();
             turn_ended.send(()).unwrap();
         }
         other.join().unwrap();
-        assert!(clock::now().since(begin) < PATIENCE);
+        assert!(clock::now().since(begin) < TIMEOUT);
     }
 }
 
@@ -574,7 +574,7 @@ fn the_timeout_ends_a_wait_without_completions() {
             backend.turn(Wait::at_most(timeout), &mut done).unwrap();
         }
         assert!(done.is_empty());
-        assert!(clock::now().since(begin) < PATIENCE);
+        assert!(clock::now().since(begin) < TIMEOUT);
     }
 }
 
@@ -673,9 +673,9 @@ fn a_client_that_reads_nothing_holds_up_no_request_of_another() {
         });
         let (begin, mut done) = (clock::now(), Vec::new());
         while done.is_empty() {
-            backend.turn(Wait::at_most(PATIENCE), &mut done).unwrap();
+            backend.turn(Wait::at_most(TIMEOUT), &mut done).unwrap();
         }
-        assert!(clock::now().since(begin) < PATIENCE / 2);
+        assert!(clock::now().since(begin) < TIMEOUT / 2);
         assert_eq!(done[0].token, Token(2));
         assert_eq!(received(&done[0]), b"next");
         drop((late.join().unwrap(), unread));
@@ -707,7 +707,7 @@ fn queues_that_always_have_work_hold_up_no_completion() {
                     theirs.write_all(b"x").unwrap();
                 }
                 backend
-                    .turn_with(Wait::at_most(PATIENCE), &mut Busy, &mut done)
+                    .turn_with(Wait::at_most(TIMEOUT), &mut Busy, &mut done)
                     .unwrap();
             }
             assert_eq!(Vec::from_iter(done.iter().map(received)), [b"x"]);

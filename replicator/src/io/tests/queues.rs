@@ -21,7 +21,7 @@ use crate::types::{
 };
 
 const LEN: u64 = 4 << 20;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs the test on both backends over a file on disk, one in memory and a loop device.
 fn each(test: impl Fn(&mut dyn Backend, &Path)) {
@@ -53,7 +53,7 @@ impl Rig<'_> {
         let begin = clock::now();
         let mut done = Vec::new();
         loop {
-            assert!(clock::now().since(begin) < PATIENCE);
+            assert!(clock::now().since(begin) < TIMEOUT);
             self.backend
                 .turn(Wait::at_most(Duration::from_millis(100)), &mut done)
                 .unwrap();
@@ -196,7 +196,7 @@ fn metadata_requests_run_in_order_one_after_the_other() {
         let (mut done, mut results) = (Vec::new(), Vec::new());
         let begin = clock::now();
         while queue.in_flight() > 0 {
-            assert!(clock::now().since(begin) < PATIENCE);
+            assert!(clock::now().since(begin) < TIMEOUT);
             backend
                 .turn(Wait::at_most(Duration::from_millis(100)), &mut done)
                 .unwrap();
@@ -231,7 +231,7 @@ fn behind_a_failed_metadata_write_nothing_is_carried_out() {
         let (mut done, mut results) = (Vec::new(), Vec::new());
         let begin = clock::now();
         while queue.in_flight() > 0 {
-            assert!(clock::now().since(begin) < PATIENCE);
+            assert!(clock::now().since(begin) < TIMEOUT);
             backend
                 .turn(Wait::at_most(Duration::from_millis(100)), &mut done)
                 .unwrap();
@@ -341,7 +341,7 @@ fn a_flush_that_fails_on_one_device_does_not_wait_for_the_others() {
     queue.begin(&mut backend, OpId(5), DiskCommand::Flush);
     let (mut done, begin) = (Vec::new(), clock::now());
     while done.len() < 2 {
-        assert!(clock::now().since(begin) < PATIENCE);
+        assert!(clock::now().since(begin) < TIMEOUT);
         backend
             .turn(Wait::at_most(Duration::from_millis(100)), &mut done)
             .unwrap();
@@ -376,7 +376,7 @@ fn every_piece_of_a_durable_write_is_durable() {
     );
     let mut done = Vec::new();
     while backend.in_flight() > 0 {
-        backend.turn(Wait::at_most(PATIENCE), &mut done).unwrap();
+        backend.turn(Wait::at_most(TIMEOUT), &mut done).unwrap();
     }
     let is_durable = |it: &Completion| matches!(it.op, Op::Write { durable: true, .. });
     assert_eq!(Vec::from_iter(done.iter().map(is_durable)), [true; 2]);

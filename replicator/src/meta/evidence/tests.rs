@@ -89,11 +89,11 @@ impl Metadata {
 
     fn sampled(disk: &Disk) -> Self {
         let mut metadata = Self::released(disk);
-        assert_eq!(metadata.attach(disk), Verdict::Trusted);
+        assert_eq!(metadata.attach(disk), DiskTrust::Trusted);
         metadata
     }
 
-    fn attach(&mut self, disk: &Disk) -> Verdict {
+    fn attach(&mut self, disk: &Disk) -> DiskTrust {
         let mut evidence = Evidence::new(&self.0, |_| Some(self.1));
         let verdict = evidence.examine(&self.0, &VolumeRow::only(VolumeId(0)), 0, disk);
         let [page, _] = samples::encode(&vec![evidence.volumes[0].slot()], self.0.replica);
@@ -108,23 +108,23 @@ fn a_disk_without_identity_is_known_by_its_content_and_may_come_back() {
     let disk = used_disk("");
     let mut metadata = Metadata::sampled(&disk);
     for (other, verdict) in [
-        (disk.filled(0..512, 0), Verdict::Foreign),
-        (disk.filled(0..512, 9), Verdict::Foreign),
-        (disk.filled(1..512, 9), Verdict::Foreign),
-        (disk.filled(16..17, 9), Verdict::Related),
+        (disk.filled(0..512, 0), DiskTrust::Foreign),
+        (disk.filled(0..512, 9), DiskTrust::Foreign),
+        (disk.filled(1..512, 9), DiskTrust::Foreign),
+        (disk.filled(16..17, 9), DiskTrust::Related),
         (
             Disk {
                 is_dead: true,
                 ..disk.clone()
             },
-            Verdict::Unreadable,
+            DiskTrust::Unreadable,
         ),
     ] {
         assert_eq!(metadata.attach(&other), verdict);
         assert_eq!(metadata.attach(&other), verdict, "a second try");
-        assert_eq!(metadata.attach(&disk), Verdict::Trusted);
+        assert_eq!(metadata.attach(&disk), DiskTrust::Trusted);
     }
-    assert_eq!(metadata.attach(&disk.moved()), Verdict::Trusted);
+    assert_eq!(metadata.attach(&disk.moved()), DiskTrust::Trusted);
 }
 
 /// Two clones that differ in no sample, in the first two slots of their host.
@@ -140,15 +140,19 @@ fn a_clone_does_not_pass_for_a_disk_that_is_still_in_its_place() {
     let [mut own, mut clone] = clones("");
     let mut metadata = Metadata::sampled(&own);
     (own.beside, clone.beside) = (vec![clone.clone()], vec![own.clone()]);
-    assert_eq!(metadata.attach(&clone), Verdict::Foreign);
-    assert_eq!(metadata.attach(&clone), Verdict::Foreign, "a second try");
-    assert_eq!(metadata.attach(&own.moved()), Verdict::Trusted);
+    assert_eq!(metadata.attach(&clone), DiskTrust::Foreign);
+    assert_eq!(metadata.attach(&clone), DiskTrust::Foreign, "a second try");
+    assert_eq!(metadata.attach(&own.moved()), DiskTrust::Trusted);
     let named = Metadata::sampled(&own).attach(&clone.moved());
-    assert_eq!(named, Verdict::Trusted, "the operator has chosen the copy");
+    assert_eq!(
+        named,
+        DiskTrust::Trusted,
+        "the operator has chosen the copy"
+    );
     // The disk has moved to another slot, and an unrelated one has taken its place.
     own.beside = vec![own.filled(0..512, 9)];
     own.location = 3;
-    assert_eq!(metadata.attach(&own), Verdict::Trusted);
+    assert_eq!(metadata.attach(&own), DiskTrust::Trusted);
 }
 
 #[test]
@@ -182,14 +186,14 @@ fn a_cloned_identity_proves_nothing_and_a_lost_one_costs_nothing() {
         ..disk.clone()
     };
     for (other, verdict) in [
-        (disk.filled(0..512, 0), Verdict::Foreign),
-        (disk.filled(0..512, 9), Verdict::Foreign),
-        (disk.filled(16..17, 9).moved(), Verdict::Related),
-        (disk.filled(16..17, 9), Verdict::Trusted),
-        (disk.filled(1..512, 9), Verdict::Related),
-        (with("naa.2"), Verdict::Related),
-        (with("t10.ATA"), Verdict::Trusted),
-        (with(""), Verdict::Trusted),
+        (disk.filled(0..512, 0), DiskTrust::Foreign),
+        (disk.filled(0..512, 9), DiskTrust::Foreign),
+        (disk.filled(16..17, 9).moved(), DiskTrust::Related),
+        (disk.filled(16..17, 9), DiskTrust::Trusted),
+        (disk.filled(1..512, 9), DiskTrust::Related),
+        (with("naa.2"), DiskTrust::Related),
+        (with("t10.ATA"), DiskTrust::Trusted),
+        (with(""), DiskTrust::Trusted),
     ] {
         assert_eq!(Metadata::sampled(&disk).attach(&other), verdict);
     }
@@ -200,11 +204,11 @@ fn released_metadata_accept_no_blank_disk_without_identity_until_the_operator_do
     let blank = used_disk("").filled(0..512, 0);
     for serial in ["", "naa.1"] {
         let mut metadata = Metadata::released(&used_disk(serial));
-        assert_eq!(metadata.attach(&blank), Verdict::Foreign);
-        assert_eq!(metadata.attach(&blank), Verdict::Foreign);
+        assert_eq!(metadata.attach(&blank), DiskTrust::Foreign);
+        assert_eq!(metadata.attach(&blank), DiskTrust::Foreign);
         metadata.0.forget_content();
-        assert_eq!(metadata.attach(&blank), Verdict::Trusted);
-        assert_eq!(metadata.attach(&blank), Verdict::Trusted);
+        assert_eq!(metadata.attach(&blank), DiskTrust::Trusted);
+        assert_eq!(metadata.attach(&blank), DiskTrust::Trusted);
     }
 }
 
@@ -217,20 +221,20 @@ fn a_disk_that_awaits_a_full_resync_must_still_show_its_samples() {
         (metadata.0.state, metadata.0.bitmap_base) = (ReplicaState::SyncTarget, None);
         assert_eq!(
             metadata.attach(&disk.filled(0..512, byte)),
-            Verdict::Foreign
+            DiskTrust::Foreign
         );
-        assert_eq!(metadata.attach(&disk), Verdict::Trusted);
+        assert_eq!(metadata.attach(&disk), DiskTrust::Trusted);
     }
 }
 
 #[test]
 fn pending_samples_excuse_only_a_disk_with_the_recorded_identity() {
     for (recorded, found, verdict) in [
-        ("naa.2", "naa.2", Verdict::Trusted),
-        ("naa.2", "naa.3", Verdict::Foreign),
-        ("naa.2", "", Verdict::Foreign),
-        ("", "naa.2", Verdict::Foreign),
-        ("", "", Verdict::Foreign),
+        ("naa.2", "naa.2", DiskTrust::Trusted),
+        ("naa.2", "naa.3", DiskTrust::Foreign),
+        ("naa.2", "", DiskTrust::Foreign),
+        ("", "naa.2", DiskTrust::Foreign),
+        ("", "", DiskTrust::Foreign),
     ] {
         let mut metadata = Metadata::sampled(&used_disk("naa.1"));
         metadata.0.devices = vec![used_disk(recorded).identity()];
@@ -244,7 +248,7 @@ fn pending_samples_excuse_only_a_disk_with_the_recorded_identity() {
 fn the_only_copy_may_be_changed_from_outside_but_not_erased() {
     for disk in ["", "naa.1"].map(used_disk) {
         let mut metadata = Metadata::sampled(&disk);
-        for (byte, verdict) in [(0, Verdict::Foreign), (9, Verdict::Trusted)] {
+        for (byte, verdict) in [(0, DiskTrust::Foreign), (9, DiskTrust::Trusted)] {
             // Each refused attach records the writes again.
             metadata.0.note_outside_writes(true);
             metadata.0.note_outside_writes(true);
@@ -263,10 +267,10 @@ fn neither_a_disk_failure_nor_damaged_samples_let_a_stranger_in() {
         &mut metadata.0,
         crate::types::CacheLoss::WritesAndMarks,
     );
-    assert_eq!(metadata.attach(&stranger), Verdict::Foreign);
+    assert_eq!(metadata.attach(&stranger), DiskTrust::Foreign);
     metadata.1[20] ^= 1;
-    assert_eq!(metadata.attach(&stranger), Verdict::Foreign);
-    assert_eq!(metadata.attach(&stranger), Verdict::Foreign);
+    assert_eq!(metadata.attach(&stranger), DiskTrust::Foreign);
+    assert_eq!(metadata.attach(&stranger), DiskTrust::Foreign);
 }
 
 #[test]
@@ -281,7 +285,7 @@ fn samples_do_not_count_after_an_older_version_has_used_the_replica() {
     page[380] = 0;
     crate::meta::page::seal(&mut page, 12);
     metadata.0 = Superblock::decode(&page).unwrap();
-    assert_eq!(metadata.attach(&disk.filled(0..512, 9)), Verdict::Trusted);
+    assert_eq!(metadata.attach(&disk.filled(0..512, 9)), DiskTrust::Trusted);
 }
 
 /// Each of three samples is equal, different or unreadable, with every identity and path.

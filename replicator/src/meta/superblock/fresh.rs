@@ -28,7 +28,7 @@ impl Superblock {
     }
 
     /// Ends [that protection](Self::protected), if there is one.
-    pub fn give_way(&mut self) {
+    pub fn allow_overwrite_by_peer(&mut self) {
         if self.is_protected() {
             self.bitmap_base = None;
         }

@@ -10,7 +10,6 @@ use super::replica_check;
 use crate::commands::node::adjust::{is_away, load_usable};
 use crate::peer::relay::PeerClient;
 use crate::preflight::rehearsal::rehearse_restart;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::file_ledger::{Direction, FileStates, decide, digest, note_version};
 use twinblk_host::config::{self, Config, Diagnostic, FileKind, FurtherCluster, SourceFile};

@@ -9,7 +9,6 @@ use super::files::{self, CLUSTER_FILE, Texts};
 use crate::commands::node::adjust::{Adjuster, Selection, adjust_selected};
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::file_ledger::{Direction, FileStates, digest, note_agreed, note_version};
 use twinblk_host::config_editor::{ConfigEditor, EditError, keep_copy};

@@ -11,7 +11,6 @@ use replicator::meta::{ReplicaState, Superblock};
 use replicator::types::{BlockCount, ByteLen, DiskState, NodeId, VolumeRow};
 use twinblk_api::{Code, ErrorReport};
 
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use twinblk_host::config::{ResourceConfig, VolumeConfig, layout_text, size_text};
 use twinblk_host::disk_owner::{Content, content_of, neighbours, owner_among, superblock_in};

@@ -13,7 +13,6 @@ use super::receive::conflict;
 use crate::commands::Outcome;
 use crate::commands::node::adjust::{Adjuster, adjust};
 use crate::peer::relay::PeerClient;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::file_ledger::{Direction, FileStates, digest, note_agreed};
 use twinblk_host::rpc::{self, RpcError};

@@ -16,11 +16,11 @@ use crate::commands::role::catch_up::let_peer_catch_up;
 use crate::commands::role::move_resource::peer_claim;
 use crate::commands::volume::resize::all_volumes;
 use crate::commands::{Outcome, done};
-use crate::operations::claims::Claims;
 use crate::quorum::handle::QuorumHandle;
 use crate::state::board::BoardState;
 use crate::state::replicas;
 use crate::state::shards::Shards;
+use crate::tasks::claims::Claims;
 use twinblk_host::wait::{Deadline, Timeout};
 use twinblk_quorum::controller::Input;
 

@@ -12,7 +12,6 @@ use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, Problem};
 
 use crate::commands::local::Local;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::guest_state::is_heard;
 use twinblk_host::config::ResourceConfig;

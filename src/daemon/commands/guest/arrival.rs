@@ -11,8 +11,8 @@ use replicator::types::{GuestPhase, ResourceId};
 use twinblk_api::{Code, ErrorReport, GuestStatus, ResourceStatus};
 
 use crate::commands::role::move_resource::Mover;
-use crate::report::progress::Voice;
-use crate::state::board::{Board, BoardState};
+use crate::report::progress::Progress;
+use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
 use crate::state::guest_moves::GuestMoves;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
@@ -100,9 +100,9 @@ impl Awaited<'_> {
     }
 
     /// Reports to the client what keeps the guest from running, if that is new.
-    fn tell(&mut self, why: Option<String>, peer: &str, voice: &mut Voice<'_>) {
+    fn tell(&mut self, why: Option<String>, peer: &str, progress: &mut Progress<'_>) {
         if let Some(why) = why.filter(|why| self.told.as_ref() != Some(why)) {
-            voice.tell(format!(
+            progress.tell(format!(
                 "{} does not run on {peer} yet: {why}",
                 self.domain()
             ));
@@ -249,7 +249,7 @@ pub(crate) fn await_guest<'a>(
 pub(crate) fn see_guests_start(
     mover: &Mover,
     mut awaited: Vec<Awaited<'_>>,
-    voice: &mut Voice<'_>,
+    progress: &mut Progress<'_>,
 ) -> Absent {
     let peer = mover.daemon.peer_name();
     // If the other node cannot start a guest, it gives the resource back, and the guest starts here.
@@ -272,7 +272,7 @@ pub(crate) fn see_guests_start(
                     return false;
                 }
                 Arrival::Open(why) if !is_over => {
-                    it.tell(why, peer, voice);
+                    it.tell(why, peer, progress);
                     return true;
                 }
                 Arrival::Open(why) => Fate::Unseen(why),
@@ -286,7 +286,7 @@ pub(crate) fn see_guests_start(
             false
         });
         if let Some(first) = awaited.first() {
-            voice.remind_after(SPEAKS_AFTER, || {
+            progress.remind_after(SPEAKS_AFTER, || {
                 format!("waiting until {} runs on {peer}", first.domain())
             });
             mover

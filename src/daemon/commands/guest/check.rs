@@ -13,7 +13,7 @@ use crate::workloads::hypervisor::host_check::{HostCheck, processor};
 use twinblk_host::config::{MigrationConfig, Tls, migration_address};
 use twinblk_host::libvirt::{Libvirt, SYSTEM_URI};
 use twinblk_policy::guests::definition::needs::Need;
-use twinblk_policy::readiness::guest::{Finding, Guest, assess};
+use twinblk_policy::readiness::guest::{Guest, GuestFinding, assess};
 
 pub(crate) fn check_guest(daemon: &Daemon, requirements: Vec<HostRequirement>) -> Outcome {
     if !daemon.node().is_data() {
@@ -32,7 +32,7 @@ pub(crate) fn check_guest(daemon: &Daemon, requirements: Vec<HostRequirement>) -
         .zip(&guest.defined.needs)
         .filter_map(|(requirement, wanted)| {
             let found = findings.iter().find_map(|finding| match finding {
-                Finding::Unmet {
+                GuestFinding::Unmet {
                     need,
                     lack,
                     prevents_start: true,

@@ -17,7 +17,7 @@ use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
 use crate::readiness::own_storage::{OwnStorage, unreplicated_places};
 use crate::report::decisions::note_history;
-use crate::state::board::{Board, BoardState, Presence};
+use crate::state::board::{BoardState, Presence};
 use crate::state::daemon::Daemon;
 use crate::state::history::History;
 use crate::state::workload_handle::WorkloadRequest;
@@ -26,7 +26,7 @@ use crate::workloads::hypervisor::saved_memory::is_restorable;
 use twinblk_host::config::{self, Config, Earlier, ResourceConfig};
 use twinblk_policy::guests::definition::queue::usual_socket;
 use twinblk_policy::guests::definition::{Source, run_id, sources};
-use twinblk_policy::libvirt_hook::{Facts, Refusal, Served, Verdict, decide};
+use twinblk_policy::libvirt_hook::{Facts, HookDecision, HookRefusal, Served, decide};
 
 /// The daemon's answer.
 pub(crate) fn answer_hook(
@@ -71,7 +71,7 @@ pub(crate) fn answer_hook(
             return Err(renamed.start_refusal(daemon.name(), facts.served == Served::Here));
         }
         match decide(action.operation, facts) {
-            Verdict::Allow => {
+            HookDecision::Allow => {
                 if action.operation == LibvirtOperation::Prepare
                     && facts.is_named
                     && facts.has_volume
@@ -88,8 +88,8 @@ pub(crate) fn answer_hook(
                     prepare_start(&guest, history, layout)?;
                 }
             }
-            Verdict::Guard => _ = daemon.workloads().send(id, WorkloadRequest::Started),
-            Verdict::Refuse(refusal) => {
+            HookDecision::Guard => _ = daemon.workloads().send(id, WorkloadRequest::Started),
+            HookDecision::Refuse(refusal) => {
                 let report = report(refusal, &resource.name, &action.domain);
                 let text = format!("{}: {}", report.what, report.why);
                 note_history(daemon, history, id, "guest", None, None, text);
@@ -117,7 +117,7 @@ pub(crate) fn refusal_without_daemon(
     let config = usable.checked.config;
     config.resources.iter().find_map(|resource| {
         let facts = configured(&config, run_dir, resource, action)?;
-        let Verdict::Refuse(refusal) = decide(action.operation, facts) else {
+        let HookDecision::Refuse(refusal) = decide(action.operation, facts) else {
             let may_be_renamed = facts.has_volume && !facts.is_named && !resource.shareable;
             if may_be_renamed && action.operation == LibvirtOperation::Prepare {
                 return Some(refusal_of_other_name(&resource.name, &action.domain));
@@ -254,19 +254,19 @@ pub(super) fn served(board: &BoardState, resource: ResourceId, me: NodeId) -> Se
     }
 }
 
-fn report(refusal: Refusal, resource: &str, domain: &str) -> ErrorReport {
+fn report(refusal: HookRefusal, resource: &str, domain: &str) -> ErrorReport {
     let (verb, why) = match refusal {
-        Refusal::SavedMemory => (
+        HookRefusal::SavedMemory => (
             "restore",
             format!(
                 "its saved memory may be older than {resource}, and would then corrupt its filesystems"
             ),
         ),
-        Refusal::UnawaitedMigration => (
+        HookRefusal::UnawaitedMigration => (
             "migrate",
             format!("libvirt would move it without {resource}, which has its disks"),
         ),
-        Refusal::NotPrimary => (
+        HookRefusal::NotPrimary => (
             "start",
             format!("this host is not the Primary of {resource}"),
         ),

@@ -8,7 +8,6 @@ use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, exit};
 
 use super::libvirt_hook::{libvirt_domain, served};
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::guest_state::root_of_test;
 use twinblk_policy::guests::definition::{Inventory, Source, allows_snapshots};

@@ -10,7 +10,6 @@ use twinblk_api::{Code, Problem, Severity};
 use super::libvirt_hook::{disk_sockets, has_volume, libvirt_domain, served};
 use super::renamed::Renamed;
 use super::state::{GuestState, Stamp};
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::{Listed, Xml};

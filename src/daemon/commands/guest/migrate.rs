@@ -32,7 +32,7 @@ use crate::commands::role::move_resource::{
 use crate::commands::{Outcome, done};
 use crate::migration::source::{Tunnel, TunnelError};
 use crate::peer::relay::PeerClient;
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
 use crate::state::board::{Board, BoardState};
 use crate::state::guest_disks::{await_connections, halt_of, is_resuming};
 use crate::state::placement::Chosen;
@@ -117,7 +117,7 @@ pub(crate) fn migrate(
     mover: &Mover,
     resource: &ResourceConfig,
     timeout: Duration,
-    voice: &mut Voice<'_>,
+    progress_out: &mut Progress<'_>,
     still: impl FnOnce() -> Result<(), ErrorReport>,
 ) -> Outcome {
     let local = mover.local(resource);
@@ -144,15 +144,15 @@ pub(crate) fn migrate(
     if is_paused && !departure.target.leaves_paused() {
         return Err(would_be_resumed(local, guest));
     }
-    let sent = departure.send(how, voice);
+    let sent = departure.send(how, progress_out);
     let confirmed = sent.map_err(|why| match departure.is_here() {
         true => stays(why),
         false => departure.lost(&why),
     })?;
     departure.await_exit().map_err(stays)?;
-    let handed = departure.hand_over(timeout, voice);
+    let handed = departure.hand_over(timeout, progress_out);
     let handed = handed.map_err(|why| departure.lost(&why))?;
-    let released = departure.release(handed.ended.view, confirmed.is_paused, voice);
+    let released = departure.release(handed.ended.view, confirmed.is_paused, progress_out);
     released.map_err(|failure| match failure {
         Unreleased::Lost(why) => departure.lost(&why),
         Unreleased::Unknown(why) => departure.unknown(&why),
@@ -218,7 +218,7 @@ pub(crate) fn migrate_or(local: Local<'_>, stop: Stop) -> Stop {
         return stop;
     };
     let action = match stop {
-        Stop::Wished => Action::Failback(Transfer::Live),
+        Stop::Graceful => Action::Failback(Transfer::Live),
         _ => Action::Move(Transfer::Live),
     };
     match condition_now(local, guest).map(|it| treatment(it, action)) {
@@ -258,7 +258,11 @@ pub(super) fn is_alive(pid: i32) -> bool {
 
 /// Waits while the process of a guest that was migrated here is still exiting on the other node. Until then that node
 /// lacks the memory, and its libvirt may not answer. What is in the way after that is refused by the checks of a move.
-pub(crate) fn await_old_process(local: Local<'_>, peers: &PeerClient, voice: &mut Voice<'_>) {
+pub(crate) fn await_old_process(
+    local: Local<'_>,
+    peers: &PeerClient,
+    progress_out: &mut Progress<'_>,
+) {
     let Some(guest) = local.guest().filter(|it| it.migration.is_some()) else {
         return;
     };
@@ -272,7 +276,7 @@ pub(crate) fn await_old_process(local: Local<'_>, peers: &PeerClient, voice: &mu
     };
     let mut wait = while_running(&local.daemon.board, memory_timeout(memory_of(local))).slow();
     while lingers().is_some() && wait.pause().is_ok() {
-        voice.remind_after(SPEAKS_AFTER, || {
+        progress_out.remind_after(SPEAKS_AFTER, || {
             let (domain, peer) = (&guest.domain, local.peer_name());
             format!("waiting until {peer} has freed the memory that {domain} had there")
         });
@@ -389,15 +393,15 @@ impl Departure<'_> {
     fn send(
         &mut self,
         how: &MigrationConfig,
-        voice: &mut Voice<'_>,
+        progress_out: &mut Progress<'_>,
     ) -> Result<Confirmed, MigrationError> {
         let daemon = self.local.daemon;
         let peer = daemon.config().node(daemon.peer());
         let peer = peer.expect("both data nodes are configured");
         let target = how.arguments(&peer.name, migration_address(&peer.addresses));
         let ended = match how.is_tunnelled() {
-            true => self.send_through_tunnel(&target[1..], voice),
-            false => self.send_to(&target, voice),
+            true => self.send_through_tunnel(&target[1..], progress_out),
+            false => self.send_to(&target, progress_out),
         };
         let record = FailedMigration::of(daemon, self.local.name());
         match ended {
@@ -420,7 +424,7 @@ impl Departure<'_> {
     fn send_through_tunnel(
         &mut self,
         options: &[String],
-        voice: &mut Voice<'_>,
+        progress_out: &mut Progress<'_>,
     ) -> Result<Confirmed, Unsent> {
         let tunnel = Tunnel {
             daemon: self.local.daemon,
@@ -429,7 +433,7 @@ impl Departure<'_> {
             domain: &self.guest.domain,
             ticket: self.target.ticket(),
         };
-        match tunnel.carry(options, |target| self.send_to(target, voice)) {
+        match tunnel.carry(options, |target| self.send_to(target, progress_out)) {
             // Either may have caused the other.
             Ok((Err(Unsent::Failed(why)), Some(error @ TunnelError::Broken(_)))) => Err(
                 Unsent::Failed(MigrationError::WithTunnel(why.into(), error)),
@@ -442,7 +446,11 @@ impl Departure<'_> {
     }
 
     /// `target`: the URI of the other libvirt, and the options of `virsh migrate`.
-    fn send_to(&mut self, target: &[String], voice: &mut Voice<'_>) -> Result<Confirmed, Unsent> {
+    fn send_to(
+        &mut self,
+        target: &[String],
+        progress_out: &mut Progress<'_>,
+    ) -> Result<Confirmed, Unsent> {
         let (domain, peer) = (&self.guest.domain, self.local.peer_name());
         let memory_bytes = memory_of(self.local);
         let guest = SourceGuest {
@@ -452,7 +460,7 @@ impl Departure<'_> {
             memory_bytes,
         };
         let mut migration = LiveMigration::begin(guest, target)?;
-        voice.tell(format!("migrating {domain} to {peer}"));
+        progress_out.tell(format!("migrating {domain} to {peer}"));
         let mut here_at = clock::now();
         while !migration.ends_within(CHECK_EVERY) {
             // Once libvirt ends the guest's process, giving up could only cost the guest its memory.
@@ -468,7 +476,7 @@ impl Departure<'_> {
             } else if clock::now().since(here_at) >= memory_timeout(memory_bytes) {
                 break;
             }
-            voice.remind_after(SPEAKS_AFTER, || match migration.line() {
+            progress_out.remind_after(SPEAKS_AFTER, || match migration.line() {
                 Some(line) => format!("{domain} {line}"),
                 None => format!("waiting until {peer} takes {domain}"),
             });
@@ -543,24 +551,25 @@ impl Departure<'_> {
     fn hand_over(
         &self,
         timeout: Duration,
-        voice: &mut Voice<'_>,
+        progress_out: &mut Progress<'_>,
     ) -> Result<HandedOver, MigrationError> {
         let board = &self.local.daemon.board;
         let mut wait = Wait::new(paused_step_timeout());
         loop {
             board.read(|board| self.check_still_wanted(board))?;
             self.target.check_awaits()?;
-            let report = match move_resource::hand_over(self.mover, self.local, timeout, voice) {
-                Ok(handed) => return Ok(handed),
-                Err(report) => report,
-            };
+            let report =
+                match move_resource::hand_over(self.mover, self.local, timeout, progress_out) {
+                    Ok(handed) => return Ok(handed),
+                    Err(report) => report,
+                };
             let id = self.local.id();
             let blocker = board.read(|board| board.controller_state(id)?.move_blocker);
             let may_pass = blocker.is_none_or(|blocker| blocker.may_pass());
             if !(self.local.is_primary() && may_pass) || wait.pause().is_err() {
                 return Err(MigrationError::Refused(report.into()));
             }
-            voice.remind_after(SPEAKS_AFTER, || {
+            progress_out.remind_after(SPEAKS_AFTER, || {
                 format!("{} is paused until its volume has moved", self.guest.domain)
             });
         }
@@ -571,7 +580,7 @@ impl Departure<'_> {
         &mut self,
         view: ViewNumber,
         is_paused: bool,
-        voice: &mut Voice<'_>,
+        progress_out: &mut Progress<'_>,
     ) -> Result<(), Unreleased> {
         let (board, resource, before) = (&self.local.daemon.board, self.local.resource, self.taken);
         let is_taken = || board.read(|board| taken(board, resource)) != before;
@@ -589,7 +598,7 @@ impl Departure<'_> {
         let (domain, peer) = (&self.guest.domain, self.local.peer_name());
         let mut wait = while_running(board, FOREVER);
         self.target.release(view, is_paused, || {
-            voice.remind_after(SPEAKS_AFTER, || {
+            progress_out.remind_after(SPEAKS_AFTER, || {
                 format!("waiting until {domain} continues on {peer}")
             });
             if wait.pause().is_err() {

@@ -11,8 +11,8 @@ use super::switched_off::record_switch_off;
 use crate::commands::local::Local;
 use crate::commands::power::Power;
 use crate::commands::power::exchange::exchange;
-use crate::report::progress::Voice;
-use crate::state::board::{Board, BoardState};
+use crate::report::progress::Progress;
+use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
 use crate::state::power::set_intent;
 use crate::state::replicas::serves;
@@ -22,7 +22,7 @@ use twinblk_host::wait::{Timeout, Wait};
 use twinblk_policy::run_intents::Receipt;
 
 /// Probes a guest of which no process is known. If the hypervisor does not answer, the board stays as it is.
-pub(crate) fn probe(local: Local<'_>, voice: &mut Voice<'_>) {
+pub(crate) fn probe(local: Local<'_>, progress: &mut Progress<'_>) {
     let (id, workloads) = (local.id(), local.workloads());
     let seems_off = local.daemon.read(|board| {
         let guest = &board.known(id).guest;
@@ -51,12 +51,12 @@ pub(crate) fn probe(local: Local<'_>, voice: &mut Voice<'_>) {
         (board.stopping || !board.power.starts.contains(&id) && !is_being_adopted).then_some(())
     };
     let wait = Wait::new(Timeout::Query).reporting(|| {
-        voice.remind_after(Timeout::Brief.get(), || {
+        progress.remind_after(Timeout::Brief.get(), || {
             format!("checking whether {} runs", guest.domain)
         });
     });
     if local.daemon.wait(wait, is_current).is_none() {
-        voice.tell(format!(
+        progress.tell(format!(
             "the hypervisor does not confirm that {} is off",
             guest.domain
         ));
@@ -67,12 +67,16 @@ pub(crate) fn probe(local: Local<'_>, voice: &mut Voice<'_>) {
 }
 
 /// Before a move: notices a guest that was started or switched off past twinblk, and tells the peer.
-pub(crate) fn notice_start(power: Power<'_>, resource: &ResourceConfig, voice: &mut Voice<'_>) {
+pub(crate) fn notice_start(
+    power: Power<'_>,
+    resource: &ResourceConfig,
+    progress: &mut Progress<'_>,
+) {
     let daemon = power.daemon;
     if !daemon.read(|board| serves(board, resource)) {
         return;
     }
-    probe(Local::new(daemon, resource), voice);
+    probe(Local::new(daemon, resource), progress);
     end_stop_if_running(daemon, resource);
     record_switch_off(daemon, resource);
     let receipt = daemon.read(|board| {

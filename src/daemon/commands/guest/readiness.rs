@@ -10,9 +10,8 @@ use crate::commands::guest::probe::probe;
 use crate::commands::local::Local;
 use crate::peer::relay::PeerClient;
 use crate::readiness::{HostCheck, assess_now, copy, libvirt_failed, prepare};
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
 use crate::report::readiness::Subject;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::guest_disks::halt_of;
 use crate::workloads::hypervisor::host_check::fingerprint;
@@ -94,7 +93,7 @@ pub(crate) fn answer_readiness(
             // The asking node reads from the status next whether the guest could start. A domain counts as missing
             // there only when two probes have missed it.
             for _ in 0..2 {
-                probe(local, &mut Voice::new(answers));
+                probe(local, &mut Progress::new(answers));
             }
             if resource.guest.iter().any(|guest| guest.qemu.is_some()) {
                 return Ok(Reply::Readiness(ReadinessReport::default()));
@@ -117,7 +116,7 @@ pub(crate) fn answer_readiness(
                 home,
                 offers_copy: false,
             };
-            prepare::prepare(daemon, peers, &subject, agreed, &mut Voice::new(answers))
+            prepare::prepare(daemon, peers, &subject, agreed, &mut Progress::new(answers))
                 .map(Reply::Readiness)
         }
         ReadinessStep::Fingerprints { paths } => Ok(Reply::Fingerprints {

@@ -9,7 +9,7 @@ use twinblk_api::ErrorReport;
 
 use super::halted::check_not_halted;
 use crate::commands::local::Local;
-use crate::report::progress::{SPEAKS_EVERY, Voice};
+use crate::report::progress::{Progress, SPEAKS_EVERY};
 use crate::state::board::BoardState;
 use crate::state::guest_disks::await_connections;
 use twinblk_host::wait::{Wait, scaled};
@@ -19,7 +19,7 @@ use twinblk_policy::guests::condition::{Action, END_TIMEOUT, Treatment, treatmen
 pub(crate) fn settle(
     local: Local<'_>,
     action: Action,
-    voice: &mut Voice<'_>,
+    progress: &mut Progress<'_>,
 ) -> Result<(), ErrorReport> {
     let (id, Some(guest)) = (local.id(), &local.resource.guest) else {
         return Ok(());
@@ -32,11 +32,11 @@ pub(crate) fn settle(
     };
     let mut silence = Duration::ZERO;
     let wait = Wait::new(scaled(END_TIMEOUT)).unless(|| {
-        voice.remind_after(silence, || {
+        progress.remind_after(silence, || {
             format!("waiting until {} has shut down", guest.domain)
         });
         silence = SPEAKS_EVERY;
-        voice.is_unheard()
+        progress.is_unheard()
     });
     local.daemon.wait(wait, is_settled);
     await_connections(&local.daemon.board, id);

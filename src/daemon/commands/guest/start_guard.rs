@@ -14,24 +14,23 @@ use super::renamed::take_recorded_name;
 use super::state::Transfer;
 use crate::peer::relay::PeerClient;
 use crate::readiness::own_storage::OwnStorage;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::history::History;
 use crate::workloads::hypervisor::guest_state::{StartGuard, StateError, state_layout, unit_of};
 use twinblk_host::wait::{self, Timeout};
 use twinblk_policy::evidence::Fact;
-use twinblk_policy::guest_generation::{Finding, Misfit, may_start_blank};
+use twinblk_policy::guest_generation::{FileCondition, Misfit, may_start_blank};
 use twinblk_policy::guests::Fault;
 
 /// Why a guest is not started.
-enum Refusal {
+enum StartRefusal {
     /// The file is nowhere to be had; with the reason if the peer has not answered.
     Missing(StatePart, Option<ErrorReport>),
     HalfInstalled,
     State(StateError),
 }
 
-impl<E: Into<StateError>> From<E> for Refusal {
+impl<E: Into<StateError>> From<E> for StartRefusal {
     fn from(error: E) -> Self {
         Self::State(error.into())
     }
@@ -91,10 +90,14 @@ pub(super) fn prepare_start(
     complete(guest, history, layout).map_err(|refusal| report(guest, &refusal))
 }
 
-fn complete(guest: &Transfer<'_>, history: &History, layout: &StateLayout) -> Result<(), Refusal> {
+fn complete(
+    guest: &Transfer<'_>,
+    history: &History,
+    layout: &StateLayout,
+) -> Result<(), StartRefusal> {
     let local = guest.local();
     if local.is_half_installed() {
-        return Err(Refusal::HalfInstalled);
+        return Err(StartRefusal::HalfInstalled);
     }
     local.naming().update_record(None, &layout.uuid)?;
     let recorder = local.recorder();
@@ -107,9 +110,9 @@ fn complete(guest: &Transfer<'_>, history: &History, layout: &StateLayout) -> Re
     let (mut lost, mut absent) = (Vec::new(), Vec::new());
     for part in StatePart::ALL {
         match recorder.examine(part, &present, &recorded)? {
-            Finding::Lost(content) => lost.push((part, content, &record.state)),
-            Finding::Absent if !record.reset.contains(&part) => absent.push(part),
-            Finding::Absent | Finding::Sound => {}
+            FileCondition::Lost(content) => lost.push((part, content, &record.state)),
+            FileCondition::Absent if !record.reset.contains(&part) => absent.push(part),
+            FileCondition::Absent | FileCondition::Sound => {}
         }
     }
     let answer = match absent.is_empty() {
@@ -121,7 +124,7 @@ fn complete(guest: &Transfer<'_>, history: &History, layout: &StateLayout) -> Re
     let of_peer = answer.ok().flatten().unwrap_or_default();
     let peer_unit = unit_of(&of_peer)?;
     for part in absent {
-        if let Finding::Lost(content) = recorder.examine(part, &present, &peer_unit)? {
+        if let FileCondition::Lost(content) = recorder.examine(part, &present, &peer_unit)? {
             lost.push((part, content, &of_peer));
             continue;
         }
@@ -130,7 +133,7 @@ fn complete(guest: &Transfer<'_>, history: &History, layout: &StateLayout) -> Re
             None => recorder.is_first_use(part, has_taken_over(guest)),
         };
         if !may_start_blank(is_first_use, silence.is_none().then_some(true).into()) {
-            return Err(Refusal::Missing(part, silence));
+            return Err(StartRefusal::Missing(part, silence));
         }
     }
     for (part, content, source) in lost {
@@ -195,14 +198,14 @@ fn reset_step(guest: &Transfer<'_>, part: StatePart) -> String {
     )
 }
 
-fn report(guest: &Transfer<'_>, refusal: &Refusal) -> ErrorReport {
+fn report(guest: &Transfer<'_>, refusal: &StartRefusal) -> ErrorReport {
     let (name, node, peer) = (
         &guest.resource.name,
         guest.daemon.name(),
         guest.daemon.peer_name(),
     );
     let (why, steps) = match refusal {
-        Refusal::Missing(part, silence) => {
+        StartRefusal::Missing(part, silence) => {
             let (cause, step) = match silence {
                 Some(report) => (
                     report.why.clone(),
@@ -218,11 +221,11 @@ fn report(guest: &Transfer<'_>, refusal: &Refusal) -> ErrorReport {
                 vec![step, reset_step(guest, *part)],
             )
         }
-        Refusal::HalfInstalled => (
+        StartRefusal::HalfInstalled => (
             "the installation of its replicated state is incomplete".to_owned(),
             vec![format!("twinadm start {name}")],
         ),
-        Refusal::State(StateError::Misfit(misfit)) => {
+        StartRefusal::State(StateError::Misfit(misfit)) => {
             let onward = match misfit {
                 Misfit::OtherFirmware => reset_step(guest, StatePart::Nvram),
                 Misfit::OtherUuid(_) => format!(
@@ -235,7 +238,7 @@ fn report(guest: &Transfer<'_>, refusal: &Refusal) -> ErrorReport {
             };
             (misfit.to_string(), vec![restore_step(guest), onward])
         }
-        Refusal::State(error) => (
+        StartRefusal::State(error) => (
             format!("its state cannot be completed: {error}"),
             vec![format!("fix that, then: twinadm start {name}")],
         ),

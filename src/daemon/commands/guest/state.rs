@@ -18,8 +18,7 @@ use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
 use crate::readiness::own_storage::OwnStorage;
 use crate::report::decisions::note_history;
-use crate::report::progress::Voice;
-use crate::state::board::Board;
+use crate::report::progress::Progress;
 use crate::state::daemon::Daemon;
 use crate::state::guest_state::{StateCopies, is_heard, primary_of};
 use crate::state::history::History;
@@ -172,7 +171,11 @@ impl<'a> Transfer<'a> {
     }
 
     /// Refuses a move unless the peer has the present state. `stop`: what happens to the guest here.
-    pub(crate) fn before_move(&self, stop: Stop, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
+    pub(crate) fn before_move(
+        &self,
+        stop: Stop,
+        progress: &mut Progress<'_>,
+    ) -> Result<(), ErrorReport> {
         let id = self.resource.id();
         let (is_here, is_primary) = self.daemon.read(|board| {
             let primary = primary_of(board, id).map(|(_, node)| node);
@@ -183,7 +186,7 @@ impl<'a> Transfer<'a> {
             return Ok(());
         }
         let (name, domain, peer) = (&self.resource.name, self.domain, self.daemon.peer_name());
-        voice.remind_after(Duration::from_secs(1), || {
+        progress.remind_after(Duration::from_secs(1), || {
             format!("sending the state of {domain} to {peer}")
         });
         let refusal = |report| move_refusal(name, self.daemon.name(), peer, report);

@@ -12,7 +12,7 @@ use super::halted::check_not_halted;
 use super::kills::{KillWatch, was_killed};
 use crate::commands::local::Local;
 use crate::report::errors::guest_fault;
-use crate::report::progress::{Voice, WORTH_TELLING};
+use crate::report::progress::{Progress, WORTH_TELLING};
 use crate::state::board::{Board, BoardState, GuestBoard};
 use crate::state::workload_handle::{WorkloadHandle, WorkloadRequest};
 use twinblk_host::config::{DemoteStep, ResourceConfig, service_of};
@@ -47,12 +47,12 @@ impl Drop for GuestStopped {
 }
 
 impl GuestStopped {
-    /// Waits until the guest is off or libvirt has failed to ask it, at most `patience`. Returns whether it is off.
-    pub(crate) fn is_off_within(&self, patience: Duration) -> bool {
+    /// Waits until the guest is off or libvirt has failed to ask it, at most `timeout`. Returns whether it is off.
+    pub(crate) fn is_off_within(&self, timeout: Duration) -> bool {
         self.resource.is_none_or(|id| {
-            let off = self.board.wait(patience, |board| {
+            let off = self.board.wait(timeout, |board| {
                 let guest = &board.known(id).guest;
-                stop_end(guest, guest.wish)
+                stop_end(guest, guest.stop_request_id)
                     .filter(|end| *end == StopEnd::Off || guest.has_libvirt_failed_stop)
             });
             off == Some(StopEnd::Off)
@@ -69,7 +69,7 @@ impl GuestStopped {
         self.resource.is_none_or(|id| {
             self.board.read(|board| {
                 let known = board.resources.get(&id);
-                known.is_none_or(|it| stop_end(&it.guest, it.guest.wish).is_some())
+                known.is_none_or(|it| stop_end(&it.guest, it.guest.stop_request_id).is_some())
             })
         })
     }
@@ -84,7 +84,7 @@ struct StopRequest<'a> {
     /// How long the guest may take to shut down.
     given: Duration,
     /// Number of the request on the board.
-    wish: u64,
+    stop_request_id: u64,
 }
 
 /// What became of a request to stop.
@@ -97,11 +97,11 @@ enum StopEnd {
 }
 
 /// Stops the resource's guest on this node, if there is one. That may take minutes; the client hears of it by
-/// `voice`.
+/// `progress`.
 pub(crate) fn stop_guest(
     local: Local<'_>,
     stop: Stop,
-    voice: &mut Voice<'_>,
+    progress: &mut Progress<'_>,
 ) -> Result<GuestStopped, ErrorReport> {
     if stop != Stop::Forced {
         check_not_halted(local, || {
@@ -120,13 +120,13 @@ pub(crate) fn stop_guest(
             Stop::KeptOff | Stop::Forced => Duration::ZERO,
             _ => time_to_shut_down(&guest.on_demote),
         },
-        wish: local.read(|known| known.guest.wish),
+        stop_request_id: local.read(|known| known.guest.stop_request_id),
     };
-    match await_stop(&request, voice) {
+    match await_stop(&request, progress) {
         StopEnd::Off => {
             // Commands that move many resources report each one as progress.
             if let Some(kill) = stopped.kill() {
-                voice.tell(was_killed(&guest.domain, kill));
+                progress.tell(was_killed(&guest.domain, kill));
             }
             Ok(stopped)
         }
@@ -149,7 +149,7 @@ pub(crate) fn ask_guest(local: Local<'_>, stop: Stop) -> GuestStopped {
     }
 }
 
-fn await_stop(request: &StopRequest<'_>, voice: &mut Voice<'_>) -> StopEnd {
+fn await_stop(request: &StopRequest<'_>, progress: &mut Progress<'_>) -> StopEnd {
     let (id, domain) = (request.local.id(), request.domain);
     let begun = clock::now();
     let asked_until = begun.plus(request.given);
@@ -162,19 +162,19 @@ fn await_stop(request: &StopRequest<'_>, voice: &mut Voice<'_>) -> StopEnd {
         let ended = request
             .local
             .daemon
-            .wait(left.min(voice.silence_left()), |board| {
-                let end = stop_end(&board.known(id).guest, request.wish);
+            .wait(left.min(progress.silence_left()), |board| {
+                let end = stop_end(&board.known(id).guest, request.stop_request_id);
                 end.or(board.stopping.then_some(StopEnd::Stays))
             });
         match ended {
             Some(StopEnd::Off) if clock::now().since(begun) >= WORTH_TELLING => {
                 // The client counts the time for the next step from the newest line.
-                voice.tell(format!("{domain} is off"));
+                progress.tell(format!("{domain} is off"));
                 return StopEnd::Off;
             }
             Some(end) => return end,
             None if left.is_zero() => return StopEnd::TimedOut,
-            None => voice.tell(waits_for(domain, asked_until.since(clock::now()))),
+            None => progress.tell(waits_for(domain, asked_until.since(clock::now()))),
         }
     }
 }
@@ -217,10 +217,10 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
     let why = match (end, stop) {
         (StopEnd::TimedOut, _) => "it could not be stopped in time",
         (_, Stop::KeptOff) => "it runs again, and no command asked to stop it",
-        (_, Stop::Wished) if given.is_zero() => {
+        (_, Stop::Graceful) if given.is_zero() => {
             "`on-demote` has no `shutdown`, and no command asked to end it"
         }
-        (_, Stop::Wished) => {
+        (_, Stop::Graceful) => {
             "it was asked to shut down, but has not done so yet; if it still does, the move follows"
         }
         _ => &too_slow,
@@ -272,13 +272,15 @@ pub(crate) fn has_guest(board: &BoardState, resource: ResourceId) -> bool {
     shown.is_some_and(|it| it.here)
 }
 
-/// What became of the request `wish`; `None`: the guest may still stop.
-fn stop_end(guest: &GuestBoard, wish: u64) -> Option<StopEnd> {
+/// What became of the request `stop_request_id`; `None`: the guest may still stop.
+fn stop_end(guest: &GuestBoard, stop_request_id: u64) -> Option<StopEnd> {
     let shown = guest.shown.as_ref()?;
     // Only what was seen after this wish counts: somebody may have started the guest since.
-    match shown.stopped >= Some(wish) {
+    match shown.stopped >= Some(stop_request_id) {
         true => Some(StopEnd::Off),
-        false => (shown.stop_failed == Some((wish, guest.stop))).then_some(StopEnd::Stays),
+        false => {
+            (shown.stop_failed == Some((stop_request_id, guest.stop))).then_some(StopEnd::Stays)
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::local::Local;
-use crate::operations::guest_pause::VolumeUse;
+use crate::tasks::guest_pause::VolumeUse;
 use crate::workloads::hypervisor::running_guest::RunningGuest;
 use twinblk_policy::guests::risk::{Management, OnDisconnect};
 

@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use crate::state::board::{Board, BoardState};
+use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
 use crate::state::power::set_switched_off;
 use crate::state::replicas::serves;

@@ -22,13 +22,13 @@ use crate::commands::resource::up_down::Claim;
 use crate::commands::volume::add::{
     effect_on_volumes, open_further, take_volumes, with_volumes_of,
 };
-use crate::operations::claims::Claims;
 use crate::preflight::resource_files::{self, Record, log_unused};
 use crate::preflight::restart_changes::of_place;
 use crate::quorum::handle::QuorumHandle;
 use crate::state::board::{Board, Presence};
 use crate::state::daemon::Daemon;
 use crate::state::shards::Shards;
+use crate::tasks::claims::Claims;
 use twinblk_datapath::api::{NbdAccess, ShardCommand};
 use twinblk_host::config::{
     Config, Difference, ResourceConfig, ResyncConfig, ResyncSnapshot, Usable, with_layout_of,

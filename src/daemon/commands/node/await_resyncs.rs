@@ -7,10 +7,10 @@ use replicator::types::{BLOCK_LEN, InSync, Instant};
 use twinblk_api::ResyncStatus;
 use twinblk_api::text::resync_line;
 
-use crate::operations::reconcile::is_peer_seen;
-use crate::report::progress::Voice;
-use crate::state::board::{Board, BoardState};
+use crate::report::progress::Progress;
+use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
+use crate::tasks::reconcile::is_peer_seen;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_policy::evacuation::{Backlog, may_end_within};
@@ -27,7 +27,7 @@ pub(super) fn await_resync(
     daemon: &Daemon,
     awaited: &[Arc<ResourceConfig>],
     deadline: Instant,
-    voice: &mut Voice<'_>,
+    progress: &mut Progress<'_>,
     is_wanted: impl Fn() -> bool,
 ) -> bool {
     // So long may resyncs stand still, or seem too slow. A peer that has just booted attaches its disks and may take
@@ -52,7 +52,7 @@ pub(super) fn await_resync(
             wait.progress(left);
         }
         most = left.max(most);
-        voice.remind(|| {
+        progress.remind(|| {
             let [done, total, rate] = [most - left, most, rate].map(|it| it * BLOCK_LEN);
             let status = ResyncStatus::new(done, total, Some(rate), None);
             let peer = daemon.peer_name();

@@ -23,7 +23,7 @@ use twinblk_host::wait::{FOREVER, Timeout, Unknown, Wait};
 use super::bench_stream::{Load, Span, answer, measure};
 use crate::commands::Outcome;
 use crate::peer::relay::PeerClient;
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
 use crate::state::daemon::{Daemon, timing};
 use twinblk_net::accept::ConnectionPermit;
 use twinblk_net::dial::words;
@@ -156,7 +156,7 @@ fn measure_way(
     let ends = [wire.socket().local_addr(), wire.socket().peer_addr()];
     let [from, to] = ends.map(|it| it.map_or("?".to_owned(), |it| it.ip().to_string()));
     let mtu = getsockopt(wire.socket(), sockopt::IpMtu).ok();
-    Voice::new(answers).tell(format!("{name}: sending one small message at a time"));
+    Progress::new(answers).tell(format!("{name}: sending one small message at a time"));
     let echo = run(way, vec![wire], ECHO, echo_time, answers)?;
     let flood = way.queue_max.map_or(FLOOD, |queue| Load {
         latency_max: Some(queue + Duration::from_secs_f64(echo.p50_microseconds / 1e6)),
@@ -168,7 +168,7 @@ fn measure_way(
         "{name}: sending as much as possible for {seconds:.0} s; replicated writes and resyncs use the same link and \
          may be slower"
     );
-    Voice::new(answers).tell(message);
+    Progress::new(answers).tell(message);
     let throughput = run(way, wires?, flood, flood_time, answers)?;
     let end = |node: &str, address| NetEnd {
         node: node.to_owned(),

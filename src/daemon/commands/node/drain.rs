@@ -19,11 +19,10 @@ use crate::commands::role::move_resource::{
     Mover, clients_left_behind, guest_left_off, starts_by_hand,
 };
 use crate::commands::{Outcome, done};
-use crate::operations::check_unpinned;
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
 use crate::state::automation::AutomationFile;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
+use crate::tasks::check_unpinned;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::rpc::RpcError;
 use twinblk_host::wait::{FOREVER, Timeout};
@@ -87,7 +86,7 @@ impl Drain<'_> {
         }
         let each = timeout.unwrap_or(FOREVER).min(Timeout::Commit.get());
         let drained = match view.status() {
-            Ok(_) => self.move_all(unmigratable, each, &mut Voice::new(answers)),
+            Ok(_) => self.move_all(unmigratable, each, &mut Progress::new(answers)),
             Err(silence) => self.keep_all(silence),
         };
         changed |= drained.moved > 0;
@@ -162,7 +161,7 @@ impl Drain<'_> {
         &self,
         unmigratable: Unmigratable,
         each: Duration,
-        voice: &mut Voice<'_>,
+        progress: &mut Progress<'_>,
     ) -> Drained {
         let peer = self.daemon.peer_name();
         let mut drained = Drained::default();
@@ -180,14 +179,14 @@ impl Drain<'_> {
                 }
                 let (name, local) = (&resource.name, self.mover.local(resource));
                 let place = format!("{} of {}", index + 1, serving.len());
-                voice.tell(format!("{place}: moving {name} to {peer}"));
-                self.mover.notice_start(resource, voice);
+                progress.tell(format!("{place}: moving {name} to {peer}"));
+                self.mover.notice_start(resource, progress);
                 let clients = clients_left_behind(local);
                 let drains = || {
                     check_unpinned(&self.daemon.board, name)?;
                     check_drains(self.daemon, self.switches.file)
                 };
-                let attempt = |stop, voice: &mut Voice<'_>| {
+                let attempt = |stop, progress: &mut Progress<'_>| {
                     let guest = await_guest(self.daemon, &self.mover.moves, stop, resource);
                     let left_off = guest_left_off(local, stop);
                     drains()?;
@@ -196,21 +195,21 @@ impl Drain<'_> {
                         stop,
                         resource,
                         Some(each),
-                        voice,
+                        progress,
                         drains,
                     )?;
                     Ok::<_, ErrorReport>((guest, left_off))
                 };
                 let watch = KillWatch::begin(&self.daemon.board, resource);
                 let planned = migrate_or(local, Stop::Asked);
-                let (stop, moved) = match attempt(planned, voice) {
+                let (stop, moved) = match attempt(planned, progress) {
                     Err(report)
                         if unmigratable == Unmigratable::Restarts
                             && is_not_migrated(&report)
                             && local.is_primary() =>
                     {
-                        voice.tell(format!("{place}: {}; restarting it on {peer}", report.why));
-                        (Stop::Asked, attempt(Stop::Asked, voice))
+                        progress.tell(format!("{place}: {}; restarting it on {peer}", report.why));
+                        (Stop::Asked, attempt(Stop::Asked, progress))
                     }
                     moved => (planned, moved),
                 };
@@ -230,27 +229,27 @@ impl Drain<'_> {
                         drained.cut_off.extend(cut_off);
                         if let Some(guest) = left_off {
                             let domain = &guest.domain;
-                            voice.tell(format!("{domain} is off: nothing starts it on {peer}"));
+                            progress.tell(format!("{domain} is off: nothing starts it on {peer}"));
                             drained.left_off.push(guest);
                         }
                     }
                     // Its migration failed after the volume had moved.
                     Err(report) if stop == Stop::Migrates && !local.is_primary() => {
-                        voice.tell(format!("{}: {}", report.what, report.why));
+                        progress.tell(format!("{}: {}", report.what, report.why));
                         drained.moved += 1;
                         drained.off.push((name.clone(), report));
                     }
                     Err(report) => {
-                        voice.tell(format!("{place}: {name} stays: {}", report.why));
+                        progress.tell(format!("{place}: {name} stays: {}", report.why));
                         drained.stay.push((name.clone(), report));
                     }
                 }
             }
         }
-        let absent = see_guests_start(self.mover, awaited, voice);
+        let absent = see_guests_start(self.mover, awaited, progress);
         for astray in absent.astray {
             let (name, report) = (astray.resource.name.clone(), astray.report);
-            voice.tell(format!("{}: {}", report.what, report.why));
+            progress.tell(format!("{}: {}", report.what, report.why));
             match astray.is_back {
                 true => {
                     drained.moved -= 1;

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::NodeId;
-use twinblk_api::{
-    Code, DRILL_DELAY, ErrorReport, QUALIFY_RESOURCE, Verb, WhatIfReport, drill_time_is_sane,
-};
+use twinblk_api::{Code, DRILL_DELAY, QUALIFY_RESOURCE, Verb, WhatIfReport, drill_time_is_sane};
 
 use crate::commands::checks::asker_words;
 use crate::commands::{Outcome, done};

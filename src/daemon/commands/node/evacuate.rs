@@ -18,12 +18,12 @@ use crate::commands::guest::migrate::migrate_or;
 use crate::commands::guest::stop::{ask_guest, time_to_stop};
 use crate::commands::power::cluster::await_stop;
 use crate::commands::role::destination::Destination;
-use crate::commands::role::manual_placement::wish_of;
+use crate::commands::role::manual_placement::placement_policy;
 use crate::commands::{Outcome, done};
-use crate::operations::cancel::{Cause, end_backups};
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
 use crate::state::guest_rules::Departure;
 use crate::state::replicas::serves;
+use crate::tasks::cancel::{Cause, end_backups};
 use twinblk_host::config::{ResourceConfig, service_of};
 use twinblk_host::wait::{self, Timeout, Wait, fixed};
 use twinblk_net::request::Answers;
@@ -34,11 +34,11 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     let (name, peer) = (node.daemon.name(), node.daemon.peer_name());
     let began = clock::now();
     let is_cluster_stop = node.daemon.power().note_host_shutdown();
-    let mut voice = Voice::new(answers);
+    let mut progress = Progress::new(answers);
     // A cluster stop ends the backups itself.
-    let stop = is_cluster_stop.then(|| await_stop(node.daemon, &mut voice));
+    let stop = is_cluster_stop.then(|| await_stop(node.daemon, &mut progress));
     // systemd unmounts their file server next, and takes the network down.
-    end_backups(node.daemon, Cause::HostShutdown, &mut voice);
+    end_backups(node.daemon, Cause::HostShutdown, &mut progress);
     if let Some(stop) = stop {
         stop?;
         return done(
@@ -65,7 +65,7 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     // A libvirt that hangs must not delay the shutdown once for each guest.
     wait::within(Timeout::Query, || {
         for resource in node.daemon.resources().all() {
-            node.mover.notice_start(&resource, &mut voice);
+            node.mover.notice_start(&resource, &mut progress);
         }
     });
     let guests = guests_to_move(node);
@@ -84,7 +84,7 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
         moved: 0,
         stay: Vec::new(),
     };
-    let moves = || evacuation.run(&guests, began, &mut voice);
+    let moves = || evacuation.run(&guests, began, &mut progress);
     if let Err(report) = node.daemon.power().during_evacuation(moves) {
         evacuation.stay.push(report.why);
     }
@@ -95,7 +95,7 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     let count = format!("{moved} of {} guests moved to {peer}", guests.len());
     // The peer's battery may have run low meanwhile. The host must stay until the guests that it has kept are off.
     if node.daemon.power().note_host_shutdown() {
-        let stopped = await_stop(node.daemon, &mut voice);
+        let stopped = await_stop(node.daemon, &mut progress);
         let outcome = stopped.and_then(|summary| done(true, format!("{count}; {summary}")));
         return name_kills(outcome, &kills);
     }
@@ -124,7 +124,7 @@ fn guests_to_move(node: &Drain<'_>) -> Vec<Arc<ResourceConfig>> {
         // systemd stops the units of a service as soon as the shutdown begins.
         let runs =
             runs || service_of(resource).is_some() && node.daemon.read(|it| serves(it, resource));
-        runs && follows && !wish_of(node.daemon, resource).manual
+        runs && follows && !placement_policy(node.daemon, resource).manual
     });
     all.sort_by_key(|it| (service_of(it).is_none(), it.priority));
     all
@@ -145,14 +145,17 @@ impl Evacuation<'_> {
         &mut self,
         guests: &[Arc<ResourceConfig>],
         began: Instant,
-        voice: &mut Voice<'_>,
+        progress: &mut Progress<'_>,
     ) -> Result<(), ErrorReport> {
         let node = self.node;
         let mut left = guests.to_vec();
         loop {
             let has_caught_up =
                 |it: &mut Arc<_>| !node.daemon.read(|board| is_peer_behind(board, it));
-            self.move_all(&Vec::from_iter(left.extract_if(.., has_caught_up)), voice)?;
+            self.move_all(
+                &Vec::from_iter(left.extract_if(.., has_caught_up)),
+                progress,
+            )?;
             let Some(slowest) = left.iter().max_by_key(|it| time_to_stop(it)) else {
                 return Ok(());
             };
@@ -160,9 +163,9 @@ impl Evacuation<'_> {
             let reserve = time_to_stop(slowest).min(fixed::EVACUATION / 2);
             let deadline = began.plus(fixed::EVACUATION.saturating_sub(reserve));
             let is_wanted = || check_peer_stays_up(node, slowest).is_ok();
-            if !await_resync(node.daemon, &left, deadline, voice, is_wanted) {
+            if !await_resync(node.daemon, &left, deadline, progress, is_wanted) {
                 // The refusals say why these stay.
-                return self.move_all(&left, voice);
+                return self.move_all(&left, progress);
             }
         }
     }
@@ -172,7 +175,7 @@ impl Evacuation<'_> {
     fn move_all(
         &mut self,
         guests: &[Arc<ResourceConfig>],
-        voice: &mut Voice<'_>,
+        progress: &mut Progress<'_>,
     ) -> Result<(), ErrorReport> {
         let (node, peer) = (self.node, self.node.daemon.peer_name());
         let mut restarts = Vec::new();
@@ -182,13 +185,13 @@ impl Evacuation<'_> {
                 restarts.push(&**resource);
                 continue;
             }
-            match self.attempt(resource, stop, voice)? {
+            match self.attempt(resource, stop, progress)? {
                 Err(report)
                     if stop == Stop::Migrates
                         && node.daemon.read(|board| serves(board, resource)) =>
                 {
                     let name = &resource.name;
-                    voice.tell(format!("{name}: {}; restarting it on {peer}", report.why));
+                    progress.tell(format!("{name}: {}; restarting it on {peer}", report.why));
                     restarts.push(resource);
                 }
                 outcome => self.note(outcome),
@@ -197,10 +200,10 @@ impl Evacuation<'_> {
         match restarts[..] {
             [] => {}
             [resource] => {
-                let outcome = self.attempt(resource, Stop::Asked, voice)?;
+                let outcome = self.attempt(resource, Stop::Asked, progress)?;
                 self.note(outcome);
             }
-            _ => self.restart_together(&restarts, voice)?,
+            _ => self.restart_together(&restarts, progress)?,
         }
         Ok(())
     }
@@ -210,13 +213,13 @@ impl Evacuation<'_> {
     fn restart_together(
         &mut self,
         guests: &[&ResourceConfig],
-        voice: &mut Voice<'_>,
+        progress: &mut Progress<'_>,
     ) -> Result<(), ErrorReport> {
         let mover = self.node.mover;
         let mut asked = Vec::new();
         for &resource in guests {
             check_peer_stays_up(self.node, resource)?;
-            match mover.prepare(Reason::Evacuation, Stop::Asked, resource, None, voice) {
+            match mover.prepare(Reason::Evacuation, Stop::Asked, resource, None, progress) {
                 Ok(_) => asked.push((resource, ask_guest(mover.local(resource), Stop::Asked))),
                 Err(report) => self.note(Err(report)),
             }
@@ -227,12 +230,12 @@ impl Evacuation<'_> {
             .max()
         {
             let wait = Wait::new(longest).reporting(|| {
-                voice.remind(|| format!("waiting for {} guests to shut down", asked.len()));
+                progress.remind(|| format!("waiting for {} guests to shut down", asked.len()));
             });
             let next = wait.poll(|| asked.iter().position(|(_, request)| request.is_over()));
             // The request keeps the guest off until it has moved.
             let (resource, _request) = asked.remove(next.known().unwrap_or(0));
-            let outcome = self.attempt(resource, Stop::Asked, voice)?;
+            let outcome = self.attempt(resource, Stop::Asked, progress)?;
             self.note(outcome);
         }
         Ok(())
@@ -243,14 +246,14 @@ impl Evacuation<'_> {
         &self,
         resource: &ResourceConfig,
         stop: Stop,
-        voice: &mut Voice<'_>,
+        progress: &mut Progress<'_>,
     ) -> Result<Outcome, ErrorReport> {
         let (node, peer) = (self.node, self.node.daemon.peer_name());
         check_peer_stays_up(node, resource)?;
         let place = format!("{} of {}", self.moved + self.stay.len() + 1, self.count);
-        voice.tell(format!("{place}: moving {} to {peer}", resource.name));
+        progress.tell(format!("{place}: moving {} to {peer}", resource.name));
         let still = || check_in_standby(node);
-        Ok((node.mover).move_volume(Reason::Evacuation, stop, resource, None, voice, still))
+        Ok((node.mover).move_volume(Reason::Evacuation, stop, resource, None, progress, still))
     }
 
     fn note(&mut self, outcome: Outcome) {

@@ -6,7 +6,7 @@
 use replicator::engine::HeldReason;
 use replicator::types::DiskState;
 
-use crate::state::board::{Board, Presence, ResourceBoard};
+use crate::state::board::{Presence, ResourceBoard};
 use crate::state::daemon::Daemon;
 use twinblk_datapath::snapshot::ShardSnapshot;
 

@@ -13,12 +13,11 @@ use crate::commands::{Outcome, done};
 use crate::quorum::handle::QuorumHandle;
 use crate::report::errors::directory_refusal;
 use crate::state::automation::AutomationFile;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::fences::Fences;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
-use twinblk_quorum::controller::{Automation, Blocker, Order};
+use twinblk_quorum::controller::{Automation, Blocker, Command};
 
 /// The switches of this node's automation: standby, maintenance and the freeze.
 pub(crate) struct Switches<'a> {
@@ -137,8 +136,8 @@ pub(crate) fn confirm_fenced(
     let mut shortened = 0_usize;
     for resource in &resources {
         let (local, timeout) = (Local::new(daemon, resource), Timeout::Commit.get());
-        let outcome = quorum.order(resource, Order::Fenced, timeout, || true);
-        match order_result(local, Order::Fenced, timeout, outcome) {
+        let outcome = quorum.order(resource, Command::Fenced, timeout, || true);
+        match order_result(local, Command::Fenced, timeout, outcome) {
             Ok(ended) => shortened += usize::from(!ended.already),
             Err(report) => return Err(ErrorReport { what, ..report }),
         }

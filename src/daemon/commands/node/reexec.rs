@@ -30,19 +30,18 @@ use crate::commands::resource::suspend_io::{Passing, check_not_suspended};
 use crate::commands::role::change_role::client_names;
 use crate::commands::role::majority::votes_seen;
 use crate::commands::volume::add::size_in_force;
-use crate::operations::claims::Claims;
-use crate::operations::guest_pause::forwarded::ForwardedPause;
-use crate::operations::guest_pause::{Scope, pause_guests};
 use crate::peer::relay::PeerClient;
 use crate::preflight::rehearsal::{PREDECESSOR, Predecessor};
 use crate::preflight::restart_changes::{Harm, Runs, harms};
 use crate::quorum::handle::QuorumHandle;
 use crate::quorum::store::StoreRequest;
 use crate::readiness::transport::would_lose_disks;
-use crate::report::progress::{Voice, WORTH_TELLING};
-use crate::state::board::Board;
+use crate::report::progress::{Progress, WORTH_TELLING};
 use crate::state::daemon::Daemon;
 use crate::state::shutdown::Shutdown;
+use crate::tasks::claims::Claims;
+use crate::tasks::guest_pause::forwarded::ForwardedPause;
+use crate::tasks::guest_pause::{Scope, pause_guests};
 use twinblk_datapath::guest_memory;
 use twinblk_datapath::snapshot::NbdClient;
 use twinblk_host::config::{Config, ResourceConfig};
@@ -103,18 +102,18 @@ pub(crate) fn reexec(
     shutdown: &Shutdown,
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
-    let mut voice = Voice::new(answers);
+    let mut progress_out = Progress::new(answers);
     let progress = || format!("{} is unmapping the memory of its guests", daemon.name());
-    guest_memory::prepare_for_exec(|| voice.remind_after(SPEAKS_AFTER, progress));
+    guest_memory::prepare_for_exec(|| progress_out.remind_after(SPEAKS_AFTER, progress));
     // The rehearsal may need most of the client's timeout.
-    voice.remind_after(WORTH_TELLING, progress);
+    progress_out.remind_after(WORTH_TELLING, progress);
     let prepared = check_reexec(daemon, claims, quorum).and_then(|passings| {
         let progress = || format!("{} is pausing the guests that need it", daemon.name());
-        voice.remind_after(WORTH_TELLING, progress);
+        progress_out.remind_after(WORTH_TELLING, progress);
         let mut forwarded = ForwardedPause::new(daemon);
-        forwarded.on_peer(peers, None, &not_again(daemon), &mut voice)?;
+        forwarded.on_peer(peers, None, &not_again(daemon), &mut progress_out)?;
         let paused = pause_guests(daemon, Scope::All, &mut || {
-            voice.remind_after(SPEAKS_AFTER, progress)
+            progress_out.remind_after(SPEAKS_AFTER, progress)
         });
         let paused = paused.map_err(|failure| failure.report(not_again(daemon)))?;
         // The rehearsal and the pauses took a while, so check again.

@@ -3,14 +3,13 @@
 //! Invariant: no request yields a token or key, or disturbs a rotation, which may be locking the asker out.
 
 use replicator::types::NodeId;
-use twinblk_api::{Code, ErrorReport, Job, ReplaceStep};
+use twinblk_api::{Code, Job, ReplaceStep};
 
 use crate::commands::checks::{asker_words, holds_no_data};
 use crate::commands::{Outcome, done};
-use crate::operations::worker;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::guest_state::is_heard;
+use crate::tasks::worker;
 use twinblk_host::identity::authority::fingerprint;
 use twinblk_host::identity::files::{self, KeysError, NodeKeys};
 use twinblk_host::identity::joining::{JoinError, Joiner, join};

@@ -13,14 +13,14 @@ use crate::commands::local::Local;
 use crate::commands::power::cluster::check_not_stopped;
 use crate::commands::{Outcome, done};
 use crate::quorum::handle::QuorumHandle;
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
 use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::guest_state::{is_heard, primary_of};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
 use twinblk_net::request::Answers;
-use twinblk_quorum::controller::Order;
+use twinblk_quorum::controller::Command;
 
 /// How many resources are ordered at the same time: fewer than the outcomes that are kept for orders.
 const AT_ONCE: usize = 64;
@@ -124,8 +124,8 @@ pub(crate) fn restore_vote(
 /// who forgot to start it should soon know.
 fn await_voter(board: &Board, command: &mut VoteOrder<'_>) {
     let (begun, voter) = (clock::now(), command.voter);
-    let patience = Timeout::Peer.get().min(command.timeout);
-    let answered = board.wait(patience, |board| {
+    let timeout = Timeout::Peer.get().min(command.timeout);
+    let answered = board.wait(timeout, |board| {
         let ago = board.node.as_ref()?.voters[voter.index()].last_seen?;
         (board.node_at? >= begun.plus(ago)).then_some(())
     });
@@ -144,12 +144,12 @@ fn order_all(
     answers: &mut dyn Answers,
 ) -> (usize, Vec<(String, ErrorReport)>) {
     let order = match command.gone {
-        true => Order::ReplaceVoter(command.voter),
-        false => Order::ReadmitVoter(command.voter),
+        true => Command::ReplaceVoter(command.voter),
+        false => Command::ReadmitVoter(command.voter),
     };
     let (name, timeout) = (command.name, command.timeout);
     let (mut changed, mut refused) = (0, Vec::new());
-    let mut voice = Voice::new(answers);
+    let mut progress = Progress::new(answers);
     for some in resources.chunks(AT_ONCE) {
         let begun: Vec<_> = some
             .iter()
@@ -157,8 +157,8 @@ fn order_all(
             .collect();
         for (resource, under_way) in begun {
             let outcome = quorum.end_order(under_way, || {
-                voice.remind(|| format!("waiting for {name} and a majority of voters"));
-                !voice.is_unheard()
+                progress.remind(|| format!("waiting for {name} and a majority of voters"));
+                !progress.is_unheard()
             });
             let local = Local::new(daemon, resource);
             match order_result(local, order, timeout, outcome) {

@@ -9,11 +9,11 @@ use twinblk_api::{Code, ErrorReport};
 
 use super::Power;
 use super::exchange::exchange;
-use crate::operations::reconcile::{PeerError, may_peer_take_over};
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
 use crate::state::board::BoardState;
 use crate::state::power::{FILE, restore_intent, set_intent};
 use crate::state::workload_handle::WorkloadRequest;
+use crate::tasks::reconcile::{PeerError, may_peer_take_over};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_policy::run_intents::Receipt;
@@ -30,7 +30,7 @@ pub(super) fn end_stop(
     power: Power<'_>,
     resource: &ResourceConfig,
     timeout: Option<Duration>,
-    voice: &mut Voice<'_>,
+    progress: &mut Progress<'_>,
 ) -> Result<(), ErrorReport> {
     let daemon = power.daemon;
     let (name, id, peer) = (&resource.name, resource.id(), daemon.peer_name());
@@ -61,7 +61,7 @@ pub(super) fn end_stop(
                     daemon.name()
                 )));
         }
-        voice.remind(|| format!("waiting for {peer} to confirm the start"));
+        progress.remind(|| format!("waiting for {peer} to confirm the start"));
     }
     Ok(())
 }

@@ -1,11 +1,11 @@
 //! A backup of disks without snapshots keeps a stopped workload off for the whole copy. It gives way to `start`.
 
-use twinblk_api::{Code, ErrorReport, Operation, OperationKind};
+use twinblk_api::{Code, ErrorReport, TaskKind, TaskRecord};
 
 use crate::commands::local::Local;
-use crate::operations::cancel::{Cause, cancel};
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
 use crate::state::board::BoardState;
+use crate::tasks::cancel::{Cause, cancel};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
 
@@ -15,12 +15,12 @@ fn holder(board: &BoardState, resource: &ResourceConfig) -> Option<i32> {
 }
 
 /// The backup that has reserved the resource.
-pub(super) fn reserving_backup(local: Local<'_>) -> Option<Operation> {
+pub(super) fn reserving_backup(local: Local<'_>) -> Option<TaskRecord> {
     local.daemon.read(|board| {
         // A process of another PID namespace has the id 0.
         let pid = holder(board, local.resource).filter(|it| *it > 0)?;
-        let is_its_record = |it: &Operation| {
-            it.kind == OperationKind::Backup
+        let is_its_record = |it: &TaskRecord| {
+            it.kind == TaskKind::Backup
                 && it.is_running()
                 && it.node == local.node_name()
                 && it.pid == Some(pid)
@@ -38,22 +38,22 @@ pub(super) fn reserving_backup(local: Local<'_>) -> Option<Operation> {
 /// volume that changes.
 pub(super) fn end_reserving_backup(
     local: Local<'_>,
-    voice: &mut Voice<'_>,
+    progress: &mut Progress<'_>,
 ) -> Result<bool, ErrorReport> {
     let Some(backup) = reserving_backup(local) else {
         return Ok(false);
     };
     let name = local.name();
-    voice.tell(format!(
+    progress.tell(format!(
         "ending the backup that keeps {name} unused; a scheduled one is repeated"
     ));
-    cancel(local.daemon, &backup.id, Cause::Start, voice)?;
+    cancel(local.daemon, &backup.id, Cause::Start, progress)?;
     let ended = local.daemon.wait(Timeout::Commit, |board| {
         (holder(board, local.resource) != backup.pid).then_some(true)
     });
     ended.ok_or_else(|| {
         let what = format!("a backup keeps {name} unused");
-        Code::OperationRunning
+        Code::TaskRunning
             .error(
                 what,
                 "it was cancelled, but its reservation has not ended yet",

@@ -11,10 +11,10 @@ use twinblk_api::{Code, ErrorReport, StopLeftovers, StopPhase};
 use super::Power;
 use super::exchange::{exchange, pull};
 use crate::commands::{Outcome, done};
-use crate::operations::reconcile::is_peer_seen;
-use crate::report::progress::{SPEAKS_EVERY, Voice};
+use crate::report::progress::{Progress, SPEAKS_EVERY};
 use crate::state::board::{Board, BoardState};
 use crate::state::daemon::Daemon;
+use crate::tasks::reconcile::is_peer_seen;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
 
@@ -49,16 +49,16 @@ pub(crate) fn is_on(daemon: &Daemon, board: &BoardState, resource: &ResourceConf
 }
 
 pub(super) fn stop(
-    it: Power<'_>,
+    power: Power<'_>,
     within: Duration,
     resume_after: Duration,
     dry_run: bool,
     record: impl FnOnce(&str),
-    voice: &mut Voice<'_>,
+    progress: &mut Progress<'_>,
 ) -> Outcome {
-    let (daemon, board, began) = (it.daemon, &it.daemon.board, clock::now());
+    let (daemon, board, began) = (power.daemon, &power.daemon.board, clock::now());
     // The peer may have begun a stop already.
-    pull(it).ok();
+    pull(power).ok();
     let changes = !board.read(|board| board.power.stop.is_on());
     let step = format!("stop the cluster within {}", duration(within.as_secs()));
     if dry_run {
@@ -68,11 +68,14 @@ pub(super) fn stop(
     daemon
         .power()
         .begin_cluster_stop(began, within, resume_after);
-    done(changes, await_stop(daemon, voice)?)
+    done(changes, await_stop(daemon, progress)?)
 }
 
 /// Waits until both hosts have stopped, or the time is up, and says how that went.
-pub(crate) fn await_stop(daemon: &Daemon, voice: &mut Voice<'_>) -> Result<String, ErrorReport> {
+pub(crate) fn await_stop(
+    daemon: &Daemon,
+    progress: &mut Progress<'_>,
+) -> Result<String, ErrorReport> {
     let resources = daemon.resources().all();
     let running = |board: &BoardState| {
         let on = resources.iter().filter(|it| is_on(daemon, board, it));
@@ -100,7 +103,7 @@ pub(crate) fn await_stop(daemon: &Daemon, voice: &mut Voice<'_>) -> Result<Strin
         } else {
             names.join(", ")
         };
-        voice.tell(format!(
+        progress.tell(format!(
             "waiting for {awaited}, {} s left",
             deadline.since(clock::now()).as_secs()
         ));
@@ -201,9 +204,9 @@ fn summary<'a>(
     Ok(lines.join("\n"))
 }
 
-pub(super) fn start(it: Power<'_>, dry_run: bool, record: impl FnOnce(&str)) -> Outcome {
+pub(super) fn start(power: Power<'_>, dry_run: bool, record: impl FnOnce(&str)) -> Outcome {
     const STEP: &str = "start the cluster";
-    let changes = it.daemon.read(|board| board.power.stop.is_on());
+    let changes = power.daemon.read(|board| board.power.stop.is_on());
     if dry_run {
         return done(changes, STEP);
     }
@@ -211,17 +214,17 @@ pub(super) fn start(it: Power<'_>, dry_run: bool, record: impl FnOnce(&str)) -> 
         return done(false, "the cluster is not stopped");
     }
     record(STEP);
-    it.daemon.power().end_cluster_stop();
+    power.daemon.power().end_cluster_stop();
     // The peer's report says whether it has started, even if it cannot store anything.
-    exchange(it).ok();
-    let has_peer = it.daemon.read(|board| {
-        is_peer_seen(it.daemon, board)
+    exchange(power).ok();
+    let has_peer = power.daemon.read(|board| {
+        is_peer_seen(power.daemon, board)
             && board.power.stop.phase_of(&board.power.peer.stop) == Some(StopPhase::Running)
     });
-    it.daemon.wait(Timeout::Commit, |board| {
+    power.daemon.wait(Timeout::Commit, |board| {
         (!board.power.is_stopped()).then_some(())
     });
-    let (node, peer) = (it.daemon.name(), it.daemon.peer_name());
+    let (node, peer) = (power.daemon.name(), power.daemon.peer_name());
     match has_peer {
         true => done(
             true,

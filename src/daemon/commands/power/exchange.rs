@@ -7,8 +7,8 @@ use twinblk_api::{Code, ErrorReport, PowerReport, PowerRequest, Reply, WorkloadS
 use super::Power;
 use crate::commands::guest::stop::has_guest;
 use crate::commands::local::Local;
-use crate::operations::reconcile::{PeerError, is_peer_seen};
 use crate::state::power::{FILE, merge_intents};
+use crate::tasks::reconcile::{PeerError, is_peer_seen};
 use twinblk_host::rpc::{self};
 use twinblk_host::wait::{self, Timeout};
 use twinblk_policy::guests::footprint::MemoryUse;

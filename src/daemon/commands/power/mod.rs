@@ -18,8 +18,8 @@ use crate::commands::checks::note_command;
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
 use crate::report::errors::directory_refusal;
-use crate::report::progress::Voice;
-use crate::state::board::{Board, BoardState};
+use crate::report::progress::Progress;
+use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
 use crate::state::history::History;
 use crate::state::power::store_stop;
@@ -36,7 +36,12 @@ pub(crate) struct Power<'a> {
 }
 
 /// Readdresses a call about a workload to the host that has it.
-pub(crate) fn route(daemon: &Daemon, call: &mut Request, asker: Asker, voice: &mut Voice<'_>) {
+pub(crate) fn route(
+    daemon: &Daemon,
+    call: &mut Request,
+    asker: Asker,
+    progress: &mut Progress<'_>,
+) {
     if let Verb::Power(PowerRequest::Workload { resource, .. }) = &call.verb
         && let Some(resource) = daemon
             .resources()
@@ -48,7 +53,7 @@ pub(crate) fn route(daemon: &Daemon, call: &mut Request, asker: Asker, voice: &m
         let is_known = |board: &BoardState| is_located(daemon, board, &resource);
         if !daemon.read(is_known) {
             let (peer, name) = (daemon.peer_name(), &resource.name);
-            voice.tell(format!("waiting for {peer} to say whether it has {name}"));
+            progress.tell(format!("waiting for {peer} to say whether it has {name}"));
             daemon.wait(Timeout::Peer, |board| is_known(board).then_some(()));
         }
         let is_there = daemon.read(|board| is_on_peer(daemon, board, &resource));
@@ -87,15 +92,15 @@ fn keep_off(power: Power<'_>, resource: &str) -> Outcome {
 }
 
 pub(crate) fn answer(
-    it: Power<'_>,
+    power: Power<'_>,
     history: &History,
     request: &PowerRequest,
     timeout: Option<Duration>,
     asker: Asker,
     answers: &mut dyn Answers,
 ) -> Result<Reply, ErrorReport> {
-    let daemon = it.daemon;
-    let voice = &mut Voice::new(answers);
+    let daemon = power.daemon;
+    let progress = &mut Progress::new(answers);
     let record = |resource: &ResourceConfig, text: &str| {
         note_command(daemon, history, resource.id(), asker, text.to_owned());
     };
@@ -106,8 +111,8 @@ pub(crate) fn answer(
     };
     let outcome = match *request {
         _ if !daemon.node().is_data() => Err(holds_no_data(daemon)),
-        PowerRequest::Report => return Ok(exchange::report(it)),
-        PowerRequest::Refresh => return exchange::refresh(it),
+        PowerRequest::Report => return Ok(exchange::report(power)),
+        PowerRequest::Refresh => return exchange::refresh(power),
         PowerRequest::Workload {
             ref resource,
             action,
@@ -115,19 +120,19 @@ pub(crate) fn answer(
             dry_run,
         } => {
             let resource = find_resource(daemon, resource)?;
-            let workload = Workload::of(it, &resource, action, force, timeout)?;
-            workload.run(dry_run, |text| record(&resource, text), voice)
+            let workload = Workload::of(power, &resource, action, force, timeout)?;
+            workload.run(dry_run, |text| record(&resource, text), progress)
         }
-        PowerRequest::KeepOff { ref resource } => keep_off(it, resource),
+        PowerRequest::KeepOff { ref resource } => keep_off(power, resource),
         PowerRequest::ClusterStop {
             within_ms,
             resume_after_ms,
             dry_run,
         } => {
             let [within, resume_after] = [within_ms, resume_after_ms].map(Duration::from_millis);
-            cluster::stop(it, within, resume_after, dry_run, record_all, voice)
+            cluster::stop(power, within, resume_after, dry_run, record_all, progress)
         }
-        PowerRequest::ClusterStart { dry_run } => cluster::start(it, dry_run, record_all),
+        PowerRequest::ClusterStart { dry_run } => cluster::start(power, dry_run, record_all),
     };
     outcome
 }

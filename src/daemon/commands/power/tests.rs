@@ -1,7 +1,7 @@
 //! Tests of `start`, `stop` and `restart`, on a pair of daemons in this process.
 
 use twinblk_api::Code;
-use twinblk_api::OperationKind::Resize;
+use twinblk_api::TaskKind::Resize;
 
 use crate::tests::{Guest, Host, Peer, Replica, pair, pair_with_guest_keys};
 
@@ -434,10 +434,10 @@ fn only_a_forced_stop_passes_a_task_that_changes_the_resource() {
     let (a, _b) = pair();
     let _resize = a.begin(Resize, "web");
     for line in ["stop web", "restart web", "restart web --force"] {
-        a.run(line).assert_refused(Code::OperationRunning);
+        a.run(line).assert_refused(Code::TaskRunning);
     }
     a.run("stop web --force").assert_changed();
-    a.run("start web").assert_refused(Code::OperationRunning);
+    a.run("start web").assert_refused(Code::TaskRunning);
     assert_eq!(a.take_events(), ["kvm-a: kill guest"]);
 }
 

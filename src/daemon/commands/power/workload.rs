@@ -27,16 +27,16 @@ use crate::commands::guest::stop::{
 use crate::commands::local::Local;
 use crate::commands::role::change_role::clients_leave;
 use crate::commands::{Outcome, done};
-use crate::operations::reconcile::is_peer_seen;
-use crate::operations::undo::wait_until_thawed;
-use crate::operations::{check_unpinned, incomplete};
 use crate::report::errors::{directory_refusal, guest_fault};
-use crate::report::progress::{SPEAKS_EVERY, Voice};
+use crate::report::progress::{Progress, SPEAKS_EVERY};
 use crate::state::board::{BoardState, GuestShown};
 use crate::state::daemon::Daemon;
 use crate::state::power::{set_intent, store_stop};
 use crate::state::replicas::serves;
 use crate::state::workload_handle::WorkloadRequest;
+use crate::tasks::reconcile::is_peer_seen;
+use crate::tasks::undo::wait_until_thawed;
+use crate::tasks::{check_unpinned, incomplete};
 use crate::workloads::kill_guest;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::wait::{Timeout, fixed, scaled};
@@ -44,7 +44,7 @@ use twinblk_policy::guests::Stop;
 use twinblk_policy::guests::condition::{Action, Condition, Treatment, treatment};
 use twinblk_policy::guests::exit::Kill;
 use twinblk_policy::workloads::START_TIME_MAX;
-use twinblk_quorum::controller::Order;
+use twinblk_quorum::controller::Command;
 
 /// One command about one guest or service.
 pub(super) struct Workload<'a> {
@@ -97,9 +97,9 @@ impl<'a> Workload<'a> {
         &self,
         dry_run: bool,
         record: impl FnOnce(&str),
-        voice: &mut Voice<'_>,
+        progress: &mut Progress<'_>,
     ) -> Outcome {
-        let outcome = self.carry_out(dry_run, record, voice);
+        let outcome = self.carry_out(dry_run, record, progress);
         name_kill(outcome, self.local.resource, self.kill.get())
     }
 
@@ -107,7 +107,7 @@ impl<'a> Workload<'a> {
         &self,
         dry_run: bool,
         record: impl FnOnce(&str),
-        voice: &mut Voice<'_>,
+        progress: &mut Progress<'_>,
     ) -> Outcome {
         let daemon = self.local.daemon;
         let (domain, node) = (&self.guest.domain, daemon.name());
@@ -153,13 +153,13 @@ impl<'a> Workload<'a> {
         if changes {
             record(&step);
         }
-        if self.action != PowerAction::Stop && end_reserving_backup(self.local, voice)? {
+        if self.action != PowerAction::Stop && end_reserving_backup(self.local, progress)? {
             self.check()?;
         }
         let result = match self.action {
-            PowerAction::Start => self.start(voice),
-            PowerAction::Stop => self.stop(voice),
-            _ => self.shut_down(voice).and_then(|()| self.start(voice)),
+            PowerAction::Start => self.start(progress),
+            PowerAction::Stop => self.stop(progress),
+            _ => self.shut_down(progress).and_then(|()| self.start(progress)),
         };
         // So that `status` on the peer has the result when the command returns.
         let shared = exchange(self.power);
@@ -345,7 +345,7 @@ impl<'a> Workload<'a> {
         if shown.here || shown.is_made || GuestPhase::of_word(shown.word) == GuestPhase::Starting {
             return Ok(());
         }
-        clients_leave(self.local, Order::Secondary, false, Timeout::Commit.get()).map_err(
+        clients_leave(self.local, Command::Secondary, false, Timeout::Commit.get()).map_err(
             |report| {
                 self.refusal(
                     Code::ClientsAttached,
@@ -388,7 +388,7 @@ impl<'a> Workload<'a> {
         Ok(())
     }
 
-    fn stop(&self, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
+    fn stop(&self, progress: &mut Progress<'_>) -> Result<(), ErrorReport> {
         let daemon = self.local.daemon;
         let name = self.local.name();
         match self.force {
@@ -397,7 +397,7 @@ impl<'a> Workload<'a> {
                 .map_err(|error| directory_refusal(daemon.state_dir(), &error))?,
         }
         exchange(self.power).ok();
-        let result = self.shut_down(voice);
+        let result = self.shut_down(progress);
         if result.is_err() && !self.force {
             // It runs on, so it has to fail over.
             agreement::withdraw_stop(self.power, self.local.resource);
@@ -405,7 +405,7 @@ impl<'a> Workload<'a> {
         result
     }
 
-    fn shut_down(&self, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
+    fn shut_down(&self, progress: &mut Progress<'_>) -> Result<(), ErrorReport> {
         let daemon = self.local.daemon;
         let id = self.local.id();
         let (name, domain) = (self.local.name(), &self.guest.domain);
@@ -415,7 +415,7 @@ impl<'a> Workload<'a> {
         let given = time_to_shut_down(&self.guest.on_demote);
         let (stop, timeout) = match self.force || given.is_zero() && self.timeout.is_none() {
             true => (Stop::ordered(self.force), time_to_stop(self.local.resource)),
-            false => (Stop::Wished, given),
+            false => (Stop::Graceful, given),
         };
         let timeout = self.timeout.unwrap_or(timeout);
         let asked_until = clock::now().plus(timeout);
@@ -442,11 +442,12 @@ impl<'a> Workload<'a> {
         if self.shown().is_made {
             is_gone();
         }
-        let pause = |voice: &Voice<'_>| match asks_kernel {
-            true => Timeout::Thread.get().min(voice.silence_left()),
-            false => voice.silence_left(),
+        let pause = |progress: &Progress<'_>| match asks_kernel {
+            true => Timeout::Thread.get().min(progress.silence_left()),
+            false => progress.silence_left(),
         };
-        while !request.is_off_within(deadline().since(clock::now()).min(pause(voice))) && !is_gone()
+        while !request.is_off_within(deadline().since(clock::now()).min(pause(progress)))
+            && !is_gone()
         {
             if request.is_over()
                 && let Some(report) = not_asked_report(self.local, domain, &self.not_done())
@@ -455,7 +456,7 @@ impl<'a> Workload<'a> {
             }
             let left = deadline().since(clock::now());
             if !left.is_zero() {
-                voice.tell(format!(
+                progress.tell(format!(
                     "waiting for {domain} to shut down, {} s left",
                     left.as_secs()
                 ));
@@ -483,11 +484,11 @@ impl<'a> Workload<'a> {
         Ok(())
     }
 
-    fn start(&self, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
+    fn start(&self, progress: &mut Progress<'_>) -> Result<(), ErrorReport> {
         let daemon = self.local.daemon;
         let id = self.local.id();
         let domain = &self.guest.domain;
-        agreement::end_stop(self.power, self.local.resource, self.timeout, voice)
+        agreement::end_stop(self.power, self.local.resource, self.timeout, progress)
             .map_err(|it| self.blocked_by(it))?;
         if self
             .condition()
@@ -511,7 +512,7 @@ impl<'a> Workload<'a> {
             let left = began
                 .plus(self.timeout.unwrap_or(usual))
                 .since(clock::now());
-            let settled = daemon.wait(left.min(voice.silence_left()), |board| {
+            let settled = daemon.wait(left.min(progress.silence_left()), |board| {
                 use GuestPhase::{Blocked, Off, Paused, WaitingToRetry};
                 let shown = board.known(id).guest.shown.as_ref()?;
                 let is_over =
@@ -529,10 +530,10 @@ impl<'a> Workload<'a> {
                 }
                 Some(shown) if shown.runs => return Ok(()),
                 Some(shown) => return Err(self.not_running(Code::GuestNotStarted, &shown)),
-                None if left.is_zero() || voice.is_unheard() => {
+                None if left.is_zero() || progress.is_unheard() => {
                     return Err(self.not_running(Code::TimedOut, &self.shown()));
                 }
-                None => voice.tell(format!(
+                None => progress.tell(format!(
                     "waiting for {domain}, which is {}",
                     self.shown().word
                 )),

@@ -7,10 +7,9 @@ use twinblk_api::{Event, Reply};
 
 use super::status::Reporter;
 use crate::commands::checks::check_known;
-use crate::operations::report::{self, records_of};
 use crate::report::current::moment;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
+use crate::tasks::report::{self, records_of};
 use twinblk_net::request::Answers;
 
 /// How often an idle `events2` looks whether its client is still there.

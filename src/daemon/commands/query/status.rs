@@ -8,12 +8,11 @@ use crate::commands::backup::last_backup;
 use crate::commands::local::Local;
 use crate::commands::resource::idle_clients::idle_clients;
 use crate::commands::role::manual_placement::place_of;
-use crate::operations::report::with_operations;
 use crate::report::current::board_status;
 use crate::report::metrics::{About, Source};
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::placement::PlacementFile;
+use crate::tasks::report::with_operations;
 use crate::workloads::watchdog::Warden;
 
 /// Assembles this node's status, for clients, metrics and hooks. It changes nothing.

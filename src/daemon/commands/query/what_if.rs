@@ -17,10 +17,9 @@ use crate::commands::role::move_resource::primary_now;
 use crate::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::report::current::moment;
 use crate::report::refusals::Names;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::readiness;
-use twinblk_quorum::controller::{Blocker, Fate, Order};
+use twinblk_quorum::controller::{Blocker, Command, Fate};
 
 /// The node that has to answer `what-if`, if it is not this one: a data node that would survive. `None` if this
 /// node can answer.
@@ -204,7 +203,7 @@ fn tell(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) -> Told {
             Told {
                 why: blockers.iter().map(|it| names.why(*it)).collect(),
                 help: first
-                    .map(|it| names.next_steps(it, Order::Primary))
+                    .map(|it| names.next_steps(it, Command::Primary))
                     .unwrap_or_default(),
                 ..told(FateKind::NobodyServes, text)
             }

@@ -9,8 +9,8 @@ use replicator::types::{
 };
 use twinblk_api::text::size;
 use twinblk_api::{
-    Code, ErrorReport, GrantReport, LeaseReport, PeerReport, PreconditionReport, Reply, Verdict,
-    ViewReport, WHY_SCHEMA, WhyReport, rfc3339_seconds,
+    Code, ErrorReport, GrantReport, LeaseReport, NodeRelation, PeerReport, PreconditionReport,
+    Reply, ViewReport, WHY_SCHEMA, WhyReport, rfc3339_seconds,
 };
 
 use super::quorum::voter_reports;
@@ -30,7 +30,7 @@ use crate::state::history::History;
 use crate::state::placement::PlacementFile;
 use twinblk_host::config::Config;
 use twinblk_quorum::controller::{
-    Blocker, Check, ForceLoss, Keeper, Order, PeerClaim, Precondition, Timing, Why,
+    Blocker, Check, Command, ForceLoss, Keeper, PeerClaim, Precondition, Timing, Why,
 };
 
 /// How many past decisions are shown with the answer.
@@ -173,16 +173,16 @@ pub(crate) struct Told<'a> {
 }
 
 impl Told<'_> {
-    fn verdict(&self) -> Verdict {
+    fn verdict(&self) -> NodeRelation {
         if self.why.active.is_some() {
-            return Verdict::Primary;
+            return NodeRelation::Primary;
         }
         match self.why.first_blocker() {
-            None => Verdict::Proposing,
-            Some(Blocker::PeerActive { .. }) => Verdict::Secondary,
-            Some(_) if self.why.awaits_order() => Verdict::AwaitsOrder,
-            Some(blocker) if blocker.may_pass() => Verdict::Waiting,
-            Some(_) => Verdict::Blocked,
+            None => NodeRelation::Proposing,
+            Some(Blocker::PeerActive { .. }) => NodeRelation::Secondary,
+            Some(_) if self.why.awaits_order() => NodeRelation::AwaitsOrder,
+            Some(blocker) if blocker.may_pass() => NodeRelation::Waiting,
+            Some(_) => NodeRelation::Blocked,
         }
     }
 
@@ -195,7 +195,7 @@ impl Told<'_> {
         let blocker = self.why.first_blocker();
         let reason = blocker.map(|blocker| self.names.why(blocker));
         match (self.verdict(), reason) {
-            (Verdict::Secondary, Some(reason)) => {
+            (NodeRelation::Secondary, Some(reason)) => {
                 format!("{node} is Secondary for {resource}: {reason}")
             }
             (_, Some(reason)) => format!("{node} is not Primary for {resource}: {reason}"),
@@ -264,14 +264,14 @@ impl Told<'_> {
         ]
     }
 
-    fn precondition(&self, it: Precondition, check: Check) -> PreconditionReport {
+    fn precondition(&self, precondition: Precondition, check: Check) -> PreconditionReport {
         let (met, text) = match check {
-            Check::Met => (Some(true), self.names.when_met(it)),
+            Check::Met => (Some(true), self.names.when_met(precondition)),
             Check::Unmet(blocker) => (Some(false), self.evidence(blocker)),
             Check::NotAsked => (None, "does not apply now".to_owned()),
         };
         PreconditionReport {
-            name: it.word().to_owned(),
+            name: precondition.word().to_owned(),
             met,
             text,
         }
@@ -403,7 +403,7 @@ impl Told<'_> {
             ..
         } = &self.names;
         match self.verdict() {
-            Verdict::Primary if self.why.lease.lapsed => vec![
+            NodeRelation::Primary if self.why.lease.lapsed => vec![
                 match self.names.arbitrator {
                     Some(_) => format!(
                         "bring back {peer} or the link to it; or bring back the arbitrator, to continue without {peer}"
@@ -413,12 +413,12 @@ impl Told<'_> {
                 "twinadm quorum show".to_owned(),
                 self.names.last_resort(),
             ],
-            Verdict::Primary | Verdict::Proposing => Vec::new(),
-            Verdict::Waiting if self.why.first_blocker() == Some(Blocker::HookAsked) => {
+            NodeRelation::Primary | NodeRelation::Proposing => Vec::new(),
+            NodeRelation::Waiting if self.why.first_blocker() == Some(Blocker::HookAsked) => {
                 vec!["none: it takes over automatically unless the hook refuses".to_owned()]
             }
             // The operator has nothing to do: the wait ends by itself.
-            Verdict::Waiting if self.waits_for_lease() => {
+            NodeRelation::Waiting if self.waits_for_lease() => {
                 vec!["none: it then takes over automatically".to_owned()]
             }
             _ if self.is_made_equal() => vec![
@@ -427,7 +427,7 @@ impl Told<'_> {
             ],
             _ => {
                 let blocker = self.blocker_to_remove();
-                let next = blocker.map(|blocker| self.names.next_steps(blocker, Order::Primary));
+                let next = blocker.map(|blocker| self.names.next_steps(blocker, Command::Primary));
                 next.unwrap_or_else(|| vec![format!("twinadm status {resource}")])
             }
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replicator::engine::AdminRequest;
 use replicator::types::ConnectionState;
-use twinblk_api::{Code, ErrorReport};
+use twinblk_api::Code;
 
 use crate::commands::checks::check_running;
 use crate::commands::disk::attach::{check_disk_is_here, check_no_guests_live_here};

@@ -10,14 +10,14 @@ use twinblk_host::wait::Deadline;
 
 use crate::state::board::{Board, BoardState};
 
-/// Waits, `patience` at most for all resources together, until each one is flushed or not served here. Returns
+/// Waits, `timeout` at most for all resources together, until each one is flushed or not served here. Returns
 /// those that are not.
 pub(crate) fn await_flushes(
     board: &Board,
     resources: &[ResourceId],
-    patience: Duration,
+    timeout: Duration,
 ) -> Vec<ResourceId> {
-    let deadline = Deadline::after(patience);
+    let deadline = Deadline::after(timeout);
     let mut unflushed = resources.to_vec();
     unflushed.retain(|resource| {
         let flushed = board.wait(deadline, |state| is_flushed(state, *resource).then_some(()));
@@ -44,7 +44,7 @@ mod tests {
     /// after the other, so a host with fifty guests took minutes.
     #[test]
     fn many_resources_without_a_peer_wait_no_longer_than_one() {
-        const PATIENCE: Duration = Duration::from_millis(200);
+        const TIMEOUT: Duration = Duration::from_millis(200);
         let board = Board::default();
         let all: Vec<_> = (0..20)
             .map(|nr| ResourceId::of_name(&format!("vm-{nr}")))
@@ -56,9 +56,9 @@ mod tests {
             state.resource(all[7]).quiesced = true;
         });
         let begun = clock::now();
-        let unflushed = await_flushes(&board, &all, PATIENCE);
+        let unflushed = await_flushes(&board, &all, TIMEOUT);
         let took = clock::now().since(begun);
-        assert!(took >= PATIENCE && took < PATIENCE * 10, "{took:?}");
+        assert!(took >= TIMEOUT && took < TIMEOUT * 10, "{took:?}");
         assert_eq!(unflushed.len(), 19, "the one that is flushed counts");
         assert!(!unflushed.contains(&all[7]));
     }

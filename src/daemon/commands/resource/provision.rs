@@ -14,10 +14,10 @@ use twinblk_api::{
 
 use crate::commands::checks::asker_words;
 use crate::commands::query::why::controller_silent;
-use crate::operations::worker;
 use crate::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::report::status::in_sync_names;
 use crate::state::daemon::Daemon;
+use crate::tasks::worker;
 use twinblk_net::request::{Answers, Asker};
 
 /// Directories in /dev that belong to other devices, so no volume group is called like them.

@@ -18,22 +18,21 @@ use crate::commands::query::why::controller_silent;
 use crate::commands::resource::idle_clients::check_none_idle;
 use crate::commands::snapshot::generations;
 use crate::commands::{Outcome, backup, done};
-use crate::operations::claims::Claims;
-use crate::operations::{self, worker};
 use crate::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::readiness::own_storage;
 use crate::report::errors::{self, names_for};
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::guest_rules::forget_departure;
 use crate::state::placement::PlacementFile;
 use crate::state::power::clear_intent;
+use crate::tasks::claims::Claims;
+use crate::tasks::{self, worker};
 use crate::workloads::hypervisor::guest_state::GuestState;
 use twinblk_datapath::api::StampFile;
 use twinblk_host::config::name_fault;
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_net::request::{Answers, Asker};
-use twinblk_quorum::controller::Order;
+use twinblk_quorum::controller::Command;
 
 /// This node's part of `remove`.
 pub(crate) struct RemovePart<'a> {
@@ -84,11 +83,11 @@ impl RemovePart<'_> {
             clear_intent(self.daemon, name);
             generations::forget(self.daemon, name);
         }
-        operations::forget(self.daemon, name);
+        tasks::forget(self.daemon, name);
         let resource = name.to_owned();
         let answered = worker::run(self.daemon, &Job::Remove { resource, step }, answers);
         // While the resource was configured, a merge may have brought the peer's lock back.
-        operations::forget(self.daemon, name);
+        tasks::forget(self.daemon, name);
         answered
     }
 }
@@ -143,9 +142,9 @@ pub(crate) fn end_resource(
         }
         None => None,
     };
-    let order = quorum.begin_order_about(id, Order::End, timeout);
+    let order = quorum.begin_order_about(id, Command::End, timeout);
     let outcome = quorum.end_order(order, || !asker.is_gone());
-    let ended = errors::order_outcome(outcome, Order::End, timeout, names_for(daemon, name))?;
+    let ended = errors::order_outcome(outcome, Command::End, timeout, names_for(daemon, name))?;
     done(
         !ended.already,
         format!("{name} has ended: no node serves it any more"),

@@ -12,7 +12,6 @@ use twinblk_api::{Code, ErrorReport, Reply};
 use super::connection::set_connected;
 use crate::commands::checks::{check_running, find_resource};
 use crate::commands::local::Local;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::shards::Shards;
 use twinblk_datapath::api::ShardCommand;

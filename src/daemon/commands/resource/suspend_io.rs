@@ -10,11 +10,11 @@ use crate::commands::checks::{asker_words, check_running};
 use crate::commands::local::Local;
 use crate::commands::role::change_role::{has_lease, without_lease};
 use crate::commands::{Outcome, done};
-use crate::operations::claims::Claims;
-use crate::report::progress::{SPEAKS_EVERY, Voice};
+use crate::report::progress::{Progress, SPEAKS_EVERY};
 use crate::state::board::BoardState;
 use crate::state::passage::Way;
 use crate::state::shards::Shards;
+use crate::tasks::claims::Claims;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Deadline, Timeout};
 use twinblk_net::request::Asker;
@@ -210,7 +210,7 @@ pub(crate) fn check_not_suspended<'a>(
 pub(crate) fn pass_after_snapshot<'a>(
     local: Local<'_>,
     claims: &'a Claims,
-    voice: &mut Voice<'_>,
+    progress: &mut Progress<'_>,
 ) -> Result<Passing<'a>, ErrorReport> {
     let is_taking = |board: &BoardState| board.known(local.id()).snapshots.is_taking;
     let check = || check_not_suspended(local, claims, false);
@@ -222,7 +222,7 @@ pub(crate) fn pass_after_snapshot<'a>(
             // The snapshot may have ended just now.
             result => return result.or_else(|_| check()),
         }
-        voice.tell(format!("waiting for a snapshot of {}", local.name()));
+        progress.tell(format!("waiting for a snapshot of {}", local.name()));
         local
             .daemon
             .wait(SPEAKS_EVERY, |board| (!is_taking(board)).then_some(()));

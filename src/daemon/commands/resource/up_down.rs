@@ -24,15 +24,15 @@ use crate::commands::role::change_role::{clients_leave, tools_leave};
 use crate::commands::role::majority::check_majority;
 use crate::commands::snapshot::lock;
 use crate::commands::{Outcome, done};
-use crate::operations;
-use crate::operations::claims::Claims;
 use crate::quorum::handle::QuorumHandle;
 use crate::report::errors;
-use crate::report::progress::{Voice, WORTH_TELLING};
+use crate::report::progress::{Progress, WORTH_TELLING};
 use crate::state::board::{Board, BoardState, Presence};
 use crate::state::daemon::Daemon;
 use crate::state::replicas;
 use crate::state::shards::Shards;
+use crate::tasks;
+use crate::tasks::claims::Claims;
 use twinblk_datapath::api::{AttachSetup, ResourceSetup, ShardCommand, StampFile};
 use twinblk_datapath::snapshot::{AttachFailure, NbdClient, ShardSnapshot};
 use twinblk_host::config::{
@@ -42,9 +42,9 @@ use twinblk_host::disk_owner::neighbours;
 use twinblk_host::wait::{Timeout, Wait, fixed};
 use twinblk_net::request::Answers;
 use twinblk_policy::guests::Stop;
-use twinblk_quorum::controller::{Order, OrderRefusal};
+use twinblk_quorum::controller::{Command, OrderRefusal};
 
-fn hand_over_patience(board: &BoardState, resource: ResourceId) -> Duration {
+fn hand_over_timeout(board: &BoardState, resource: ResourceId) -> Duration {
     let is_held_off = board
         .controller_state(resource)
         .is_some_and(|it| it.hold_off.is_some());
@@ -65,15 +65,15 @@ pub(crate) struct Claim<'a> {
 }
 
 impl<'a> Claim<'a> {
-    /// Takes the claim, waiting at most `patience` while another order has it. Refuses if `adjust` has changed or
+    /// Takes the claim, waiting at most `timeout` while another order has it. Refuses if `adjust` has changed or
     /// removed the resource since it was looked up.
     pub(crate) fn take(
         daemon: &Daemon,
         claims: &'a Claims,
         resource: &ResourceConfig,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Self, ErrorReport> {
-        let claim = Self::take_unknown(claims, resource, patience)?;
+        let claim = Self::take_unknown(claims, resource, timeout)?;
         match daemon.resources().with_id(resource.id()) {
             Some(known) if resource.with_live_values_of(&known).is_none() => Ok(claim),
             Some(_) => {
@@ -89,9 +89,9 @@ impl<'a> Claim<'a> {
     pub(crate) fn take_unknown(
         claims: &'a Claims,
         resource: &ResourceConfig,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Self, ErrorReport> {
-        if claims.take(resource.id(), patience) {
+        if claims.take(resource.id(), timeout) {
             return Ok(Self::inherited(claims, resource));
         }
         let what = format!("another command is changing {}", resource.name);
@@ -123,7 +123,7 @@ pub(crate) fn down(
     timeout: Option<Duration>,
     answers: &mut dyn Answers,
 ) -> Outcome {
-    let mut voice = Voice::new(answers);
+    let mut progress = Progress::new(answers);
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     let _claim = Claim::take(local.daemon, claims, local.resource, timeout)?;
     let _passing = check_not_suspended(local, claims, force)?;
@@ -134,21 +134,21 @@ pub(crate) fn down(
             &format!("{} stays up", local.name()),
         )?;
     }
-    check_majority(local, Order::Down)?;
-    tools_leave(local, Order::Down, force, timeout)?;
-    let stopped = stop_guest(local, Stop::ordered(force), &mut voice)?;
+    check_majority(local, Command::Down)?;
+    tools_leave(local, Command::Down, force, timeout)?;
+    let stopped = stop_guest(local, Stop::ordered(force), &mut progress)?;
     let kill = stopped.kill();
-    clients_leave(local, Order::Down, force, timeout)?;
+    clients_leave(local, Command::Down, force, timeout)?;
     let was_there = local.presence() != Presence::Away;
-    let outcome = quorum.order(local.resource, Order::Down, timeout, || {
-        voice.remind(|| errors::waits_for_demotion(local.resource));
-        !voice.is_unheard()
+    let outcome = quorum.order(local.resource, Command::Down, timeout, || {
+        progress.remind(|| errors::waits_for_demotion(local.resource));
+        !progress.is_unheard()
     });
-    let ended = order_result(local, Order::Down, timeout, outcome)?;
+    let ended = order_result(local, Command::Down, timeout, outcome)?;
     if was_there {
         // Removing may take the whole timeout again. `twinadm` counts its own from the newest line that it
         // received.
-        voice.remind_after(WORTH_TELLING, || {
+        progress.remind_after(WORTH_TELLING, || {
             format!("{}: releasing its disk", local.name())
         });
         remove(local, shards, timeout)?;
@@ -189,7 +189,7 @@ pub(crate) fn up(
         changed = make_whole(local, shards, timeout)?;
     }
     let held_by = held_by(&local.daemon.board, local.resource);
-    let outcome = quorum.order(local.resource, Order::Up, timeout, || !asker.is_gone());
+    let outcome = quorum.order(local.resource, Command::Up, timeout, || !asker.is_gone());
     if matches!(outcome, Some(Err(OrderRefusal::UnknownResource))) {
         // The voter store has no room for this resource: remove what was just added.
         remove(local, shards, Timeout::Cluster.get())?;
@@ -197,7 +197,7 @@ pub(crate) fn up(
     // Not before: a `down` that waits for the claim could overtake this order, and the resource would be down, but
     // recorded as up. Or it would be refused, because the controller carries out one order at a time.
     drop(claim);
-    let ended = order_result(local, Order::Up, timeout, outcome)?;
+    let ended = order_result(local, Command::Up, timeout, outcome)?;
     let name = local.name();
     let word = if changed || !ended.already {
         "is up"
@@ -336,7 +336,7 @@ fn add(local: Local<'_>, shards: &Shards) -> Result<(), ErrorReport> {
     drop(resync);
     // Before a disk is attached, and so before any client can be served.
     lock::import_file(local, shards);
-    operations::enforce(local.daemon, shards, local.name());
+    tasks::enforce(local.daemon, shards, local.name());
     // An `adjust` at the same moment may have sent its change before this engine existed.
     let now = terms_of(local);
     if now != terms {
@@ -550,10 +550,10 @@ fn end_leaving(
     gone_by: Instant,
 ) -> Result<(), ErrorReport> {
     let id = local.id();
-    let patience = detached_by.since(clock::now());
+    let timeout = detached_by.since(clock::now());
     // A resource that is already leaving has received all these requests.
     if local.presence() == Presence::Running {
-        if !local.wait_engine(patience, |it| it.disk == DiskState::Diskless) {
+        if !local.wait_engine(timeout, |it| it.disk == DiskState::Diskless) {
             tracing::warn!(resource = local.name(), "the disk was not released in time");
         }
         shards.attachments.begin_removal(id);
@@ -599,8 +599,8 @@ pub(crate) fn hand_over_all(daemon: &Daemon, quorum: &QuorumHandle) {
     });
     let begun: Vec<_> = idle
         .map(|resource| {
-            let patience = daemon.read(|board| hand_over_patience(board, resource.id()));
-            let order = quorum.begin_order(&resource, Order::HandOver, patience);
+            let timeout = daemon.read(|board| hand_over_timeout(board, resource.id()));
+            let order = quorum.begin_order(&resource, Command::HandOver, timeout);
             (resource, order)
         })
         .collect();

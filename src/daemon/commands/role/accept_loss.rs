@@ -4,12 +4,12 @@
 //! Primary ends the activation, and a Secondary asks the Primary.
 
 use replicator::types::{ResourceId, Role, ViewNumber};
-use twinblk_api::{Code, ErrorReport, Verb};
+use twinblk_api::{Code, Verb};
 
 use crate::commands::checks::{find_resource, note_command};
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
-use crate::state::board::{Board, Publisher, subject};
+use crate::state::board::{Publisher, subject};
 use crate::state::daemon::Daemon;
 use crate::state::history::History;
 use crate::state::replicas::serves;

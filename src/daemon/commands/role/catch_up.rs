@@ -59,8 +59,8 @@ pub(crate) fn let_peer_catch_up<'a>(
     let Some(hurried) = hurry_if_behind(local, shards) else {
         return Ok(None);
     };
-    let patience = timeout.saturating_sub(MOVE_TAKES).max(timeout / 2);
-    if local.wait_engine(patience, is_close) {
+    let time_limit = timeout.saturating_sub(MOVE_TAKES).max(timeout / 2);
+    if local.wait_engine(time_limit, is_close) {
         return Ok(Some(hurried));
     }
     let (name, peer) = (local.name(), local.peer_name());
@@ -69,7 +69,7 @@ pub(crate) fn let_peer_catch_up<'a>(
         "{peer} is more than {} s behind the guests' writes, and did not catch up within {} s although the guests \
          were slowed down",
         LAG_MAX.as_secs(),
-        patience.as_secs()
+        time_limit.as_secs()
     );
     Err(Code::TimedOut
         .error(what, why)

@@ -18,23 +18,23 @@ use crate::commands::resource::idle_clients::{forget_idle_clients, idle_clients,
 use crate::commands::resource::suspend_io::check_not_suspended;
 use crate::commands::volume::map::check_not_mapped;
 use crate::commands::{Outcome, done};
-use crate::operations::claims::Claims;
 use crate::quorum::handle::QuorumHandle;
 use crate::report::errors;
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
 use crate::state::daemon::{Daemon, timing};
+use crate::tasks::claims::Claims;
 use twinblk_datapath::snapshot::NbdClient;
 use twinblk_host::config::service_of;
 use twinblk_host::wait::{Deadline, Timeout, Wait};
 use twinblk_net::request::Answers;
 use twinblk_policy::guests::Stop;
-use twinblk_quorum::controller::Order;
+use twinblk_quorum::controller::Command;
 
 /// Carries out `primary`. With `skips_hook` the hook `pre-promote` is not asked.
 pub(crate) fn promote(
     local: Local<'_>,
     quorum: &QuorumHandle,
-    order: Order,
+    order: Command,
     skips_hook: bool,
     timeout: Option<Duration>,
     answers: &mut dyn Answers,
@@ -53,7 +53,7 @@ pub(crate) fn promote(
     let outcome = quorum.order(local.resource, order, timeout, || {
         let waiting = waiting_for(local);
         if !waiting.is_empty() && waiting != told {
-            Voice::new(answers).tell(waiting.clone());
+            Progress::new(answers).tell(waiting.clone());
             told = waiting;
         }
         // If the client has left, only its connection slot is freed: the controller goes on with the order.
@@ -61,11 +61,11 @@ pub(crate) fn promote(
     });
     let ended = order_result(local, order, timeout, outcome)?;
     // The view is committed. The engine is informed, and serves within a few turns of its loop.
-    let patience = deadline
+    let time_limit = deadline
         .left()
         .max(Timeout::Brief.get())
         .min(Timeout::Commit.get());
-    let serves = local.wait_engine(patience, |engine| engine.role == Role::Primary);
+    let serves = local.wait_engine(time_limit, |engine| engine.role == Role::Primary);
     let (name, node) = (local.name(), local.node_name());
     if !ended.already {
         wait_first_lease(local, timeout);
@@ -101,16 +101,16 @@ pub(crate) fn promote(
 /// If the peer is gone, the view leaves it out by then.
 fn wait_first_lease(local: Local<'_>, timeout: Duration) {
     let suspicion = timing(local.daemon.config().quorum.timing).suspicion;
-    let patience = (suspicion + Timeout::Brief).min(timeout);
+    let time_limit = (suspicion + Timeout::Brief).min(timeout);
     let waits = |held| matches!(held, Some(HeldReason::Lease | HeldReason::Peer));
-    local.wait_engine(patience, |engine| !waits(engine.held));
+    local.wait_engine(time_limit, |engine| !waits(engine.held));
 }
 
-/// Whether this Primary has a lease, or needs none, within `patience`. An engine whose peer is gone does not notice
+/// Whether this Primary has a lease, or needs none, within `timeout`. An engine whose peer is gone does not notice
 /// the end of its lease; the controller does.
-pub(crate) fn has_lease(local: Local<'_>, patience: Duration) -> bool {
+pub(crate) fn has_lease(local: Local<'_>, timeout: Duration) -> bool {
     let id = local.id();
-    let has_one = local.daemon.wait(patience, |board| {
+    let has_one = local.daemon.wait(timeout, |board| {
         let lapsed = board.controller_state(id)?.lease_lapsed;
         let held = board.shard_state(id)?.engine.held;
         (!lapsed && held != Some(HeldReason::Lease)).then_some(())
@@ -144,20 +144,20 @@ pub(crate) fn demote(
     timeout: Option<Duration>,
     answers: &mut dyn Answers,
 ) -> Outcome {
-    let mut voice = Voice::new(answers);
+    let mut progress = Progress::new(answers);
     check_running(local)?;
     let _passing = check_not_suspended(local, claims, force)?;
-    check_majority(local, Order::Secondary)?;
+    check_majority(local, Command::Secondary)?;
     // Dropped at the end of this function: if the order failed, the guest then starts again.
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
-    tools_leave(local, Order::Secondary, force, timeout)?;
-    let stopped = stop_guest(local, Stop::ordered(force), &mut voice)?;
-    clients_leave(local, Order::Secondary, force, timeout)?;
-    let outcome = quorum.order(local.resource, Order::Secondary, timeout, || {
-        voice.remind(|| errors::waits_for_demotion(local.resource));
-        !voice.is_unheard()
+    tools_leave(local, Command::Secondary, force, timeout)?;
+    let stopped = stop_guest(local, Stop::ordered(force), &mut progress)?;
+    clients_leave(local, Command::Secondary, force, timeout)?;
+    let outcome = quorum.order(local.resource, Command::Secondary, timeout, || {
+        progress.remind(|| errors::waits_for_demotion(local.resource));
+        !progress.is_unheard()
     });
-    let ended = order_result(local, Order::Secondary, timeout, outcome)?;
+    let ended = order_result(local, Command::Secondary, timeout, outcome)?;
     local.wait_engine(Timeout::Commit, |engine| engine.role != Role::Primary);
     let (name, node) = (local.name(), local.node_name());
     let outcome = match ended.already {
@@ -174,7 +174,7 @@ pub(crate) fn demote(
 /// refused while the guest still runs, and not after it was stopped for nothing.
 pub(crate) fn tools_leave(
     local: Local<'_>,
-    order: Order,
+    order: Command,
     force: bool,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
@@ -189,7 +189,7 @@ pub(crate) fn tools_leave(
 /// connect again. A running guest does not count, since the order stops it.
 pub(crate) fn clients_leave(
     local: Local<'_>,
-    order: Order,
+    order: Command,
     force: bool,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
@@ -207,7 +207,8 @@ pub(crate) fn clients_leave(
         let left = local.daemon.wait(until, |board| {
             let known = board.resources.get(&local.id());
             let shard = board.shard_state(local.id());
-            let shard = shard.filter(|it| order == Order::Down || it.engine.role == Role::Primary);
+            let shard =
+                shard.filter(|it| order == Command::Down || it.engine.role == Role::Primary);
             counts = shard.is_some();
             role = shard.map_or(role, |it| it.engine.role);
             clients = shard.map_or_else(Vec::new, |it| it.nbd_clients.to_vec());
@@ -221,7 +222,7 @@ pub(crate) fn clients_leave(
             has_service = has_mounts && shown.is_some_and(|it| it.here);
             clients.retain(|it| !(has_service && it.is_device));
             // A backup does not hold up a change of roles.
-            clients.retain(|it| order == Order::Down || !it.only_reads);
+            clients.retain(|it| order == Command::Down || !it.only_reads);
             clients.is_empty().then_some(())
         });
         if left.is_none() {

@@ -13,7 +13,7 @@ use crate::commands::checks::check_running;
 use crate::commands::local::Local;
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
-use crate::state::board::{Board, Presence};
+use crate::state::board::Presence;
 use crate::state::daemon::{Daemon, timing};
 use crate::state::guest_state::is_heard;
 use crate::state::shards::Shards;
@@ -25,7 +25,7 @@ use twinblk_host::disk_owner::{
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_net::request::Asker;
-use twinblk_policy::first_promotion::{self, Approval, PeerDisks, Refusal};
+use twinblk_policy::first_promotion::{self, Approval, FirstPromotionRefusal, PeerDisks};
 
 /// Reads the peer's answer. `is_alive`: whether the peer is still heard. Asked only if it did not answer.
 fn peer_disks(answer: Result<RoomReport, RpcError>, is_alive: impl Fn() -> bool) -> PeerDisks {
@@ -55,7 +55,9 @@ pub(crate) fn check_first_primary(
     let heard = local.daemon.wait(Timeout::Brief.get() / 2, |board| {
         is_heard(board, daemon.peer()).then_some(())
     });
-    let ask = |gives_way| peers.ask_as(asker, peer, rpc::room(local.name(), None, gives_way));
+    let ask = |allows_overwrite| {
+        peers.ask_as(asker, peer, rpc::room(local.name(), None, allows_overwrite))
+    };
     let there = match heard {
         Some(()) => peer_disks(ask(false), || still_hears_peer(daemon)),
         None => PeerDisks::Absent,
@@ -72,15 +74,15 @@ pub(crate) fn check_first_primary(
 /// Whether the peer, which did not answer, is alive all the same. One that has just died still counts as seen, so
 /// this waits until it would be lost.
 fn still_hears_peer(daemon: &Daemon) -> bool {
-    let patience = timing(daemon.config().quorum.timing).suspicion + Timeout::Brief.get();
-    let lost = daemon.wait(patience, |board| {
+    let timeout = timing(daemon.config().quorum.timing).suspicion + Timeout::Brief.get();
+    let lost = daemon.wait(timeout, |board| {
         (!is_heard(board, daemon.peer())).then_some(())
     });
     lost.is_none()
 }
 
 /// Lets the data of the peer, which becomes the first Primary, be copied over those on this node's new disks.
-pub(crate) fn give_way(local: Local<'_>, shards: &Shards) -> Outcome {
+pub(crate) fn allow_overwrite_by_peer(local: Local<'_>, shards: &Shards) -> Outcome {
     let daemon = local.daemon;
     let (name, node) = (local.name(), local.node_name());
     match local.presence() {
@@ -88,7 +90,7 @@ pub(crate) fn give_way(local: Local<'_>, shards: &Shards) -> Outcome {
             let names = local.resource.replica_ids();
             let change = |it: &mut Superblock| {
                 if it.node == daemon.node() && names.contains(&it.resource) {
-                    it.give_way();
+                    it.allow_overwrite_by_peer();
                 }
             };
             change_superblock(&local.resource.meta(daemon.node()), change).map_err(|error| {
@@ -115,7 +117,7 @@ pub(crate) fn new_disks(daemon: &Daemon, resource: &ResourceConfig) -> Option<Ve
     Wait::new(Timeout::Disk).recv(&told).known()
 }
 
-fn refused_first(daemon: &Daemon, name: &str, refusal: Refusal<'_>) -> ErrorReport {
+fn refused_first(daemon: &Daemon, name: &str, refusal: FirstPromotionRefusal<'_>) -> ErrorReport {
     let (node, peer) = (daemon.name(), daemon.peer_name());
     let what = format!("{node} does not become the first Primary of {name}");
     let said = |it: &NewDisk, on: &str| {
@@ -128,20 +130,20 @@ fn refused_first(daemon: &Daemon, name: &str, refusal: Refusal<'_>) -> ErrorRepo
 "if the data of {node} is good, and that of the other node may be lost: {primary} --force"))
     };
     match refusal {
-        Refusal::TimedOut { here } => {
+        FirstPromotionRefusal::TimedOut { here } => {
             let on = if here { node } else { peer };
             let why = format!(
                 "a disk of {on} does not answer in time, so it is not known whether it holds data"
             );
             not_yet(Code::TimedOut, why)
         }
-        Refusal::PeerUnknown(reason) => {
+        FirstPromotionRefusal::PeerUnknown(reason) => {
             let why = format!(
                 "{peer} is alive, but does not say whether its disk holds data, which could be overwritten: {reason}"
             );
             not_yet(Code::DataElsewhere, why)
         }
-        Refusal::Written { here, disk } => {
+        FirstPromotionRefusal::Written { here, disk } => {
             let on = if here { node } else { peer };
             let why = format!(
                 "{disk} of {on} was all zeroes when it was attached, but was written to since: this data would \
@@ -153,7 +155,7 @@ fn refused_first(daemon: &Daemon, name: &str, refusal: Refusal<'_>) -> ErrorRepo
                 ))
                 .next(format!("then, on the node that has the data: {primary}"))
         }
-        Refusal::There(there) => {
+        FirstPromotionRefusal::There(there) => {
             let why = format!(
                 "{}, but no data is recognised on the disk here, which would be copied over it",
                 said(there, peer)
@@ -167,7 +169,7 @@ fn refused_first(daemon: &Daemon, name: &str, refusal: Refusal<'_>) -> ErrorRepo
                     there.disk
                 ))
         }
-        Refusal::Both { here, there } => {
+        FirstPromotionRefusal::Both { here, there } => {
             let why = format!(
                 "{}, and {}: one would be copied over the other",
                 said(here, node),
@@ -181,7 +183,7 @@ fn refused_first(daemon: &Daemon, name: &str, refusal: Refusal<'_>) -> ErrorRepo
                     "if the data of {peer} is good, and that of {node} may be lost, on {peer}: {primary} --force"
                 ))
         }
-        Refusal::Shorter { here, there } => {
+        FirstPromotionRefusal::Shorter { here, there } => {
             let why = format!(
                 "{}, which has {}, and {} of {peer} has only {}: the end of the data would be cut off",
                 said(here, node),
@@ -368,7 +370,7 @@ mod tests {
         let here = disk(None, Some(true));
         let there = PeerDisks::Listed(there);
         let found = first_promotion::decide(Some(&here), &there, false);
-        assert!(matches!(found, Err(Refusal::There(_))));
+        assert!(matches!(found, Err(FirstPromotionRefusal::There(_))));
     }
 
     #[test]

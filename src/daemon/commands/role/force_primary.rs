@@ -13,13 +13,13 @@ use crate::commands::local::Local;
 use crate::commands::query::why::{self, controller_silent};
 use crate::commands::role::change_role::promote;
 use crate::quorum::handle::{Answer, Question, QuorumHandle};
-use crate::state::board::{Board, ResourceBoard};
+use crate::state::board::ResourceBoard;
 use crate::state::daemon::{Daemon, timing};
 use crate::state::guest_state::is_heard;
 use crate::state::history::History;
 use twinblk_host::config::ResourceConfig;
 use twinblk_net::request::Answers;
-use twinblk_quorum::controller::{Blocker, ForceLoss, Keeper, Order, Why};
+use twinblk_quorum::controller::{Blocker, Command, ForceLoss, Keeper, Why};
 
 /// Waited in addition to the longest lease: by then a silent voter counts as absent, and a replica that may have more
 /// data had time to appear.
@@ -50,7 +50,7 @@ fn is_hopeless(why: &Why) -> bool {
 
 /// How long `primary --force` tries to do without force; `grant` is the longest lease. `None`: as long as any other
 /// order, since force cannot replace a missing disk.
-fn patience(blockers: &[Blocker], grant: Duration) -> Option<Duration> {
+fn silence_timeout(blockers: &[Blocker], grant: Duration) -> Option<Duration> {
     let no_disk = blockers.contains(&Blocker::NoReplica);
     (!no_disk).then_some(grant + SILENCE_TELLS)
 }
@@ -75,22 +75,22 @@ pub(crate) fn force_primary(
     answers: &mut dyn Answers,
 ) -> Outcome {
     let order = forced_order(local, quorum, history, yes_lose)?;
-    if order == Order::Force {
+    if order == Command::Force {
         return promote(local, quorum, order, true, timeout, answers);
     }
     // A node that has just died still seems alive, and then there may be no majority. The order would wait in
     // vain, so it waits only until that is clear, and then says what force would lose.
     let grant = timing(local.daemon.config().quorum.timing).grant;
-    let patience = match quorum.ask(Question::Why(local.id())) {
-        Some(Answer::Why(Some(why))) if why.view.is_some() => patience(
+    let time_limit = match quorum.ask(Question::Why(local.id())) {
+        Some(Answer::Why(Some(why))) if why.view.is_some() => silence_timeout(
             &why.order_blockers,
             grant.max(why.grant.remaining.unwrap_or_default()),
         ),
         _ => None,
     };
-    let timeout = match (timeout, patience) {
-        (Some(wanted), Some(patience)) => Some(wanted.min(patience)),
-        (wanted, patience) => wanted.or(patience),
+    let timeout = match (timeout, time_limit) {
+        (Some(wanted), Some(time_limit)) => Some(wanted.min(time_limit)),
+        (wanted, time_limit) => wanted.or(time_limit),
     };
     promote(local, quorum, order, true, timeout, answers).map_err(|refusal| {
         match quorum.ask(Question::Why(local.id())) {
@@ -107,13 +107,13 @@ fn without_own_command(refusal: ErrorReport, resource: &str) -> ErrorReport {
     refusal.without_step(&format!("primary {resource} --force"))
 }
 
-/// The controller's order for `primary --force`. It is [`Order::Force`] only if the loss was confirmed.
+/// The controller's order for `primary --force`. It is [`Command::Force`] only if the loss was confirmed.
 pub(crate) fn forced_order(
     local: Local<'_>,
     quorum: &QuorumHandle,
     history: &History,
     yes_lose: Option<&str>,
-) -> Result<Order, ErrorReport> {
+) -> Result<Command, ErrorReport> {
     check_running(local)?;
     if local.read(ResourceBoard::is_left_over) {
         let (name, node) = (local.name(), local.node_name());
@@ -128,12 +128,12 @@ pub(crate) fn forced_order(
     };
     // Whether the order can do without force is decided by the controller.
     if is_confirmed(local.name(), why.view.map(|view| view.number), yes_lose) {
-        return Ok(Order::Force);
+        return Ok(Command::Force);
     }
     if !is_needed(&why) || is_hopeless(&why) {
         // A peer that serves makes the order fail without force, too. Force is never used without the
         // confirmation.
-        return Ok(Order::Primary);
+        return Ok(Command::Primary);
     }
     Err(would_lose(local, history, &why))
 }
@@ -279,8 +279,11 @@ mod tests {
     fn a_price_is_told_once_silence_counts() {
         let grant = Duration::from_secs(14);
         let silent = Blocker::NoQuorum { seen: 1 };
-        assert_eq!(patience(&[silent], grant), Some(grant + SILENCE_TELLS));
-        assert_eq!(patience(&[Blocker::NoReplica, silent], grant), None);
+        assert_eq!(
+            silence_timeout(&[silent], grant),
+            Some(grant + SILENCE_TELLS)
+        );
+        assert_eq!(silence_timeout(&[Blocker::NoReplica, silent], grant), None);
     }
 
     #[test]

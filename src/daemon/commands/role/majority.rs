@@ -8,7 +8,7 @@ use crate::report::errors;
 use crate::state::board::BoardState;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
-use twinblk_quorum::controller::{Blocker, Order, OrderRefusal};
+use twinblk_quorum::controller::{Blocker, Command, OrderRefusal};
 
 /// Number of reachable voters that have a vote: the same count by which the controller decides the order.
 pub(crate) fn votes_seen(board: &BoardState, resource: &ResourceConfig) -> usize {
@@ -18,7 +18,7 @@ pub(crate) fn votes_seen(board: &BoardState, resource: &ResourceConfig) -> usize
 
 /// Refuses an order that would be refused anyway after its guest was stopped: without a majority nobody can
 /// record that this node no longer serves. Waits a little, since a lost arbitrator is asked only once a second.
-pub(crate) fn check_majority(local: Local<'_>, order: Order) -> Result<(), ErrorReport> {
+pub(crate) fn check_majority(local: Local<'_>, order: Command) -> Result<(), ErrorReport> {
     if local.resource.guest.is_none() {
         return Ok(());
     }

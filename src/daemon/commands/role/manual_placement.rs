@@ -22,7 +22,7 @@ use twinblk_host::config::{ResourceConfig, service_of};
 use twinblk_host::wait::Timeout;
 use twinblk_net::request::Asker;
 use twinblk_policy::guests::Trial;
-use twinblk_quorum::controller::placement::Wish;
+use twinblk_quorum::controller::placement::PlacementPolicy;
 use twinblk_quorum::controller::placement::reach::{Seen, lost};
 
 /// Records the choice of an order by hand against the preference, before it is carried out: it holds from now
@@ -78,19 +78,19 @@ pub(crate) fn end_choice(
     outcome: &mut Outcome,
 ) {
     let name = &choice.resource;
-    let patience = match outcome {
+    let time_limit = match outcome {
         Ok(_) => Timeout::Thread.get(),
         Err(_) => timeout
             .unwrap_or_default()
             .max(Timeout::Cluster.get())
             .saturating_add(Timeout::Thread.get()),
     };
-    placement_file.end(name, clock::now().plus(patience));
+    placement_file.end(name, clock::now().plus(time_limit));
     let Some(resource) = daemon.resources().named(name) else {
         return;
     };
-    let wish = wish_of(daemon, &resource);
-    let goes_back = wish.failback != Failback::Never && !wish.manual;
+    let policy = placement_policy(daemon, &resource);
+    let goes_back = policy.failback != Failback::Never && !policy.manual;
     if let Ok(Reply::Done { message, changed }) = outcome
         && (*changed || choice.is_new)
         && goes_back
@@ -152,8 +152,8 @@ pub(crate) fn end_choice_by_up(
     }
 }
 
-pub(crate) fn wish_of(daemon: &Daemon, resource: &ResourceConfig) -> Wish {
-    Wish {
+pub(crate) fn placement_policy(daemon: &Daemon, resource: &ResourceConfig) -> PlacementPolicy {
+    PlacementPolicy {
         prefer: resource.prefer,
         failback: resource.failback,
         hold_down: resource.hold_down,
@@ -192,7 +192,7 @@ pub(crate) fn place_of(
         migration_blocker: blockers.first().map(|it| it.what.as_str()),
         went: &went,
         is_verify_lost: is_result_lost(&local.daemon.board, local.id()),
-        failback: &placement::wish_text(&wish_of(local.daemon, local.resource)),
+        failback: &placement::policy_text(&placement_policy(local.daemon, local.resource)),
         shown,
         now: clock::now(),
         unix_seconds: clock::unix_millis() / 1000,

@@ -38,14 +38,11 @@ use crate::commands::resource::up_down::held_by;
 use crate::commands::role::destination::Destination;
 use crate::commands::volume::map::check_not_mapped;
 use crate::commands::{Outcome, done};
-use crate::operations::claims::Claims;
-use crate::operations::guest_pause::forwarded::ForwardedPause;
-use crate::operations::undo::wait_until_thawed;
 use crate::peer::relay::PeerClient;
 use crate::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::report::errors;
 use crate::report::errors::guest_fault;
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
 use crate::state::board::{Board, BoardState};
 use crate::state::daemon::{Daemon, timing};
 use crate::state::guest_moves::GuestMoves;
@@ -54,12 +51,15 @@ use crate::state::placement::PlacementFile;
 use crate::state::replicas;
 use crate::state::shards::Shards;
 use crate::state::workload_handle::WorkloadRequest;
+use crate::tasks::claims::Claims;
+use crate::tasks::guest_pause::forwarded::ForwardedPause;
+use crate::tasks::undo::wait_until_thawed;
 use twinblk_host::config::{GuestConfig, ResourceConfig, Workloads, service_of};
 use twinblk_host::wait::Timeout;
 use twinblk_net::request::Asker;
 use twinblk_policy::guests::Stop;
 use twinblk_policy::reception::{Load, Reason};
-use twinblk_quorum::controller::{Blocker, Done, Input, Order, OrderRefusal, PeerClaim};
+use twinblk_quorum::controller::{Blocker, Command, Done, Input, OrderRefusal, PeerClaim};
 
 /// Divisor of the order's timeout: at least half of it is for the time until the Primary steps down. What follows
 /// is bounded by the deadlines of the cluster.
@@ -101,8 +101,8 @@ impl Mover {
     }
 
     /// See [`notice_start`]. A command calls this before it chooses how to stop the guest.
-    pub(crate) fn notice_start(&self, resource: &ResourceConfig, voice: &mut Voice<'_>) {
-        notice_start(self.power(), resource, voice);
+    pub(crate) fn notice_start(&self, resource: &ResourceConfig, progress: &mut Progress<'_>) {
+        notice_start(self.power(), resource, progress);
     }
 
     pub(crate) fn power(&self) -> Power<'_> {
@@ -119,7 +119,7 @@ impl Mover {
         resource: &ResourceConfig,
         to: &str,
         timeout: Option<Duration>,
-        voice: &mut Voice<'_>,
+        progress: &mut Progress<'_>,
     ) -> Outcome {
         let (local, name) = (self.local(resource), &resource.name);
         check_not_stopped(&self.daemon.board, || {
@@ -134,7 +134,8 @@ impl Mover {
         }
         let awaited = await_guest(&self.daemon, &self.moves, stop, resource);
         let watch = KillWatch::begin(&self.daemon.board, resource);
-        let mut outcome = self.move_volume(Reason::Move, stop, resource, timeout, voice, || Ok(()));
+        let mut outcome =
+            self.move_volume(Reason::Move, stop, resource, timeout, progress, || Ok(()));
         let kill = watch.kill();
         if let (Ok(Reply::Done { changed: true, .. }), Some(guest)) = (&outcome, &resource.guest) {
             let all = self.daemon.resources().all();
@@ -146,7 +147,7 @@ impl Mover {
             && *changed
         {
             let domain = awaited.domain().to_owned();
-            let mut absent = see_guests_start(self, vec![awaited], voice);
+            let mut absent = see_guests_start(self, vec![awaited], progress);
             if let Some(astray) = absent.astray.pop() {
                 return name_kill(Err(astray.report), resource, kill);
             }
@@ -166,14 +167,14 @@ impl Mover {
         stop: Stop,
         resource: &ResourceConfig,
         timeout: Option<Duration>,
-        voice: &mut Voice<'_>,
+        progress: &mut Progress<'_>,
         still: impl FnOnce() -> Result<(), ErrorReport>,
     ) -> Outcome {
         let local = self.local(resource);
         let clients = clients_left_behind(local);
         let guest = guest_left_off(local, stop);
         let to = self.daemon.peer_name();
-        let mut outcome = self.move_stopping(reason, stop, resource, timeout, voice, still);
+        let mut outcome = self.move_stopping(reason, stop, resource, timeout, progress, still);
         if let Ok(Reply::Done { changed, message }) = &mut outcome
             && *changed
         {
@@ -206,7 +207,7 @@ impl Mover {
         stop: Stop,
         resource: &'a ResourceConfig,
         timeout: Option<Duration>,
-        voice: &mut Voice<'_>,
+        progress: &mut Progress<'_>,
     ) -> Result<Prepared<'a>, ErrorReport> {
         let (daemon, board, peers) = (&*self.daemon, &self.daemon.board, &*self.peers);
         let local = self.local(resource);
@@ -224,9 +225,9 @@ impl Mover {
         let mut destination = Destination::new(self, reason, resource);
         // Before the waits, so that a drain of the peer during them is noticed.
         destination.check(Load::Volume)?;
-        let passing = pass_after_snapshot(local, &self.claims, voice)?;
+        let passing = pass_after_snapshot(local, &self.claims, progress)?;
         wait_until_thawed(daemon, name)?;
-        await_old_process(local, peers, voice);
+        await_old_process(local, peers, progress);
         let timeout = timeout.unwrap_or(Timeout::Commit.get());
         check_movable(local, &self.quorum, timeout)?;
         let (runs, was_off) = board.read(|board| {
@@ -252,8 +253,8 @@ impl Mover {
         let is_newer_there = self.placement_file.newer_there().place(name).is_some()
             && local.guest_shown().is_none_or(|it| !it.here);
         let transfer = Transfer::of(daemon, peers, resource).filter(|_| !is_newer_there);
-        destination.confirm(load, voice, |voice| {
-            send_state(transfer.as_ref(), stop, voice)
+        destination.confirm(load, progress, |progress| {
+            send_state(transfer.as_ref(), stop, progress)
         })?;
         Ok(Prepared {
             destination,
@@ -273,10 +274,10 @@ impl Mover {
         stop: Stop,
         resource: &ResourceConfig,
         timeout: Option<Duration>,
-        voice: &mut Voice<'_>,
+        progress: &mut Progress<'_>,
         still: impl FnOnce() -> Result<(), ErrorReport>,
     ) -> Outcome {
-        let mut prepared = self.prepare(reason, stop, resource, timeout, voice)?;
+        let mut prepared = self.prepare(reason, stop, resource, timeout, progress)?;
         let (local, name, timeout) = (self.local(resource), &resource.name, prepared.timeout);
         // Stopping the guest may take a minute, and the peer may be drained meanwhile.
         let still = || {
@@ -287,14 +288,14 @@ impl Mover {
         };
         let refused = || format!("{name} was not moved to {}", self.daemon.peer_name());
         let mut forwarded = ForwardedPause::new(&self.daemon);
-        forwarded.on_peer(&self.peers, Some(name), &refused(), voice)?;
+        forwarded.on_peer(&self.peers, Some(name), &refused(), progress)?;
         // The guest may have powered off during these checks. It then moves without a migration, but is never killed.
         let stop = match stop {
-            Stop::Migrates => migrate_or(local, Stop::Wished),
+            Stop::Migrates => migrate_or(local, Stop::Graceful),
             stop => stop,
         };
         if stop == Stop::Migrates {
-            return migrate(self, resource, timeout, voice, still);
+            return migrate(self, resource, timeout, progress, still);
         }
         // Somebody may have started it during the checks.
         let request = match prepared.was_off {
@@ -302,11 +303,11 @@ impl Mover {
             false => stop,
         };
         // Dropped at the end of this function: if the order failed, the guest then starts again.
-        let _stopped = stop_guest(local, request, voice)?;
+        let _stopped = stop_guest(local, request, progress)?;
         // Again, for what the guest wrote while it shut down. A migration carries that itself.
-        send_state(prepared.transfer.as_ref(), stop, voice)?;
+        send_state(prepared.transfer.as_ref(), stop, progress)?;
         still()?;
-        let handed = hand_over(self, local, timeout, voice)?;
+        let handed = hand_over(self, local, timeout, progress)?;
         see_successor_serve(local, &handed)
     }
 }
@@ -314,9 +315,9 @@ impl Mover {
 fn send_state(
     transfer: Option<&Transfer<'_>>,
     stop: Stop,
-    voice: &mut Voice<'_>,
+    progress: &mut Progress<'_>,
 ) -> Result<(), ErrorReport> {
-    transfer.map_or(Ok(()), |transfer| transfer.before_move(stop, voice))
+    transfer.map_or(Ok(()), |transfer| transfer.before_move(stop, progress))
 }
 
 /// Turns a move of a held resource into `primary` on the node it goes to: an operator demoted the Primary, so
@@ -437,8 +438,8 @@ fn check_movable(
     }
     // A peer that the view leaves out only for a moment is waited for while the guest still runs.
     quorum.tell(Input::PeerNeeded(local.id()));
-    let patience = (Timeout::Peer + Timeout::Peer).min(timeout / LEAVE_SHARE);
-    local.daemon.wait(patience, |board| {
+    let time_limit = (Timeout::Peer + Timeout::Peer).min(timeout / LEAVE_SHARE);
+    local.daemon.wait(time_limit, |board| {
         let controller = board.controller_state(local.id());
         let blocker = controller.and_then(|it| it.move_blocker);
         let returns = matches!(blocker, Some(Blocker::PeerNotInSync { returns: true, .. }));
@@ -458,7 +459,11 @@ fn check_movable(
         blockers: why.move_blockers,
         waited: Duration::ZERO,
     };
-    Err(errors::refusal_report(&refusal, Order::Move, local.names()))
+    Err(errors::refusal_report(
+        &refusal,
+        Command::Move,
+        local.names(),
+    ))
 }
 
 /// Refuses to move a guest if the other host lacks data that it wrote last.
@@ -535,7 +540,7 @@ pub(crate) fn hand_over(
     mover: &Mover,
     local: Local<'_>,
     timeout: Duration,
-    voice: &mut Voice<'_>,
+    progress: &mut Progress<'_>,
 ) -> Result<HandedOver, ErrorReport> {
     let (name, to) = (local.name(), local.peer_name());
     let (differs, ran) = local.daemon.read(|board| {
@@ -548,15 +553,15 @@ pub(crate) fn hand_over(
     let before = timeout.saturating_sub(after).max(timeout / LEAVE_SHARE);
     let mut order = mover
         .quorum
-        .begin_order(local.resource, Order::Move, before);
+        .begin_order(local.resource, Command::Move, before);
     order.prolong(after);
     // The wait is bounded, and goes on even if the client is gone: the order is still being carried out, and
     // until it ends the guest must stay stopped.
     let outcome = mover.quorum.end_order(order, || {
-        voice.remind(|| format!("{name}: waiting until {to} serves it"));
+        progress.remind(|| format!("{name}: waiting until {to} serves it"));
         true
     });
-    let ended = order_result(local, Order::Move, timeout, outcome)?;
+    let ended = order_result(local, Command::Move, timeout, outcome)?;
     mover.moves.note_left(local.resource, ran);
     Ok(HandedOver { ended, differs })
 }

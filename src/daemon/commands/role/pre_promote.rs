@@ -7,22 +7,22 @@
 use std::sync::Arc;
 
 use replicator::types::ResourceId;
-use twinblk_api::{Code, ErrorReport, Status, Verb};
+use twinblk_api::{Code, Status, Verb};
 
 use crate::commands::local::Local;
 use crate::commands::query::status::Reporter;
 use crate::commands::{Outcome, done};
 use crate::hooks::ask::{Said, Subject, ask_hook};
-use crate::operations::report::is_scratch;
 use crate::peer::relay::PeerClient;
 use crate::quorum::handle::QuorumHandle;
 use crate::report::decisions::note_hook;
 use crate::report::errors::names_of;
-use crate::report::progress::Voice;
-use crate::state::board::{Board, BoardState, Publisher, subject};
+use crate::report::progress::Progress;
+use crate::state::board::{BoardState, Publisher, subject};
 use crate::state::daemon::Daemon;
 use crate::state::history::History;
 use crate::state::hook_state::PRE_PROMOTE;
+use crate::tasks::report::is_scratch;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::rpc::RpcError;
 use twinblk_host::{rpc, wait};
@@ -194,7 +194,7 @@ impl PrePromoteRunner {
 pub(super) fn ask_peer_hook(
     local: Local<'_>,
     peers: &PeerClient,
-    voice: &mut Voice<'_>,
+    progress: &mut Progress<'_>,
 ) -> Result<(), RpcError> {
     // Sites without the hook send no message for this.
     let may_ask = |board: &BoardState| board.hooks.may_ask();
@@ -202,7 +202,7 @@ pub(super) fn ask_peer_hook(
         return Ok(());
     }
     let (name, to) = (local.name(), local.peer_name());
-    voice.tell(format!("{name}: asking the hook {NAME} on {to}"));
+    progress.tell(format!("{name}: asking the hook {NAME} on {to}"));
     let verb = Verb::PrePromote {
         resource: name.to_owned(),
     };
@@ -212,7 +212,7 @@ pub(super) fn ask_peer_hook(
         Err(error) => ("has not said whether its hook agrees", Err(error)),
     };
     // The client counts the time for the next step from the newest line.
-    voice.tell(format!("{name}: {to} {result}"));
+    progress.tell(format!("{name}: {to} {result}"));
     answer
 }
 

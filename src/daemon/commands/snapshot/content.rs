@@ -18,50 +18,53 @@ use twinblk_host::image::{RawImage, digest};
 use twinblk_host::lvm::Volume;
 use twinblk_host::wait::Timeout;
 
-pub(crate) fn answer(it: Subject<'_>, query: ContentQuery) -> Result<ContentReport, ErrorReport> {
+pub(crate) fn answer(
+    context: Subject<'_>,
+    query: ContentQuery,
+) -> Result<ContentReport, ErrorReport> {
     let mut report = ContentReport::default();
     match query {
         ContentQuery::Extents { snapshot, volume } => {
-            report.extents = open(it, snapshot, volume)?.extents()
+            report.extents = open(context, snapshot, volume)?.extents()
         }
         ContentQuery::Digests {
             snapshot,
             volume,
             offsets,
         } => {
-            let mut image = open(it, snapshot, volume)?;
+            let mut image = open(context, snapshot, volume)?;
             let offsets = offsets.into_iter().take(ContentQuery::DIGESTS_MAX);
             report.digests = offsets
                 .map(|at| image.read_chunk(at).ok().map(digest))
                 .collect();
         }
         ContentQuery::ServedDigests { volume, offsets } => {
-            report = served_digests(it, volume, offsets)?
+            report = served_digests(context, volume, offsets)?
         }
         ContentQuery::RecordCheck {
             snapshot,
             id,
             digests,
-        } => record_check(it, &snapshot, &id, digests)?,
+        } => record_check(context, &snapshot, &id, digests)?,
         ContentQuery::GrowSnapshot {
             snapshot,
             volume,
             bytes,
-        } => report = grow_snapshot(it, &snapshot, volume, bytes)?,
-        ContentQuery::Omissions => report.omissions = omissions::find(it)?,
+        } => report = grow_snapshot(context, &snapshot, volume, bytes)?,
+        ContentQuery::Omissions => report.omissions = omissions::find(context)?,
         ContentQuery::Space { volume } => {
-            let (path, size) = attached_disk(it, volume)?;
+            let (path, size) = attached_disk(context, volume)?;
             report.space = space(&path, size)?;
         }
         ContentQuery::Generations(Some(theirs)) => {
-            report.generations = generations::merge(it, &theirs)?
+            report.generations = generations::merge(context, &theirs)?
         }
-        ContentQuery::Generations(None) => report.generations = generations::current(it)?,
-        ContentQuery::CheckUnused => reserve::check_unused(it)?,
+        ContentQuery::Generations(None) => report.generations = generations::current(context)?,
+        ContentQuery::CheckUnused => reserve::check_unused(context)?,
         ContentQuery::UnixMillis => report.unix_millis = clock::unix_millis(),
-        ContentQuery::SnapshotNumber => report.snapshot_number = it.records().last_number()?,
+        ContentQuery::SnapshotNumber => report.snapshot_number = context.records().last_number()?,
         ContentQuery::Identity => {
-            let view = it.local().view();
+            let view = context.local().view();
             report.identity = view
                 .filter(|view| !view.is_end())
                 .map(|view| ResourceIdentity::from(&view));
@@ -150,11 +153,15 @@ fn recorded(
     })
 }
 
-fn open(it: Subject<'_>, snapshot: Option<String>, volume: u16) -> Result<RawImage, ErrorReport> {
+fn open(
+    context: Subject<'_>,
+    snapshot: Option<String>,
+    volume: u16,
+) -> Result<RawImage, ErrorReport> {
     let found = match snapshot {
         Some(name) => {
-            check_name(it, &name)?;
-            let copy = it
+            check_name(context, &name)?;
+            let copy = context
                 .records()
                 .snapshot(&name)?
                 .filter(|it| it.state.is_usable());
@@ -165,17 +172,19 @@ fn open(it: Subject<'_>, snapshot: Option<String>, volume: u16) -> Result<RawIma
             own.map(|it| (PathBuf::from(it.path), it.size_bytes))
         }
         None => {
-            let is_current = it.daemon.board.engine(it.resource, |it| {
+            let is_current = context.daemon.board.engine(context.resource, |it| {
                 it.disk == DiskState::UpToDate && !is_target(it)
             });
-            is_current.then(|| attached_disk(it, volume)).transpose()?
+            is_current
+                .then(|| attached_disk(context, volume))
+                .transpose()?
         }
     };
     let (path, size) = found.ok_or_else(|| {
         let what = format!(
             "{} cannot read {}/{volume}",
-            it.daemon.name(),
-            it.resource.name
+            context.daemon.name(),
+            context.resource.name
         );
         Code::NotUpToDate.error(what, "its copy is missing or incomplete")
     })?;
@@ -183,18 +192,27 @@ fn open(it: Subject<'_>, snapshot: Option<String>, volume: u16) -> Result<RawIma
 }
 
 /// Path and size of a volume. Refuses unless the path still leads to the disk that the shard has open.
-pub(super) fn attached_disk(it: Subject<'_>, volume: u16) -> Result<(PathBuf, u64), ErrorReport> {
-    let (name, node) = (&it.resource.name, it.daemon.name());
-    let place = it.resource.volumes.iter().position(|it| it.id.0 == volume);
-    let Some((place, (_, size))) = place.zip(it.sizes().into_iter().find(|it| it.0 == volume))
+pub(super) fn attached_disk(
+    context: Subject<'_>,
+    volume: u16,
+) -> Result<(PathBuf, u64), ErrorReport> {
+    let (name, node) = (&context.resource.name, context.daemon.name());
+    let place = context
+        .resource
+        .volumes
+        .iter()
+        .position(|it| it.id.0 == volume);
+    let Some((place, (_, size))) = place.zip(context.sizes().into_iter().find(|it| it.0 == volume))
     else {
         let what = format!("{name} has no volume {volume} on {node}");
         return Err(Code::NoSuchPart.error(what, "the files of the nodes differ"));
     };
-    let path = &it.resource.volumes[place].replica(it.daemon.node()).disk;
-    let open = it.daemon.read(|board| {
+    let path = &context.resource.volumes[place]
+        .replica(context.daemon.node())
+        .disk;
+    let open = context.daemon.read(|board| {
         board
-            .shard_state(it.resource.id())?
+            .shard_state(context.resource.id())?
             .devices
             .as_ref()?
             .disks

@@ -23,10 +23,10 @@ use crate::commands::guest::settle::settle;
 use crate::commands::guest::stop::has_guest;
 use crate::commands::resource::suspend_io::{pass, resume_io, suspend_io, withdraw_suspension};
 use crate::commands::{Outcome, done};
-use crate::operations;
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
 use crate::state::passage::Way;
 use crate::state::replicas::{differs, is_result_lost};
+use crate::tasks;
 use crate::workloads::hypervisor::guest_state::GuestState;
 use twinblk_host::config::vhost_path;
 use twinblk_host::wait::{Timeout, fixed};
@@ -35,38 +35,38 @@ use twinblk_policy::guests::condition::Action;
 
 /// `timeout`: for each step that the guest waits for.
 pub(super) fn create(
-    it: Subject<'_>,
+    context: Subject<'_>,
     new: &NewSnapshot,
     timeout: Option<Duration>,
     answers: &mut dyn Answers,
 ) -> Outcome {
-    let voice = &mut Voice::new(answers);
-    probe(it.local(), voice);
-    settle(it.local(), Action::Snapshot, voice)?;
-    if !it.snapshots.begin_taking(it.resource.id()) {
+    let progress = &mut Progress::new(answers);
+    probe(context.local(), progress);
+    settle(context.local(), Action::Snapshot, progress)?;
+    if !context.snapshots.begin_taking(context.resource.id()) {
         let why = "another one is being taken";
-        return Err(refusal(it, Code::OrderUnderWay, why));
+        return Err(refusal(context, Code::OrderUnderWay, why));
     }
     let mut creation = Creation {
-        it,
+        context,
         new,
         timeout: timeout.unwrap_or(fixed::WRITES_HELD),
         freeze_timeout: timeout.unwrap_or(Timeout::Storage.get()),
         prepared: Vec::new(),
     };
-    let outcome = next_id(it).and_then(|id| {
-        let created = creation.run(&id, voice);
+    let outcome = next_id(context).and_then(|id| {
+        let created = creation.run(&id, progress);
         created.inspect_err(|_| creation.undo(&id))
     });
-    it.snapshots.end_taking(it.resource.id());
+    context.snapshots.end_taking(context.resource.id());
     outcome
 }
 
 /// The id of a snapshot that comes after all others. The peer may have some that this host lacks.
-fn next_id(it: Subject<'_>) -> Result<String, ErrorReport> {
-    let ask = || it.query_peer(ContentQuery::SnapshotNumber).ok();
-    let theirs = it.is_connected().then(ask).flatten();
-    let last = it
+fn next_id(context: Subject<'_>) -> Result<String, ErrorReport> {
+    let ask = || context.query_peer(ContentQuery::SnapshotNumber).ok();
+    let theirs = context.is_connected().then(ask).flatten();
+    let last = context
         .records()
         .last_number()?
         .max(theirs.map_or(0, |it| it.snapshot_number));
@@ -76,7 +76,7 @@ fn next_id(it: Subject<'_>) -> Result<String, ErrorReport> {
 }
 
 struct Creation<'a> {
-    it: Subject<'a>,
+    context: Subject<'a>,
     new: &'a NewSnapshot,
     timeout: Duration,
     freeze_timeout: Duration,
@@ -85,8 +85,8 @@ struct Creation<'a> {
 }
 
 impl Creation<'_> {
-    fn run(&mut self, id: &str, voice: &mut Voice<'_>) -> Outcome {
-        let it = self.it;
+    fn run(&mut self, id: &str, progress: &mut Progress<'_>) -> Outcome {
+        let it = self.context;
         let before = self.check()?;
         let volumes = it.sizes().into_iter();
         let volumes = volumes.map(|(volume, size_bytes)| SnapshotVolume {
@@ -106,7 +106,7 @@ impl Creation<'_> {
         };
         let last_removal = generations::current(it)?.newest();
         self.prepare(&info, &before)?;
-        info.has_guest_state = self.keep_guest_state(&before, voice);
+        info.has_guest_state = self.keep_guest_state(&before, progress);
 
         // A guest must not be migrated while it is frozen.
         let passing = pass(it.claims, it.resource, Way::Suspending, false)
@@ -115,7 +115,7 @@ impl Creation<'_> {
         info.unix_millis = clock::unix_millis().max(last_removal);
         let take = || self.take(&info, &before);
         let consistency = match self.new.freeze {
-            true => freeze::while_frozen(it, self.freeze_timeout, voice, take)?,
+            true => freeze::while_frozen(it, self.freeze_timeout, progress, take)?,
             false => take().map(|()| Consistency::Crash)?,
         };
         let pause = clock::now().since(began).as_millis();
@@ -130,7 +130,7 @@ impl Creation<'_> {
 
     /// The state of the engine, if it allows a snapshot.
     fn check(&self) -> Result<Snapshot, ErrorReport> {
-        let (it, name) = (self.it, &self.it.resource.name);
+        let (it, name) = (self.context, &self.context.resource.name);
         let engine = it.local().snapshot().filter(|it| it.role == Role::Primary);
         let Some(engine) = engine else {
             let why = format!("{} is not Primary", it.daemon.name());
@@ -138,7 +138,7 @@ impl Creation<'_> {
             return Err(refusal(it, Code::NoPrimary, why).next(next));
         };
         it.check_no_overlay(format!("no snapshot of {name} is taken"))?;
-        if operations::incomplete(&it.daemon.board, name).is_some() {
+        if tasks::incomplete(&it.daemon.board, name).is_some() {
             let why = "its content is being replaced";
             return Err(
                 refusal(it, Code::SnapshotFailed, why).next(format!("twinadm status {name}"))
@@ -151,7 +151,7 @@ impl Creation<'_> {
     }
 
     fn prepare(&mut self, info: &SnapshotInfo, engine: &Snapshot) -> Result<(), ErrorReport> {
-        let (it, hosts) = (self.it, &self.new.hosts);
+        let (it, hosts) = (self.context, &self.new.hosts);
         let mut left_out = None;
         // The guest reads the Primary's replica, as long as that is up to date.
         let is_peer_suspect = up_to_date(engine)[0]
@@ -190,8 +190,8 @@ impl Creation<'_> {
     }
 
     /// Reads the guest's state for the hosts to fetch. Returns whether there is one.
-    fn keep_guest_state(&self, engine: &Snapshot, voice: &mut Voice<'_>) -> bool {
-        let it = self.it;
+    fn keep_guest_state(&self, engine: &Snapshot, progress: &mut Progress<'_>) -> bool {
+        let it = self.context;
         let Some(guest) = it.domain() else {
             return false;
         };
@@ -200,7 +200,7 @@ impl Creation<'_> {
             guest.domain
         );
         if it.resource.forward && !it.daemon.read(|board| has_guest(board, it.resource.id())) {
-            voice.tell(format!(
+            progress.tell(format!(
                 "{lacks}: it does not run on the Primary, so those may be outdated"
             ));
             return false;
@@ -209,7 +209,7 @@ impl Creation<'_> {
         let parts = match local.settle().and_then(|()| local.capture()) {
             Ok(parts) => parts,
             Err(error) => {
-                voice.tell(format!("{lacks}: {error}"));
+                progress.tell(format!("{lacks}: {error}"));
                 return false;
             }
         };
@@ -232,7 +232,7 @@ impl Creation<'_> {
 
     /// Takes the copies while writes are suspended. Succeeds only if they were suspended all the time.
     fn take(&self, info: &SnapshotInfo, before: &Snapshot) -> Result<(), ErrorReport> {
-        let (it, timeout) = (self.it, Some(self.timeout));
+        let (it, timeout) = (self.context, Some(self.timeout));
         // `suspend_io` takes this command's `Passing` for another one that still waits, and withdraws nothing itself.
         let suspended =
             suspend_io(it.local(), it.claims, it.shards, timeout).map_err(|report| {
@@ -244,7 +244,7 @@ impl Creation<'_> {
             return Err(suspended_by_other(it));
         }
         let settled = it.local().snapshot();
-        let (step, patience) = (
+        let (step, time_limit) = (
             SnapshotStep::Take(info.clone(), self.new.room),
             self.timeout,
         );
@@ -252,7 +252,7 @@ impl Creation<'_> {
             let start = |node: &NodeId| {
                 let (node, step) = (*node, step.clone());
                 thread::Builder::new()
-                    .spawn_scoped(scope, move || it.ask(node, step, Some(patience)))
+                    .spawn_scoped(scope, move || it.ask(node, step, Some(time_limit)))
             };
             let threads: Vec<_> = self.prepared.iter().map(start).collect();
             threads.into_iter().try_for_each(|thread| {
@@ -283,38 +283,41 @@ impl Creation<'_> {
         for node in &self.prepared {
             let (name, id) = (self.new.name.clone(), Some(id.to_owned()));
             let step = SnapshotStep::Remove { name, id };
-            self.it.ask(*node, step, Some(self.timeout)).ok();
+            self.context.ask(*node, step, Some(self.timeout)).ok();
         }
     }
 }
 
-fn replicas_differ(it: Subject<'_>) -> ErrorReport {
-    let (name, node) = (&it.resource.name, it.daemon.name());
-    if is_result_lost(&it.daemon.board, it.resource.id()) {
+fn replicas_differ(context: Subject<'_>) -> ErrorReport {
+    let (name, node) = (&context.resource.name, context.daemon.name());
+    if is_result_lost(&context.daemon.board, context.resource.id()) {
         let why = "the record of verifies is lost, so the replicas may differ".to_owned();
         let next = format!("twinadm verify {name} --wait");
-        return refusal(it, Code::ReplicasDiffer, why).next(next);
+        return refusal(context, Code::ReplicasDiffer, why).next(next);
     }
     let why = format!(
         "a verify has found that the replica of {} is not what the guest reads",
-        it.daemon.peer_name()
+        context.daemon.peer_name()
     );
-    refusal(it, Code::ReplicasDiffer, why)
+    refusal(context, Code::ReplicasDiffer, why)
         .next(format!("if the copy of {node} is the good one: twinadm verify {name} --repair --keep {node} --wait"))
         .next(format!("a backup can be taken on {node} meanwhile"))
 }
 
-fn suspended_by_other(it: Subject<'_>) -> ErrorReport {
-    let next = format!("twinadm resume-io {}, then try again", it.resource.name);
+fn suspended_by_other(context: Subject<'_>) -> ErrorReport {
+    let next = format!(
+        "twinadm resume-io {}, then try again",
+        context.resource.name
+    );
     refusal(
-        it,
+        context,
         Code::IoSuspended,
         "its writes are suspended (suspend-io)",
     )
     .next(next)
 }
 
-fn refusal(it: Subject<'_>, id: Code, why: impl Into<String>) -> ErrorReport {
-    let what = format!("no snapshot of {} is taken", it.resource.name);
+fn refusal(context: Subject<'_>, id: Code, why: impl Into<String>) -> ErrorReport {
+    let what = format!("no snapshot of {} is taken", context.resource.name);
     id.error(what, why)
 }

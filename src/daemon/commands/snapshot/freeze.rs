@@ -7,22 +7,24 @@ use twinblk_api::{Code, Consistency, ErrorCause, ErrorReport, Undo, UndoAction};
 
 use super::Subject;
 use crate::commands::guest::stop::has_guest;
-use crate::operations;
 use crate::report::errors::guest_fault;
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
+use crate::tasks;
 use twinblk_host::libvirt::{FreezeError, LibvirtError};
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::condition::Action;
 
 /// Runs `take` while the guest's filesystems are frozen, if a guest with an agent runs here.
 pub(super) fn while_frozen(
-    it: Subject<'_>,
+    context: Subject<'_>,
     timeout: Duration,
-    voice: &mut Voice<'_>,
+    progress: &mut Progress<'_>,
     take: impl FnOnce() -> Result<(), ErrorReport>,
 ) -> Result<Consistency, ErrorReport> {
-    let is_here = it.daemon.read(|board| has_guest(board, it.resource.id()));
-    let Some(domain) = it.domain().filter(|_| is_here).map(|it| &it.domain) else {
+    let is_here = context
+        .daemon
+        .read(|board| has_guest(board, context.resource.id()));
+    let Some(domain) = context.domain().filter(|_| is_here).map(|it| &it.domain) else {
         return take().map(|()| Consistency::Crash);
     };
     let refusal = |why: String| {
@@ -34,13 +36,14 @@ pub(super) fn while_frozen(
             .caused_by(ErrorCause::NotFrozen)
             .next(next)
     };
-    let guest = it.daemon.libvirt().domain(domain);
+    let guest = context.daemon.libvirt().domain(domain);
     let has_agent = guest.can_ask_agent(Action::Snapshot);
     if !has_agent.map_err(|error| refusal(cause(&error.into())))? {
         return take().map(|()| Consistency::Crash);
     }
     let thaw = Undo::new(UndoAction::Thaw, domain);
-    let debt = operations::owe(it.daemon, &it.resource.name, thaw).map_err(|it| refusal(it.why))?;
+    let debt =
+        tasks::owe(context.daemon, &context.resource.name, thaw).map_err(|it| refusal(it.why))?;
     let taken = match guest.freeze(timeout) {
         Ok(()) => take(),
         // A thaw could spoil the snapshot of whoever has frozen it.
@@ -68,7 +71,7 @@ pub(super) fn while_frozen(
         }
         // Windows thaws itself after ten seconds, and then its agent reports an error.
         Some(error) => {
-            voice.tell(format!(
+            progress.tell(format!(
                 "the filesystems of {domain} may still be frozen: {}",
                 cause(&error.into())
             ));

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use twinblk_api::text::quoted;
 use twinblk_api::{
-    Code, ContentOrigin, ContentReport, ErrorReport, Job, Operation, OperationKind, Reply,
-    SnapshotInfo, SnapshotKind, SnapshotState, StorageOrder, StorageStep,
+    Code, ContentOrigin, ContentReport, ErrorReport, Job, Reply, SnapshotInfo, SnapshotKind,
+    SnapshotState, StorageOrder, StorageStep, TaskKind, TaskRecord,
 };
 
 use super::content::attached_disk;
 use super::records::{self, Records};
 use super::{Subject, lock, step_done};
 use crate::commands::{Outcome, done};
-use crate::operations::{store, worker};
 use crate::state::daemon::Daemon;
+use crate::tasks::{store, worker};
 use twinblk_host::config::duration_text;
 use twinblk_host::program::NO_TIMEOUT;
 use twinblk_host::wait::Timeout;
@@ -37,23 +37,26 @@ pub(crate) fn inspect(
 }
 
 /// Like [`inspect`], and has `status` report at once what is invalid.
-pub(super) fn list(it: Subject<'_>, timeout: Duration) -> Result<Vec<SnapshotInfo>, ErrorReport> {
-    let all = inspect(it.daemon, &it.resource.name, timeout)?;
+pub(super) fn list(
+    context: Subject<'_>,
+    timeout: Duration,
+) -> Result<Vec<SnapshotInfo>, ErrorReport> {
+    let all = inspect(context.daemon, &context.resource.name, timeout)?;
     if all.iter().any(|it| it.state == SnapshotState::Invalid) {
-        it.note_records_changed();
+        context.note_records_changed();
     }
     Ok(all)
 }
 
 pub(super) fn prepare(
-    it: Subject<'_>,
+    context: Subject<'_>,
     mut info: SnapshotInfo,
     room: Option<u64>,
     timeout: Duration,
 ) -> Outcome {
-    let (resource, node) = (&it.resource.name, it.daemon.name());
+    let (resource, node) = (&context.resource.name, context.daemon.name());
     let (name, id) = (info.name.clone(), info.id.clone());
-    let check_free = || match it.records().snapshot(&name)? {
+    let check_free = || match context.records().snapshot(&name)? {
         None => Ok(()),
         Some(_) => {
             let what = format!("{resource} has a snapshot {name} already");
@@ -66,99 +69,116 @@ pub(super) fn prepare(
     };
     check_free()?;
     for volume in &mut info.volumes {
-        volume.disk = attached_disk(it, volume.volume)?.0.display().to_string();
+        volume.disk = attached_disk(context, volume.volume)?
+            .0
+            .display()
+            .to_string();
     }
     info.state = SnapshotState::Incomplete;
     let step = StorageStep::Plan;
-    let planned = run(it.daemon, resource, step, vec![info], room, timeout)?;
+    let planned = run(context.daemon, resource, step, vec![info], room, timeout)?;
     let lock = records::lock();
     check_free()?;
     for info in &planned {
-        it.records().set_snapshot(info)?;
+        context.records().set_snapshot(info)?;
     }
     drop(lock);
-    it.note_records_changed();
+    context.note_records_changed();
     let mut volumes = planned.iter().flat_map(|it| &it.volumes);
     if volumes.any(|it| it.kind == SnapshotKind::Reflink) {
         let step = StorageStep::Stage;
         let staged = run(
-            it.daemon,
+            context.daemon,
             resource,
             step,
             planned,
             None,
             Timeout::Storage + Timeout::Change,
         );
-        staged.inspect_err(|_| drop(remove(it, &name, Some(&id), timeout)))?;
+        staged.inspect_err(|_| drop(remove(context, &name, Some(&id), timeout)))?;
     }
     step_done()
 }
 
 pub(super) fn take(
-    it: Subject<'_>,
+    context: Subject<'_>,
     info: &SnapshotInfo,
     room: Option<u64>,
     timeout: Duration,
 ) -> Outcome {
-    let (own, step) = (vec![prepared(it, info)?], StorageStep::Take);
-    run(it.daemon, &it.resource.name, step, own, room, timeout)?;
+    let (own, step) = (vec![prepared(context, info)?], StorageStep::Take);
+    run(
+        context.daemon,
+        &context.resource.name,
+        step,
+        own,
+        room,
+        timeout,
+    )?;
     // A disk may have been exchanged since the snapshot was prepared.
     for volume in &info.volumes {
-        attached_disk(it, volume.volume)?;
+        attached_disk(context, volume.volume)?;
     }
     step_done()
 }
 
-pub(super) fn commit(it: Subject<'_>, info: SnapshotInfo) -> Outcome {
+pub(super) fn commit(context: Subject<'_>, info: SnapshotInfo) -> Outcome {
     let mut state = None;
     if info.has_guest_state {
-        let request = rpc::snapshot_guest_state(&it.resource.name, &info.name);
-        state = match it.read(|known| known.is_taking) {
-            true => request.read(guest_state(it, &info.name, Asker::DAEMON)?)?,
-            false => it.ask_peer(request)?,
+        let request = rpc::snapshot_guest_state(&context.resource.name, &info.name);
+        state = match context.read(|known| known.is_taking) {
+            true => request.read(guest_state(context, &info.name, Asker::DAEMON)?)?,
+            false => context.ask_peer(request)?,
         };
     }
     let _lock = records::lock();
-    let volumes = prepared(it, &info)?.volumes;
-    it.records().set_guest_state(&info.name, state.as_ref())?;
-    it.records().set_snapshot(&SnapshotInfo {
+    let volumes = prepared(context, &info)?.volumes;
+    context
+        .records()
+        .set_guest_state(&info.name, state.as_ref())?;
+    context.records().set_snapshot(&SnapshotInfo {
         state: SnapshotState::Ready,
         has_guest_state: state.is_some(),
         volumes,
         ..info
     })?;
-    it.note_records_changed();
+    context.note_records_changed();
     step_done()
 }
 
 /// This host's record of a snapshot that is being taken.
-fn prepared(it: Subject<'_>, info: &SnapshotInfo) -> Result<SnapshotInfo, ErrorReport> {
-    let own = it.records().snapshot(&info.name)?;
+fn prepared(context: Subject<'_>, info: &SnapshotInfo) -> Result<SnapshotInfo, ErrorReport> {
+    let own = context.records().snapshot(&info.name)?;
     let own = own.filter(|own| own.id == info.id && own.state == SnapshotState::Incomplete);
     own.ok_or_else(|| {
         let what = format!("the snapshot {} is not taken", info.name);
-        let why = format!("it was removed on {} meanwhile", it.daemon.name());
+        let why = format!("it was removed on {} meanwhile", context.daemon.name());
         Code::SnapshotFailed.error(what, why)
     })
 }
 
-pub(super) fn remove(it: Subject<'_>, name: &str, id: Option<&str>, timeout: Duration) -> Outcome {
-    let (records, resource) = (it.records(), &it.resource.name);
-    let is_reader = |it: &Operation| {
+pub(super) fn remove(
+    context: Subject<'_>,
+    name: &str,
+    id: Option<&str>,
+    timeout: Duration,
+) -> Outcome {
+    let (records, resource) = (context.records(), &context.resource.name);
+    let is_reader = |it: &TaskRecord| {
         it.is_running()
-            && it.kind == OperationKind::Clone
+            && it.kind == TaskKind::Clone
             && it.resource == *resource
             && it.subject == name
     };
-    if store::records(&it.daemon.board).iter().any(is_reader) {
+    if store::records(&context.daemon.board).iter().any(is_reader) {
         let what = format!("the snapshot {name} is not removed");
-        return Err(Code::OperationRunning
+        return Err(Code::TaskRunning
             .error(what, "it is being cloned")
             .next("wait until that has ended: twinadm tasks"));
     }
-    let origin = lock::replacement(it).map(|it| it.origin);
+    let origin = lock::replacement(context).map(|it| it.origin);
     if matches!(origin, Some(ContentOrigin::Snapshot { name: needed }) if needed == name)
-        && inspect(it.daemon, resource, timeout)?
+        && inspect(context.daemon, resource, timeout)?
             .iter()
             .any(|it| it.name == name && it.state.is_usable())
     {
@@ -177,28 +197,28 @@ pub(super) fn remove(it: Subject<'_>, name: &str, id: Option<&str>, timeout: Dur
     records.set_snapshot(&info).ok();
     drop(lock);
     if info.volumes.is_empty() {
-        remove_unrecorded(it, name)?;
+        remove_unrecorded(context, name)?;
     }
     let (id, step) = (info.id.clone(), StorageStep::Remove);
-    let removed = run(it.daemon, resource, step, vec![info], None, timeout).and_then(|_| {
+    let removed = run(context.daemon, resource, step, vec![info], None, timeout).and_then(|_| {
         let _lock = records::lock();
         match records.snapshot(name)? {
             Some(own) if own.id == id => records.remove_snapshot(name),
             _ => Ok(()),
         }
     });
-    it.note_records_changed();
+    context.note_records_changed();
     removed.and_then(|()| done(true, format!("the snapshot {name} is removed")))
 }
 
 /// Removes the reflinks of a snapshot whose record is damaged. A logical volume is ours only by the id in that record.
-fn remove_unrecorded(it: Subject<'_>, name: &str) -> Result<(), ErrorReport> {
-    let (node, suffix) = (it.daemon.name(), format!(".snap.{name}"));
+fn remove_unrecorded(context: Subject<'_>, name: &str) -> Result<(), ErrorReport> {
+    let (node, suffix) = (context.daemon.name(), format!(".snap.{name}"));
     let refusal = |why: String| {
         Code::SnapshotFailed.error(format!("the snapshot {name} is not removed on {node}"), why)
     };
-    for volume in &it.resource.volumes {
-        let disk = &volume.replica(it.daemon.node()).disk;
+    for volume in &context.resource.volumes {
+        let disk = &volume.replica(context.daemon.node()).disk;
         let copy = files::with_suffix(disk, &suffix);
         if let Some(file) = disk.canonicalize().ok().filter(|it| it.is_file()) {
             files::remove(&files::with_suffix(&file, &suffix))
@@ -214,12 +234,12 @@ fn remove_unrecorded(it: Subject<'_>, name: &str) -> Result<(), ErrorReport> {
 }
 
 /// The guest's state in a snapshot. Its secrets do not cross a network in clear text.
-pub(super) fn guest_state(it: Subject<'_>, name: &str, asker: Asker) -> Outcome {
-    let state = match it.read(|known| known.guest_state.clone()) {
+pub(super) fn guest_state(context: Subject<'_>, name: &str, asker: Asker) -> Outcome {
+    let state = match context.read(|known| known.guest_state.clone()) {
         Some((taking, state)) if taking == name => Some(state),
-        _ => it.records().guest_state(name)?.map(Box::new),
+        _ => context.records().guest_state(name)?.map(Box::new),
     };
-    let is_private = asker.relayed_by.is_none() || !it.daemon.config().is_insecure();
+    let is_private = asker.relayed_by.is_none() || !context.daemon.config().is_insecure();
     match state.filter(|_| is_private) {
         Some(state) => Ok(Reply::GuestState(state)),
         None => done(false, "it has no state of a guest"),

@@ -2,24 +2,24 @@
 //!
 //! A task's record holds the lock. Version 0.2.0 stored it in a file of its own, which is converted when it is found.
 
-use twinblk_api::{ContentOrigin, Operation, OperationKind, Replacement};
+use twinblk_api::{ContentOrigin, Replacement, TaskKind, TaskRecord};
 
 use super::records::{self, Records};
 use super::{Subject, step_done};
 use crate::commands::Outcome;
 use crate::commands::local::Local;
-use crate::operations;
 use crate::state::shards::Shards;
+use crate::tasks;
 use twinblk_datapath::api::ShardCommand;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::rpc;
 use twinblk_host::wait::{self, Timeout};
 
 /// The operation that locks the resource here.
-pub(super) fn replacement(it: Subject<'_>) -> Option<Replacement> {
-    let lock = operations::incomplete(&it.daemon.board, &it.resource.name)?;
+pub(super) fn replacement(context: Subject<'_>) -> Option<Replacement> {
+    let lock = tasks::incomplete(&context.daemon.board, &context.resource.name)?;
     let origin = match lock.kind {
-        OperationKind::Rollback => ContentOrigin::Snapshot { name: lock.subject },
+        TaskKind::Rollback => ContentOrigin::Snapshot { name: lock.subject },
         _ => ContentOrigin::External {
             command: lock.command_line(),
         },
@@ -31,12 +31,12 @@ pub(super) fn replacement(it: Subject<'_>) -> Option<Replacement> {
 }
 
 /// The stored file does not say which volumes are written. `None`: it cannot be read.
-fn operation(resource: &ResourceConfig, origin: Option<&ContentOrigin>) -> Operation {
-    let mut operation = Operation::new(OperationKind::Restore, &resource.name);
+fn operation(resource: &ResourceConfig, origin: Option<&ContentOrigin>) -> TaskRecord {
+    let mut operation = TaskRecord::new(TaskKind::Restore, &resource.name);
     operation.incomplete = resource.volumes.iter().map(|it| it.id.0).collect();
     match origin {
         Some(ContentOrigin::Snapshot { name }) => {
-            operation.kind = OperationKind::Rollback;
+            operation.kind = TaskKind::Rollback;
             operation.subject.clone_from(name);
             operation.command = ["snapshot", "rollback", &resource.name, name]
                 .map(str::to_owned)
@@ -48,7 +48,7 @@ fn operation(resource: &ResourceConfig, origin: Option<&ContentOrigin>) -> Opera
     operation
 }
 
-/// The reverse of [`Operation::command_line`].
+/// The reverse of [`TaskRecord::command_line`].
 fn arguments(command: &str) -> Vec<String> {
     let (mut words, mut word, mut is_quoted) = (Vec::new(), String::new(), false);
     let mut characters = command.chars().chain([' ']);
@@ -70,7 +70,7 @@ pub(crate) fn import_file(local: Local<'_>, shards: &Shards) {
         return;
     };
     let operation = operation(local.resource, found.as_ref().ok().map(|it| &it.origin));
-    match operations::import(local.daemon, shards, operation) {
+    match tasks::import(local.daemon, shards, operation) {
         // If it stays, the next start finds no marker, and unlocks the resource.
         Ok(()) => drop(records.remove_released_replacement()),
         Err(report) => {
@@ -97,7 +97,7 @@ pub(super) fn follow_primary(it: Subject<'_>) -> Outcome {
     let theirs = wait::within(Timeout::Peer, || it.ask_peer(request))?;
     let _lock = records::lock();
     if theirs.replacement.is_none() && theirs.is_in_sync && replacement(it) == Some(own) {
-        operations::complete(it.daemon, it.shards, &it.resource.name)?;
+        tasks::complete(it.daemon, it.shards, &it.resource.name)?;
     }
     step_done()
 }
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_command_keeps_its_words() {
-        let mut restore = Operation::new(OperationKind::Restore, "r");
+        let mut restore = TaskRecord::new(TaskKind::Restore, "r");
         restore.command = ["restore", "/mnt/Bob's \\ $disk", "--into", "r"]
             .map(str::to_owned)
             .into();

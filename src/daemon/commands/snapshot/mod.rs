@@ -36,15 +36,14 @@ use twinblk_api::{
 use self::records::Records;
 use super::{Outcome, done};
 use crate::commands::local::Local;
-use crate::operations::claims::Claims;
 use crate::peer::relay::PeerClient;
 use crate::report::current::board_status;
 use crate::report::errors::guest_fault;
 use crate::report::progress::Nobody;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::shards::Shards;
 use crate::state::snapshot_board::{SnapshotBoard, SnapshotWork};
+use crate::tasks::claims::Claims;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::rpc::{self, Rpc, RpcError, Silence};
 use twinblk_host::wait;
@@ -64,55 +63,57 @@ pub(crate) struct Subject<'a> {
 
 /// Carries out a step on this node.
 pub(crate) fn snapshot(
-    it: Subject<'_>,
+    context: Subject<'_>,
     step: SnapshotStep,
     timeout: Option<Duration>,
     asker: Asker,
     answers: &mut dyn Answers,
 ) -> Outcome {
-    check(it, &step, asker)?;
-    let patience = timeout.unwrap_or(Timeout::Change.get());
+    check(context, &step, asker)?;
+    let time_limit = timeout.unwrap_or(Timeout::Change.get());
     match step {
-        SnapshotStep::Show => Ok(Reply::Snapshots(Box::new(it.report()))),
+        SnapshotStep::Show => Ok(Reply::Snapshots(Box::new(context.report()))),
         SnapshotStep::List => Ok(Reply::Snapshots(Box::new(SnapshotReport {
-            snapshots: local::list(it, patience)?,
-            ..it.report()
+            snapshots: local::list(context, time_limit)?,
+            ..context.report()
         }))),
-        SnapshotStep::Create(new) => create::create(it, &new, timeout, answers),
-        SnapshotStep::Prepare(info, room) => local::prepare(it, info, room, patience),
-        SnapshotStep::Take(info, room) => local::take(it, &info, room, patience),
-        SnapshotStep::Commit(info) => local::commit(it, info),
-        SnapshotStep::Remove { name, id } => local::remove(it, &name, id.as_deref(), patience),
-        SnapshotStep::GuestState { name } => local::guest_state(it, &name, asker),
-        SnapshotStep::Reserve => reserve::reserve(it, asker, answers),
+        SnapshotStep::Create(new) => create::create(context, &new, timeout, answers),
+        SnapshotStep::Prepare(info, room) => local::prepare(context, info, room, time_limit),
+        SnapshotStep::Take(info, room) => local::take(context, &info, room, time_limit),
+        SnapshotStep::Commit(info) => local::commit(context, info),
+        SnapshotStep::Remove { name, id } => {
+            local::remove(context, &name, id.as_deref(), time_limit)
+        }
+        SnapshotStep::GuestState { name } => local::guest_state(context, &name, asker),
+        SnapshotStep::Reserve => reserve::reserve(context, asker, answers),
         SnapshotStep::Begin {
             resumes,
             has_guest_files,
             ..
         } => {
-            replace::check_guest(it, has_guest_files)?;
-            replace::begin(it, resumes, asker)
+            replace::check_guest(context, has_guest_files)?;
+            replace::begin(context, resumes, asker)
         }
-        SnapshotStep::Sync => replace::sync(it),
-        SnapshotStep::RestoreGuest { file } => replace::restore_guest(it, file.as_deref()),
-        SnapshotStep::End => replace::end(it),
-        SnapshotStep::Follow => lock::follow_primary(it),
+        SnapshotStep::Sync => replace::sync(context),
+        SnapshotStep::RestoreGuest { file } => replace::restore_guest(context, file.as_deref()),
+        SnapshotStep::End => replace::end(context),
+        SnapshotStep::Follow => lock::follow_primary(context),
     }
 }
 
 /// Checks the reservation, and the names that become parts of paths.
-fn check(it: Subject<'_>, step: &SnapshotStep, asker: Asker) -> Result<(), ErrorReport> {
+fn check(context: Subject<'_>, step: &SnapshotStep, asker: Asker) -> Result<(), ErrorReport> {
     use SnapshotStep as Step;
-    let is_writer = asker.pid.is_some() && it.read(|known| known.writer) == asker.pid;
+    let is_writer = asker.pid.is_some() && context.read(|known| known.writer) == asker.pid;
     match step {
-        Step::Create(new) => check_name(it, &new.name),
-        Step::Remove { name, .. } | Step::GuestState { name } => check_name(it, name),
+        Step::Create(new) => check_name(context, &new.name),
+        Step::Remove { name, .. } | Step::GuestState { name } => check_name(context, name),
         Step::Prepare(info, _) | Step::Take(info, _) | Step::Commit(info) => {
-            check_name(it, &info.name).and(check_name(it, &info.id))
+            check_name(context, &info.name).and(check_name(context, &info.id))
         }
         Step::Begin { .. } | Step::Sync | Step::RestoreGuest { .. } | Step::End if !is_writer => {
             refuse(
-                it,
+                context,
                 Code::NotReplaced,
                 "the resource is not reserved for this process any more",
             )
@@ -121,15 +122,19 @@ fn check(it: Subject<'_>, step: &SnapshotStep, asker: Asker) -> Result<(), Error
     }
 }
 
-fn check_name(it: Subject<'_>, name: &str) -> Result<(), ErrorReport> {
+fn check_name(context: Subject<'_>, name: &str) -> Result<(), ErrorReport> {
     match is_snapshot_name(name) {
         true => Ok(()),
-        false => refuse(it, Code::BadValue, "that is not the name of a snapshot"),
+        false => refuse(
+            context,
+            Code::BadValue,
+            "that is not the name of a snapshot",
+        ),
     }
 }
 
-fn refuse(it: Subject<'_>, id: Code, why: &str) -> Result<(), ErrorReport> {
-    let what = format!("{} refuses a step of a snapshot", it.daemon.name());
+fn refuse(context: Subject<'_>, id: Code, why: &str) -> Result<(), ErrorReport> {
+    let what = format!("{} refuses a step of a snapshot", context.daemon.name());
     Err(id.error(what, why))
 }
 

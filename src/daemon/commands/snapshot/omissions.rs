@@ -15,7 +15,7 @@ use twinblk_host::libvirt::Xml;
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::definition::needs::{Footprint, StoreKind};
 use twinblk_policy::guests::definition::{Inventory, Source, XmlError};
-use twinblk_policy::readiness::guest::{Finding, assess};
+use twinblk_policy::readiness::guest::{GuestFinding, assess};
 
 pub(super) fn find(subject: Subject<'_>) -> Result<Vec<OmittedStorage>, ErrorReport> {
     let (daemon, resource) = (subject.daemon, subject.resource);
@@ -51,7 +51,7 @@ fn find_here(subject: Subject<'_>, domain: &str) -> Result<BTreeSet<OmittedStora
         let guest = guest.ok_or(Fault::NoDomain)?;
         let host = check.survey(daemon, from_ref(&guest))?;
         for finding in assess(&guest, &[], &host) {
-            if let Finding::NotReplicated { store, .. } = finding
+            if let GuestFinding::NotReplicated { store, .. } = finding
                 && store.kind == StoreKind::Directory
             {
                 let (target, place) = (store.target, Some(store.place));

@@ -131,8 +131,11 @@ impl Records {
         Ok(known.map_err(failed(&file.path()))?.unwrap_or_default())
     }
 
-    pub(super) fn set_generations(&self, it: Option<&Generations>) -> Result<(), ErrorReport> {
-        self.write(GENERATIONS, it)
+    pub(super) fn set_generations(
+        &self,
+        generations: Option<&Generations>,
+    ) -> Result<(), ErrorReport> {
+        self.write(GENERATIONS, generations)
     }
 
     pub(super) fn released_replacement(&self) -> Result<Option<Replacement>, ErrorReport> {

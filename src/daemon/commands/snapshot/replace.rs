@@ -11,63 +11,69 @@ use super::{Subject, step_done};
 use crate::commands::guest::state::Transfer;
 use crate::commands::resource::suspend_io::{resume_io, suspend_io};
 use crate::commands::{Outcome, done};
-use crate::operations;
+use crate::tasks;
 use crate::workloads::hypervisor::guest_state::GuestState;
 use twinblk_net::request::Asker;
 use twinblk_os::state_file;
 
 /// Refuses if the guest's files could not be restored at the end.
-pub(super) fn check_guest(it: Subject<'_>, has_guest_files: bool) -> Result<(), ErrorReport> {
-    let Some(guest) = it.domain().filter(|_| has_guest_files) else {
+pub(super) fn check_guest(context: Subject<'_>, has_guest_files: bool) -> Result<(), ErrorReport> {
+    let Some(guest) = context.domain().filter(|_| has_guest_files) else {
         return Ok(());
     };
-    let present = GuestState::new(it.daemon, &it.resource.name, &guest.domain).capture();
+    let present = GuestState::new(context.daemon, &context.resource.name, &guest.domain).capture();
     present.map(drop).map_err(|error| {
         let why = format!(
             "the UEFI variables and TPM state of {} cannot be restored: {error}",
             guest.domain
         );
-        refusal(it, Code::GuestStateRefused, why)
+        refusal(context, Code::GuestStateRefused, why)
     })
 }
 
 /// One that `resumes` goes on whatever the peer says, since the resource is half written.
-pub(super) fn begin(it: Subject<'_>, resumes: bool, asker: Asker) -> Outcome {
-    if !is_replacing(it, asker) {
+pub(super) fn begin(context: Subject<'_>, resumes: bool, asker: Asker) -> Outcome {
+    if !is_replacing(context, asker) {
         return Err(refusal(
-            it,
+            context,
             Code::NotReplaced,
             "the process has no task that replaces its content",
         ));
     }
-    match it.is_connected().then(|| prepare_peer(it)) {
-        Some(Err(report)) if !resumes => end(it).and(Err(report)),
+    match context.is_connected().then(|| prepare_peer(context)) {
+        Some(Err(report)) if !resumes => end(context).and(Err(report)),
         _ => done(true, "begun"),
     }
 }
 
-fn prepare_peer(it: Subject<'_>) -> Outcome {
-    it.query_peer(ContentQuery::CheckUnused)?;
+fn prepare_peer(context: Subject<'_>) -> Outcome {
+    context.query_peer(ContentQuery::CheckUnused)?;
     // A peer that cannot take the guest's state would keep the wrong one.
-    send_guest_state(it)
+    send_guest_state(context)
 }
 
 /// A FLUSH is not enough: with `flush-sync = false` it does not wait for the peer. An operator's `suspend-io` stays.
-pub(super) fn sync(it: Subject<'_>) -> Outcome {
+pub(super) fn sync(context: Subject<'_>) -> Outcome {
     let timeout = Some(Timeout::Change.get());
-    let is_operators = it
+    let is_operators = context
         .daemon
         .board
-        .engine(it.resource, |it| it.suspension.is_some());
-    suspend_io(it.local(), it.claims, it.shards, timeout)?;
+        .engine(context.resource, |it| it.suspension.is_some());
+    suspend_io(context.local(), context.claims, context.shards, timeout)?;
     if is_operators {
         return step_done();
     }
-    resume_io(it.local(), it.claims, it.shards, None, Asker::DAEMON)
+    resume_io(
+        context.local(),
+        context.claims,
+        context.shards,
+        None,
+        Asker::DAEMON,
+    )
 }
 
-pub(super) fn restore_guest(it: Subject<'_>, file: Option<&str>) -> Outcome {
-    let Some(guest) = it.domain() else {
+pub(super) fn restore_guest(context: Subject<'_>, file: Option<&str>) -> Outcome {
+    let Some(guest) = context.domain() else {
         return step_done();
     };
     let failed = |why: String| {
@@ -81,32 +87,37 @@ pub(super) fn restore_guest(it: Subject<'_>, file: Option<&str>) -> Outcome {
     let state: std::io::Result<Option<GuestStateReport>> = file.map(read).transpose();
     let state = state.map_err(|error| failed(error.to_string()))?;
     let transfer = Transfer {
-        daemon: it.daemon,
-        peers: it.peers,
-        resource: it.resource,
+        daemon: context.daemon,
+        peers: context.peers,
+        resource: context.resource,
         domain: &guest.domain,
     };
     let saved = state.map(|state| transfer.parts_of(state));
-    let restored =
-        (transfer.local()).restore(it.daemon, saved.unwrap_or_default(), guest.replicate_state);
+    let restored = (transfer.local()).restore(
+        context.daemon,
+        saved.unwrap_or_default(),
+        guest.replicate_state,
+    );
     let left_out = restored.map_err(|error| failed(error.to_string()))?;
     // The peer's libvirt must not keep the guest down. A monitor repeats the transfer, and reports a failure.
-    send_guest_state(it).ok();
+    send_guest_state(context).ok();
     left_out.map_or_else(step_done, |left_out| done(false, left_out.to_string()))
 }
 
 /// A peer that is not in sync cannot take over, and gets the state when it returns.
-fn send_guest_state(it: Subject<'_>) -> Outcome {
-    let transfer = Transfer::of(it.daemon, it.peers, it.resource);
-    let transfer = transfer.filter(|_| it.is_in_sync());
+fn send_guest_state(context: Subject<'_>) -> Outcome {
+    let transfer = Transfer::of(context.daemon, context.peers, context.resource);
+    let transfer = transfer.filter(|_| context.is_in_sync());
     transfer.map_or_else(step_done, |it| it.send())
 }
 
-pub(super) fn end(it: Subject<'_>) -> Outcome {
-    operations::complete(it.daemon, it.shards, &it.resource.name)?;
+pub(super) fn end(context: Subject<'_>) -> Outcome {
+    tasks::complete(context.daemon, context.shards, &context.resource.name)?;
     // The peer's monitor would do that a moment later, but the next command may need it already.
-    if it.is_connected() {
-        it.ask(it.daemon.peer(), SnapshotStep::Follow, None).ok();
+    if context.is_connected() {
+        context
+            .ask(context.daemon.peer(), SnapshotStep::Follow, None)
+            .ok();
     }
     step_done()
 }

@@ -9,9 +9,9 @@ use super::{Subject, step_done};
 use crate::commands::Outcome;
 use crate::commands::guest::stop::{ask_guest, has_guest, stop_guest};
 use crate::commands::resource::idle_clients::check_none_idle;
-use crate::operations::{incomplete, store};
-use crate::report::progress::{Nobody, Voice};
+use crate::report::progress::{Nobody, Progress};
 use crate::state::board::BoardState;
+use crate::tasks::{incomplete, store};
 use twinblk_datapath::api::ShardCommand;
 use twinblk_host::config::service_of;
 use twinblk_host::wait::{Answer, FOREVER, Timeout, Wait};
@@ -20,80 +20,93 @@ use twinblk_os::process_activity::MainThread;
 use twinblk_policy::guests::Stop;
 
 /// Reserves the resource for the asking process, until that closes its connection or is killed.
-pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) -> Outcome {
-    let (board, id, name) = (&it.daemon.board, it.resource.id(), &it.resource.name);
-    let is_primary = board.engine(it.resource, |it| it.role == Role::Primary);
+pub(super) fn reserve(context: Subject<'_>, asker: Asker, answers: &mut dyn Answers) -> Outcome {
+    let (board, id, name) = (
+        &context.daemon.board,
+        context.resource.id(),
+        &context.resource.name,
+    );
+    let is_primary = board.engine(context.resource, |it| it.role == Role::Primary);
     if is_primary && asker.relayed_by.is_some() {
         let why = "the command runs on another host than its Primary";
-        let next = format!("run the command on {}", it.daemon.name());
-        return Err(refusal(it, Code::NoPrimary, why).next(next));
+        let next = format!("run the command on {}", context.daemon.name());
+        return Err(refusal(context, Code::NoPrimary, why).next(next));
     }
     let Some(pid) = asker.pid.filter(|_| is_primary) else {
-        let next = match board.engine(it.resource, |it| it.peer_role == Role::Primary) {
-            true if asker.relayed_by == Some(it.daemon.peer()) => {
+        let next = match board.engine(context.resource, |it| it.peer_role == Role::Primary) {
+            true if asker.relayed_by == Some(context.daemon.peer()) => {
                 "run the command without --node".to_owned()
             }
-            true => format!("run the command on {}", it.daemon.peer_name()),
+            true => format!("run the command on {}", context.daemon.peer_name()),
             false => {
                 format!("run the command on the Primary; if there is none: twinadm primary {name}")
             }
         };
         let why = "this host is not its Primary";
-        return Err(refusal(it, Code::NoPrimary, why).next(next));
+        return Err(refusal(context, Code::NoPrimary, why).next(next));
     };
     // A snapshot goes on when its command is killed.
-    if it.read(|known| known.is_taking) {
-        return Err(
-            refusal(it, Code::OrderUnderWay, "a snapshot of it is being taken")
-                .next("run the command again"),
-        );
+    if context.read(|known| known.is_taking) {
+        return Err(refusal(
+            context,
+            Code::OrderUnderWay,
+            "a snapshot of it is being taken",
+        )
+        .next("run the command again"));
     }
     // Unlike a guest, a service cannot be left off by its operator.
-    let service = (service_of(it.resource).is_some() && is_replacing(it, asker))
-        .then(|| stop_guest(it.local(), Stop::Asked, &mut Voice::new(&mut Nobody)))
+    let service = (service_of(context.resource).is_some() && is_replacing(context, asker))
+        .then(|| {
+            stop_guest(
+                context.local(),
+                Stop::Asked,
+                &mut Progress::new(&mut Nobody),
+            )
+        })
         .transpose()
         .map_err(|report| {
             refusal(
-                it,
+                context,
                 Code::NotReplaced,
                 format!("its service has not stopped: {}", report.why),
             )
             .next("systemctl list-jobs; journalctl -u twinblkd")
         })?;
-    check_unused(it)?;
+    check_unused(context)?;
     // A backup must not keep a guest from starting after a failover.
     let is_starting = board.read(|board| board.known(id).guest.is_wanted());
-    if is_starting && !is_replacing(it, asker) && incomplete(board, name).is_none() {
-        return Err(
-            refusal(it, Code::NotReplaced, "its guest is starting").next("run the command again")
-        );
+    if is_starting && !is_replacing(context, asker) && incomplete(board, name).is_none() {
+        return Err(refusal(context, Code::NotReplaced, "its guest is starting")
+            .next("run the command again"));
     }
-    let guest = ask_guest(it.local(), Stop::KeptOff);
+    let guest = ask_guest(context.local(), Stop::KeptOff);
     if !guest.is_off_within(Timeout::Commit.get()) {
         let why = "its guest is starting, or the hypervisor does not answer";
-        return Err(refusal(it, Code::NotReplaced, why));
+        return Err(refusal(context, Code::NotReplaced, why));
     }
-    if !it.snapshots.reserve(id, pid, Timeout::Peer.get()) {
+    if !context.snapshots.reserve(id, pid, Timeout::Peer.get()) {
         let why = "another process has reserved it, for a rollback, a restore or a backup";
-        return Err(refusal(it, Code::NotReplaced, why).next(format!("twinadm status {name}")));
+        return Err(refusal(context, Code::NotReplaced, why).next(format!("twinadm status {name}")));
     }
-    let is_reserved = reserve_shard(it, pid);
+    let is_reserved = reserve_shard(context, pid);
     let message = format!("{name} is reserved for process {pid}");
     if is_reserved && answers.send(&Reply::Progress { message }).is_ok() {
         // A killed process keeps its connections for as long as it waits for a hung file server.
         let is_killed = || MainThread::of(pid).is_some_and(|it| it.is_dying());
         Wait::new(FOREVER).until(|| answers.is_gone() || is_killed());
         if is_killed() {
-            disconnect(it, pid);
+            disconnect(context, pid);
         }
     }
-    it.shards.send(ShardCommand::Free { resource: id, pid });
+    context
+        .shards
+        .send(ShardCommand::Free { resource: id, pid });
     drop((guest, service));
-    it.snapshots.end_reservation(id);
+    context.snapshots.end_reservation(id);
     match is_reserved {
         true => step_done(),
         false => Err(refusal(
-            it,
+            context,
             Code::ClientsAttached,
             "clients are attached to it, or it is mapped",
         )
@@ -101,10 +114,10 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
     }
 }
 
-fn disconnect(it: Subject<'_>, pid: i32) {
-    let resource = it.resource.id();
-    for place in it.resource.row().disk_places() {
-        it.shards.send(ShardCommand::Reconnect {
+fn disconnect(context: Subject<'_>, pid: i32) {
+    let resource = context.resource.id();
+    for place in context.resource.row().disk_places() {
+        context.shards.send(ShardCommand::Reconnect {
             resource,
             place,
             pid,
@@ -112,11 +125,11 @@ fn disconnect(it: Subject<'_>, pid: i32) {
     }
 }
 
-fn reserve_shard(it: Subject<'_>, pid: i32) -> bool {
+fn reserve_shard(context: Subject<'_>, pid: i32) -> bool {
     let mut wait = Wait::new(Timeout::Peer);
     loop {
-        let (resource, (answer, answered)) = (it.resource.id(), sync_channel(1));
-        it.shards.send(ShardCommand::Reserve {
+        let (resource, (answer, answered)) = (context.resource.id(), sync_channel(1));
+        context.shards.send(ShardCommand::Reserve {
             resource,
             pid,
             answer,
@@ -129,11 +142,11 @@ fn reserve_shard(it: Subject<'_>, pid: i32) -> bool {
 }
 
 /// Refuses if a process of this host has the resource, although it may have no connection now.
-pub(super) fn check_unused(it: Subject<'_>) -> Result<(), ErrorReport> {
-    let (id, node) = (it.resource.id(), it.daemon.name());
+pub(super) fn check_unused(context: Subject<'_>) -> Result<(), ErrorReport> {
+    let (id, node) = (context.resource.id(), context.daemon.name());
     let is_off = |board: &BoardState| (!has_guest(board, id)).then_some(());
-    if let Some(guest) = &it.resource.guest
-        && it.daemon.wait(Timeout::Peer, is_off).is_none()
+    if let Some(guest) = &context.resource.guest
+        && context.daemon.wait(Timeout::Peer, is_off).is_none()
     {
         let why = match guest.service {
             Some(_) => format!("its service runs on {node}"),
@@ -141,27 +154,36 @@ pub(super) fn check_unused(it: Subject<'_>) -> Result<(), ErrorReport> {
         };
         let next = format!(
             "twinadm stop {}, then run the command again",
-            it.resource.name
+            context.resource.name
         );
-        return Err(refusal(it, Code::NotReplaced, why).next(next));
+        return Err(refusal(context, Code::NotReplaced, why).next(next));
     }
-    it.check_no_overlay(format!("{} is not available on {node}", it.resource.name))?;
-    let what = format!("{} is not available for this command", it.resource.name);
-    check_none_idle(it.local(), what)
+    context.check_no_overlay(format!(
+        "{} is not available on {node}",
+        context.resource.name
+    ))?;
+    let what = format!(
+        "{} is not available for this command",
+        context.resource.name
+    );
+    check_none_idle(context.local(), what)
 }
 
 /// Whether the asker runs a recorded rollback or restore of the resource.
-pub(super) fn is_replacing(it: Subject<'_>, asker: Asker) -> bool {
-    store::records(&it.daemon.board).iter().any(|record| {
-        let is_own = record.node == it.daemon.name() && record.pid == asker.pid;
+pub(super) fn is_replacing(context: Subject<'_>, asker: Asker) -> bool {
+    store::records(&context.daemon.board).iter().any(|record| {
+        let is_own = record.node == context.daemon.name() && record.pid == asker.pid;
         is_own
             && record.is_running()
             && record.kind.replaces_content()
-            && record.resource == it.resource.name
+            && record.resource == context.resource.name
     })
 }
 
-pub(super) fn refusal(it: Subject<'_>, id: Code, why: impl Into<String>) -> ErrorReport {
-    let what = format!("{} is not available for this command", it.resource.name);
+pub(super) fn refusal(context: Subject<'_>, id: Code, why: impl Into<String>) -> ErrorReport {
+    let what = format!(
+        "{} is not available for this command",
+        context.resource.name
+    );
     id.error(what, why)
 }

@@ -28,7 +28,6 @@ use crate::commands::snapshot::{Subject, generations};
 use crate::commands::{Outcome, done};
 use crate::quorum::handle::QuorumHandle;
 use crate::report::errors::{self, names_of};
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use twinblk_datapath as shard;
 use twinblk_host::config::ResourceConfig;
@@ -38,7 +37,7 @@ use twinblk_host::rpc;
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_net::request::Answers;
 use twinblk_policy::guests::definition::{Source, names_export, sources};
-use twinblk_quorum::controller::Order;
+use twinblk_quorum::controller::Command;
 
 /// The volume that an order removes from its resource.
 struct Leaving<'a> {
@@ -441,7 +440,7 @@ fn shorten(
     answers: &dyn Answers,
 ) -> Result<(), ErrorReport> {
     let resource = leaving.resource;
-    let order = Order::Shorten {
+    let order = Command::Shorten {
         blocks: end.0,
         about: view.number,
     };

@@ -4,18 +4,18 @@
 //! guest is paused meanwhile. The pause is recorded first, so a daemon that dies in it resumes the guest when it starts.
 
 use replicator::types::{BlockCount, VolumeId};
-use twinblk_api::{Code, ErrorReport, Undo, UndoAction};
+use twinblk_api::{Code, Undo, UndoAction};
 
 use super::resize::snapshot_of;
 use crate::commands::guest::probe::probe;
 use crate::commands::guest::settle::settle;
 use crate::commands::local::Local;
 use crate::commands::{Outcome, done};
-use crate::operations::owe;
 use crate::report::errors::guest_fault;
-use crate::report::progress::Voice;
+use crate::report::progress::Progress;
 use crate::state::guest_disks::is_disconnected;
 use crate::state::shards::Shards;
+use crate::tasks::owe;
 use crate::workloads::hypervisor::block_resize::resize_node;
 use crate::workloads::hypervisor::running_guest::Control;
 use twinblk_datapath::api::ShardCommand;
@@ -33,8 +33,8 @@ pub(crate) fn refresh_guest(
     answers: &mut dyn Answers,
 ) -> Outcome {
     let (name, row) = (local.name(), local.resource.row());
-    probe(local, &mut Voice::new(answers));
-    settle(local, Action::Resize, &mut Voice::new(answers))?;
+    probe(local, &mut Progress::new(answers));
+    settle(local, Action::Resize, &mut Progress::new(answers))?;
     let process = || {
         local.read(|known| {
             let guest = &known.guest;

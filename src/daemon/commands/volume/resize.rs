@@ -15,7 +15,7 @@ use twinblk_api::{Code, ErrorReport, PairWork, Reply, RoomReport, text};
 use super::add;
 use crate::commands::checks::{check_mirrored, check_running};
 use crate::commands::local::Local;
-use crate::commands::role::first_primary::{self, give_way};
+use crate::commands::role::first_primary::{self, allow_overwrite_by_peer};
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
 use crate::state::board::{Board, Presence};
@@ -292,16 +292,16 @@ pub(crate) fn engine_silent(resource: &ResourceConfig) -> ErrorReport {
 
 // --- Room --------------------------------------------------------------------------------
 
-/// Reports how much room the disks here have. With `gives_way` they may be overwritten instead: the asking node
+/// Reports how much room the disks here have. With `allows_overwrite` they may be overwritten instead: the asking node
 /// becomes the first Primary, and an operator has agreed.
 pub(crate) fn report_room(
     local: Local<'_>,
     shards: &Shards,
     size: Option<u64>,
-    gives_way: bool,
+    allows_overwrite: bool,
 ) -> Outcome {
-    if gives_way {
-        return give_way(local, shards);
+    if allows_overwrite {
+        return allow_overwrite_by_peer(local, shards);
     }
     if size.is_none() && local.presence() == Presence::Away {
         return Ok(Reply::Room(room_away(local)?));

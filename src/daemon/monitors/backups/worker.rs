@@ -8,14 +8,14 @@ use std::{io, thread};
 use replicator::io::clock;
 use replicator::types::Instant;
 use rustix::process::setpriority_process;
-use twinblk_api::{Code, ErrorReport, Job, Operation, Reply};
+use twinblk_api::{Code, ErrorReport, Job, Reply, TaskRecord};
 
-use crate::operations::{store, worker};
 use crate::state::board::Board;
 use crate::state::daemon::Daemon;
+use crate::tasks::{store, worker};
 use twinblk_host::program::Running;
 use twinblk_host::wait::Timeout;
-use twinblk_policy::operations::stall::STALL_TIMEOUT;
+use twinblk_policy::tasks::stall::STALL_TIMEOUT;
 
 /// Guests get the processors first.
 const NICE: i32 = 10;
@@ -73,7 +73,7 @@ impl BackupWorker {
             Some(record) if record.is_stalled() => WorkerState::Stalled,
             Some(_) => WorkerState::Works,
             // A shutdown finds only backups that have a record.
-            None if is_shutting_down || records.iter().any(Operation::is_interrupted) => {
+            None if is_shutting_down || records.iter().any(TaskRecord::is_interrupted) => {
                 WorkerState::Over
             }
             // A record may have been refused.
@@ -105,10 +105,11 @@ impl BackupWorker {
         }
     }
 
-    fn records(&self) -> Vec<Operation> {
+    fn records(&self) -> Vec<TaskRecord> {
         let pid = i32::try_from(self.process.id()).ok();
-        let is_own =
-            |it: &&Operation| it.pid == pid && it.node == self.node && !self.older.contains(&it.id);
+        let is_own = |it: &&TaskRecord| {
+            it.pid == pid && it.node == self.node && !self.older.contains(&it.id)
+        };
         store::records(&self.board)
             .iter()
             .filter(is_own)

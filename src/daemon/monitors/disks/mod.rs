@@ -21,7 +21,7 @@ use twinblk_api::DiskSpeed;
 use twinblk_host::disk_load::Backing;
 use twinblk_host::rpc;
 use twinblk_host::voter_store::STORE_FILE;
-use twinblk_policy::disk_health::{DiskHealth, Past, Verdict, WINDOW};
+use twinblk_policy::disk_health::{DiskDiagnosis, DiskHealth, Past, WINDOW};
 
 use self::hardware::Hardware;
 use super::scheduler::{Monitor, Node};
@@ -115,7 +115,9 @@ impl Disks {
             hardware.check(work, &mut disks, |part, kind| part.twin_in(&of_peer, kind));
         }
         for disk in &self.watched {
-            if let (Some(Verdict::Slow(_)), Some(pasts)) = (disk.health.verdict(), &self.pasts) {
+            if let (Some(DiskDiagnosis::Slow(_)), Some(pasts)) =
+                (disk.health.verdict(), &self.pasts)
+            {
                 // The next pass repeats a write that fails.
                 pasts
                     .update(|all| all.insert(disk.path.clone(), disk.health.past))

@@ -8,7 +8,7 @@ use replicator::types::disk_meter::RequestKind;
 use replicator::types::{Ailment, ResourceId};
 use twinblk_api::{Code, DiskSpeed, Problem};
 use twinblk_host::disk_load::Backing;
-use twinblk_policy::disk_health::{Slowness, Verdict};
+use twinblk_policy::disk_health::{DiskDiagnosis, Slowness};
 
 use super::{Part, Watched};
 use crate::state::daemon::Daemon;
@@ -23,9 +23,9 @@ pub(super) fn report(daemon: &Daemon, disks: &[Watched]) -> DiskReport {
                 .filter_map(|kind| speed(disk, kind)),
         );
         let ailment = match disk.health.verdict() {
-            Some(Verdict::Fails(_)) => Some(Ailment::Fails),
-            Some(Verdict::Hangs(_)) => Some(Ailment::Hangs),
-            Some(Verdict::Slow(_)) | None => None,
+            Some(DiskDiagnosis::Fails(_)) => Some(Ailment::Fails),
+            Some(DiskDiagnosis::Hangs(_)) => Some(Ailment::Hangs),
+            Some(DiskDiagnosis::Slow(_)) | None => None,
         };
         report
             .dead
@@ -38,7 +38,7 @@ pub(super) fn report(daemon: &Daemon, disks: &[Watched]) -> DiskReport {
             && told.insert((
                 disk.part.labels().0,
                 &disk.backing,
-                matches!(verdict, Verdict::Slow(_)),
+                matches!(verdict, DiskDiagnosis::Slow(_)),
             ))
         {
             report.problems.push(problem(daemon, disk, verdict));
@@ -63,7 +63,7 @@ fn speed(disk: &Watched, kind: RequestKind) -> Option<DiskSpeed> {
     Some(speed)
 }
 
-fn problem(daemon: &Daemon, disk: &Watched, verdict: Verdict) -> Problem {
+fn problem(daemon: &Daemon, disk: &Watched, verdict: DiskDiagnosis) -> Problem {
     // All clusters of an arbitrator get the same text, and each may know it by another name.
     let is_host = daemon.node().is_data();
     let (node, path) = (
@@ -82,18 +82,18 @@ fn problem(daemon: &Daemon, disk: &Watched, verdict: Verdict) -> Problem {
         Part::System => format!("the system disk of {node}"),
     };
     let (code, state) = match verdict {
-        Verdict::Fails(errno) => (
+        DiskDiagnosis::Fails(errno) => (
             Code::DiskDead,
             format!(
                 "fails repeated test reads: {}",
                 Errno::from_raw(errno).desc()
             ),
         ),
-        Verdict::Hangs(time) => (
+        DiskDiagnosis::Hangs(time) => (
             Code::DiskDead,
             format!("has not answered a test read for {} s", time.as_secs()),
         ),
-        Verdict::Slow(slowness) => (Code::DiskSlow, figures(daemon, slowness)),
+        DiskDiagnosis::Slow(slowness) => (Code::DiskSlow, figures(daemon, slowness)),
     };
     let problem = Problem::new(code, format!("{subject} {state}"));
     let hardware = match &disk.backing {
@@ -117,7 +117,7 @@ fn problem(daemon: &Daemon, disk: &Watched, verdict: Verdict) -> Problem {
     let detach =
         format!("to run with one copy until then, {if_peer}, on {node}: twinadm detach {name}");
     match verdict {
-        Verdict::Slow(_) => problem
+        DiskDiagnosis::Slow(_) => problem
             .why("the replica stays in use, so guests may wait for it")
             .steps([check, replace, detach]),
         _ => problem

@@ -38,7 +38,7 @@ const STAYING: &[Code] = &[
     Code::TcpBlocked,
     // Both hosts have the records of tasks and of stopped guests.
     Code::BeingReplaced,
-    Code::OperationInterrupted,
+    Code::TaskInterrupted,
     Code::IntentUnconfirmed,
     Code::StateUnsaved,
 ];

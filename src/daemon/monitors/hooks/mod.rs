@@ -28,11 +28,11 @@ use self::triggers::{Call, Observer};
 use crate::commands::role::pre_promote::PrePromoteRunner;
 use crate::hooks::{DIRECTORY, Hook, SCHEMA, defect, run};
 use crate::monitors::scheduler::Node;
-use crate::operations::report::without_scratch;
 use crate::state::board::Board;
 use crate::state::daemon::timing;
 use crate::state::fences::Fences;
 use crate::state::hook_state::Installed;
+use crate::tasks::report::without_scratch;
 use twinblk_os::subprocess;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 use twinblk_quorum::controller::Input;
@@ -210,11 +210,11 @@ impl HooksThread {
         self.barrier.set(false);
         self.ending.store(true, Ordering::Release);
         self.board.announce();
-        let patience = match with_guests {
+        let timeout = match with_guests {
             true => fixed::EXIT_STEP,
             false => fixed::STOP_HOOKS,
         };
-        if Wait::new(patience).recv(&self.ended).is_timeout() {
+        if Wait::new(timeout).recv(&self.ended).is_timeout() {
             tracing::warn!("hooks are still running; the daemon does not wait for them");
         }
     }

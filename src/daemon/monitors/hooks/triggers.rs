@@ -114,7 +114,7 @@ impl Known {
     }
 
     /// How long the role and the resync have to last.
-    fn patience(&self) -> (Duration, Duration) {
+    fn timeout(&self) -> (Duration, Duration) {
         let role = match (self.standing, self.primary.told) {
             (Standing::HasLostLease, Some(_)) => LEASE_RETURNS_WITHIN,
             (Standing::HasLostLease | Standing::Away, None) => ROLE_SETTLES,
@@ -129,14 +129,14 @@ impl Known {
     }
 
     fn due(&self) -> Option<Instant> {
-        let (role, resync) = self.patience();
+        let (role, resync) = self.timeout();
         let due = [self.primary.due(role), self.resyncs.due(resync)];
         due.into_iter().flatten().min()
     }
 
     /// Adds the calls that are due, in the order that suits scripts: the role first.
     fn tell(&mut self, now: Instant, name: &str, calls: &mut Vec<Call>) {
-        let (role, resync) = self.patience();
+        let (role, resync) = self.timeout();
         let role = self.primary.tell(now, role).flatten();
         let role = role.map(|primary| match primary {
             true => Hook::PostPromote,

@@ -135,14 +135,14 @@ impl Watch {
     }
 
     /// Waits for a packet. `false` if none has come in time.
-    fn wait(&self, patience: Duration) -> bool {
+    fn wait(&self, timeout: Duration) -> bool {
         let mut waited: Vec<_> = self
             .sockets
             .iter()
             .map(|it| PollFd::new(it.descriptor(), PollFlags::POLLIN))
             .collect();
-        let patience = PollTimeout::try_from(patience).unwrap_or(PollTimeout::ZERO);
-        match poll(&mut waited, patience) {
+        let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::ZERO);
+        match poll(&mut waited, timeout) {
             Ok(ready) => ready > 0,
             Err(error) => error == Errno::EINTR,
         }

@@ -12,7 +12,7 @@ use replicator::types::{Instant, ResourceId};
 use twinblk_api::Reply;
 
 use super::{CHANGED, Placer, facts};
-use crate::commands::role::manual_placement::wish_of;
+use crate::commands::role::manual_placement::placement_policy;
 use crate::peer::view::PeerView;
 use crate::report::decisions::note_local;
 use crate::report::errors::names_of;
@@ -22,9 +22,9 @@ use crate::state::replicas::serves;
 use twinblk_datapath::snapshot::ShardSnapshot;
 use twinblk_host::config::{GuestConfig, ResourceConfig, service_of};
 use twinblk_os::log::message_ids;
-use twinblk_policy::guests::{Attempt, Obstacle, PeerSays, SETTLED, Stop, Trial, WayBack};
+use twinblk_policy::guests::{Attempt, MoveBackBlocker, PeerSays, SETTLED, Stop, Trial, WayBack};
 use twinblk_policy::reception::Reason;
-use twinblk_quorum::controller::placement::{Facts, Placement, Wish};
+use twinblk_quorum::controller::placement::{Facts, Placement, PlacementPolicy};
 
 /// How often the other node is asked whether it takes a guest back.
 const ASK_EVERY: Duration = Duration::from_secs(5);
@@ -157,7 +157,7 @@ impl Placer<'_> {
         resource: &ResourceConfig,
         placement: &Placement,
         seen: &mut Seen,
-    ) -> Option<Obstacle> {
+    ) -> Option<MoveBackBlocker> {
         let said = |seen: &Seen| seen.said.as_ref().map(|(_, said)| said.clone());
         let way = self.way_back(resource, placement, false);
         let is_due = |(at, _): &(Instant, PeerSays)| clock::now().since(*at) >= ASK_EVERY;
@@ -176,7 +176,7 @@ impl Placer<'_> {
     /// What this node knows about a way back, if the peer takes it. `own`: the move under way asks this, and its own effects do not
     /// count.
     fn way_back(&self, resource: &ResourceConfig, placement: &Placement, own: bool) -> WayBack {
-        let wish = wish_of(self.daemon, resource);
+        let policy = placement_policy(self.daemon, resource);
         let (facts, is_used) = self
             .daemon
             .read(|board| (facts(board, resource, false, own), is_used(board, resource)));
@@ -186,14 +186,14 @@ impl Placer<'_> {
             ..facts.clone()
         };
         // Whether only an operator may decide is a separate fact (`manual`).
-        let always = Wish {
+        let always = PlacementPolicy {
             manual: false,
-            ..wish
+            ..policy
         };
         WayBack {
             came: (self.placement_file.trial(&resource.name))
                 .may_leave(service_of(resource).is_some()),
-            manual: wish.manual,
+            manual: policy.manual,
             still: facts.maintenance,
             lossy: facts.lossy,
             peer_ready: facts.peer_well_since.is_some() && facts.blocker.is_none(),
@@ -320,29 +320,31 @@ fn says(view: &PeerView, resource: &str, peer: &str) -> PeerSays {
 
 /// Describes what happens to a guest that was given up here. `None` if its resource did not come from the other
 /// node.
-fn tell(obstacle: Option<&Obstacle>, names: &Names<'_>) -> Option<WayBackShown> {
+fn tell(obstacle: Option<&MoveBackBlocker>, names: &Names<'_>) -> Option<WayBackShown> {
     let Names { resource, peer, .. } = names;
     let by_hand = format!("to move it there: twinadm move {resource} {peer}");
     let stays =
         |why: &str| format!("it does not go back to {peer} automatically, since {why}; {by_hand}");
     let text = match obstacle {
         None => format!("it goes back to {peer}"),
-        Some(Obstacle::Unasked) => {
+        Some(MoveBackBlocker::Unasked) => {
             format!("it goes back to {peer} once {peer} reports that it accepts it")
         }
-        Some(Obstacle::AtHome) => return None,
-        Some(Obstacle::Manual) => stays("its failover is manual"),
-        Some(Obstacle::Still) => stays("maintenance is on here, or automation is frozen"),
-        Some(Obstacle::Lossy) => stays("acknowledged writes may be missing"),
-        Some(Obstacle::CouldNot(why)) => format!("it does not start on {peer} either: {why}"),
-        Some(Obstacle::Declined(why)) => stays(why),
-        Some(Obstacle::PeerNotReady) => {
+        Some(MoveBackBlocker::AtHome) => return None,
+        Some(MoveBackBlocker::Manual) => stays("its failover is manual"),
+        Some(MoveBackBlocker::Still) => stays("maintenance is on here, or automation is frozen"),
+        Some(MoveBackBlocker::Lossy) => stays("acknowledged writes may be missing"),
+        Some(MoveBackBlocker::CouldNot(why)) => {
+            format!("it does not start on {peer} either: {why}")
+        }
+        Some(MoveBackBlocker::Declined(why)) => stays(why),
+        Some(MoveBackBlocker::PeerNotReady) => {
             format!("it goes back to {peer} once {peer} is connected, in sync and ready")
         }
-        Some(Obstacle::Paused) => format!("it goes back to {peer} after a pause; {by_hand}"),
+        Some(MoveBackBlocker::Paused) => format!("it goes back to {peer} after a pause; {by_hand}"),
     };
     Some(WayBackShown {
-        goes: obstacle.is_none_or(Obstacle::passes),
+        goes: obstacle.is_none_or(MoveBackBlocker::passes),
         text,
     })
 }

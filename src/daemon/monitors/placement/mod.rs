@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use replicator::engine::{Equality, Snapshot};
 use replicator::io::clock;
-use twinblk_api::{Code, ErrorReport, Reply};
+use twinblk_api::{Code, Reply};
 
 use super::scheduler::{Monitor, Node};
 use crate::commands::Outcome;
@@ -21,11 +21,11 @@ use crate::commands::guest::migrate::migrate_or;
 use crate::commands::local::Local;
 use crate::commands::resource::idle_clients::idle_clients;
 use crate::commands::role::destination::Destination;
-use crate::commands::role::manual_placement::wish_of;
+use crate::commands::role::manual_placement::placement_policy;
 use crate::commands::role::move_resource::Mover;
 use crate::peer::relay::PeerClient;
 use crate::report::decisions::note_local;
-use crate::report::progress::{Nobody, Voice};
+use crate::report::progress::{Nobody, Progress};
 use crate::state::board::{
     Board, BoardState, GuestShown, PlacementShown, Publisher, ResourceBoard, subject,
 };
@@ -42,8 +42,8 @@ use twinblk_os::log::message_ids;
 use twinblk_os::process_stat::ProcessStat;
 use twinblk_policy::guests::Stop;
 use twinblk_policy::guests::condition::{Action, Condition, Transfer, Treatment, treatment};
-use twinblk_policy::operations::exclusion::pins_primary;
 use twinblk_policy::reception::Reason;
+use twinblk_policy::tasks::exclusion::pins_primary;
 use twinblk_quorum::controller::placement::{
     Busy, Clocks, Ended, Facts, Placement, PlacementState,
 };
@@ -156,7 +156,7 @@ impl Placer<'_> {
             "going back to {peer}, the preferred node"
         );
         // No operator ordered this, so a guest that cannot migrate is asked to shut down, and never killed.
-        let stop = migrate_or(Local::new(self.daemon, resource), Stop::Wished);
+        let stop = migrate_or(Local::new(self.daemon, resource), Stop::Graceful);
         let outcome = self.move_over(Reason::Failback, stop, resource, placement, |placement| {
             self.obstacle_to_failback(name, placement)
         });
@@ -187,12 +187,12 @@ impl Placer<'_> {
         let (id, name) = (resource.id(), &resource.name);
         let mut counted = false;
         let mut nobody = Nobody;
-        let mut voice = Voice::new(&mut nobody);
+        let mut progress = Progress::new(&mut nobody);
         // Guests that shut down late wait for their turn.
         self.publisher.publish(|step| *step.moves() = Some(id));
         let outcome = self
             .mover
-            .move_stopping(reason, stop, resource, None, &mut voice, || {
+            .move_stopping(reason, stop, resource, None, &mut progress, || {
                 // A guest may have taken a minute to stop, and operators may have given orders meanwhile.
                 let is_stopping = self.daemon.read(|board| board.stopping);
                 let stopping = is_stopping.then(|| "the daemon is stopping".to_owned());
@@ -213,7 +213,7 @@ impl Placer<'_> {
             Ok(_) => Ended::Idle,
             Err(report) if stop != Stop::KeptOff && report.id == Code::GuestStays => {
                 // After some attempts a guest that runs well is left alone, but not one that nobody reaches here.
-                let counts = stop == Stop::Wished;
+                let counts = stop == Stop::Graceful;
                 Ended::Asked { counts }
             }
             Err(_) => Ended::Failed,
@@ -268,14 +268,14 @@ impl Placer<'_> {
         own: bool,
     ) -> PlacementState {
         let id = resource.id();
-        let wish = wish_of(self.daemon, resource);
-        placement.note_wish(id, &wish, clocks.now);
+        let policy = placement_policy(self.daemon, resource);
+        placement.set_policy(id, &policy, clocks.now);
         let mut facts = self.facts_of(resource, own);
         // This runs every second, and other resources stay here in any case.
         if resource.prefer == Some(self.daemon.peer()) {
             self.count_idle_clients(resource, &mut facts);
         }
-        placement.state(self.daemon.node(), id, &wish, &facts, clocks)
+        placement.state(self.daemon.node(), id, &policy, &facts, clocks)
     }
 
     /// The facts on the board: clients without a connection are not among them.

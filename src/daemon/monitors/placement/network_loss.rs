@@ -18,9 +18,9 @@ use super::{CHANGED, Placer, clocks};
 use crate::commands::guest::stop::{GuestStopped, ask_guest, time_to_stop};
 use crate::commands::local::Local;
 use crate::commands::role::destination::Destination;
-use crate::commands::role::manual_placement::{lost_addresses, reached, wish_of};
+use crate::commands::role::manual_placement::{lost_addresses, placement_policy, reached};
 use crate::report::decisions::note_local;
-use crate::report::progress::{Nobody, Voice};
+use crate::report::progress::{Nobody, Progress};
 use crate::state::board::Board;
 use crate::state::replicas::serves;
 use twinblk_host::config::ResourceConfig;
@@ -82,7 +82,7 @@ impl Placer<'_> {
             loss.left.clear();
             loss.refused.clear();
             let all: Vec<_> = loss.going.keys().copied().collect();
-            give_up(&mut loss.going, &all, placement);
+            cancel_evacuations(&mut loss.going, &all, placement);
             return;
         }
         let mut resources = self.daemon.resources().all();
@@ -94,8 +94,8 @@ impl Placer<'_> {
             hangs || !resource.is_some_and(|it| self.may_leave(it, placement, true))
         });
         let stay: Vec<_> = stay.map(|(id, _)| *id).collect();
-        give_up(&mut loss.going, &stay, placement);
-        self.let_more_go(&resources, placement, loss);
+        cancel_evacuations(&mut loss.going, &stay, placement);
+        self.start_evacuations(&resources, placement, loss);
         for resource in &resources {
             let going = loss.going.get(&resource.id());
             // Each move takes a second or more, and the peer may fail meanwhile.
@@ -110,7 +110,7 @@ impl Placer<'_> {
     }
 
     /// Asks the guests of further resources to shut down, in the given order, once their moves have passed all checks.
-    fn let_more_go(
+    fn start_evacuations(
         &self,
         resources: &[Arc<ResourceConfig>],
         placement: &Placement,
@@ -151,11 +151,11 @@ impl Placer<'_> {
 
     fn begin_leaving(&self, resource: &ResourceConfig, loss: &mut Loss) {
         let (id, mut nobody) = (resource.id(), Nobody);
-        let voice = &mut Voice::new(&mut nobody);
+        let progress = &mut Progress::new(&mut nobody);
         let addresses = name_lost_addresses(&self.daemon.board);
-        if let Err(report) = self
-            .mover
-            .prepare(loss.reason(id), Stop::Asked, resource, None, voice)
+        if let Err(report) =
+            self.mover
+                .prepare(loss.reason(id), Stop::Asked, resource, None, progress)
         {
             if loss.refused.insert(id, report.id) != Some(report.id) {
                 self.record(resource, &addresses, Err(&report));
@@ -223,8 +223,8 @@ impl Placer<'_> {
     fn may_leave(&self, resource: &ResourceConfig, placement: &Placement, own: bool) -> bool {
         let mut facts = self.facts_of(resource, own);
         self.count_idle_clients(resource, &mut facts);
-        let wish = wish_of(self.daemon, resource);
-        placement.may_leave(resource.id(), &wish, &facts, clocks())
+        let policy = placement_policy(self.daemon, resource);
+        placement.may_leave(resource.id(), &policy, &facts, clocks())
     }
 }
 
@@ -238,7 +238,11 @@ fn name_lost_addresses(board: &Board) -> String {
 
 /// Lets the resources `stay` after all. Their guests were asked to shut down for nothing, so they are not asked again
 /// at once: a bad cable may lose and find the network all day. But one that still shuts down may leave.
-fn give_up<T>(going: &mut BTreeMap<ResourceId, T>, stay: &[ResourceId], placement: &mut Placement) {
+fn cancel_evacuations<T>(
+    going: &mut BTreeMap<ResourceId, T>,
+    stay: &[ResourceId],
+    placement: &mut Placement,
+) {
     for id in stay {
         going.remove(id);
         placement.end(*id, Ended::Asked { counts: false }, clocks());
@@ -250,7 +254,7 @@ mod tests {
     use replicator::types::Failback;
 
     use super::*;
-    use twinblk_quorum::controller::placement::{Facts, Wish};
+    use twinblk_quorum::controller::placement::{Facts, PlacementPolicy};
 
     /// Story: a host's uplink came and went every half minute. Each time sixteen guests shut down, and started again
     /// where they were.
@@ -259,9 +263,9 @@ mod tests {
         let (web, mail) = (ResourceId(1), ResourceId(2));
         let mut placement = Placement::default();
         let mut going = BTreeMap::from([(web, "asked"), (mail, "asked")]);
-        give_up(&mut going, &[web], &mut placement);
+        cancel_evacuations(&mut going, &[web], &mut placement);
         assert!(going.keys().eq([&mail]));
-        let wish = Wish {
+        let policy = PlacementPolicy {
             prefer: None,
             failback: Failback::Never,
             hold_down: Duration::ZERO,
@@ -279,7 +283,7 @@ mod tests {
             guest_idle: false,
         };
         let may_leave =
-            |placement: &Placement, id| placement.may_leave(id, &wish, &facts, clocks());
+            |placement: &Placement, id| placement.may_leave(id, &policy, &facts, clocks());
         assert!(may_leave(&placement, mail));
         assert!(!may_leave(&placement, web));
         placement.note_late(web, true, clock::now());

@@ -16,7 +16,7 @@ use crate::commands::guest::migrate::migrate_or;
 use crate::commands::guest::stop::has_guest;
 use crate::commands::local::Local;
 use crate::commands::role::destination::Destination;
-use crate::commands::role::manual_placement::wish_of;
+use crate::commands::role::manual_placement::placement_policy;
 use crate::peer::view::PeerView;
 use crate::report::decisions::note_local;
 use crate::state::guest_rules::{Departure, RulesBoard};
@@ -156,7 +156,7 @@ impl Placer<'_> {
                 false if self.runs_here(other) => self.daemon.node(),
                 false => continue,
             };
-            let is_pinned = wish_of(self.daemon, other).manual
+            let is_pinned = placement_policy(self.daemon, other).manual
                 || self.placement_file.mark(&other.name).is_some()
                 || there
                     .placement
@@ -183,20 +183,24 @@ impl Placer<'_> {
     }
 
     fn may_relocate(&self, resource: &ResourceConfig, placement: &Placement) -> bool {
-        let (id, wish, clocks) = (resource.id(), wish_of(self.daemon, resource), clocks());
+        let (id, policy, clocks) = (
+            resource.id(),
+            placement_policy(self.daemon, resource),
+            clocks(),
+        );
         let facts = self
             .daemon
             .read(|board| facts(board, resource, false, false));
-        let is_closed = matches!(wish.failback, Failback::Window(it) if !it.opens_in(clocks.unix_seconds).is_zero());
+        let is_closed = matches!(policy.failback, Failback::Window(it) if !it.opens_in(clocks.unix_seconds).is_zero());
         !is_closed
             && facts.busy.is_none()
-            && placement.may_leave(id, &wish, &facts, clocks)
-            && placement.may_return(id, &wish, &facts, clocks.now)
+            && placement.may_leave(id, &policy, &facts, clocks)
+            && placement.may_return(id, &policy, &facts, clocks.now)
     }
 
     fn send_over(&self, resource: &ResourceConfig, placement: &mut Placement, reason: Reason) {
         let (name, peer) = (&resource.name, self.daemon.peer_name());
-        let stop = migrate_or(Local::new(self.daemon, resource), Stop::Wished);
+        let stop = migrate_or(Local::new(self.daemon, resource), Stop::Graceful);
         let outcome = self.move_over(reason, stop, resource, placement, |_| {
             let stays = self.daemon.read(|board| board.automation.keeps_places());
             stays.then(|| CHANGED.to_owned())

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::{ConnectionState, DiskState, InSync, Instant, Role};
-use twinblk_api::{OperationKind, StopLeftovers, StopPhase};
+use twinblk_api::{StopLeftovers, StopPhase, TaskKind};
 
 use super::workloads::Shutdowns;
 use crate::commands::guest::state::Transfer;
@@ -17,18 +17,18 @@ use crate::commands::local::Local;
 use crate::commands::power::cluster::is_on_here;
 use crate::commands::resource::idle_clients::idle_clients;
 use crate::monitors::scheduler::{IDLE, Monitor, Node};
-use crate::operations::reconcile::is_peer_seen;
-use crate::operations::store;
-use crate::report::progress::{Nobody, Voice};
+use crate::report::progress::{Nobody, Progress};
 use crate::state::automation::AutomationFile;
 use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
 use crate::state::replicas::serves;
+use crate::tasks::reconcile::is_peer_seen;
+use crate::tasks::store;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
 use twinblk_policy::cluster_stop::ClusterStop;
 use twinblk_policy::guests::Stop;
-use twinblk_quorum::controller::Order;
+use twinblk_quorum::controller::Command;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
@@ -42,7 +42,7 @@ pub(crate) struct ClusterStopMonitor {
 
 /// Why a Primary is not parked yet.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Obstacle {
+enum ParkBlocker {
     Workload,
     Clients,
     Resync,
@@ -88,7 +88,7 @@ impl ClusterStopMonitor {
         }
         for resource in self.served(node) {
             let list = match self.obstacle(node, &resource, stop) {
-                Some(Obstacle::Clients)
+                Some(ParkBlocker::Clients)
                     if resource.guest.is_none()
                         || now.since(self.busy_at) >= Timeout::Brief.get() =>
                 {
@@ -100,7 +100,7 @@ impl ClusterStopMonitor {
         }
         // Another monitor ends them.
         for backup in store::records(&node.daemon.board).iter().filter(|it| {
-            it.kind == OperationKind::Backup && it.is_running() && it.node == node.daemon.name()
+            it.kind == TaskKind::Backup && it.is_running() && it.node == node.daemon.name()
         }) {
             if !leftovers.unfinished.contains(&backup.resource) {
                 leftovers.unfinished.push(backup.resource.clone());
@@ -140,7 +140,7 @@ impl ClusterStopMonitor {
         node: &Node,
         resource: &ResourceConfig,
         stop: &ClusterStop,
-    ) -> Option<Obstacle> {
+    ) -> Option<ParkBlocker> {
         let has_idle = !idle_clients(Local::new(&node.daemon, resource)).is_empty();
         node.daemon.read(|board| {
             let shard = board.shard_state(resource.id())?;
@@ -149,11 +149,11 @@ impl ClusterStopMonitor {
                 && shard.engine.connection == ConnectionState::Connected
                 && shard.engine.peer_disk != DiskState::Diskless;
             if is_on_here(board, resource) {
-                Some(Obstacle::Workload)
+                Some(ParkBlocker::Workload)
             } else if has_idle || shard.nbd_clients.iter().any(|it| !it.only_reads) {
-                Some(Obstacle::Clients)
+                Some(ParkBlocker::Clients)
             } else {
-                (catches_up && clock::now() < stop.kill_at()).then_some(Obstacle::Resync)
+                (catches_up && clock::now() < stop.kill_at()).then_some(ParkBlocker::Resync)
             }
         })
     }
@@ -165,7 +165,7 @@ impl ClusterStopMonitor {
         let begin = |resource: &Arc<ResourceConfig>| {
             self.send_guest_state(node, resource, stop);
             node.quorum
-                .begin_order(resource, Order::HandOver, Timeout::Thread.get())
+                .begin_order(resource, Command::HandOver, Timeout::Thread.get())
         };
         let orders: Vec<_> = ready.iter().map(begin).collect();
         for (resource, order) in ready.iter().zip(orders) {
@@ -182,7 +182,7 @@ impl ClusterStopMonitor {
         if clock::now() < stop.deadline()
             && node.daemon.read(|board| is_peer_seen(&node.daemon, board))
             && let Some(transfer) = Transfer::of(&node.daemon, &node.peers, resource)
-            && let Err(report) = transfer.before_move(Stop::Asked, &mut Voice::new(&mut Nobody))
+            && let Err(report) = transfer.before_move(Stop::Asked, &mut Progress::new(&mut Nobody))
         {
             tracing::warn!(
                 resource = resource.name,

@@ -10,7 +10,6 @@ use replicator::types::ResourceId;
 use crate::commands::guest::stop::{GuestStopped, ask_guest, time_to_shut_down};
 use crate::commands::local::Local;
 use crate::commands::power::cluster::{is_on, is_on_here};
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use twinblk_host::config::{GuestConfig, Rank, ResourceConfig, Workloads};
 use twinblk_policy::cluster_stop::ClusterStop;
@@ -85,7 +84,7 @@ impl Shutdowns {
 fn request_for(guest: &GuestConfig) -> Stop {
     match time_to_shut_down(&guest.on_demote) < USUAL_SHUTDOWN {
         true => Stop::Asked,
-        false => Stop::Wished,
+        false => Stop::Graceful,
     }
 }
 

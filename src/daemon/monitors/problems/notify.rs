@@ -9,12 +9,12 @@ use twinblk_api::{Urgency, rfc3339_seconds};
 
 use crate::monitors::scheduler::{IDLE, Monitor, Node};
 use crate::notifications::{Notifier, is_cluster_stopping};
-use crate::operations::report::{is_scratch, without_scratch};
 use crate::report::current::board_status;
 use crate::report::exits;
 use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
 use crate::state::exits::UnexpectedExit;
+use crate::tasks::report::{is_scratch, without_scratch};
 use twinblk_host::config::Config;
 use twinblk_policy::notify::exits::ExitReport;
 use twinblk_policy::notify::findings;

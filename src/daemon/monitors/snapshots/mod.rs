@@ -24,11 +24,11 @@ use replicator::types::{BlockCount, NodeId, ResourceId, Role, View};
 use twinblk_api::{ErrorReport, Job, Reply, ResyncSnapshotStep as Step};
 
 use super::scheduler::{Monitor, Node};
-use crate::operations::worker;
 use crate::state::board::{BoardState, Publisher, subject};
 use crate::state::daemon::Daemon;
 use crate::state::replicas::is_target;
 use crate::state::snapshots::{Kept, KeptFile, Question, open_kept};
+use crate::tasks::worker;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::program::Running;
 use twinblk_host::wait::{Deadline, Timeout};

@@ -9,10 +9,10 @@ use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::snapshot::{Subject, generations};
 use crate::monitors::scheduler::{IDLE, Monitor, Node};
-use crate::operations::claims::Claims;
 use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
 use crate::state::snapshot_board::SnapshotWork;
+use crate::tasks::claims::Claims;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -193,12 +193,12 @@ fn preamble() -> RelayPreamble {
     }
 }
 
-fn called(to: SocketAddr, patience: Duration) -> io::Result<Wire> {
+fn called(to: SocketAddr, timeout: Duration) -> io::Result<Wire> {
     let call = OutgoingCall {
         from: Some((Ipv4Addr::LOCALHOST, 0).into()),
         to,
         privileged: false,
-        deadline: clock::now().plus(patience),
+        deadline: clock::now().plus(timeout),
         refusal,
         security: None,
         cluster: 1,

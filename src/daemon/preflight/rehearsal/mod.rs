@@ -15,7 +15,6 @@ use super::listener::Shortfall;
 use super::prepare::{self, bind_refusal};
 use super::start::{Acquire, Local, Optional, Site, acquire};
 use crate::report::errors::directory_refusal;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::state::process_status::Need;
 use twinblk_host::config::Config;
@@ -246,7 +245,7 @@ fn try_bind(
     mut bind: impl FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
     let is_held = held.is_none_or(|held| held.iter().any(|it| binding::overlap(*it, address)));
-    prepare::patiently(fixed::REHEARSAL_BIND, || match bind() {
+    prepare::retry_while_busy(fixed::REHEARSAL_BIND, || match bind() {
         Err(error) if is_held && error.kind() == io::ErrorKind::AddrInUse => Ok(()),
         result => result,
     })

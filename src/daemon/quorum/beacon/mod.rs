@@ -25,7 +25,7 @@ use super::restart_record;
 use super::shard_liveness::{HUNG_LOOKS, LOOK_EVERY, Liveness, LivenessCheck};
 use super::store::StoreRequest;
 use crate::report::decisions::{note_alive, note_event};
-use crate::state::board::{Board, Publisher, subject};
+use crate::state::board::{Publisher, subject};
 use crate::state::daemon::{Daemon, timing};
 use crate::state::fences::Fences;
 use crate::state::guest_moves::GuestMoves;
@@ -62,7 +62,7 @@ const MISMATCH_SHOWN: Duration = Duration::from_secs(5);
 
 /// An arbitrator gives a cluster up if its voter store has taken this long for a write. The slowest cards need some seconds for
 /// thousands of resources.
-const STORE_PATIENCE: Duration = Duration::from_secs(120);
+const STORE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What the controller acts on.
 pub(crate) struct BeaconHandles {
@@ -396,11 +396,11 @@ impl Beacon {
             return false;
         }
         let since = self.handles.daemon.read(|board| board.votes_since);
-        let hangs = since.is_some_and(|since| clock::now().since(since) >= STORE_PATIENCE);
+        let hangs = since.is_some_and(|since| clock::now().since(since) >= STORE_TIMEOUT);
         if hangs {
             self.handles.shutdown.fatal(&format!(
                 "a write to the voter store has not ended for {} s: the disk hangs, so this node has no vote",
-                STORE_PATIENCE.as_secs()
+                STORE_TIMEOUT.as_secs()
             ));
         }
         hangs

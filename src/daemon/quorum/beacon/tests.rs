@@ -30,11 +30,11 @@ use twinblk_host::config::{DemoteStep, FileKind, GuestConfig, ResourceConfig, So
 use twinblk_host::voter_store::{StoreIdentity, VoterStore};
 use twinblk_os::listeners::KeptListeners;
 use twinblk_quorum::controller::{
-    Configured, ControllerSettings, EngineReport, Order, ReplicaFacts, Timing,
+    Command, Configured, ControllerSettings, EngineReport, ReplicaFacts, Timing,
 };
 
 /// Longer than anything here takes, however busy the machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A shard that only records its commands.
 #[derive(Default)]
@@ -157,11 +157,11 @@ impl Lab {
             .tell(Input::Engine { resource, report });
     }
 
-    fn order(&self, node: usize, what: Order) -> twinblk_quorum::controller::Done {
+    fn order(&self, node: usize, what: Command) -> twinblk_quorum::controller::Done {
         let node = &self.nodes[node];
         let outcome = node
             .quorum
-            .order(&node.daemon.resources().all()[0], what, PATIENCE, || true);
+            .order(&node.daemon.resources().all()[0], what, TIMEOUT, || true);
         outcome.expect("an answer").expect("no refusal")
     }
 }
@@ -205,7 +205,7 @@ fn blank(replica: u128) -> EngineReport {
 fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
     let lab = Lab::start("three-nodes");
     for node in &lab.nodes {
-        let seen = node.daemon.wait(PATIENCE, |board| {
+        let seen = node.daemon.wait(TIMEOUT, |board| {
             board
                 .node
                 .as_ref()
@@ -215,10 +215,10 @@ fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
         assert!(seen.is_some(), "{} does not see all", node.daemon.name());
     }
     for (node, replica) in [(0, 50), (1, 51)] {
-        lab.order(node, Order::Up);
+        lab.order(node, Command::Up);
         lab.tell(node, blank(replica));
     }
-    let founded = lab.order(0, Order::Primary);
+    let founded = lab.order(0, Command::Primary);
     assert!(!founded.already);
     lab.tell(
         0,
@@ -249,7 +249,7 @@ fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
     );
     let both = |node: &Arc<Handles>| {
         let resource = node.daemon.resources().all()[0].id();
-        node.daemon.wait(PATIENCE, |board| {
+        node.daemon.wait(TIMEOUT, |board| {
             let view = board.known(resource).controller.as_ref()?.view?;
             (view.in_sync.a && view.in_sync.b).then_some(view.number)
         })
@@ -292,7 +292,7 @@ fn a_panic_of_an_essential_thread_ends_the_process() {
 
 /// What `look` finds within the patience of this test.
 fn poll_until<T>(look: impl Fn() -> Option<T>) -> T {
-    let deadline = clock::now().plus(PATIENCE);
+    let deadline = clock::now().plus(TIMEOUT);
     loop {
         if let Some(found) = look() {
             return found;
@@ -308,7 +308,7 @@ fn a_data_path_that_hangs_ends_its_process_and_no_other() {
     lab.shards[0].hangs.store(true, Ordering::Relaxed);
     let why = lab.nodes[0]
         .daemon
-        .wait(PATIENCE, |board| board.fatal.clone());
+        .wait(TIMEOUT, |board| board.fatal.clone());
     assert!(why.expect("it is noticed").contains("made no progress"));
     assert_eq!(lab.nodes[1].daemon.read(|board| board.fatal.clone()), None);
 }
@@ -324,7 +324,7 @@ fn an_arbitrator_whose_disk_hangs_ends_and_no_data_node_does() {
     }
     let why = lab.nodes[2]
         .daemon
-        .wait(PATIENCE, |board| board.fatal.clone());
+        .wait(TIMEOUT, |board| board.fatal.clone());
     assert!(why.expect("it is noticed").contains("the disk hangs"));
     assert_eq!(lab.nodes[0].daemon.read(|board| board.fatal.clone()), None);
 }
@@ -339,7 +339,7 @@ fn the_other_nodes_hear_of_a_voter_store_that_is_full() {
         .update(|board| board.store_full = why);
     for node in &lab.nodes[..2] {
         let heard = |board: &BoardState| board.node.as_ref()?.voters[2].store;
-        assert!(node.daemon.wait(PATIENCE, heard).is_some());
+        assert!(node.daemon.wait(TIMEOUT, heard).is_some());
         let status = node.reporter.status(None);
         let mut problems = status.cluster.node_problems.iter();
         let said = &problems
@@ -365,7 +365,7 @@ fn an_order_that_nobody_waits_for_keeps_no_place() {
     let hour = Duration::from_secs(3600);
     let outcome = node.quorum.order(
         &node.daemon.resources().all()[0],
-        Order::Primary,
+        Command::Primary,
         hour,
         || {
             looks += 1;
@@ -373,7 +373,7 @@ fn an_order_that_nobody_waits_for_keeps_no_place() {
         },
     );
     assert!(outcome.is_none());
-    assert!(clock::now().since(begin) < PATIENCE);
+    assert!(clock::now().since(begin) < TIMEOUT);
 }
 
 /// Story: the host had no room for another thread when the daemon started. The resource stayed down, and `up` was
@@ -429,7 +429,7 @@ fn a_suspension_that_one_order_gives_up_is_kept_for_another() {
                 node.mover.local(&resource),
                 &node.claims,
                 &node.shards,
-                Some(PATIENCE),
+                Some(TIMEOUT),
             )
         });
         poll_until(|| has_told(|it| matches!(it, AdminRequest::SuspendIo)).then_some(()));
@@ -487,7 +487,7 @@ fn a_guest_that_is_no_longer_configured_is_forgotten() {
     let becomes_known = |known: bool| {
         // Wakes that thread.
         node.daemon.board.update(|_| ());
-        let seen = node.daemon.wait(PATIENCE, |board| {
+        let seen = node.daemon.wait(TIMEOUT, |board| {
             let shown = &board.known(without.id()).guest.shown;
             (shown.is_some() == known).then_some(())
         });
@@ -543,10 +543,10 @@ fn a_down_that_waited_for_an_up_does_not_overtake_it() {
                 .daemon
                 .read(|board| board.resources[&about.id()].claimed)
         {
-            begun.get_or_init(|| node.quorum.begin_order(&about, Order::Down, PATIENCE));
+            begun.get_or_init(|| node.quorum.begin_order(&about, Command::Down, TIMEOUT));
         }
     }));
-    up(node, &resource, Some(PATIENCE)).unwrap();
+    up(node, &resource, Some(TIMEOUT)).unwrap();
     let down = *down.get().expect("the claim was released");
     let ended = node.quorum.end_order(down, || true).expect("an answer");
     let done = ended.expect("`up` has ended");
@@ -570,7 +570,7 @@ fn guests_that_run_are_not_left_to_a_copy_that_differs() {
         &node.claims,
         &node.quorum,
         &node.shards,
-        Some(PATIENCE),
+        Some(TIMEOUT),
     )
     .unwrap_err();
     assert!(refused.why.contains("differs"), "{refused:?}");

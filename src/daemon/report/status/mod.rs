@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::engine::{Counters, HeldReason, Snapshot, VerifyReport, Waits};
-use replicator::protocol::Refusal;
+use replicator::protocol::SessionRefusal;
 use replicator::types::{
     BLOCK_LEN, BlockCount, ConnectionState, DiskError, DiskState, Instant, NodeId,
     ReplicationProtocol, ReplicationState, ResyncRate, Role, View, VolumeRow,
@@ -514,7 +514,7 @@ fn peer_status(
         refused_until: engine
             .and_then(|it| it.refused)
             .and_then(|refusal| steps_after(refusal, context, resource, known)),
-        diverged: engine.is_some_and(|it| it.refused == Some(Refusal::Diverged)),
+        diverged: engine.is_some_and(|it| it.refused == Some(SessionRefusal::Diverged)),
         reconnects: known.tally.reconnects,
         disk_ailment: known.controller.as_ref().and_then(|it| it.peer_disk),
         hold_off_seconds: (known.controller.as_ref())
@@ -754,7 +754,7 @@ fn bytes(blocks: u64) -> u64 {
 
 /// What to do about a refusal that only a new replica on the Secondary ends.
 fn steps_after(
-    refusal: Refusal,
+    refusal: SessionRefusal,
     context: StatusContext<'_>,
     resource: &ResourceConfig,
     known: &ResourceBoard,
@@ -770,13 +770,13 @@ fn steps_after(
          connect {name}"
     );
     match refusal {
-        Refusal::SizeMismatch => {
+        SessionRefusal::SizeMismatch => {
             let size = size_text(bytes(view.size_blocks));
             Some(format!(
                 "on {node}, whose disk needs a size of {size} (lvextend, truncate -s): {renew}"
             ))
         }
-        Refusal::NotAsSaid => {
+        SessionRefusal::NotAsSaid => {
             let disk = &resource.volumes.first()?.replica(view.primary.peer()).disk;
             let disk = disk.to_string_lossy();
             let (overwrite, source) = (quoted(&disk), format!("{node}:{disk}"));
@@ -793,17 +793,17 @@ fn steps_after(
 }
 
 /// Why a session was refused, in words.
-pub(crate) fn refusal_words(refusal: Refusal) -> String {
+pub(crate) fn refusal_words(refusal: SessionRefusal) -> String {
     match refusal {
-        Refusal::Foreign => {
+        SessionRefusal::Foreign => {
             "the peer's replica belongs to another resource, or to one with other volumes"
         }
-        Refusal::Diverged => "the two replicas have different histories",
-        Refusal::SizeMismatch => "the Secondary's replica is smaller than the volume",
-        Refusal::BothActive => "both nodes claimed to be Primary",
-        Refusal::Sealed => "one node has been superseded",
-        Refusal::UnknownReplica => "the peer's replica is not the one that the view recorded",
-        Refusal::NotAsSaid => {
+        SessionRefusal::Diverged => "the two replicas have different histories",
+        SessionRefusal::SizeMismatch => "the Secondary's replica is smaller than the volume",
+        SessionRefusal::BothActive => "both nodes claimed to be Primary",
+        SessionRefusal::Sealed => "one node has been superseded",
+        SessionRefusal::UnknownReplica => "the peer's replica is not the one that the view recorded",
+        SessionRefusal::NotAsSaid => {
             "the Secondary's disk holds data that differs from the Primary's, and no operator has said that it may be \
              lost, so nothing is copied over it"
         }

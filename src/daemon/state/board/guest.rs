@@ -23,7 +23,7 @@ pub(crate) struct GuestBoard {
     /// Number of orders under way that want the guest stopped.
     pub(crate) stoppers: usize,
     /// Grows with each new wish to stop the guest.
-    pub(crate) wish: u64,
+    pub(crate) stop_request_id: u64,
     /// The guest was on this node, or about to start here, when one of these orders began.
     pub(crate) ran: bool,
     /// State of the guest on this node; `None` without a guest, and before the first look.
@@ -138,10 +138,10 @@ pub(crate) struct GuestShown {
     pub(crate) has_saved_memory: bool,
     /// That memory may be older than the volumes, so it cannot start.
     pub(crate) is_saved_memory_stale: bool,
-    /// The [`GuestBoard::wish`] after which it was seen that the guest neither runs here nor is about to; `None`: it
+    /// The [`GuestBoard::stop_request_id`] after which it was seen that the guest neither runs here nor is about to; `None`: it
     /// may run.
     pub(crate) stopped: Option<u64>,
-    /// The request to stop that the guest did not follow: its [`GuestBoard::wish`], and what was wanted. This says
+    /// The request to stop that the guest did not follow: its [`GuestBoard::stop_request_id`], and what was wanted. This says
     /// nothing about a later or a stronger request.
     pub(crate) stop_failed: Option<(u64, Stop)>,
     /// The guest runs here.

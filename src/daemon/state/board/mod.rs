@@ -22,7 +22,7 @@
 //! | `Fences` | `Fences` |
 //! | `PrePromote` | `PrePromoteCalls` |
 //! | `PeerHooks` | `PeerClient` |
-//! | `Operations` | `OperationClaims` |
+//! | `Operations` | `TaskClaims` |
 //! | `Claims` | `Claims` in `operations`, which has the locks themselves |
 //! | `Snapshots` | `SnapshotWork` |
 //! | `Losses` | `AcceptedLosses` |

@@ -15,12 +15,12 @@ use crate::state::counters::Tally;
 use crate::state::disks::DiskReport;
 use crate::state::hook_state::HookBoard;
 use crate::state::lease_margin::LeaseMargin;
-use crate::state::operations::OperationBoard;
 use crate::state::passage::Passage;
 use crate::state::power::PowerBoard;
 use crate::state::process_status::Lack;
 use crate::state::snapshot_board::SnapshotBoard;
 use crate::state::snapshots::{Kept, Question};
+use crate::state::tasks::TaskBoard;
 use crate::state::times::StateTimes;
 use twinblk_datapath::snapshot::{AttachFailure, ShardSnapshot, StoredMarks};
 use twinblk_quorum::controller::placement::PlacementState;
@@ -86,7 +86,7 @@ pub(crate) struct BoardState {
     /// What the daemon found wrong with its own host.
     pub(crate) self_check: Vec<Problem>,
     /// The operations of both hosts.
-    pub(crate) operations: OperationBoard,
+    pub(crate) operations: TaskBoard,
     /// Stopped workloads, and the cluster stop.
     pub(crate) power: PowerBoard,
     /// The health of this host's disks, which all clusters of an arbitrator share.

@@ -24,10 +24,10 @@ use crate::state::guest_rules::Departure;
 use crate::state::guest_state::StateCopy;
 use crate::state::hook_state::{Installed, Waiting};
 use crate::state::lease_margin::LeaseMargin;
-use crate::state::operations::OperationBoard;
 use crate::state::passage::Passage;
 use crate::state::process_status::Lack;
 use crate::state::snapshots::{Kept, Question};
+use crate::state::tasks::TaskBoard;
 use crate::state::workload_handle::Stops;
 use twinblk_datapath::snapshot::{AttachFailure, ShardSnapshot};
 use twinblk_policy::cluster_stop::ClusterStop;
@@ -180,7 +180,7 @@ subjects! {
     }
     /// The records of long changes.
     operations: Operations {
-        node operations: OperationBoard = operations;
+        node operations: TaskBoard = operations;
     }
     /// The locks that commands hold on resources.
     claims: Claims {
@@ -346,7 +346,7 @@ impl Step<'_, Engines> {
     }
 }
 
-/// These set `stop`, `stoppers`, `wish` and `ran` of the guest.
+/// These set `stop`, `stoppers`, `stop_request_id` and `ran` of the guest.
 impl Step<'_, WorkloadRequests> {
     pub(crate) fn begin_stop(&mut self, resource: ResourceId, stops: &mut Stops, stop: Stop) {
         stops.begin(stop, &mut self.state.resource(resource).guest);

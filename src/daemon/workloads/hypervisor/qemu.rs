@@ -154,9 +154,9 @@ impl Backend for Qemu {
             return Ok(());
         };
         self.ended.set(Ended::ByOthers);
-        let ends = |(signal, patience): (Signal, u16)| {
+        let ends = |(signal, timeout): (Signal, u16)| {
             process.signal(signal).ok();
-            process.wait(PollTimeout::from(patience))
+            process.wait(PollTimeout::from(timeout))
         };
         match ENDINGS.into_iter().any(ends) {
             true => Ok(()),
@@ -185,8 +185,8 @@ impl Qemu {
     }
 
     /// Connects to the guest's QEMU; `None` if none listens.
-    fn connect(&self, patience: Duration) -> Result<Option<Monitor>, Fault> {
-        let connected = Monitor::open(&self.config.monitor, patience).and_then(|mut monitor| {
+    fn connect(&self, timeout: Duration) -> Result<Option<Monitor>, Fault> {
+        let connected = Monitor::open(&self.config.monitor, timeout).and_then(|mut monitor| {
             // With a wrong path in the table, another guest would be shut down.
             if monitor.ask("query-name", &json!({}))?["name"] != self.domain {
                 let wanted = format!("it lacks `-name guest={}`", self.domain);

@@ -32,8 +32,8 @@ pub(super) struct Monitor {
 
 impl Monitor {
     /// Connects to the QEMU that listens at `path`.
-    pub(super) fn open(path: &Path, patience: Duration) -> io::Result<Self> {
-        Self::begin(Self::connect(path)?, patience)
+    pub(super) fn open(path: &Path, timeout: Duration) -> io::Result<Self> {
+        Self::begin(Self::connect(path)?, timeout)
     }
 
     /// Connects to the guest agent behind `path`, whose commands and answers have the same form.
@@ -81,10 +81,10 @@ impl Monitor {
         Ok(stream)
     }
 
-    fn begin(stream: UnixStream, patience: Duration) -> io::Result<Self> {
+    fn begin(stream: UnixStream, timeout: Duration) -> io::Result<Self> {
         let mut monitor = Self {
             stream: BufReader::new(stream),
-            deadline: clock::now().plus(patience),
+            deadline: clock::now().plus(timeout),
         };
         // QEMU accepts no other command before this one.
         monitor.ask("qmp_capabilities", &json!({}))?;
@@ -144,7 +144,7 @@ mod tests {
 
     /// Asks a QEMU that greets, and then answers each line with the next of `answers`. Returns the last answer, and the
     /// lines that it got.
-    fn ask(answers: &[&str], patience: Duration) -> (io::Result<Value>, Vec<String>) {
+    fn ask(answers: &[&str], timeout: Duration) -> (io::Result<Value>, Vec<String>) {
         let (own, other) = UnixStream::pair().unwrap();
         thread::scope(|scope| {
             let qemu = scope.spawn(move || {
@@ -159,7 +159,7 @@ mod tests {
                 });
                 heard.collect()
             });
-            let answer = Monitor::begin(own, patience)
+            let answer = Monitor::begin(own, timeout)
                 .and_then(|mut it| it.ask("set-action", &json!({ "shutdown": "pause" })));
             (answer, qemu.join().unwrap())
         })

@@ -11,7 +11,7 @@ use twinblk_host::config::{Address, Mac};
 use twinblk_policy::readiness::service::network::{
     AddressFault, Change, Cidr, FloatingAddress, Network, Plan, Sysctls,
 };
-use twinblk_policy::readiness::service::{Facts, Finding};
+use twinblk_policy::readiness::service::{Facts, ServiceFinding};
 
 /// The IPv4 sysctls of a macvlan device, whatever the host's defaults are.
 const MACVLAN_SYSCTLS: [(&str, i32); 5] = [
@@ -97,7 +97,9 @@ pub(super) fn maintain(addresses: &[Address]) -> Result<(), ServiceError> {
     for (address, floating) in addresses.iter().zip(&facts.addresses) {
         let Some(plan) = facts.network.plan(floating) else {
             let fault = AddressFault::NoInterface(address.interface.clone());
-            return Err(ServiceError::NotReady(Finding::Address(address.ip, fault)));
+            return Err(ServiceError::NotReady(ServiceFinding::Address(
+                address.ip, fault,
+            )));
         };
         apply(address, &plan)?;
     }

@@ -11,7 +11,7 @@ use crate::mapping::MapError;
 use twinblk_host::config::Mac;
 use twinblk_os::greeting::NotReady;
 use twinblk_policy::guests::Fault;
-use twinblk_policy::readiness::service::Finding;
+use twinblk_policy::readiness::service::ServiceFinding;
 
 /// Each message is the reason that `status` shows.
 #[derive(Debug, Error)]
@@ -23,7 +23,7 @@ pub(in crate::workloads) enum ServiceError {
     #[error("{program} has failed: {said}")]
     Program { program: String, said: String },
     #[error("{}", refusal(.0))]
-    NotReady(Finding),
+    NotReady(ServiceFinding),
     #[error("it runs already")]
     Runs,
     #[error("its keeper {0}")]

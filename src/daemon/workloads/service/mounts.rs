@@ -19,7 +19,7 @@ use twinblk_host::mounts::{self, FstabEntry, MOUNT_TABLE, MountEntry};
 use twinblk_host::program::{NO_TIMEOUT, is_installed};
 use twinblk_host::wait::{Timeout, sleep};
 use twinblk_os::nbd_device;
-use twinblk_policy::readiness::service::{Finding, Lack, MountFacts, MountFault};
+use twinblk_policy::readiness::service::{Lack, MountFacts, MountFault, ServiceFinding};
 
 /// How often a busy filesystem is tried again before its users lose it, and the pause between the tries.
 const UNMOUNT_TRIES: u32 = 10;
@@ -109,7 +109,7 @@ fn source_at(path: &Path) -> Result<Option<String>, ServiceError> {
 
 fn check_free(path: &Path) -> Result<(), ServiceError> {
     source_at(path)?.map_or(Ok(()), |source| {
-        let busy = Finding::Mount(path.display().to_string(), MountFault::Busy(source));
+        let busy = ServiceFinding::Mount(path.display().to_string(), MountFault::Busy(source));
         Err(ServiceError::NotReady(busy))
     })
 }
@@ -232,7 +232,7 @@ mod tests {
         let busy = check_free(Path::new("/proc")).unwrap_err();
         assert!(matches!(
             busy,
-            ServiceError::NotReady(Finding::Mount(_, MountFault::Busy(_)))
+            ServiceError::NotReady(ServiceFinding::Mount(_, MountFault::Busy(_)))
         ));
     }
 

@@ -10,7 +10,7 @@ use super::error::ServiceError;
 use super::{RecordFile, addresses, mounts, units};
 use crate::workloads::GUARDIANS;
 use twinblk_host::config::ServiceDefinition;
-use twinblk_policy::readiness::service::{Effect, Facts, Finding, Lack, judge};
+use twinblk_policy::readiness::service::{Effect, Facts, Lack, ServiceFinding, judge};
 
 /// Why this host could not run the service usably, whatever its role. It may wait for systemd, but never for a volume.
 pub(crate) fn report(
@@ -46,7 +46,7 @@ pub(crate) fn report(
 
 /// Fails if one of the facts forbids a start.
 pub(super) fn check_startable(facts: &Facts) -> Result<(), ServiceError> {
-    let forbids = |it: &Finding| it.effect() == Effect::NoStart;
+    let forbids = |it: &ServiceFinding| it.effect() == Effect::NoStart;
     judge(facts)
         .into_iter()
         .find(forbids)

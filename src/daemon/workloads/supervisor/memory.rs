@@ -12,7 +12,6 @@ use replicator::types::{Instant, ResourceId};
 
 use super::memory_meter::{available_bytes, used_bytes};
 use super::watched::Watched;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::guest_state::root_of_test;
 use twinblk_os::process_stat::process_began;

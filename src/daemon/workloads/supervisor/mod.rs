@@ -40,7 +40,7 @@ use super::watchdog::Warden;
 use crate::mapping::Mapper;
 use crate::report::decisions::note_local;
 use crate::report::{errors, exits, freezes};
-use crate::state::board::{Board, BoardState, GuestShown, Publisher, subject};
+use crate::state::board::{BoardState, GuestShown, Publisher, subject};
 use crate::state::daemon::Daemon;
 use crate::state::guardian_links::{GuardLinks, guests_in};
 use crate::state::guest_disks::with_connections;
@@ -268,12 +268,12 @@ impl Guests {
     /// seconds.
     fn look_at_warden(&mut self) {
         if self.warden_process.take_if(|it| it.has_ended()).is_some() {
-            let wards: Vec<_> = self
+            let registrations: Vec<_> = self
                 .watched
                 .values()
-                .filter_map(|it| it.ward(self.timing))
+                .filter_map(|it| it.registration(self.timing))
                 .collect();
-            self.warden.note_end(&wards);
+            self.warden.note_end(&registrations);
         }
         if self.warden_process.is_none() {
             self.warden_process = self.warden.process();
@@ -428,13 +428,13 @@ impl Guests {
 
         let (requests, (role, arrival, elsewhere, clients)) =
             self.daemon.workloads().receive(resource, name, read);
-        let (stop, wish) = (requests.stops.stop, requests.stops.serial);
+        let (stop, stop_request_id) = (requests.stops.stop, requests.stops.serial);
         if requests.has_departed {
             one.guest.note_departed();
         }
         if requests.probe {
             one.guest.request_probe();
-            one.has_start = true;
+            one.needs_publish = true;
         }
         if requests.recheck {
             one.guest.recheck();
@@ -453,20 +453,20 @@ impl Guests {
         one.guest.set_elsewhere(elsewhere);
         let pid = one.guest.process().map(|it| it.pid);
         let is_back = (pid.zip(clients.as_ref()))
-            .is_some_and(|(pid, clients)| one.hands.may_have_reconnected(pid, clients));
-        let used = clients.is_some_and(|it| one.hands.look(pid.is_some(), &it));
+            .is_some_and(|(pid, clients)| one.volume_clients.may_have_reconnected(pid, clients));
+        let used = clients.is_some_and(|it| one.volume_clients.look(pid.is_some(), &it));
         // Nobody could start a service by hand afterwards. Its start fails while somebody else has the volume.
         one.guest.set_used(used && one.service.is_none());
-        one.look(clock::now(), role, (stop, wish), arrival);
+        one.look(clock::now(), role, (stop, stop_request_id), arrival);
         // After the role: the activation that precedes the request would withdraw it.
         if requests.start {
             one.guest.request_start();
-            one.has_start = true;
-            one.look(clock::now(), role, (stop, wish), arrival);
+            one.needs_publish = true;
+            one.look(clock::now(), role, (stop, stop_request_id), arrival);
         }
         if requests.resume {
             one.guest.request_resume();
-            one.look(clock::now(), role, (stop, wish), arrival);
+            one.look(clock::now(), role, (stop, stop_request_id), arrival);
         }
         if is_back {
             let mut orders = Vec::new();
@@ -612,8 +612,8 @@ impl Guests {
             is_switched_off: one.guest.is_switched_off(),
             has_saved_memory: one.has_saved_memory,
             is_saved_memory_stale: matches!(one.guest.astray(), Some(Fault::StaleMemory { .. })),
-            stopped: (one.guest.is_stopped() && !remains).then_some(one.wish),
-            stop_failed: (state == State::StopFailed).then_some((one.wish, one.stop)),
+            stopped: (one.guest.is_stopped() && !remains).then_some(one.stop_request_id),
+            stop_failed: (state == State::StopFailed).then_some((one.stop_request_id, one.stop)),
             runs: matches!(
                 state,
                 State::Running { .. } | State::Unmirrored(_) | State::Migrating
@@ -631,9 +631,13 @@ impl Guests {
             given_up: one.guest.given_up().map(|it| errors::given_up(it) + &cause),
         };
         // A start of a guest that has a process has its answer only after the resume, or the end of that process.
-        let has_start = !one.guest.has_demand() && core::mem::take(&mut one.has_start);
+        let needs_publish = !one.guest.has_demand() && core::mem::take(&mut one.needs_publish);
         let is_same = core::mem::replace(&mut one.condition, condition) == condition;
-        if one.shown.as_ref() == Some(&shown) && is_same && is_as_silent && !has_start && !has_exit
+        if one.shown.as_ref() == Some(&shown)
+            && is_same
+            && is_as_silent
+            && !needs_publish
+            && !has_exit
         {
             return;
         }
@@ -659,7 +663,7 @@ impl Guests {
             if is_news {
                 self.daemon.power().add_news(step);
             }
-            if has_start {
+            if needs_publish {
                 self.daemon.workloads().acknowledge_start(step, resource);
             }
         });

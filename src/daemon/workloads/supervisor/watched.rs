@@ -35,8 +35,8 @@ use crate::workloads::process::Mark;
 use crate::workloads::service::fence::Halter;
 use crate::workloads::service::{Failure, RecordFile, Service};
 use crate::workloads::stopped::Stopped;
-use crate::workloads::volume_clients::Hands;
-use crate::workloads::watchdog::{Ward, Warden};
+use crate::workloads::volume_clients::VolumeClients;
+use crate::workloads::watchdog::{Registration, Warden};
 use twinblk_host::config::{GuestConfig, ResourceConfig, ServiceDefinition};
 use twinblk_os::log::message_ids;
 use twinblk_os::process_stat::ProcessStat;
@@ -44,7 +44,7 @@ use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::guests::definition::Build;
 use twinblk_policy::guests::footprint::Footprint;
 use twinblk_policy::guests::{
-    Arrival, Bound, ExitMemo, Fault, Guest, GuestTiming, Memo, Order, OrderId, ProcessId,
+    Arrival, Bound, ExitMemo, Fault, Guest, GuestAction, GuestTiming, Memo, OrderId, ProcessId,
     ResourceRole, Seen, State, Stop,
 };
 
@@ -72,7 +72,7 @@ pub(super) struct Watched {
     pub(super) failure: Option<Failure>,
     pub(super) stop: Stop,
     /// Number of the request on the board that `stop` belongs to.
-    pub(super) wish: u64,
+    pub(super) stop_request_id: u64,
     /// The file that its driver leaves when an order stops the guest.
     stopped: PathBuf,
     memo: MemoFile,
@@ -80,7 +80,7 @@ pub(super) struct Watched {
     /// As on the board.
     pub(super) exits: ExitBoard,
     pub(super) is_libvirt_silent: bool,
-    pub(super) hands: Hands,
+    pub(super) volume_clients: VolumeClients,
     /// What the guest is made of, as its driver last read it.
     pub(super) build: Build,
     pub(super) has_huge_pages: bool,
@@ -90,7 +90,7 @@ pub(super) struct Watched {
     /// The condition that was published with `shown`.
     pub(super) condition: Option<Condition>,
     /// It has got a request to start or to probe since `shown`.
-    pub(super) has_start: bool,
+    pub(super) needs_publish: bool,
 }
 
 impl Watched {
@@ -188,20 +188,20 @@ impl Watched {
             service: service.map(Halter::new),
             failure: None,
             stop: Stop::No,
-            wish: 0,
+            stop_request_id: 0,
             stopped,
             memo,
             kill_note,
             exits: all.daemon.read(|board| board.known(id).guest.exits.clone()),
             is_libvirt_silent: false,
-            hands: Hands::default(),
+            volume_clients: VolumeClients::default(),
             build: Build::default(),
             has_huge_pages: false,
             has_saved_memory: false,
             footprint: Footprint::default(),
             shown: None,
             condition: None,
-            has_start: false,
+            needs_publish: false,
         })
     }
 
@@ -247,7 +247,7 @@ impl Watched {
         &mut self,
         now: Instant,
         role: ResourceRole,
-        (stop, wish): (Stop, u64),
+        (stop, stop_request_id): (Stop, u64),
         arrival: Arrival,
     ) {
         let is_exiting = |id: ProcessId| ProcessStat::of(id.pid).is_ok_and(|it| it.is_ending);
@@ -258,7 +258,9 @@ impl Watched {
         self.confirm_freeze(now);
         self.guest.handle_arrival(now, arrival, &mut orders);
         self.guest.handle_role(now, role, &mut orders);
-        let is_next = core::mem::replace(&mut self.wish, wish) != wish && self.stop != Stop::No;
+        let is_next = core::mem::replace(&mut self.stop_request_id, stop_request_id)
+            != stop_request_id
+            && self.stop != Stop::No;
         let has_changed = core::mem::replace(&mut self.stop, stop) != stop;
         if is_next || has_changed {
             match is_next {
@@ -284,9 +286,9 @@ impl Watched {
     }
 
     /// What a new warden has to know about the guest; `None` if it does not run, or this node is not active.
-    pub(super) fn ward(&self, timing: GuestTiming) -> Option<Ward> {
+    pub(super) fn registration(&self, timing: GuestTiming) -> Option<Registration> {
         let (process, _) = self.process.as_ref()?;
-        Some(Ward {
+        Some(Registration {
             resource: self.resource,
             name: self.name.clone(),
             process: *process,
@@ -333,16 +335,16 @@ impl Watched {
         self.perform(orders);
     }
 
-    pub(super) fn perform(&mut self, orders: Vec<(OrderId, Order)>) {
+    pub(super) fn perform(&mut self, orders: Vec<(OrderId, GuestAction)>) {
         let process = self.process.as_ref().map(|(id, _)| *id);
         let freezes = process.filter(|_| self.service.is_none());
         Freezer::follow(&mut self.freezer, &self.name, freezes);
         let mut jobs = Vec::new();
         for (id, order) in orders {
             match order {
-                Order::Freeze(process) => self.signal(process, Signal::SIGSTOP),
-                Order::Thaw(process) => self.signal(process, Signal::SIGCONT),
-                Order::Kill(process) => match &mut self.service {
+                GuestAction::Freeze(process) => self.signal(process, Signal::SIGSTOP),
+                GuestAction::Thaw(process) => self.signal(process, Signal::SIGCONT),
+                GuestAction::Kill(process) => match &mut self.service {
                     Some(service) => service.begin(&self.name, process),
                     None => self.signal(process, Signal::SIGKILL),
                 },

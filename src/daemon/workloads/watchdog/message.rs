@@ -11,7 +11,7 @@ pub(super) const LEN_MAX: usize = 64 * 1024;
 
 /// A guest that the warden has to answer for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::workloads) struct Ward {
+pub(in crate::workloads) struct Registration {
     pub(in crate::workloads) resource: ResourceId,
     /// Name of the resource, for messages.
     pub(in crate::workloads) name: String,
@@ -23,7 +23,7 @@ pub(in crate::workloads) struct Ward {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Word {
     /// Answer for a new guest, or update what is known about one.
-    Guard(Ward),
+    Guard(Registration),
     /// Until when guests may run, by resource. A resource that is not named keeps its value.
     Until(Vec<(ResourceId, Instant)>),
     /// Answer for the guests of this resource no more.
@@ -32,7 +32,7 @@ pub(super) enum Word {
     Timeout(u32),
 }
 
-impl Ward {
+impl Registration {
     pub(super) fn text(&self) -> String {
         let ProcessId { pid, start } = self.process;
         let (until, kill_after) = (self.bound.until.0, self.bound.kill_after.as_nanos());
@@ -67,7 +67,7 @@ impl Ward {
 impl Word {
     pub(super) fn text(&self) -> String {
         match self {
-            Self::Guard(ward) => format!("guard {}", ward.text()),
+            Self::Guard(registration) => format!("guard {}", registration.text()),
             Self::Until(all) => {
                 let one = |(resource, until): &(ResourceId, Instant)| {
                     format!(" {} {}", resource.0, until.0)
@@ -82,7 +82,7 @@ impl Word {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (word, rest) = text.split_once(' ').unwrap_or((text, ""));
         match word {
-            "guard" => Ward::parse(rest).map(Self::Guard),
+            "guard" => Registration::parse(rest).map(Self::Guard),
             "until" => {
                 let numbers = numbers(rest)?;
                 let (pairs, []) = numbers.as_chunks::<2>() else {
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn words_come_back_as_they_went_and_nothing_else_is_one() {
-        let ward = Ward {
+        let registration = Registration {
             resource: ResourceId(u64::MAX),
             name: "vm-web".to_owned(),
             process: ProcessId { pid: 7, start: 8 },
@@ -119,7 +119,7 @@ mod tests {
         };
         let until = vec![(ResourceId(1), Instant(2)), (ResourceId(3), Instant::NEVER)];
         for word in [
-            Word::Guard(ward),
+            Word::Guard(registration),
             Word::Until(until),
             Word::Until(Vec::new()),
             Word::Timeout(3),

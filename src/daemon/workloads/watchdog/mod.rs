@@ -30,7 +30,7 @@ use replicator::types::{Instant, ResourceId};
 use twinblk_api::WatchdogStatus;
 
 use super::GUARDIANS;
-use super::guardian::START_PATIENCE;
+use super::guardian::START_TIMEOUT;
 use crate::state::daemon::timing;
 use crate::state::guardian_links::GuardLinks;
 use twinblk_host::config::{QuorumConfig, WatchdogMode};
@@ -40,7 +40,7 @@ use twinblk_os::threads::{WAITER_STACK_LEN, spawn_named};
 use twinblk_policy::guests::watchdog_timeout;
 
 use marker::Marker;
-pub(super) use message::Ward;
+pub(super) use message::Registration;
 use message::Word;
 pub(crate) use process::main;
 use settings::Terms;
@@ -180,25 +180,25 @@ impl Warden {
     /// Why there is no watchdog, if one is required.
     pub(super) fn guard(
         &self,
-        ward: &Ward,
+        registration: &Registration,
         newest: impl Fn() -> Option<Instant>,
     ) -> Result<(), String> {
         if self.wanted == WatchdogMode::Off {
             return Ok(());
         }
         let terms = self.terms.clone();
-        let result = terms.and_then(|terms| self.try_guard(ward, terms, &newest));
+        let result = terms.and_then(|terms| self.try_guard(registration, terms, &newest));
         match (result, self.wanted) {
             (Ok(()), _) => {
                 self.expected.store(true, Ordering::Release);
                 // The warden has ignored leases that came before it knew the guest.
-                let lease = newest().map(|until| (ward.resource, until));
+                let lease = newest().map(|until| (registration.resource, until));
                 self.tell(lease.as_slice());
                 Ok(())
             }
             (Err(why), WatchdogMode::Required) => Err(format!("no watchdog: {why}")),
             (Err(why), _) => {
-                tracing::debug!(resource = ward.name, "no watchdog: {why}");
+                tracing::debug!(resource = registration.name, "no watchdog: {why}");
                 Ok(())
             }
         }
@@ -206,22 +206,22 @@ impl Warden {
 
     fn try_guard(
         &self,
-        ward: &Ward,
+        registration: &Registration,
         terms: Terms,
         newest: impl Fn() -> Option<Instant>,
     ) -> Result<(), String> {
-        let mut ward = ward.clone();
+        let mut registration = registration.clone();
         for _ in 0..TRIES {
             // To start the warden may take as long as a lease, so use the newest one: no guest is killed for the end
             // of an old one.
-            ward.bound.until = newest().unwrap_or(ward.bound.until);
-            if self.send(&Word::Guard(ward.clone())).is_ok() {
+            registration.bound.until = newest().unwrap_or(registration.bound.until);
+            if self.send(&Word::Guard(registration.clone())).is_ok() {
                 return Ok(());
             }
             let mut child = self
                 .spawn(terms, &[], Stdio::piped())
                 .map_err(|error| error.to_string())?;
-            let said = await_greeting(&mut child, KEEPS, START_PATIENCE);
+            let said = await_greeting(&mut child, KEEPS, START_TIMEOUT);
             collect(child);
             match said {
                 Ok(()) => {}
@@ -255,7 +255,7 @@ impl Warden {
 
     /// Called when the warden's process has ended. If it was killed, the watchdog runs on and has to be fed: another
     /// warden is started, for these guests.
-    pub(super) fn note_end(&self, wards: &[Ward]) {
+    pub(super) fn note_end(&self, registrations: &[Registration]) {
         let Some(State::Held { running, .. }) = State::read(&self.dir) else {
             self.expected.store(false, Ordering::Release);
             return;
@@ -272,7 +272,7 @@ impl Warden {
             running,
             "the process that feeds this host's watchdog was killed; a new one is started"
         );
-        match self.spawn(terms, wards, Stdio::null()) {
+        match self.spawn(terms, registrations, Stdio::null()) {
             Ok(child) => collect(child),
             Err(error) => tracing::error!(%error, "it cannot be started"),
         }
@@ -365,14 +365,19 @@ impl Warden {
         }
     }
 
-    fn spawn(&self, terms: Terms, wards: &[Ward], stdout: Stdio) -> io::Result<Child> {
+    fn spawn(
+        &self,
+        terms: Terms,
+        registrations: &[Registration],
+        stdout: Stdio,
+    ) -> io::Result<Child> {
         Command::new("/proc/self/exe")
             .arg0("twinblk-warden")
             .arg(WARDEN)
             .arg(&self.dir)
             .arg(&self.state_dir)
             .args(terms.words())
-            .args(wards.iter().map(Ward::text))
+            .args(registrations.iter().map(Registration::text))
             .stdin(Stdio::null())
             .stdout(stdout)
             // In its own process group, signals to the daemon's group do not reach it.
@@ -414,11 +419,11 @@ mod tests {
 
     #[test]
     fn without_leases_that_last_a_required_watchdog_keeps_guests_from_running() {
-        let ward = Ward::parse("vm-web 1 2 3 4 5").unwrap();
+        let registration = Registration::parse("vm-web 1 2 3 4 5").unwrap();
         let dir = PathBuf::from("/nonexistent");
         let guard = |wanted| {
             let warden = Warden::new(dir.clone(), dir.clone(), wanted, None);
-            warden.guard(&ward, || None)
+            warden.guard(&registration, || None)
         };
         assert_eq!(guard(WatchdogMode::Off), Ok(()));
         assert_eq!(guard(WatchdogMode::Auto), Ok(()));

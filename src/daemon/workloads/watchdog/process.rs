@@ -24,7 +24,7 @@ use twinblk_api::exit;
 
 use super::device::{self, Taken};
 use super::marker::Marker;
-use super::message::{LEN_MAX, Ward, Word};
+use super::message::{LEN_MAX, Registration, Word};
 use super::settings::Terms;
 use super::state::State;
 use super::{KEEPS, SOCKET, SPARES};
@@ -44,11 +44,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// The `main` function of the warden's process.
 pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
     name_process(c"twinblk-warden");
-    let Some((dir, state_dir, terms, wards)) = parse(arguments) else {
+    let Some((dir, state_dir, terms, registrations)) = parse(arguments) else {
         complain("only the daemon starts the warden");
         return ExitCode::from(exit::USAGE);
     };
-    match watch(&dir, &state_dir, terms, wards) {
+    match watch(&dir, &state_dir, terms, registrations) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             complain(&format!("no warden: {error}"));
@@ -57,21 +57,28 @@ pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
     }
 }
 
-fn parse(arguments: &[OsString]) -> Option<(PathBuf, PathBuf, Terms, Vec<Ward>)> {
-    let [dir, state_dir, timeout, word, wards @ ..] = arguments else {
+fn parse(arguments: &[OsString]) -> Option<(PathBuf, PathBuf, Terms, Vec<Registration>)> {
+    let [dir, state_dir, timeout, word, registrations @ ..] = arguments else {
         return None;
     };
     let terms = Terms::parse(timeout.to_str()?, word.to_str()?)?;
-    let wards = wards.iter().map(|it| Ward::parse(it.to_str()?));
+    let registrations = registrations
+        .iter()
+        .map(|it| Registration::parse(it.to_str()?));
     Some((
         dir.into(),
         state_dir.into(),
         terms,
-        wards.collect::<Option<_>>()?,
+        registrations.collect::<Option<_>>()?,
     ))
 }
 
-fn watch(dir: &Path, state_dir: &Path, terms: Terms, wards: Vec<Ward>) -> io::Result<()> {
+fn watch(
+    dir: &Path,
+    state_dir: &Path,
+    terms: Terms,
+    registrations: Vec<Registration>,
+) -> io::Result<()> {
     let _lock = match PrivilegedLock::on_file(dir, "warden.lock") {
         Ok(lock) => lock,
         // Another warden was faster, and gets the same messages.
@@ -125,14 +132,14 @@ fn watch(dir: &Path, state_dir: &Path, terms: Terms, wards: Vec<Ward>) -> io::Re
     let mut warden = Warden {
         feeder: Feeder::new(Duration::from_secs(u64::from(taken.timeout))),
         taken,
-        wards: Vec::new(),
+        registrations: Vec::new(),
         idle_since: clock::now(),
         leaving: false,
         doomed: false,
         unstopped: false,
     };
-    for ward in wards {
-        warden.guard(ward);
+    for registration in registrations {
+        warden.guard(registration);
     }
     fs::write(dir.join(SPARES), std::process::id().to_string()).ok();
     let shown = warden.state().write(dir)?;
@@ -148,7 +155,7 @@ fn watch(dir: &Path, state_dir: &Path, terms: Terms, wards: Vec<Ward>) -> io::Re
 
 /// A guest that the warden answers for.
 struct Held {
-    ward: Ward,
+    registration: Registration,
     process: PidFd,
     /// Set once this process has killed the guest: shows whether it still runs.
     killed: Option<Stillness>,
@@ -160,7 +167,7 @@ struct Held {
 
 impl Held {
     fn renew(&mut self, until: Instant) {
-        self.ward.bound.until = until;
+        self.registration.bound.until = until;
         if clock::now() < until && self.frozen.take().is_some() {
             self.is_over = false;
         }
@@ -169,7 +176,7 @@ impl Held {
     /// Checks a guest that is past its deadline, and returns whether a freeze spares it (G1). One that still uses CPU
     /// time is killed early enough to prevent the reset.
     fn is_spared(&mut self, now: Instant) -> bool {
-        let (guest, bound) = (self.ward.process, self.ward.bound);
+        let (guest, bound) = (self.registration.process, self.registration.bound);
         let mut still = self.frozen.take();
         let ticks = process::user_ticks(guest).ok();
         let Some(ticks) = ticks.filter(|_| self.killed.is_none() && tracer::is_frozen(guest.pid))
@@ -188,7 +195,7 @@ impl Held {
 struct Warden {
     taken: Taken,
     feeder: Feeder,
-    wards: Vec<Held>,
+    registrations: Vec<Held>,
     idle_since: Instant,
     leaving: bool,
     /// A message has said that the host is about to be reset.
@@ -217,7 +224,7 @@ impl Warden {
                 // If this fails, feeding must go on all the same.
                 self.state().write_again(shown).ok();
             }
-            if !self.wards.is_empty() || self.feeder.is_running() {
+            if !self.registrations.is_empty() || self.feeder.is_running() {
                 self.idle_since = now;
             } else if self.leaving || now.since(self.idle_since) >= IDLE_MAX {
                 return;
@@ -228,49 +235,56 @@ impl Warden {
 
     fn hear(&mut self, word: Word) {
         match word {
-            Word::Guard(ward) => self.guard(ward),
+            Word::Guard(registration) => self.guard(registration),
             Word::Until(all) => {
                 for (resource, until) in all {
                     let its = self
-                        .wards
+                        .registrations
                         .iter_mut()
-                        .filter(|it| it.ward.resource == resource);
+                        .filter(|it| it.registration.resource == resource);
                     for held in its {
                         held.renew(until);
                         if !held.is_over {
-                            self.feeder.guard(held.ward.process, held.ward.bound);
+                            self.feeder
+                                .guard(held.registration.process, held.registration.bound);
                         }
                     }
                 }
             }
             Word::Release(resource) => {
-                for held in self.wards.extract_if(.., |it| it.ward.resource == resource) {
-                    self.feeder.release(held.ward.process);
+                for held in self
+                    .registrations
+                    .extract_if(.., |it| it.registration.resource == resource)
+                {
+                    self.feeder.release(held.registration.process);
                 }
             }
             Word::Timeout(seconds) => self.set_timeout(seconds),
         }
     }
 
-    fn guard(&mut self, ward: Ward) {
-        let known = |held: &&mut Held| held.ward.process == ward.process;
-        match self.wards.iter_mut().find(known) {
+    fn guard(&mut self, registration: Registration) {
+        let known = |held: &&mut Held| held.registration.process == registration.process;
+        match self.registrations.iter_mut().find(known) {
             Some(held) if held.is_over => return,
-            Some(held) => held.ward = ward.clone(),
+            Some(held) => held.registration = registration.clone(),
             None => {
-                if !ward.bound.can_be_taken_over(clock::now()) {
+                if !registration.bound.can_be_taken_over(clock::now()) {
                     return;
                 }
                 // A guest that has ended needs no warden.
-                let Some(process) = process::hold(ward.process) else {
+                let Some(process) = process::hold(registration.process) else {
                     return;
                 };
                 // This process could not kill the guest either, and no host is reset for that.
-                if kill(Pid::from_raw(ward.process.pid), None) == Err(Errno::EPERM) {
-                    return complain(&format!("{}: its guest cannot be sent signals", ward.name));
+                if kill(Pid::from_raw(registration.process.pid), None) == Err(Errno::EPERM) {
+                    return complain(&format!(
+                        "{}: its guest cannot be sent signals",
+                        registration.name
+                    ));
                 }
-                self.wards.push(Held {
-                    ward: ward.clone(),
+                self.registrations.push(Held {
+                    registration: registration.clone(),
                     process,
                     killed: None,
                     frozen: None,
@@ -278,7 +292,7 @@ impl Warden {
                 });
             }
         }
-        self.feeder.guard(ward.process, ward.bound);
+        self.feeder.guard(registration.process, registration.bound);
     }
 
     /// Applies a new timeout: the daemon was started with other leases, or wants no watchdog any more.
@@ -293,12 +307,13 @@ impl Warden {
         self.feeder = Feeder::new(Duration::from_secs(u64::from(self.taken.timeout)));
         match taken {
             Some(_) => {
-                for held in self.wards.iter().filter(|it| !it.is_over) {
-                    self.feeder.guard(held.ward.process, held.ward.bound);
+                for held in self.registrations.iter().filter(|it| !it.is_over) {
+                    self.feeder
+                        .guard(held.registration.process, held.registration.bound);
                 }
             }
             None => {
-                self.wards.clear();
+                self.registrations.clear();
                 self.leaving = true;
             }
         }
@@ -307,11 +322,11 @@ impl Warden {
 
     /// Notices guests that have ended, and kills those that their guardians should have killed.
     fn look_at_guests(&mut self, now: Instant) {
-        for held in &mut self.wards {
+        for held in &mut self.registrations {
             if held.is_over || held.process.has_ended() {
                 continue;
             }
-            if now < held.ward.bound.kill_at() {
+            if now < held.registration.bound.kill_at() {
                 // The lease came back just in time.
                 held.killed = None;
                 continue;
@@ -319,7 +334,7 @@ impl Warden {
             if held.is_spared(now) {
                 continue;
             }
-            let process = held.ward.process;
+            let process = held.registration.process;
             match (&mut held.killed, process::user_ticks(process)) {
                 (Some(still), Ok(ticks)) => {
                     let dying = process::is_dying(process).unwrap_or(false);
@@ -334,7 +349,7 @@ impl Warden {
                         held.killed = ticks.ok().map(|ticks| Stillness::new(now, ticks));
                         complain(&format!(
                             "{}: guest killed, because its lease is over",
-                            held.ward.name
+                            held.registration.name
                         ));
                     }
                     // Tried again: nothing else can be done.
@@ -344,12 +359,12 @@ impl Warden {
                 (Some(_), Err(_)) => {}
             }
         }
-        for held in &self.wards {
+        for held in &self.registrations {
             if held.is_over || held.process.has_ended() {
-                self.feeder.release(held.ward.process);
+                self.feeder.release(held.registration.process);
             }
         }
-        self.wards.retain(|held| !held.process.has_ended());
+        self.registrations.retain(|held| !held.process.has_ended());
     }
 
     fn feed(&mut self, now: Instant) {
@@ -387,16 +402,16 @@ impl Warden {
     /// seen of this host.
     fn warn_of_the_end(&mut self, now: Instant) {
         let stubborn = |held: &&Held| {
-            let left = held.ward.bound.dead_by().since(now);
-            held.killed.is_some() && !held.is_over && left <= held.ward.bound.kill_after / 4
+            let left = held.registration.bound.dead_by().since(now);
+            held.killed.is_some() && !held.is_over && left <= held.registration.bound.kill_after / 4
         };
-        let Some(held) = self.wards.iter().find(stubborn) else {
+        let Some(held) = self.registrations.iter().find(stubborn) else {
             return;
         };
         if self.feeder.is_running() && !core::mem::replace(&mut self.doomed, true) {
             let text = format!(
                 "{}: the guest cannot be killed, and may be started elsewhere, so this host is reset",
-                held.ward.name
+                held.registration.name
             );
             complain(&text);
             fs::write("/dev/kmsg", format!("<2>twinblk: {text}\n")).ok();
@@ -404,20 +419,20 @@ impl Warden {
     }
 
     fn wait(&self, socket: &UnixDatagram, signals: &SignalFd, now: Instant) {
-        let alive = self.wards.iter().filter(|held| !held.is_over);
+        let alive = self.registrations.iter().filter(|held| !held.is_over);
         let deaths = alive.map(|held| match held.killed {
             Some(_) => now.plus(LOOK_EVERY),
-            None => held.ward.bound.kill_at().max(now.plus(LOOK_EVERY)),
+            None => held.registration.bound.kill_at().max(now.plus(LOOK_EVERY)),
         });
         let idle = self
-            .wards
+            .registrations
             .is_empty()
             .then(|| self.idle_since.plus(IDLE_MAX));
         let next = deaths
             .chain(idle)
             .chain(self.feeder.next_deadline(now))
             .min();
-        let guests = self.wards.iter().map(|held| held.process.as_fd());
+        let guests = self.registrations.iter().map(|held| held.process.as_fd());
         let mut fds: Vec<_> = guests
             .chain([socket.as_fd(), signals.as_fd()])
             .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
@@ -462,10 +477,11 @@ mod tests {
         let dir = TestDir::new("warden-spares");
         let guest = StandIn::start(&dir, "spared", &[]);
         let (pid, start) = (guest.pid(), process::start_of(guest.pid()).unwrap());
-        let ward = Ward::parse(&format!("vm-web 1 {pid} {start} 1 500000000")).unwrap();
-        let (id, bound) = (ward.process, ward.bound);
+        let registration =
+            Registration::parse(&format!("vm-web 1 {pid} {start} 1 500000000")).unwrap();
+        let (id, bound) = (registration.process, registration.bound);
         let mut held = Held {
-            ward,
+            registration,
             process: process::hold(id).unwrap(),
             killed: None,
             frozen: None,

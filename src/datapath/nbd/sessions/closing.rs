@@ -3,7 +3,7 @@
 
 use core::time::Duration;
 
-use nbd_frontend::{ExportIndex, Phase, Refusal};
+use nbd_frontend::{ExportIndex, ExportRefusal, Phase};
 use replicator::io::{Op, SendQueue};
 use replicator::types::slab::Key;
 
@@ -242,7 +242,8 @@ impl Sessions {
         let Some(client) = greeting else {
             return false;
         };
-        let why = || Refusal::NotNow("the role of this node has changed: connect again".to_owned());
+        let why =
+            || ExportRefusal::NotNow("the role of this node has changed: connect again".to_owned());
         let all = (0..client.choice.len()).map(|index| (ExportIndex(index), why()));
         client.session.refuse(all.collect());
         true

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use nbd_frontend::{Access, ExportList, HANDSHAKE_TIMEOUT, Phase, Refusal, Session};
+use nbd_frontend::{Access, ExportList, ExportRefusal, HANDSHAKE_TIMEOUT, Phase, Session};
 use replicator::io::Socket;
 use replicator::types::slab::Key;
 
@@ -218,7 +218,7 @@ impl Sessions {
             let resource = info.resource.and_then(|it| cx.resources.get(it));
             let (resource, why) = (resource.map(Resource::name), refusal.text());
             tracing::warn!(resource, "{process} is refused: {why}");
-        } else if let Refusal::NotAllowed(why) = refusal {
+        } else if let ExportRefusal::NotAllowed(why) = refusal {
             // It may ask again and again.
             static TOLD: LogRateLimiter = LogRateLimiter::new();
             if TOLD.may_log_unknown_caller() {

@@ -30,7 +30,7 @@ use crate::frontend::{Context, Frontend, Requester, Stage, Volume};
 use crate::reactor::{KeyMap, NbdOp};
 use closing::LEAVERS_MIN;
 use twinblk_bridge as bridge;
-use twinblk_bridge::Order;
+use twinblk_bridge::IoRequest;
 use twinblk_net::security::LogRateLimiter;
 
 /// The clients with an NBD session on this shard.
@@ -207,19 +207,21 @@ impl Sessions {
         };
         match bridge::order(kind, replicator::types::ByteOffset(0), AlignedBuf::freeze) {
             _ if client.is_deaf && only_asks => self.refused.push_back((id, NbdError::Io)),
-            Order::Engine(
+            IoRequest::Engine(
                 GuestKind::Write { .. } | GuestKind::Trim { .. } | GuestKind::Zeroes { .. },
             )
-            | Order::FastZeroes { .. }
+            | IoRequest::FastZeroes { .. }
                 if !may_write(cx, key, volume) =>
             {
                 self.refused.push_back((id, NbdError::NotPermitted));
             }
-            Order::FastZeroes { may_unmap, .. } if !zeroes_are_fast(cx, volume, may_unmap) => {
+            IoRequest::FastZeroes { may_unmap, .. } if !zeroes_are_fast(cx, volume, may_unmap) => {
                 self.refused.push_back((id, NbdError::NotSupported));
             }
-            Order::Engine(kind) | Order::FastZeroes { kind, .. } => cx.submit(id, volume, kind),
-            Order::Status(question) => {
+            IoRequest::Engine(kind) | IoRequest::FastZeroes { kind, .. } => {
+                cx.submit(id, volume, kind)
+            }
+            IoRequest::Status(question) => {
                 open.status = Some(self.statuses.begin_status(cx, id, volume, question))
             }
         }

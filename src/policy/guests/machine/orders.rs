@@ -9,14 +9,14 @@
 
 use replicator::types::Instant;
 
-use crate::guests::facts::{Order, OrderId};
+use crate::guests::facts::{GuestAction, OrderId};
 
 /// The order counter of one guest, and its order in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Orders {
     last: OrderId,
     /// The order that the hypervisor is carrying out.
-    in_flight: Option<(OrderId, Order)>,
+    in_flight: Option<(OrderId, GuestAction)>,
 }
 
 impl Orders {
@@ -38,7 +38,7 @@ impl Orders {
     }
 
     pub(super) fn is_creating(&self) -> bool {
-        matches!(self.in_flight, Some((_, Order::Create)))
+        matches!(self.in_flight, Some((_, GuestAction::Create)))
     }
 
     pub(super) fn awaits(&self, order: OrderId) -> bool {
@@ -46,7 +46,7 @@ impl Orders {
     }
 
     /// Gives an order to the hypervisor, which answers it.
-    pub(super) fn submit(&mut self, order: Order, out: &mut Vec<(OrderId, Order)>) {
+    pub(super) fn submit(&mut self, order: GuestAction, out: &mut Vec<(OrderId, GuestAction)>) {
         debug_assert!(
             self.in_flight.is_none(),
             "{order:?} beside {:?}",
@@ -57,13 +57,13 @@ impl Orders {
     }
 
     /// Gives an order that does not wait for the hypervisor, and has no answer.
-    pub(super) fn signal(&mut self, order: Order, out: &mut Vec<(OrderId, Order)>) {
+    pub(super) fn signal(&mut self, order: GuestAction, out: &mut Vec<(OrderId, GuestAction)>) {
         self.last.0 += 1;
         out.push((self.last, order));
     }
 
     /// Completes the order in flight and returns it; `None` if the answer is for another order.
-    pub(super) fn finish(&mut self, order: OrderId) -> Option<Order> {
+    pub(super) fn finish(&mut self, order: OrderId) -> Option<GuestAction> {
         self.in_flight
             .take_if(|(id, _)| *id == order)
             .map(|(_, finished)| finished)
@@ -73,7 +73,10 @@ impl Orders {
         if let Some((id, order)) = self.in_flight {
             assert!(id <= self.last);
             assert!(
-                !matches!(order, Order::Freeze(_) | Order::Thaw(_) | Order::Kill(_)),
+                !matches!(
+                    order,
+                    GuestAction::Freeze(_) | GuestAction::Thaw(_) | GuestAction::Kill(_)
+                ),
                 "a signal waits for the hypervisor"
             );
         }

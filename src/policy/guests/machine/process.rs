@@ -1,5 +1,5 @@
 //! Tracks the process of a guest (a virtual machine): when it started, whether it runs, and which signals it was sent.
-//! From that it decides whether a paused guest is resumed, and avoids repeating signals. It does no I/O: an [`Order`]
+//! From that it decides whether a paused guest is resumed, and avoids repeating signals. It does no I/O: an [`GuestAction`]
 //! is an action for the daemon to carry out.
 //!
 //! The reason for a pause matters. A guest that twinblk created paused is resumed, and one that an operator paused is
@@ -18,7 +18,7 @@ use replicator::types::Instant;
 use super::{PROBE_INTERVAL, RECHECK_INTERVAL};
 use crate::guests::condition::{Condition, DomainStatus};
 use crate::guests::facts::{
-    ActivationFacts, DomainState, Fault, KillReason, Order, PauseReason, ProcessId, State,
+    ActivationFacts, DomainState, Fault, GuestAction, KillReason, PauseReason, ProcessId, State,
 };
 
 /// A process that still exists this long after it was killed is killed again, so that `status` stays current.
@@ -346,7 +346,7 @@ impl Process {
     }
 
     /// Returns the signal that freezes or thaws the process; `None` if none is needed.
-    pub(super) fn set_frozen(&mut self, frozen: bool) -> Option<Order> {
+    pub(super) fn set_frozen(&mut self, frozen: bool) -> Option<GuestAction> {
         if self.killed.is_some()
             || self.has_departed()
             || self.frozen.replace(frozen) == Some(frozen)
@@ -354,18 +354,18 @@ impl Process {
             return None;
         }
         Some(match frozen {
-            true => Order::Freeze(self.id),
-            false => Order::Thaw(self.id),
+            true => GuestAction::Freeze(self.id),
+            false => GuestAction::Thaw(self.id),
         })
     }
 
     /// Returns the signal that kills the process; `None` if it was sent only a moment ago.
-    pub(super) fn kill(&mut self, now: Instant, why: KillReason) -> Option<Order> {
+    pub(super) fn kill(&mut self, now: Instant, why: KillReason) -> Option<GuestAction> {
         if self.kill_again_at().is_some_and(|at| now < at) {
             return None;
         }
         self.killed = Some((why, now));
-        Some(Order::Kill(self.id))
+        Some(GuestAction::Kill(self.id))
     }
 
     fn kill_again_at(&self) -> Option<Instant> {

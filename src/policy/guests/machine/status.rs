@@ -125,14 +125,14 @@ impl Guest {
             }
             _ if process.has_departed() => State::Off,
             _ if process.is_incoming() => State::Incoming,
-            (_, Stop::KeptOff | Stop::Wished | Stop::Asked)
+            (_, Stop::KeptOff | Stop::Graceful | Stop::Asked)
                 if self.stays_frozen() && self.stopping.has_failed() =>
             {
                 State::StopFailed
             }
             _ if process.is_frozen() => State::Frozen,
             (_, Stop::Migrates) => State::Migrating,
-            (_, Stop::KeptOff | Stop::Wished | Stop::Asked | Stop::Forced)
+            (_, Stop::KeptOff | Stop::Graceful | Stop::Asked | Stop::Forced)
                 if !process.is_foreign() =>
             {
                 match self.stopping.has_failed() {

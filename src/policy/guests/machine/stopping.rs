@@ -4,7 +4,7 @@
 //! With the default steps, `twinadm move` first checks that the guest really writes to the replicated disks, since the
 //! other host would otherwise lack data. It then asks the guest to shut down, and repeats that every 15 s. After five
 //! minutes the stop fails. With a further step `destroy`, the hypervisor ends the guest instead, and if that takes over
-//! 20 s, the process is killed. An automatic move (`Stop::Wished`) never uses force, and `Stop::KeptOff` fails as soon
+//! 20 s, the process is killed. An automatic move (`Stop::Graceful`) never uses force, and `Stop::KeptOff` fails as soon
 //! as it finds the guest running.
 //!
 //! The guest's condition comes first: one that is paused or asleep would not notice the request, so it is resumed or
@@ -190,7 +190,7 @@ impl Stopping {
         }
         // The other host lacks any writes that bypassed replication, and a backup may have put a snapshot overlay in
         // front of the disk since the last probe.
-        if matches!(self.stop, Stop::Wished | Stop::Asked) && self.request != Request::Delivered {
+        if matches!(self.stop, Stop::Graceful | Stop::Asked) && self.request != Request::Delivered {
             if core::mem::replace(&mut self.request, Request::Inspected) == Request::Unchecked {
                 return Some(Action::Inspect);
             }
@@ -240,7 +240,7 @@ impl Stopping {
         match (steps.get(self.step), self.step_deadline) {
             // Without an operator's command, a slow guest keeps running. `downtime.rs` handles a shutdown that comes
             // later.
-            (Some(StopStep::Destroy), _) if self.stop == Stop::Wished => {
+            (Some(StopStep::Destroy), _) if self.stop == Stop::Graceful => {
                 self.failed = true;
                 None
             }

@@ -31,15 +31,15 @@ fn start(host: &mut Host) {
 
 fn probe(host: &mut Host) {
     host.wait(5 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
 }
 
 /// Carries out all orders for `seconds`, and returns those that are no probes.
-fn orders_within(host: &mut Host, seconds: u32) -> Vec<Order> {
+fn orders_within(host: &mut Host, seconds: u32) -> Vec<GuestAction> {
     let mut orders = Vec::new();
     for _ in 0..seconds {
         while let Some((_, order)) = host.asked {
-            orders.extend((order != Order::Look).then_some(order));
+            orders.extend((order != GuestAction::Look).then_some(order));
             host.answers(order);
         }
         host.wait(SECOND);
@@ -56,13 +56,17 @@ fn a_guest_that_could_shut_down_is_resumed_or_woken_and_then_asked() {
     {
         for (how, hold) in [
             (Stop::Asked, Hold::None),
-            (Stop::Wished, Hold::Stopped),
-            (Stop::Wished, Hold::Temporary),
+            (Stop::Graceful, Hold::Stopped),
+            (Stop::Graceful, Hold::Temporary),
         ] {
             let mut host = host_with(status);
             stop(&mut host, how, hold);
             // It may miss the first request while it wakes up.
-            let expected = [Order::Resume, Order::Shutdown, Order::Shutdown];
+            let expected = [
+                GuestAction::Resume,
+                GuestAction::Shutdown,
+                GuestAction::Shutdown,
+            ];
             assert_eq!(
                 orders_within(&mut host, 10),
                 expected,
@@ -78,10 +82,10 @@ fn a_guest_that_could_shut_down_is_resumed_or_woken_and_then_asked() {
 fn a_guest_is_resumed_after_each_io_error_of_its_shutdown() {
     let mut host = Host::running();
     stop(&mut host, Stop::Asked, Hold::None);
-    host.answers(Order::Shutdown);
+    host.answers(GuestAction::Shutdown);
     for _ in 0..8 {
         host.domain = DomainState::Paused(PauseReason::IoError);
-        assert!(orders_within(&mut host, 7).contains(&Order::Resume));
+        assert!(orders_within(&mut host, 7).contains(&GuestAction::Resume));
     }
 }
 
@@ -91,12 +95,15 @@ fn a_guest_that_cannot_be_resumed_gets_its_time_and_is_then_destroyed() {
     stop(&mut host, Stop::Asked, Hold::None);
     for _ in 0..60 {
         while let Some((_, order)) = host.asked {
-            assert!(matches!(order, Order::Resume | Order::Look), "{order:?}");
+            assert!(
+                matches!(order, GuestAction::Resume | GuestAction::Look),
+                "{order:?}"
+            );
             host.answers_with(order, Err(Fault::TimedOut));
         }
         host.wait(SECOND);
     }
-    assert_eq!(orders_within(&mut host, 1), [Order::Destroy]);
+    assert_eq!(orders_within(&mut host, 1), [GuestAction::Destroy]);
 }
 
 #[test]
@@ -105,14 +112,14 @@ fn a_guest_is_not_resumed_for_its_shutdown_without_a_lease() {
     host.becomes(activation(1, PrimaryChange::Planned, Some(host.now)));
     host.wait(SECOND / 10);
     stop(&mut host, Stop::Asked, Hold::None);
-    assert!(!orders_within(&mut host, 1).contains(&Order::Resume));
+    assert!(!orders_within(&mut host, 1).contains(&GuestAction::Resume));
 }
 
 #[test]
 fn a_failback_neither_resumes_a_paused_guest_nor_kills_a_crashed_one() {
     for status in [HALTED[0].into(), DomainStatus::CRASHED] {
         let mut host = host_with(status);
-        stop(&mut host, Stop::Wished, Hold::None);
+        stop(&mut host, Stop::Graceful, Hold::None);
         assert_eq!(orders_within(&mut host, 100), []);
         assert_eq!(
             (host.guest.state(), host.took_signals()),
@@ -123,18 +130,18 @@ fn a_failback_neither_resumes_a_paused_guest_nor_kills_a_crashed_one() {
 
 #[test]
 fn a_command_does_not_wait_for_a_crashed_guest() {
-    for (how, hold) in [(Stop::Asked, Hold::None), (Stop::Wished, Hold::Stopped)] {
+    for (how, hold) in [(Stop::Asked, Hold::None), (Stop::Graceful, Hold::Stopped)] {
         let mut host = host_with(DomainStatus::CRASHED);
         stop(&mut host, how, hold);
-        assert_eq!(host.took_signals(), [Order::Kill(host.vm.unwrap())]);
+        assert_eq!(host.took_signals(), [GuestAction::Kill(host.vm.unwrap())]);
     }
 }
 
 #[test]
 fn a_guest_that_has_powered_off_is_left_to_exit() {
     let mut host = Host::running();
-    stop(&mut host, Stop::Wished, Hold::None);
-    host.answers(Order::Shutdown);
+    stop(&mut host, Stop::Graceful, Hold::None);
+    host.answers(GuestAction::Shutdown);
     (host.domain, host.condition) = (DomainState::ShuttingDown, Some(Condition::Exiting));
     assert_eq!(orders_within(&mut host, 200), []);
     assert_ne!(host.guest.state(), State::StopFailed);
@@ -143,8 +150,8 @@ fn a_guest_that_has_powered_off_is_left_to_exit() {
 #[test]
 fn a_guest_that_the_kernel_is_ending_is_not_deaf_whatever_the_hypervisor_says() {
     let mut host = Host::running();
-    stop(&mut host, Stop::Wished, Hold::None);
-    host.answers(Order::Shutdown);
+    stop(&mut host, Stop::Graceful, Hold::None);
+    host.answers(GuestAction::Shutdown);
     host.guest.note_exiting();
     assert_eq!(orders_within(&mut host, 200), []);
     assert_eq!(host.guest.condition(), Some(Condition::Exiting));
@@ -154,7 +161,7 @@ fn a_guest_that_the_kernel_is_ending_is_not_deaf_whatever_the_hypervisor_says() 
 #[test]
 fn a_guest_is_deaf_once_its_time_is_over() {
     let mut host = Host::running();
-    stop(&mut host, Stop::Wished, Hold::None);
+    stop(&mut host, Stop::Graceful, Hold::None);
     orders_within(&mut host, 61);
     assert_eq!(host.guest.condition(), Some(Condition::Deaf));
 }
@@ -162,7 +169,7 @@ fn a_guest_is_deaf_once_its_time_is_over() {
 #[test]
 fn a_guest_is_deaf_once_its_stop_has_given_up() {
     let mut host = Host::running();
-    stop(&mut host, Stop::Wished, Hold::Stopped);
+    stop(&mut host, Stop::Graceful, Hold::Stopped);
     orders_within(&mut host, 5);
     assert_eq!(host.guest.condition(), Some(Condition::ShuttingDown));
     stop(&mut host, Stop::No, Hold::Stopped);
@@ -172,11 +179,11 @@ fn a_guest_is_deaf_once_its_stop_has_given_up() {
 #[test]
 fn a_drain_that_joins_a_stop_keeps_to_its_own_steps() {
     let mut host = Host::running();
-    stop(&mut host, Stop::Wished, Hold::Stopped);
+    stop(&mut host, Stop::Graceful, Hold::Stopped);
     orders_within(&mut host, 5);
     stop(&mut host, Stop::Asked, Hold::None);
-    assert!(!orders_within(&mut host, 55).contains(&Order::Destroy));
-    assert!(orders_within(&mut host, 10).contains(&Order::Destroy));
+    assert!(!orders_within(&mut host, 55).contains(&GuestAction::Destroy));
+    assert!(orders_within(&mut host, 10).contains(&GuestAction::Destroy));
 }
 
 #[test]
@@ -186,7 +193,7 @@ fn start_resumes_or_wakes_a_guest_once() {
         probe(&mut host);
         assert_eq!(host.guest.condition(), Some(status.condition));
         start(&mut host);
-        assert_eq!(orders_within(&mut host, 5), [Order::Resume]);
+        assert_eq!(orders_within(&mut host, 5), [GuestAction::Resume]);
         (host.domain, host.condition) = (status.state, Some(status.condition));
         assert_eq!(orders_within(&mut host, 20), []);
     }
@@ -211,10 +218,10 @@ fn start_boots_a_guest_that_has_crashed_or_is_exiting_once_its_process_has_gone(
 #[test]
 fn a_guest_that_obeys_a_timed_out_stop_after_start_is_started_again() {
     let mut host = Host::running();
-    stop(&mut host, Stop::Wished, Hold::Stopped);
+    stop(&mut host, Stop::Graceful, Hold::Stopped);
     orders_within(&mut host, 30);
     stop(&mut host, Stop::No, Hold::None);
     start(&mut host);
     host.ends(Ended::ByHand);
-    assert!(orders_within(&mut host, 30).contains(&Order::Create));
+    assert!(orders_within(&mut host, 30).contains(&GuestAction::Create));
 }

@@ -29,7 +29,7 @@ fn panics(host: &mut Host) {
 
 fn restarted(host: &Host) -> Host {
     let mut next = host.restarted();
-    next.answers(Order::Look);
+    next.answers(GuestAction::Look);
     next.becomes(activation(1, PrimaryChange::None, None));
     next
 }
@@ -143,7 +143,7 @@ fn each_kill_is_reported_once_with_its_reason() {
             host.guest.settings.on_demote = vec![StopStep::Destroy];
             stop(host, Stop::Asked);
             // The hypervisor fails, so a signal follows.
-            host.answers_with(Order::Destroy, Err(Fault::TimedOut));
+            host.answers_with(GuestAction::Destroy, Err(Fault::TimedOut));
         }),
         (Kill::Forced, |host| stop(host, Stop::Forced)),
         (Kill::ClusterStop, |host| {
@@ -243,7 +243,10 @@ fn restart_always_starts_a_guest_after_any_exit_but_not_for_ever() {
         |host| host.ends(Ended::ByOthers),
         |host| {
             panics(host);
-            assert!(matches!(host.took_signals()[..], [Order::Kill(_), ..]));
+            assert!(matches!(
+                host.took_signals()[..],
+                [GuestAction::Kill(_), ..]
+            ));
             host.ends(Ended::Crashed);
         },
     ];

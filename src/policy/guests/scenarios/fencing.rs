@@ -6,7 +6,7 @@
 //!
 //! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
 //! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
-//! pending and completes it. `Order::Look` is a probe of the guest's state.
+//! pending and completes it. `GuestAction::Look` is a probe of the guest's state.
 //!
 //! `Fence::Bound` is the usual case: the old guest has ended once the start delay is over. `Proved` needs no wait, and
 //! `Owed` waits for a fence agent.
@@ -17,7 +17,7 @@ const OWED: Fence = Fence::Owed { failure: None };
 
 fn taken_over(fence: &Fence) -> Host {
     let mut host = Host::new(true);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     learns(&mut host, fence);
     host
 }
@@ -43,7 +43,7 @@ fn a_guest_that_is_known_to_have_ended_is_not_waited_for() {
 fn a_guest_is_not_started_while_the_fence_agent_fails() {
     let mut host = taken_over(&OWED);
     host.wait(600 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.guest.state().word(), "waiting-for-fence");
     let failure = Some("no route".to_owned());
     learns(&mut host, &Fence::Owed { failure });
@@ -63,7 +63,7 @@ fn the_success_of_an_agent_does_not_end_the_wait_for_the_start_delay() {
     assert_eq!(host.asked, None);
     assert!(!host.guest.awaits_fence());
     host.wait(SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.wait(SECOND / 10);
     host.starts();
 }
@@ -77,7 +77,7 @@ fn only_a_guest_that_would_be_started_awaits_the_fence() {
     assert!(!host.guest.awaits_fence());
 
     let mut left = Host::new(false);
-    left.answers(Order::Look);
+    left.answers(GuestAction::Look);
     learns(&mut left, &OWED);
     assert!(!left.guest.awaits_fence());
 }
@@ -85,7 +85,7 @@ fn only_a_guest_that_would_be_started_awaits_the_fence() {
 fn service_taken_over(fence: &Fence) -> Host {
     let mut host = Host::new(true);
     host.guest.note_service();
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     learns(&mut host, fence);
     host
 }
@@ -93,8 +93,8 @@ fn service_taken_over(fence: &Fence) -> Host {
 /// A service that has its keeper and its guardian, with the whole start delay still ahead.
 fn created_service() -> Host {
     let mut host = service_taken_over(&Fence::Bound);
-    host.answers(Order::Create);
-    host.answers(Order::Guard(host.vm.unwrap()));
+    host.answers(GuestAction::Create);
+    host.answers(GuestAction::Guard(host.vm.unwrap()));
     host
 }
 
@@ -102,13 +102,13 @@ fn created_service() -> Host {
 fn a_service_is_created_during_the_start_delay_and_runs_after_it() {
     let mut host = created_service();
     host.wait(SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.asked, None);
     assert_eq!(host.guest.state().word(), "waiting-for-fence");
     let until = host.guest.next_deadline().unwrap();
     assert_eq!(host.guest.state(), State::WaitingForFence { until });
     host.wait(until.since(host.now));
-    host.answers(Order::Resume);
+    host.answers(GuestAction::Resume);
     assert_eq!(host.guest.state(), State::Running { unguarded: None });
 }
 
@@ -118,14 +118,17 @@ fn a_service_is_not_created_while_a_fence_is_owed() {
     let mut host = service_taken_over(&OWED);
     assert!(host.guest.awaits_fence() && host.asked.is_none());
     learns(&mut host, &Fence::Bound);
-    host.answers(Order::Create);
+    host.answers(GuestAction::Create);
 }
 
 #[test]
 fn a_service_that_waits_for_the_start_delay_is_killed_when_its_volume_is_taken() {
     let mut host = created_service();
     host.becomes(SUPERSEDED);
-    assert!(host.took_signals().contains(&Order::Kill(host.vm.unwrap())));
+    assert!(
+        host.took_signals()
+            .contains(&GuestAction::Kill(host.vm.unwrap()))
+    );
 }
 
 /// The activation of the guest that goes first may come a moment after that of the service.
@@ -135,13 +138,13 @@ fn a_service_that_was_created_early_keeps_its_place_in_the_order() {
     assert!(host.guest.goes_first());
     host.guest.set_waits(true);
     host.wait(2 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.asked, None);
     assert!(host.guest.goes_first());
     host.guest.set_waits(false);
     host.wait(Duration::ZERO);
     assert!(!host.guest.goes_first());
-    host.answers(Order::Resume);
+    host.answers(GuestAction::Resume);
 }
 
 /// Its keeper may be checking a filesystem, or starting the units.

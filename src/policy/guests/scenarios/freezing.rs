@@ -13,7 +13,7 @@ fn frozen() -> (Host, ProcessId) {
     host.becomes(activation(1, PrimaryChange::Planned, Some(host.now)));
     host.guest.set_freeze_confirmed(true);
     host.wait(SECOND);
-    assert_eq!(host.took_signals(), [Order::Freeze(vm)]);
+    assert_eq!(host.took_signals(), [GuestAction::Freeze(vm)]);
     assert!(!host.guest.may_continue());
     (host, vm)
 }
@@ -26,14 +26,14 @@ fn a_frozen_guest_is_asked_nothing_and_continues_with_the_lease() {
     assert_eq!((host.guest.state(), host.asked), (State::Frozen, None));
     assert!(!host.guest.has_demand(), "no command waits for it");
     host.becomes(activation(1, PrimaryChange::Planned, None));
-    assert_eq!(host.took_signals(), [Order::Thaw(vm)]);
+    assert_eq!(host.took_signals(), [GuestAction::Thaw(vm)]);
     assert!(host.guest.may_continue());
     // QEMU's reconnect delay has run out meanwhile.
     host.domain = DomainState::Paused(PauseReason::IoError);
-    host.answers(Order::Guard(vm));
-    host.answers(Order::Resume);
+    host.answers(GuestAction::Guard(vm));
+    host.answers(GuestAction::Resume);
     host.ends(Ended::Crashed);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.guest.take_exits(), [Exit::Crashed]);
 }
 
@@ -45,8 +45,8 @@ fn a_new_view_thaws_only_with_its_first_lease() {
             host = host.restarted();
             host.guest.set_freeze_limit(LIMIT);
             host.guest.set_freeze_confirmed(true);
-            host.answers(Order::Look);
-            assert_eq!(host.took_signals(), [Order::Freeze(vm)]);
+            host.answers(GuestAction::Look);
+            assert_eq!(host.took_signals(), [GuestAction::Freeze(vm)]);
         }
         host.becomes(INACTIVE);
         host.wait(30 * SECOND);
@@ -56,7 +56,7 @@ fn a_new_view_thaws_only_with_its_first_lease() {
         assert_eq!((host.took_signals(), host.asked), (vec![], None));
         let lease = Some(host.now.plus(SECOND));
         host.becomes(activation(2, PrimaryChange::None, lease));
-        assert_eq!(host.took_signals(), [Order::Thaw(vm)]);
+        assert_eq!(host.took_signals(), [GuestAction::Thaw(vm)]);
         assert!(host.guest.may_continue());
     }
 }
@@ -101,7 +101,7 @@ fn a_frozen_guest_is_killed_without_a_thaw_for_each_reason() {
     for (kill, event) in cases {
         let (mut host, vm) = frozen();
         event(&mut host);
-        assert_eq!(host.took_signals(), [Order::Kill(vm)], "{kill:?}");
+        assert_eq!(host.took_signals(), [GuestAction::Kill(vm)], "{kill:?}");
         assert_eq!(host.guest.take_exits(), [Exit::Killed(kill)]);
         assert!(!host.guest.may_continue());
     }
@@ -110,7 +110,7 @@ fn a_frozen_guest_is_killed_without_a_thaw_for_each_reason() {
 #[test]
 fn a_stop_without_force_fails_and_leaves_the_guest_frozen() {
     let (mut host, _) = frozen();
-    host.tell(|guest, now, out| guest.handle_stop(now, Stop::Wished, out));
+    host.tell(|guest, now, out| guest.handle_stop(now, Stop::Graceful, out));
     host.wait(60 * SECOND);
     assert_eq!(host.guest.state(), State::StopFailed);
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::No, out));

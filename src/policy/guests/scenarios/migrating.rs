@@ -5,7 +5,7 @@
 //!
 //! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
 //! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
-//! pending and completes it. `Order::Look` is a probe of the guest's state. A "Scenario" comment describes the
+//! pending and completes it. `GuestAction::Look` is a probe of the guest's state. A "Scenario" comment describes the
 //! situation, and often the wrong outcome that the test rules out.
 
 use super::*;
@@ -16,11 +16,11 @@ impl Host {
     /// A Secondary that awaits a guest; its process is there, but was not seen yet.
     fn target(starts: bool) -> Self {
         let mut host = Self::new(starts);
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
         host.becomes(SUPERSEDED);
         host.hears(Arrival::Awaited);
         assert!(host.guest.awaits_incoming());
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
         host.vm = Some(INCOMING);
         host.domain = DomainState::Paused(PauseReason::Other);
         host
@@ -35,12 +35,12 @@ impl Host {
     }
 
     /// Answers everything that is asked within `time`, and returns what that was, but for checks.
-    fn goes_on_for(&mut self, time: Duration) -> Vec<Order> {
+    fn goes_on_for(&mut self, time: Duration) -> Vec<GuestAction> {
         let (until, mut orders) = (self.now.plus(time), Vec::new());
         while self.now < until || self.asked.is_some() {
             match self.asked {
                 Some((_, order)) => {
-                    orders.extend(Some(order).filter(|order| *order != Order::Look));
+                    orders.extend(Some(order).filter(|order| *order != GuestAction::Look));
                     self.answers(order);
                 }
                 None => self.wait(SECOND / 10),
@@ -58,10 +58,10 @@ fn a_guest_that_arrives_runs_as_soon_as_it_is_released() {
         assert_eq!(host.goes_on_for(5 * SECOND), []);
         assert_eq!(host.guest.state(), State::Incoming);
         host.becomes(activation(1, PrimaryChange::None, None));
-        host.answers(Order::Guard(INCOMING));
+        host.answers(GuestAction::Guard(INCOMING));
         assert_eq!(host.asked, None);
         host.hears(Arrival::Released { activation: 1 });
-        host.answers(Order::Resume);
+        host.answers(GuestAction::Resume);
         assert!(!host.guest.memo().is_incoming);
         host.hears(Arrival::None);
         assert_eq!(host.goes_on_for(5 * SECOND), []);
@@ -85,7 +85,7 @@ fn a_guest_that_was_paused_arrives_paused_and_stays_so() {
         host.hears(Arrival::Released { activation: 1 });
         assert_eq!(
             host.goes_on_for(5 * SECOND),
-            [Order::Guard(INCOMING)],
+            [GuestAction::Guard(INCOMING)],
             "{reason:?}"
         );
         host.domain = DomainState::Paused(PauseReason::Other);
@@ -96,9 +96,9 @@ fn a_guest_that_was_paused_arrives_paused_and_stays_so() {
 
         let mut next = host.restarted();
         next.becomes(activation(1, PrimaryChange::None, None));
-        assert_eq!(next.goes_on_for(5 * SECOND), [Order::Guard(INCOMING)]);
+        assert_eq!(next.goes_on_for(5 * SECOND), [GuestAction::Guard(INCOMING)]);
         host.guest.request_start();
-        assert_eq!(host.goes_on_for(2 * SECOND), [Order::Resume]);
+        assert_eq!(host.goes_on_for(2 * SECOND), [GuestAction::Resume]);
     }
 }
 
@@ -109,11 +109,11 @@ fn a_guest_that_was_not_released_is_killed_and_boots() {
     let mut host = Host::target(true);
     host.hears(Arrival::None);
     host.becomes(activation(1, PrimaryChange::Unplanned, None));
-    host.answers(Order::Look);
-    assert_eq!(host.took_signals(), [Order::Kill(INCOMING)]);
+    host.answers(GuestAction::Look);
+    assert_eq!(host.took_signals(), [GuestAction::Kill(INCOMING)]);
     host.ends(Ended::Crashed);
     let orders = host.goes_on_for(2 * SECOND);
-    assert_eq!(orders.first(), Some(&Order::Create));
+    assert_eq!(orders.first(), Some(&GuestAction::Create));
     assert_eq!(host.guest.state(), State::Running { unguarded: None });
 }
 
@@ -122,7 +122,7 @@ fn a_release_counts_for_one_activation_only() {
     let mut host = Host::target(true);
     host.becomes(activation(2, PrimaryChange::None, None));
     host.hears(Arrival::Released { activation: 1 });
-    assert_eq!(host.goes_on_for(5 * SECOND), [Order::Guard(INCOMING)]);
+    assert_eq!(host.goes_on_for(5 * SECOND), [GuestAction::Guard(INCOMING)]);
     assert_eq!(host.guest.state(), State::Incoming);
 }
 
@@ -130,8 +130,8 @@ fn a_release_counts_for_one_activation_only() {
 fn the_next_daemon_process_kills_a_guest_that_was_not_released() {
     let mut next = Host::target(true).restarted();
     next.becomes(activation(1, PrimaryChange::None, None));
-    next.answers(Order::Look);
-    assert_eq!(next.took_signals(), [Order::Kill(INCOMING)]);
+    next.answers(GuestAction::Look);
+    assert_eq!(next.took_signals(), [GuestAction::Kill(INCOMING)]);
 }
 
 #[test]
@@ -139,15 +139,15 @@ fn a_guest_that_somebody_resumes_on_the_target_is_killed() {
     let mut host = Host::target(true);
     host.domain = DomainState::Running;
     host.wait(SECOND);
-    host.answers(Order::Look);
-    assert_eq!(host.took_signals(), [Order::Kill(INCOMING)]);
+    host.answers(GuestAction::Look);
+    assert_eq!(host.took_signals(), [GuestAction::Kill(INCOMING)]);
 }
 
 /// A guest that twinblk migrates away.
 fn source() -> Host {
     let mut host = Host::running();
     host.is_to(Stop::Migrates);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host
 }
 
@@ -162,10 +162,10 @@ fn a_guest_that_a_failed_migration_left_paused_goes_on() {
 
     let mut next = host.restarted();
     next.becomes(activation(1, PrimaryChange::None, None));
-    assert!(next.goes_on_for(2 * SECOND).contains(&Order::Resume));
+    assert!(next.goes_on_for(2 * SECOND).contains(&GuestAction::Resume));
 
     host.is_to(Stop::No);
-    assert_eq!(host.goes_on_for(SECOND), [Order::Resume]);
+    assert_eq!(host.goes_on_for(SECOND), [GuestAction::Resume]);
     // The next migration is somebody else's, whose target may run.
     host.domain = DomainState::Paused(PauseReason::Migration);
     assert_eq!(host.goes_on_for(10 * SECOND), []);
@@ -199,7 +199,7 @@ fn a_guest_that_has_left_boots_again_if_its_volume_stays() {
             host.is_to(Stop::No);
         }
         let orders = host.goes_on_for(2 * SECOND);
-        assert_eq!(orders.first(), Some(&Order::Create), "{story}");
+        assert_eq!(orders.first(), Some(&GuestAction::Create), "{story}");
     }
 }
 
@@ -250,7 +250,10 @@ fn a_guest_whose_volume_is_here_again_boots_when_its_old_process_has_gone() {
         assert_eq!(host.goes_on_for(60 * SECOND), []);
         assert_eq!(host.took_signals(), []);
         host.ends(Ended::Migrated);
-        assert_eq!(host.goes_on_for(2 * SECOND).first(), Some(&Order::Create));
+        assert_eq!(
+            host.goes_on_for(2 * SECOND).first(),
+            Some(&GuestAction::Create)
+        );
         assert_eq!(host.guest.state(), State::Running { unguarded: None });
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
 //! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
-//! pending and completes it. `Order::Look` is a probe of the guest's state. A "Scenario" comment describes the
+//! pending and completes it. `GuestAction::Look` is a probe of the guest's state. A "Scenario" comment describes the
 //! situation, and often the wrong outcome that the test rules out.
 
 use super::*;
@@ -24,7 +24,10 @@ fn a_guest_whose_disk_fails_each_time_is_tried_less_and_less() {
     let mut host = Host::running();
     let mut resumes = 0;
     for second in 0..600 {
-        if host.asked.is_some_and(|(_, order)| order == Order::Resume) {
+        if host
+            .asked
+            .is_some_and(|(_, order)| order == GuestAction::Resume)
+        {
             resumes += 1;
             assert!(resumes < 4 || host.guest.state() == fails(), "{second}");
             let (id, _) = host.asked.take().unwrap();
@@ -42,15 +45,18 @@ fn a_guest_whose_disk_fails_each_time_is_tried_less_and_less() {
     assert!((10..25).contains(&resumes), "{resumes}");
 
     // The peer is back, and has the sector.
-    while host.asked.is_none_or(|(_, order)| order != Order::Resume) {
+    while host
+        .asked
+        .is_none_or(|(_, order)| order != GuestAction::Resume)
+    {
         if host.asked.is_some() {
-            host.answers(Order::Look);
+            host.answers(GuestAction::Look);
         }
         host.wait(SECOND);
     }
-    host.answers(Order::Resume);
+    host.answers(GuestAction::Resume);
     host.wait(20 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.guest.state(), State::Running { unguarded: None });
 }
 
@@ -60,11 +66,11 @@ fn a_guest_paused_by_an_io_error_goes_on_and_one_paused_by_hand_does_not() {
     let mut host = Host::running();
     host.wait(6 * SECOND);
     host.domain = DomainState::Paused(PauseReason::IoError);
-    host.answers(Order::Look);
-    host.answers(Order::Resume);
+    host.answers(GuestAction::Look);
+    host.answers(GuestAction::Resume);
     host.wait(6 * SECOND);
     host.domain = DomainState::Paused(PauseReason::Other);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.asked, None);
     assert_eq!(host.guest.state(), State::Paused(PauseReason::Other));
 }
@@ -75,12 +81,12 @@ fn a_guest_paused_by_an_io_error_goes_on_and_one_paused_by_hand_does_not() {
 fn a_guest_whose_disk_connects_again_is_checked_at_once() {
     let mut host = Host::running();
     host.wait(6 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.tell(|guest, now, out| guest.handle_reconnect(now, out));
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.domain = DomainState::Paused(PauseReason::IoError);
-    host.answers(Order::Look);
-    host.answers(Order::Resume);
+    host.answers(GuestAction::Look);
+    host.answers(GuestAction::Resume);
     assert_eq!(host.asked, None);
 }
 
@@ -92,7 +98,7 @@ fn what_should_run_and_does_not_is_overdue_after_minutes() {
         for _ in 0..seconds {
             host.wait(SECOND);
             if host.asked.is_some() {
-                host.answers(Order::Look);
+                host.answers(GuestAction::Look);
             }
         }
         host.guest.is_overdue()

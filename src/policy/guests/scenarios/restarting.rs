@@ -5,7 +5,7 @@
 //!
 //! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
 //! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
-//! pending and completes it. `Order::Look` is a probe of the guest's state. A "Scenario" comment describes the
+//! pending and completes it. `GuestAction::Look` is a probe of the guest's state. A "Scenario" comment describes the
 //! situation, and often the wrong outcome that the test rules out.
 //!
 //! `Ended::ByHand` means that the guest shut down cleanly, and `Ended::ByOthers` that somebody destroyed or saved it.
@@ -20,13 +20,13 @@ use super::*;
 fn a_guest_that_was_switched_off_stays_off_though_the_hypervisor_has_forgotten_it() {
     let mut host = Host::running();
     host.ends(Ended::ByOthers);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.domain = DomainState::Off(Ended::Never);
     let mut host = host.restarted();
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.becomes(activation(1, PrimaryChange::None, None));
     host.wait(20 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!((host.guest.state(), host.asked), (State::OffByHand, None));
     // The volume was elsewhere, and comes back.
     host.becomes(INACTIVE);
@@ -41,11 +41,11 @@ fn a_guest_that_was_switched_off_stays_off_though_the_hypervisor_has_forgotten_i
 fn a_guest_that_has_just_shut_down_when_the_daemon_starts_stays_off() {
     let mut host = Host::running().restarted();
     (host.vm, host.domain) = (None, DomainState::ShuttingDown);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.becomes(activation(1, PrimaryChange::None, None));
     host.domain = DomainState::Off(Ended::ByHand);
     host.wait(20 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!((host.guest.state(), host.asked), (State::OffByHand, None));
 }
 
@@ -56,7 +56,7 @@ fn how_a_guest_ended_before_its_volume_was_elsewhere_does_not_keep_it_off() {
     for is_noted in [false, true] {
         let mut host = Host::running();
         host.ends(Ended::ByHand);
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
         assert!(host.guest.memo().by_hand);
         if is_noted {
             host.becomes(INACTIVE);
@@ -67,7 +67,7 @@ fn how_a_guest_ended_before_its_volume_was_elsewhere_does_not_keep_it_off() {
         }
         // The hypervisor still reports that shutdown.
         let mut host = host.restarted();
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
         host.becomes(activation(1, PrimaryChange::None, None));
         assert!(seconds_until_made(&mut host, 5).is_some(), "{is_noted}");
     }
@@ -84,10 +84,10 @@ fn a_guest_that_is_being_repaired_stays_off_when_the_daemon_starts_again() {
     host.wait(3 * SECOND);
     host.domain = DomainState::Off(Ended::Crashed);
     let mut host = host.restarted();
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.becomes(activation(1, PrimaryChange::None, None));
     host.wait(20 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     let blocked = State::Blocked(Blocked::InHand);
     assert_eq!((host.guest.state(), host.asked), (blocked, None));
 }
@@ -98,15 +98,15 @@ fn a_guest_that_is_being_repaired_stays_off_when_the_daemon_starts_again() {
 fn a_guest_that_is_being_made_when_the_daemon_starts_again_is_let_run() {
     for appears_late in [false, true] {
         let host = Host::primary(PrimaryChange::Planned);
-        assert!(matches!(host.asked, Some((_, Order::Create))));
+        assert!(matches!(host.asked, Some((_, GuestAction::Create))));
         let mut host = host.restarted();
         if appears_late {
-            host.answers(Order::Look);
+            host.answers(GuestAction::Look);
         }
         host.vm = Some(ProcessId { pid: 9, start: 9 });
         host.domain = DomainState::Paused(PauseReason::Other);
         if !appears_late {
-            host.answers(Order::Look);
+            host.answers(GuestAction::Look);
         }
         host.becomes(activation(1, PrimaryChange::None, None));
         for _ in 0..30 {
@@ -135,12 +135,12 @@ fn a_guest_that_was_asked_to_go_by_the_previous_daemon_starts_again() {
         if let Some(how) = ended_before {
             (host.vm, host.domain) = (None, DomainState::Off(how));
         }
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
         host.becomes(activation(1, PrimaryChange::None, None));
         if ended_before.is_none() {
-            host.answers(Order::Guard(vm));
+            host.answers(GuestAction::Guard(vm));
             host.ends(Ended::ByHand);
-            host.answers(Order::Look);
+            host.answers(GuestAction::Look);
         }
         assert_eq!(host.guest.went_late(), starts);
         let waited = seconds_until_made(&mut host, 60);
@@ -158,7 +158,7 @@ fn a_stopped_guest_is_not_started_by_a_new_activation_but_by_a_command() {
     let mut host = Host::running();
     host.guest.set_hold(Hold::Stopped);
     host.ends(Ended::Crashed);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.becomes(INACTIVE);
     host.becomes(activation(2, PrimaryChange::Planned, None));
     assert_eq!((host.guest.state(), host.asked), (State::OffByHand, None));

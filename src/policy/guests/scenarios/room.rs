@@ -4,7 +4,7 @@
 //!
 //! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
 //! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
-//! pending and completes it. `Order::Look` is a probe of the guest's state.
+//! pending and completes it. `GuestAction::Look` is a probe of the guest's state.
 
 use replicator::types::ResourceId;
 
@@ -62,7 +62,7 @@ impl Crowd {
                     continue;
                 };
                 let result = match order {
-                    Order::Create => self.room.claim(id(nr), EACH).map_err(Fault::NoRoom),
+                    GuestAction::Create => self.room.claim(id(nr), EACH).map_err(Fault::NoRoom),
                     _ => Ok(()),
                 };
                 host.answers_with(order, result);
@@ -107,11 +107,11 @@ fn a_frozen_node_gives_free_room_to_nobody() {
 fn a_guest_that_gets_room_and_fails_for_another_reason_leaves_it_to_the_next() {
     let mut crowd = Crowd::new();
     crowd.hosts[0].ends(Ended::ByHand);
-    crowd.hosts[0].answers(Order::Look);
+    crowd.hosts[0].answers(GuestAction::Look);
     crowd.room.share_out(&mut tenants(&mut crowd.hosts));
     crowd.hosts[1].wait(Duration::ZERO);
     let fault = Fault::Said("no such bridge".to_owned());
-    crowd.hosts[1].answers_with(Order::Create, Err(fault));
+    crowd.hosts[1].answers_with(GuestAction::Create, Err(fault));
     assert_eq!(crowd.settle(), ["off", "blocked", "running"]);
 }
 
@@ -119,11 +119,11 @@ fn a_guest_that_gets_room_and_fails_for_another_reason_leaves_it_to_the_next() {
 fn room_does_not_hurry_a_guest_whose_hypervisor_is_away() {
     let mut crowd = Crowd::new();
     crowd.hosts[0].ends(Ended::ByHand);
-    crowd.hosts[0].answers(Order::Look);
+    crowd.hosts[0].answers(GuestAction::Look);
     crowd.room.share_out(&mut tenants(&mut crowd.hosts));
     let host = &mut crowd.hosts[1];
     host.wait(Duration::ZERO);
-    let Some((order, Order::Create)) = host.asked.take() else {
+    let Some((order, GuestAction::Create)) = host.asked.take() else {
         panic!("it has room");
     };
     let away = Fault::Said("no connection".to_owned());

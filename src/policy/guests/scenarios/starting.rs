@@ -4,15 +4,15 @@
 //!
 //! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
 //! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
-//! pending and completes it. `Order::Look` is a probe of the guest's state. A "Scenario" comment describes the
+//! pending and completes it. `GuestAction::Look` is a probe of the guest's state. A "Scenario" comment describes the
 //! situation, and often the wrong outcome that the test rules out.
 
 use super::*;
 
 fn awaits_try(host: &mut Host) {
-    while !matches!(host.asked, Some((_, Order::Create))) {
+    while !matches!(host.asked, Some((_, GuestAction::Create))) {
         if host.asked.is_some() {
-            host.answers(Order::Look);
+            host.answers(GuestAction::Look);
         } else {
             host.wait(SECOND);
         }
@@ -23,7 +23,7 @@ fn awaits_try(host: &mut Host) {
 pub(super) fn fails(host: &mut Host, fault: &Fault) {
     for _ in 0..STARTS_MAX {
         awaits_try(host);
-        host.answers_with(Order::Create, Err(fault.clone()));
+        host.answers_with(GuestAction::Create, Err(fault.clone()));
     }
     let blocked = State::Blocked(Blocked::StartFailed(fault.clone()));
     assert_eq!(host.guest.state(), blocked);
@@ -35,11 +35,11 @@ fn tries(host: &mut Host, seconds: u32, fault: &Fault) -> u32 {
     for _ in 0..seconds {
         host.wait(SECOND);
         match host.asked {
-            Some((_, Order::Create)) => {
+            Some((_, GuestAction::Create)) => {
                 tries += 1;
-                host.answers_with(Order::Create, Err(fault.clone()));
+                host.answers_with(GuestAction::Create, Err(fault.clone()));
             }
-            Some(_) => host.answers(Order::Look),
+            Some(_) => host.answers(GuestAction::Look),
             None => {}
         }
     }
@@ -81,15 +81,15 @@ fn a_guest_that_does_not_start_is_told_of_and_tried_on() {
 fn a_guest_waits_a_while_for_those_that_go_first() {
     let mut first = Host::primary(PrimaryChange::Unplanned);
     let mut last = Host::new(true);
-    last.answers(Order::Look);
+    last.answers(GuestAction::Look);
     last.guest.set_waits(first.guest.goes_first());
     last.becomes(activation(1, PrimaryChange::Unplanned, None));
     for host in [&mut first, &mut last] {
         host.wait(SECOND);
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
         host.wait(SECOND / 10);
     }
-    assert!(matches!(first.asked, Some((_, Order::Create))));
+    assert!(matches!(first.asked, Some((_, GuestAction::Create))));
     assert!(first.guest.goes_first());
     assert_eq!(last.asked, None);
     first.starts();
@@ -99,7 +99,7 @@ fn a_guest_waits_a_while_for_those_that_go_first() {
 
     // libvirt hangs with the first one.
     let mut last = Host::new(true);
-    last.answers(Order::Look);
+    last.answers(GuestAction::Look);
     last.guest.set_waits(true);
     last.becomes(activation(1, PrimaryChange::Planned, None));
     let begin = last.now;
@@ -132,13 +132,13 @@ fn a_guest_is_not_tried_on_once_somebody_has_its_volume_in_hand() {
 #[test]
 fn a_guest_that_appears_late_is_killed_where_the_volume_is_not() {
     let mut host = Host::primary(PrimaryChange::Planned);
-    host.answers_with(Order::Create, Err(Fault::TimedOut));
+    host.answers_with(GuestAction::Create, Err(Fault::TimedOut));
     host.becomes(SUPERSEDED);
     let vm = ProcessId { pid: 9, start: 9 };
     (host.vm, host.domain) = (Some(vm), DomainState::Paused(PauseReason::Starting));
     host.wait(20 * SECOND);
-    host.answers(Order::Look);
-    assert_eq!(host.took_signals(), [Order::Kill(vm)]);
+    host.answers(GuestAction::Look);
+    assert_eq!(host.took_signals(), [GuestAction::Kill(vm)]);
 }
 
 /// A monolithic libvirtd may come up a minute after this daemon.
@@ -150,7 +150,7 @@ fn a_hypervisor_that_answers_nothing_is_not_given_up() {
     for _ in 0..600 {
         match host.asked {
             Some((id, order)) => {
-                tries += u32::from(order == Order::Create);
+                tries += u32::from(order == GuestAction::Create);
                 host.asked = None;
                 let seen = Seen {
                     domain: Err(fault.clone()),
@@ -192,20 +192,20 @@ fn a_start_that_took_too_long_is_not_held_against_a_later_one() {
     let mut host = Host::primary(PrimaryChange::Planned);
     let vm = ProcessId { pid: 9, start: 9 };
     (host.vm, host.domain) = (Some(vm), DomainState::Paused(PauseReason::Other));
-    host.answers_with(Order::Create, Err(Fault::TimedOut));
-    host.answers(Order::Guard(vm));
-    host.answers(Order::Resume);
+    host.answers_with(GuestAction::Create, Err(Fault::TimedOut));
+    host.answers(GuestAction::Guard(vm));
+    host.answers(GuestAction::Resume);
     host.ends(Ended::ByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.becomes(SUPERSEDED);
     host.becomes(activation(2, PrimaryChange::Planned, None));
     fails(&mut host, &Fault::Said("no such bridge".to_owned()));
     let vm = ProcessId { pid: 10, start: 10 };
     (host.vm, host.domain) = (Some(vm), DomainState::Running);
     host.wait(5 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.took_signals(), []);
-    host.answers(Order::Guard(vm));
+    host.answers(GuestAction::Guard(vm));
 }
 
 /// Scenario: a guest is off, with a backup half restored to its volume, when the daemon is upgraded.
@@ -213,11 +213,11 @@ fn a_start_that_took_too_long_is_not_held_against_a_later_one() {
 fn a_guest_that_was_switched_off_by_hand_stays_off_when_the_daemon_starts_again() {
     let mut host = Host::new(true);
     host.domain = DomainState::Off(Ended::ByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.becomes(activation(1, PrimaryChange::None, None));
     host.wait(20 * SECOND);
     assert_eq!(host.guest.state(), State::OffByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.asked, None);
 
     // libvirt is asked about forty at once, and answers the second time.
@@ -231,14 +231,14 @@ fn a_guest_that_was_switched_off_by_hand_stays_off_when_the_daemon_starts_again(
     host.tell(|guest, now, out| guest.handle_done(now, look, Ok(()), seen, out));
     host.becomes(activation(1, PrimaryChange::None, None));
     host.wait(20 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.guest.state(), State::OffByHand);
 
     // It was shut down to move to the other host, which is lost now.
     let mut host = Host::new(true);
     host.domain = DomainState::Off(Ended::ByHand);
     host.becomes(activation(1, PrimaryChange::Unplanned, None));
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     awaits_try(&mut host);
 }
 
@@ -264,17 +264,17 @@ fn what_is_said_of_a_guest_does_not_count_for_the_one_that_replaces_it() {
 #[test]
 fn a_guest_that_is_started_by_hand_is_guarded_without_delay() {
     let mut host = Host::new(false);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.becomes(activation(1, PrimaryChange::Planned, None));
     host.wait(SECOND);
     host.guest.note_started();
     let glances = host.glances;
     // This check began before the start.
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     let vm = ProcessId { pid: 77, start: 1 };
     (host.vm, host.domain) = (Some(vm), DomainState::Running);
-    host.answers(Order::Look);
-    host.answers(Order::Guard(vm));
+    host.answers(GuestAction::Look);
+    host.answers(GuestAction::Guard(vm));
     assert_eq!(host.glances, glances, "a glance may miss a new process");
 }
 
@@ -282,10 +282,10 @@ fn a_guest_that_is_started_by_hand_is_guarded_without_delay() {
 fn a_start_that_outlasts_a_stop_never_boots_the_guest() {
     let mut host = Host::primary(PrimaryChange::Planned);
     host.guest.set_hold(Hold::Stopped);
-    host.answers(Order::Create);
+    host.answers(GuestAction::Create);
     let vm = host.vm.unwrap();
-    host.answers(Order::Guard(vm));
-    assert_eq!(host.took_signals(), [Order::Kill(vm)]);
+    host.answers(GuestAction::Guard(vm));
+    assert_eq!(host.took_signals(), [GuestAction::Kill(vm)]);
     assert_eq!(host.asked, None);
 }
 
@@ -293,13 +293,13 @@ fn a_start_that_outlasts_a_stop_never_boots_the_guest() {
 fn a_start_by_hand_is_not_taken_for_one_that_hung_before_the_stop() {
     let mut host = Host::primary(PrimaryChange::Planned);
     host.guest.set_hold(Hold::Stopped);
-    host.answers_with(Order::Create, Err(Fault::TimedOut));
+    host.answers_with(GuestAction::Create, Err(Fault::TimedOut));
     host.wait(5 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     let vm = ProcessId { pid: 9, start: 9 };
     (host.vm, host.domain) = (Some(vm), DomainState::Paused(PauseReason::Other));
     host.wait(5 * SECOND);
-    host.answers(Order::Look);
-    host.answers(Order::Guard(vm));
+    host.answers(GuestAction::Look);
+    host.answers(GuestAction::Guard(vm));
     assert_eq!(host.took_signals(), []);
 }

@@ -1,18 +1,18 @@
 //! Tests how the state machine of a guest (a virtual machine) stops it before its *volume* (replicated disk) moves to
 //! the other host, and whether the guest is restarted if the move fails or the shutdown comes late. `Stop::Asked` is an
-//! operator's command and may use force; `Stop::Wished` is an automatic move and may not. On a *frozen* node
+//! operator's command and may use force; `Stop::Graceful` is an automatic move and may not. On a *frozen* node
 //! (`set_still`), an operator has turned automatic restarts off.
 //!
 //! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
 //! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
-//! pending and completes it. `Order::Look` is a probe of the guest's state. A "Scenario" comment describes the
+//! pending and completes it. `GuestAction::Look` is a probe of the guest's state. A "Scenario" comment describes the
 //! situation, and often the wrong outcome that the test rules out.
 //!
 //! `Ended::ByHand` means that the guest shut down cleanly, and `Ended::ByOthers` that somebody destroyed or saved it.
 
 use super::*;
 
-type Orders = Vec<(OrderId, Order)>;
+type Orders = Vec<(OrderId, GuestAction)>;
 
 fn asked_by(host: &mut Host, what: impl FnOnce(&mut Guest, Instant, &mut Orders)) -> Orders {
     let mut out = Orders::new();
@@ -37,7 +37,10 @@ fn a_guest_that_stays_is_not_told_to_go() {
     let asked = asked_by(&mut host, |guest, now, out| {
         guest.handle_stop(now, Stop::Asked, out);
     });
-    assert!(matches!(asked[..], [(_, Order::Inspect)]), "{asked:?}");
+    assert!(
+        matches!(asked[..], [(_, GuestAction::Inspect)]),
+        "{asked:?}"
+    );
     let seen = host.seen();
     let asked = answered(&mut host, &asked, Err(Fault::TimedOut), seen);
     assert!(asked.is_empty(), "{asked:?}");
@@ -58,10 +61,16 @@ fn a_wish_that_was_not_passed_on_is_preceded_by_another_look() {
     });
     let seen = away(&host);
     let asked = answered(&mut host, &asked, Err(Fault::TimedOut), seen);
-    assert!(matches!(asked[..], [(_, Order::Shutdown)]), "{asked:?}");
+    assert!(
+        matches!(asked[..], [(_, GuestAction::Shutdown)]),
+        "{asked:?}"
+    );
     let seen = away(&host);
     let asked = answered(&mut host, &asked, Err(Fault::TimedOut), seen);
-    assert!(matches!(asked[..], [(_, Order::Inspect)]), "{asked:?}");
+    assert!(
+        matches!(asked[..], [(_, GuestAction::Inspect)]),
+        "{asked:?}"
+    );
     host.astray = Some(Fault::PastMirror {
         target: "vda".to_owned(),
         file: "/images/web.b".to_owned(),
@@ -76,12 +85,12 @@ fn a_wish_that_was_not_passed_on_is_preceded_by_another_look() {
 pub(super) fn asked_in_vain() -> Host {
     let mut host =
         Host::with(|settings| settings.on_demote = vec![StopStep::Shutdown(60 * SECOND)]);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.becomes(activation(1, PrimaryChange::Planned, None));
     host.starts();
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
     for _ in 0..4 {
-        host.answers(Order::Shutdown);
+        host.answers(GuestAction::Shutdown);
         host.wait(15 * SECOND);
     }
     assert_eq!(host.guest.state(), State::StopFailed);
@@ -106,10 +115,10 @@ fn a_guest_that_shuts_down_too_late_for_an_order_starts_again() {
         host.guest.set_still(still);
         host.wait(seconds * SECOND);
         if host.asked.is_some() {
-            host.answers(Order::Look);
+            host.answers(GuestAction::Look);
         }
         host.ends(how);
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
         assert_eq!(host.guest.went_late(), left_off.is_none());
         // A move that had asked it has a moment to go on.
         assert_eq!(host.asked, None);
@@ -126,18 +135,18 @@ fn a_guest_that_shuts_down_too_late_for_an_order_starts_again() {
 fn a_guest_that_went_late_is_not_started_under_whoever_has_its_volume() {
     let mut host = asked_in_vain();
     host.ends(Ended::ByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.guest.set_used(true);
     for _ in 0..60 {
         host.wait(SECOND);
         if host.asked.is_some() {
-            host.answers(Order::Look);
+            host.answers(GuestAction::Look);
         }
     }
     // He checks the result, and continues later.
     host.guest.set_used(false);
     host.wait(60 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     let blocked = State::Blocked(Blocked::InHand);
     assert_eq!(host.guest.state(), blocked, "and people are told");
     assert_eq!((host.asked, host.made), (None, 1));
@@ -146,11 +155,11 @@ fn a_guest_that_went_late_is_not_started_under_whoever_has_its_volume() {
 /// Waits, with checks that find nothing new, until the guest is about to be created. Returns the number of seconds.
 pub(super) fn seconds_until_made(host: &mut Host, at_most: u32) -> Option<u32> {
     (0..at_most).find(|_| {
-        if matches!(host.asked, Some((_, Order::Look))) {
-            host.answers(Order::Look);
+        if matches!(host.asked, Some((_, GuestAction::Look))) {
+            host.answers(GuestAction::Look);
         }
         host.wait(SECOND);
-        matches!(host.asked, Some((_, Order::Create)))
+        matches!(host.asked, Some((_, GuestAction::Create)))
     })
 }
 
@@ -160,7 +169,7 @@ pub(super) fn seconds_until_made(host: &mut Host, at_most: u32) -> Option<u32> {
 fn a_guest_that_went_late_waits_for_its_turn() {
     let mut host = asked_in_vain();
     host.ends(Ended::ByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.guest.set_moves(true);
     assert_eq!(seconds_until_made(&mut host, 100), None);
     assert!(host.guest.went_late());
@@ -171,7 +180,7 @@ fn a_guest_that_went_late_waits_for_its_turn() {
     // The guest that is moved first needs half an hour.
     let mut host = asked_in_vain();
     host.ends(Ended::ByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.guest.set_moves(true);
     let waited = seconds_until_made(&mut host, 600).unwrap();
     assert!((295..=301).contains(&waited), "{waited}");
@@ -186,10 +195,10 @@ fn a_guest_that_goes_down_with_a_node_in_standby_is_not_started_again() {
         host.guest.set_standby(true);
         host.wait(seconds * SECOND);
         if host.asked.is_some() {
-            host.answers(Order::Look);
+            host.answers(GuestAction::Look);
         }
         host.ends(Ended::ByHand);
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
         assert_eq!(seconds_until_made(&mut host, 60).is_some(), starts);
     }
 }
@@ -199,34 +208,34 @@ fn a_guest_that_goes_down_with_a_node_in_standby_is_not_started_again() {
 #[test]
 fn a_guest_that_was_not_ordered_away_is_asked_and_never_ended() {
     let mut host = Host::running();
-    host.tell(|guest, now, out| guest.handle_stop(now, Stop::Wished, out));
-    host.answers(Order::Shutdown);
+    host.tell(|guest, now, out| guest.handle_stop(now, Stop::Graceful, out));
+    host.answers(GuestAction::Shutdown);
     host.wait(60 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!((host.guest.state(), host.asked), (State::StopFailed, None));
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::No, out));
     assert_eq!(host.guest.state(), State::Running { unguarded: None });
     assert_eq!(host.took_signals(), []);
     // Its updates are installed and it is off: the move that had asked it goes on, and it starts there.
     host.wait(240 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.ends(Ended::ByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert!(host.guest.went_late());
-    host.tell(|guest, now, out| guest.handle_stop(now, Stop::Wished, out));
-    host.answers(Order::Look);
+    host.tell(|guest, now, out| guest.handle_stop(now, Stop::Graceful, out));
+    host.answers(GuestAction::Look);
     assert!(host.guest.is_stopped());
     host.wait(60 * SECOND);
     assert_eq!(host.made, 1);
 
     // If an operator now wants it away, it is ended by force.
     let mut host = Host::running();
-    host.tell(|guest, now, out| guest.handle_stop(now, Stop::Wished, out));
-    host.answers(Order::Shutdown);
+    host.tell(|guest, now, out| guest.handle_stop(now, Stop::Graceful, out));
+    host.answers(GuestAction::Shutdown);
     host.wait(60 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
-    host.answers(Order::Destroy);
+    host.answers(GuestAction::Destroy);
     assert!(host.guest.is_stopped());
 }
 
@@ -237,15 +246,15 @@ fn a_guest_that_is_only_to_be_kept_off_runs_on_if_it_runs() {
     let mut host = Host::running();
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::KeptOff, out));
     assert_eq!(host.guest.state(), State::StopFailed);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.wait(90 * SECOND);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!((host.asked, host.took_signals()), (None, vec![]));
     // An operator wants it away all the same.
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
-    host.answers(Order::Shutdown);
+    host.answers(GuestAction::Shutdown);
     host.ends(Ended::ByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert!(host.guest.is_stopped());
 }
 
@@ -255,12 +264,12 @@ fn a_guest_that_is_only_to_be_kept_off_runs_on_if_it_runs() {
 fn a_guest_that_is_stopped_twice_in_a_row_is_not_created_in_between() {
     let mut host = Host::running();
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
-    host.answers(Order::Shutdown);
+    host.answers(GuestAction::Shutdown);
     host.ends(Ended::ByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert!(host.guest.is_stopped());
     host.tell(|guest, now, out| guest.handle_next_stop(now, Stop::Asked, out));
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert!(host.guest.is_stopped());
     host.tell(|guest, now, out| guest.handle_next_stop(now, Stop::No, out));
     host.starts();
@@ -275,14 +284,14 @@ fn a_guest_that_was_stopped_for_a_failed_move_starts_on_a_frozen_node_too() {
         host.guest.set_still(true);
         if ended_before {
             host.ends(Ended::Crashed);
-            host.answers(Order::Look);
+            host.answers(GuestAction::Look);
         }
         host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
         if !ended_before {
-            host.answers(Order::Shutdown);
+            host.answers(GuestAction::Shutdown);
             host.ends(Ended::ByHand);
         }
-        host.answers(Order::Look);
+        host.answers(GuestAction::Look);
         assert!(host.guest.is_stopped());
         host.becomes(INACTIVE);
         host.becomes(activation(2, PrimaryChange::None, None));
@@ -298,9 +307,9 @@ fn a_guest_that_was_stopped_by_secondary_starts_with_primary_on_a_frozen_node_to
     let mut host = Host::running();
     host.guest.set_still(true);
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
-    host.answers(Order::Shutdown);
+    host.answers(GuestAction::Shutdown);
     host.ends(Ended::ByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.becomes(INACTIVE);
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::No, out));
     host.becomes(activation(2, PrimaryChange::None, None));
@@ -313,10 +322,10 @@ fn a_guest_that_was_stopped_by_secondary_starts_with_primary_on_a_frozen_node_to
 fn a_guest_that_is_switched_off_just_before_its_node_serves_again_stays_off() {
     let mut host = Host::running().restarted();
     host.domain = DomainState::Off(Ended::ByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.ends(Ended::ByHand);
     host.becomes(activation(1, PrimaryChange::None, None));
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert_eq!(host.guest.state(), State::OffByHand);
 }
 
@@ -329,9 +338,9 @@ fn a_guest_that_ran_through_a_new_activation_starts_again_after_a_refused_move()
     host.becomes(INACTIVE);
     host.becomes(activation(2, PrimaryChange::None, None));
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
-    host.answers(Order::Shutdown);
+    host.answers(GuestAction::Shutdown);
     host.ends(Ended::ByHand);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert!(host.guest.is_stopped());
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::No, out));
     assert!(seconds_until_made(&mut host, 60).is_some());
@@ -343,11 +352,11 @@ fn a_guest_that_ran_through_a_new_activation_starts_again_after_a_refused_move()
 fn a_guest_that_was_given_up_is_not_started_by_a_failed_move_of_a_frozen_node() {
     let mut host = Host::primary(PrimaryChange::Planned);
     let fault = Fault::NewerThere("kvm-b".to_owned());
-    host.answers_with(Order::Create, Err(fault));
+    host.answers_with(GuestAction::Create, Err(fault));
     assert!(matches!(host.guest.state(), State::Blocked(_)));
     host.guest.set_still(true);
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     assert!(host.guest.is_stopped());
     host.becomes(INACTIVE);
     host.becomes(activation(2, PrimaryChange::None, None));
@@ -361,14 +370,14 @@ fn a_guest_that_was_given_up_is_not_started_by_a_failed_move_of_a_frozen_node() 
 fn force_kills_at_once_whatever_hangs() {
     let mut host =
         Host::with(|settings| settings.on_demote = vec![StopStep::Shutdown(600 * SECOND)]);
-    host.answers(Order::Look);
+    host.answers(GuestAction::Look);
     host.becomes(activation(1, PrimaryChange::Planned, None));
     host.starts();
     let vm = host.vm.unwrap();
     host.wait(6 * SECOND);
     assert!(host.asked.is_some(), "and no answer");
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Forced, out));
-    assert_eq!(host.took_signals(), [Order::Kill(vm)]);
+    assert_eq!(host.took_signals(), [GuestAction::Kill(vm)]);
     assert_eq!(host.guest.state(), State::Killing(KillReason::Forced));
 }
 
@@ -377,7 +386,7 @@ fn the_strongest_wish_counts() {
     let all = [
         Stop::No,
         Stop::KeptOff,
-        Stop::Wished,
+        Stop::Graceful,
         Stop::Asked,
         Stop::Forced,
     ];

@@ -52,7 +52,7 @@ pub(crate) const ASK_AGAIN_MAX: Duration = Duration::from_secs(60);
 
 /// A resource's configured placement policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wish {
+pub struct PlacementPolicy {
     /// The preferred node, if there is one.
     pub prefer: Option<NodeId>,
     /// When the resource goes back there.
@@ -124,7 +124,7 @@ pub enum Away {
     /// An operator moved the resource away from there, and that command still counts.
     ByHand,
     /// Its own configuration has another `prefer` or `failback`.
-    OtherWish,
+    OtherPolicy,
     /// The guest could not be started there.
     Guest,
     /// It reaches less of the guests' network, or has reached it for less than the hold-down.
@@ -240,7 +240,7 @@ impl Stay {
             Self::FlapLimit { .. } | Self::PeerAway(Away::LeftOften) => "flap-limit",
             Self::BackOff { .. } => "back-off",
             Self::PeerAway(Away::Standby) => "standby",
-            Self::PeerAway(Away::OtherWish) => "other-wish",
+            Self::PeerAway(Away::OtherPolicy) => "other-wish",
             Self::GuestIdle | Self::PeerAway(Away::Guest) => "guest",
             Self::PeerAway(Away::Network) => "network",
             Self::PeerAway(Away::Unknown) => "unknown",
@@ -267,7 +267,7 @@ struct History {
     /// When failbacks began, in seconds since 1970, oldest first; at most [`FAILBACKS_MAX`].
     went: Vec<u64>,
     /// The configured wish, and since when this process knows it.
-    wish: Option<(Wish, Instant)>,
+    policy: Option<(PlacementPolicy, Instant)>,
     /// Failed failbacks in a row.
     failures: u32,
     /// After a failed failback: when the next one may begin.
@@ -278,12 +278,12 @@ struct History {
     /// The guest has just shut down, after the move had stopped waiting for it.
     late: bool,
     /// The last answer of the preferred node, if it refused.
-    refusal: Option<Refusal>,
+    refusal: Option<FailbackRefusals>,
 }
 
 /// Refusals of a resource by its preferred node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Refusal {
+struct FailbackRefusals {
     why: Away,
     /// Time of the last refusal.
     at: Instant,
@@ -291,7 +291,7 @@ struct Refusal {
     times: u32,
 }
 
-impl Refusal {
+impl FailbackRefusals {
     /// When the node is asked again.
     fn until(&self) -> Instant {
         let doublings = self.times.saturating_sub(1).min(16);
@@ -326,11 +326,11 @@ impl Placement {
         &self,
         node: NodeId,
         id: ResourceId,
-        wish: &Wish,
+        policy: &PlacementPolicy,
         facts: &Facts,
         clocks: Clocks,
     ) -> PlacementState {
-        let Some(preferred) = wish.prefer else {
+        let Some(preferred) = policy.prefer else {
             return PlacementState::NoPreference;
         };
         if !facts.serves {
@@ -340,7 +340,7 @@ impl Placement {
             return PlacementState::Home;
         }
         let history = self.histories.get(&id);
-        match stay(history, wish, facts, clocks) {
+        match stay(history, policy, facts, clocks) {
             Some(stay) => PlacementState::Stays(stay),
             None => PlacementState::Due,
         }
@@ -372,27 +372,45 @@ impl Placement {
     /// operator's placement keeps the resource here, since nobody can reach its guest. Leaving counts like a failback,
     /// so that two bad hosts do not pass a resource to and fro for ever. But there is no pause between two resources:
     /// after the death of a host there is none either.
-    pub fn may_leave(&self, id: ResourceId, wish: &Wish, facts: &Facts, clocks: Clocks) -> bool {
+    pub fn may_leave(
+        &self,
+        id: ResourceId,
+        policy: &PlacementPolicy,
+        facts: &Facts,
+        clocks: Clocks,
+    ) -> bool {
         let history = self.histories.get(&id);
         let limit = history.and_then(|history| history.flap_limit(clocks.unix_seconds));
-        limit.is_none() && self.may_go(id, wish, facts, clocks.now)
+        limit.is_none() && self.may_go(id, policy, facts, clocks.now)
     }
 
     /// Whether a resource whose guest does not run here may move to the peer now. Like [`Self::may_leave`], but with
     /// the usual pause and without the daily limit: a guest that does not run here loses nothing by another move.
-    pub fn may_return(&self, id: ResourceId, wish: &Wish, facts: &Facts, now: Instant) -> bool {
+    pub fn may_return(
+        &self,
+        id: ResourceId,
+        policy: &PlacementPolicy,
+        facts: &Facts,
+        now: Instant,
+    ) -> bool {
         let is_pause = self.pause_until.is_some_and(|until| now < until);
-        !is_pause && self.may_go(id, wish, facts, now)
+        !is_pause && self.may_go(id, policy, facts, now)
     }
 
-    fn may_go(&self, id: ResourceId, wish: &Wish, facts: &Facts, now: Instant) -> bool {
+    fn may_go(
+        &self,
+        id: ResourceId,
+        policy: &PlacementPolicy,
+        facts: &Facts,
+        now: Instant,
+    ) -> bool {
         let history = self.histories.get(&id);
         let failed = history.and_then(History::retry_at);
         let is_well = |since: Instant| now.since(since) >= DOUBT;
         // Missing writes and differing copies are left to an operator. Repeatable work may be interrupted: a verify,
         // and a resync from the peer to a new disk here. While the peer is stale, there is a `blocker`.
         facts.serves
-            && !(wish.manual || facts.lossy || facts.maintenance || facts.guest_idle)
+            && !(policy.manual || facts.lossy || facts.maintenance || facts.guest_idle)
             && facts.peer_well_since.is_some_and(is_well)
             && facts.blocker.is_none()
             && facts.busy.is_none_or(Busy::may_be_interrupted)
@@ -402,7 +420,7 @@ impl Placement {
     /// Notes the answer of the preferred node: why it refuses the resource, or `None` if it takes it.
     pub fn note_peer(&mut self, id: ResourceId, away: Option<Away>, now: Instant) {
         let history = self.histories.entry(id).or_default();
-        history.refusal = away.map(|why| Refusal {
+        history.refusal = away.map(|why| FailbackRefusals {
             why,
             at: now,
             times: history
@@ -413,10 +431,10 @@ impl Placement {
     }
 
     /// Notes the configured wish. If it has changed, the whole hold-down begins again.
-    pub fn note_wish(&mut self, id: ResourceId, wish: &Wish, now: Instant) {
+    pub fn set_policy(&mut self, id: ResourceId, policy: &PlacementPolicy, now: Instant) {
         let history = self.histories.entry(id).or_default();
-        if history.wish.is_none_or(|(known, _)| known != *wish) {
-            history.wish = Some((*wish, now));
+        if history.policy.is_none_or(|(known, _)| known != *policy) {
+            history.policy = Some((*policy, now));
         }
     }
 
@@ -546,12 +564,17 @@ pub fn flap_limit(went: &[u64], unix_seconds: u64) -> Option<Duration> {
 
 /// Why the resource stays; `None` if it may fail back. Reasons that only an operator can change come first, then those
 /// that last longest.
-fn stay(history: Option<&History>, wish: &Wish, facts: &Facts, clocks: Clocks) -> Option<Stay> {
+fn stay(
+    history: Option<&History>,
+    policy: &PlacementPolicy,
+    facts: &Facts,
+    clocks: Clocks,
+) -> Option<Stay> {
     let Clocks { now, unix_seconds } = clocks;
-    if wish.failback == Failback::Never {
+    if policy.failback == Failback::Never {
         return Some(Stay::Never);
     }
-    if wish.manual {
+    if policy.manual {
         return Some(Stay::Manual);
     }
     if facts.by_hand {
@@ -569,13 +592,13 @@ fn stay(history: Option<&History>, wish: &Wish, facts: &Facts, clocks: Clocks) -
     if let Some(left) = history.and_then(|history| history.flap_limit(unix_seconds)) {
         return Some(Stay::FlapLimit { left });
     }
-    let wished = history.and_then(|history| history.wish);
+    let wished = history.and_then(|history| history.policy);
     let since = wished.map_or(since, |(_, wished)| since.max(wished));
-    let left = since.plus(wish.hold_down).since(now);
+    let left = since.plus(policy.hold_down).since(now);
     if !left.is_zero() {
         return Some(Stay::HoldDown { left });
     }
-    if let Failback::Window(window) = wish.failback {
+    if let Failback::Window(window) = policy.failback {
         let left = window.opens_in(unix_seconds);
         if !left.is_zero() {
             return Some(Stay::Window { left });

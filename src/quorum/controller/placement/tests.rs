@@ -1,5 +1,5 @@
 //! Unit tests of failback: when a resource moves back to its preferred node, and why it stays. Each test gives a
-//! `Placement` a configured policy (`Wish`), the resource's state (`Facts`) and made-up clock values, and checks the
+//! `Placement` a configured policy (`PlacementPolicy`), the resource's state (`Facts`) and made-up clock values, and checks the
 //! decision.
 
 use proptest::prelude::*;
@@ -18,8 +18,8 @@ fn at(seconds: u64) -> Clocks {
     }
 }
 
-fn wish() -> Wish {
-    Wish {
+fn policy() -> PlacementPolicy {
+    PlacementPolicy {
         prefer: Some(NodeId::A),
         failback: Failback::WhenSynced,
         hold_down: Duration::from_secs(600),
@@ -42,8 +42,13 @@ fn ready() -> Facts {
     }
 }
 
-fn state(placement: &Placement, wish: &Wish, facts: &Facts, clocks: Clocks) -> PlacementState {
-    placement.state(NodeId::B, RES, wish, facts, clocks)
+fn state(
+    placement: &Placement,
+    policy: &PlacementPolicy,
+    facts: &Facts,
+    clocks: Clocks,
+) -> PlacementState {
+    placement.state(NodeId::B, RES, policy, facts, clocks)
 }
 
 fn seconds(seconds: u64) -> Duration {
@@ -53,18 +58,18 @@ fn seconds(seconds: u64) -> Duration {
 #[test]
 fn it_goes_back_once_the_preferred_node_was_well_for_the_hold_down() {
     let placement = Placement::default();
-    let early = state(&placement, &wish(), &ready(), at(350));
+    let early = state(&placement, &policy(), &ready(), at(350));
     let left = seconds(250);
     assert_eq!(early, PlacementState::Stays(Stay::HoldDown { left }));
     assert_eq!(
-        state(&placement, &wish(), &ready(), at(600)),
+        state(&placement, &policy(), &ready(), at(600)),
         PlacementState::Due
     );
     let lost = Facts {
         peer_well_since: None,
         ..ready()
     };
-    let stays = state(&placement, &wish(), &lost, at(900));
+    let stays = state(&placement, &policy(), &lost, at(900));
     assert_eq!(stays, PlacementState::Stays(Stay::PeerNotWell));
 }
 
@@ -72,8 +77,11 @@ fn it_goes_back_once_the_preferred_node_was_well_for_the_hold_down() {
 fn where_it_is_and_where_it_is_preferred_decide_whether_there_is_anything_to_do() {
     let placement = Placement::default();
     let of = |prefer, serves, node| {
-        let (wish, facts) = (Wish { prefer, ..wish() }, Facts { serves, ..ready() });
-        placement.state(node, RES, &wish, &facts, at(900))
+        let (policy, facts) = (
+            PlacementPolicy { prefer, ..policy() },
+            Facts { serves, ..ready() },
+        );
+        placement.state(node, RES, &policy, &facts, at(900))
     };
     assert_eq!(of(None, true, NodeId::B), PlacementState::NoPreference);
     assert_eq!(of(Some(NodeId::B), true, NodeId::B), PlacementState::Home);
@@ -91,17 +99,17 @@ fn where_it_is_and_where_it_is_preferred_decide_whether_there_is_anything_to_do(
 #[test]
 fn a_window_is_waited_for() {
     let window = Window::new(1 << 5, 120, 60).unwrap();
-    let wish = Wish {
+    let policy = PlacementPolicy {
         failback: Failback::Window(window),
-        ..wish()
+        ..policy()
     };
     let placement = Placement::default();
     assert_eq!(
-        state(&placement, &wish, &ready(), at(3599)),
+        state(&placement, &policy, &ready(), at(3599)),
         PlacementState::Due
     );
     let left = seconds(6 * 24 * 3600 + 23 * 3600);
-    let shut = state(&placement, &wish, &ready(), at(3600));
+    let shut = state(&placement, &policy, &ready(), at(3600));
     assert_eq!(shut, PlacementState::Stays(Stay::Window { left }));
 }
 
@@ -112,18 +120,18 @@ fn after_three_failbacks_in_a_day_it_stays_until_the_first_is_a_day_old() {
     for hour in [1, 5, 9] {
         let clocks = at(hour * 3600);
         assert_eq!(
-            state(&placement, &wish(), &ready(), clocks),
+            state(&placement, &policy(), &ready(), clocks),
             PlacementState::Due
         );
         placement.begin(RES, clocks);
         placement.end(RES, Ended::Home, clocks);
     }
     let left = seconds(day - 9 * 3600);
-    let limited = state(&placement, &wish(), &ready(), at(10 * 3600));
+    let limited = state(&placement, &policy(), &ready(), at(10 * 3600));
     assert_eq!(limited, PlacementState::Stays(Stay::FlapLimit { left }));
     let later = at(day + 3600);
     assert_eq!(
-        state(&placement, &wish(), &ready(), later),
+        state(&placement, &policy(), &ready(), later),
         PlacementState::Due
     );
     // Failbacks of an earlier process count, too.
@@ -131,7 +139,10 @@ fn after_three_failbacks_in_a_day_it_stays_until_the_first_is_a_day_old() {
     for went in placement.went(RES) {
         next_life.remember(RES, *went);
     }
-    assert_eq!(state(&next_life, &wish(), &ready(), at(10 * 3600)), limited);
+    assert_eq!(
+        state(&next_life, &policy(), &ready(), at(10 * 3600)),
+        limited
+    );
 }
 
 #[test]
@@ -141,14 +152,14 @@ fn one_that_is_refused_before_it_begins_is_tried_again_later_and_later() {
     let mut pauses = Vec::new();
     for _ in 0..12 {
         placement.end(RES, Ended::Failed, at(now));
-        let stays = state(&placement, &wish(), &ready(), at(now));
+        let stays = state(&placement, &policy(), &ready(), at(now));
         let PlacementState::Stays(Stay::BackOff { left }) = stays else {
             panic!("{stays:?}");
         };
         pauses.push(left);
         now += left.as_secs();
         assert_eq!(
-            state(&placement, &wish(), &ready(), at(now)),
+            state(&placement, &policy(), &ready(), at(now)),
             PlacementState::Due
         );
     }
@@ -168,20 +179,20 @@ fn a_host_that_fails_whenever_it_becomes_primary_is_not_given_it_again_and_again
     let mut placement = Placement::default();
     let mut now = 1_000;
     for _ in 0..FAILBACKS_MAX {
-        let due = state(&placement, &wish(), &ready(), at(now));
+        let due = state(&placement, &policy(), &ready(), at(now));
         assert_eq!(due, PlacementState::Due);
         placement.begin(RES, at(now));
         // This node stepped down, the peer did not report that it serves, and this node took over again.
         placement.end(RES, Ended::Failed, at(now));
         placement.note_gone(RES);
-        let stays = state(&placement, &wish(), &ready(), at(now));
+        let stays = state(&placement, &policy(), &ready(), at(now));
         let PlacementState::Stays(stay) = stays else {
             panic!("{stays:?}");
         };
         now += BACK_OFF_MAX.as_secs() / 4;
         assert!(matches!(stay.word(), "back-off" | "flap-limit"));
     }
-    let stays = state(&placement, &wish(), &ready(), at(now));
+    let stays = state(&placement, &policy(), &ready(), at(now));
     assert!(matches!(
         stays,
         PlacementState::Stays(Stay::FlapLimit { .. })
@@ -201,31 +212,31 @@ fn a_clock_that_was_ahead_blocks_for_a_day_at_most() {
         placement.remember(RES, at(year).unix_seconds);
     }
     placement.note_clock(at(1_000).unix_seconds);
-    let stays = state(&placement, &wish(), &ready(), at(2_000));
+    let stays = state(&placement, &policy(), &ready(), at(2_000));
     assert!(matches!(
         stays,
         PlacementState::Stays(Stay::FlapLimit { .. })
     ));
     let later = at(1_000 + FLAP_WINDOW.as_secs());
     placement.note_clock(later.unix_seconds);
-    let due = state(&placement, &wish(), &ready(), later);
+    let due = state(&placement, &policy(), &ready(), later);
     assert_eq!(due, PlacementState::Due);
 }
 
 #[test]
 fn a_new_wish_waits_for_its_whole_hold_down() {
     let mut placement = Placement::default();
-    let never = Wish {
+    let never = PlacementPolicy {
         failback: Failback::Never,
-        ..wish()
+        ..policy()
     };
-    placement.note_wish(RES, &never, at(0).now);
-    placement.note_wish(RES, &wish(), at(90_000).now);
-    placement.note_wish(RES, &wish(), at(90_300).now);
+    placement.set_policy(RES, &never, at(0).now);
+    placement.set_policy(RES, &policy(), at(90_000).now);
+    placement.set_policy(RES, &policy(), at(90_300).now);
     let left = seconds(300);
-    let stays = state(&placement, &wish(), &ready(), at(90_300));
+    let stays = state(&placement, &policy(), &ready(), at(90_300));
     assert_eq!(stays, PlacementState::Stays(Stay::HoldDown { left }));
-    let due = state(&placement, &wish(), &ready(), at(90_600));
+    let due = state(&placement, &policy(), &ready(), at(90_600));
     assert_eq!(due, PlacementState::Due);
 }
 
@@ -235,7 +246,7 @@ fn a_guest_that_does_not_run_is_not_started_by_a_failback() {
         guest_idle: true,
         ..ready()
     };
-    let stays = state(&Placement::default(), &wish(), &facts, at(900));
+    let stays = state(&Placement::default(), &policy(), &facts, at(900));
     assert_eq!(stays, PlacementState::Stays(Stay::GuestIdle));
 }
 
@@ -245,7 +256,7 @@ fn the_preferred_node_is_believed_for_a_while_and_asked_again_less_and_less() {
         Away::Standby,
         Away::Maintenance,
         Away::ByHand,
-        Away::OtherWish,
+        Away::OtherPolicy,
         Away::Guest,
         Away::Network,
         Away::Unknown,
@@ -255,10 +266,10 @@ fn the_preferred_node_is_believed_for_a_while_and_asked_again_less_and_less() {
         let mut pauses = Vec::new();
         for _ in 0..8 {
             placement.note_peer(RES, Some(away), at(now).now);
-            let stays = state(&placement, &wish(), &ready(), at(now));
+            let stays = state(&placement, &policy(), &ready(), at(now));
             assert_eq!(stays, PlacementState::Stays(Stay::PeerAway(away)));
             let until = (now..).find(|second| {
-                state(&placement, &wish(), &ready(), at(*second)) == PlacementState::Due
+                state(&placement, &policy(), &ready(), at(*second)) == PlacementState::Due
             });
             pauses.push(until.unwrap() - now);
             now = until.unwrap();
@@ -266,7 +277,7 @@ fn the_preferred_node_is_believed_for_a_while_and_asked_again_less_and_less() {
         assert_eq!(pauses, [3, 6, 12, 24, 48, 60, 60, 60]);
         placement.note_peer(RES, None, at(now).now);
         placement.note_peer(RES, Some(away), at(now + 1).now);
-        let soon = state(&placement, &wish(), &ready(), at(now + 4));
+        let soon = state(&placement, &policy(), &ready(), at(now + 4));
         assert_eq!(soon, PlacementState::Due);
     }
 }
@@ -278,9 +289,9 @@ fn what_the_preferred_node_refuses_keeps_nothing_else_from_its_turn() {
     let mut asked = std::collections::BTreeSet::new();
     for second in 1_000..1_400 {
         let due = ids.iter().filter(|id| {
-            let wish = wish();
+            let policy = policy();
             let facts = ready();
-            placement.state(NodeId::B, **id, &wish, &facts, at(second)) == PlacementState::Due
+            placement.state(NodeId::B, **id, &policy, &facts, at(second)) == PlacementState::Due
         });
         // Only the last one is not refused, and it has the lowest priority.
         let due: Vec<_> = due
@@ -336,7 +347,7 @@ fn it_is_due_exactly_when_nothing_speaks_against_it() {
         ],
     ];
     let retry = [None, Some(now.now), Some(now.now.plus(seconds(1)))];
-    let refused = |why, at, times| Some(Refusal { why, at, times });
+    let refused = |why, at, times| Some(FailbackRefusals { why, at, times });
     let refusals = [
         None,
         refused(Away::Standby, now.now, 1),
@@ -351,10 +362,10 @@ fn it_is_due_exactly_when_nothing_speaks_against_it() {
                 for went in went {
                     for retry_at in retry {
                         for refusal in refusals {
-                            let wish = Wish {
+                            let policy = PlacementPolicy {
                                 failback,
                                 manual: bit(0),
-                                ..wish()
+                                ..policy()
                             };
                             let facts = Facts {
                                 by_hand: bit(1),
@@ -373,9 +384,9 @@ fn it_is_due_exactly_when_nothing_speaks_against_it() {
                             };
                             let mut placement = Placement::default();
                             placement.histories.insert(RES, history);
-                            let found = state(&placement, &wish, &facts, now);
+                            let found = state(&placement, &policy, &facts, now);
                             let against =
-                                speaks_against(&wish, &facts, went, retry_at, refusal, now);
+                                speaks_against(&policy, &facts, went, retry_at, refusal, now);
                             seen += 1;
                             match found {
                                 PlacementState::Due => {
@@ -398,24 +409,24 @@ fn it_is_due_exactly_when_nothing_speaks_against_it() {
 }
 
 fn speaks_against(
-    wish: &Wish,
+    policy: &PlacementPolicy,
     facts: &Facts,
     went: &[u64],
     retry_at: Option<Instant>,
-    refusal: Option<Refusal>,
+    refusal: Option<FailbackRefusals>,
     clocks: Clocks,
 ) -> Vec<&'static str> {
     let mut against = Vec::new();
     let mut add = |speaks: bool, word| against.extend(speaks.then_some(word));
-    add(wish.failback == Failback::Never, "never");
-    add(wish.manual, "manual");
+    add(policy.failback == Failback::Never, "never");
+    add(policy.manual, "manual");
     add(facts.by_hand, "by-hand");
     add(facts.maintenance, "maintenance");
     add(facts.lossy, "lossy");
     add(facts.peer_well_since.is_none(), "not-ready");
     let waited = facts.peer_well_since.map(|since| clocks.now.since(since));
-    add(waited.is_some_and(|it| it < wish.hold_down), "hold-down");
-    let shut = matches!(wish.failback, Failback::Window(window)
+    add(waited.is_some_and(|it| it < policy.hold_down), "hold-down");
+    let shut = matches!(policy.failback, Failback::Window(window)
         if window.opens_in(clocks.unix_seconds) > Duration::ZERO);
     add(shut, "window");
     let counted = went.iter().filter(|went| {
@@ -443,7 +454,7 @@ proptest! {
         steps in prop::collection::vec((0..2_usize, 0..4_u8, 1..4_000_u64), 1..300),
     ) {
         let ids = [ResourceId(1), ResourceId(2)];
-        let wish = wish();
+        let policy = policy();
         let mut placement = Placement::default();
         let mut well = [None, None];
         let mut here = [true, true];
@@ -458,7 +469,7 @@ proptest! {
                             went: &mut [Vec<u64>; 2], now: u64, works: bool| {
             let due = (0..2).filter(|nr| {
                 let facts = facts(well[*nr], here[*nr]);
-                placement.state(NodeId::B, ids[*nr], &wish, &facts, at(now)) == PlacementState::Due
+                placement.state(NodeId::B, ids[*nr], &policy, &facts, at(now)) == PlacementState::Due
             });
             let due: Vec<_> = due.map(|nr| (ids[nr], 10)).collect();
             let Some(id) = placement.next(due.into_iter(), at(now).now) else { return };
@@ -504,25 +515,25 @@ proptest! {
 #[test]
 fn a_resource_leaves_a_host_without_its_network_unless_people_or_the_data_say_otherwise() {
     let mut placement = Placement::default();
-    let leaves = |placement: &Placement, wish: &Wish, facts: &Facts| {
-        placement.may_leave(RES, wish, facts, at(10))
+    let leaves = |placement: &Placement, policy: &PlacementPolicy, facts: &Facts| {
+        placement.may_leave(RES, policy, facts, at(10))
     };
-    assert!(leaves(&placement, &wish(), &ready()));
+    assert!(leaves(&placement, &policy(), &ready()));
     let chosen = Facts {
         by_hand: true,
         busy: Some(Busy::Verify),
         ..ready()
     };
-    assert!(leaves(&placement, &wish(), &chosen), "nobody reaches it");
+    assert!(leaves(&placement, &policy(), &chosen), "nobody reaches it");
     // Scenario: everything was being copied to a new disk of this host, for hours. Its guests already used the peer's.
     let copies = Facts {
         busy: Some(Busy::Resync),
         ..ready()
     };
-    assert!(leaves(&placement, &wish(), &copies));
-    let manual = Wish {
+    assert!(leaves(&placement, &policy(), &copies));
+    let manual = PlacementPolicy {
         manual: true,
-        ..wish()
+        ..policy()
     };
     assert!(!leaves(&placement, &manual, &ready()));
     let blocker = Some(Blocker::NotUp);
@@ -540,21 +551,21 @@ fn a_resource_leaves_a_host_without_its_network_unless_people_or_the_data_say_ot
     for change in stays {
         let mut facts = ready();
         change(&mut facts);
-        assert!(!leaves(&placement, &wish(), &facts), "{facts:?}");
+        assert!(!leaves(&placement, &policy(), &facts), "{facts:?}");
     }
     let blocked = Facts { blocker, ..ready() };
-    assert!(!leaves(&placement, &wish(), &blocked));
+    assert!(!leaves(&placement, &policy(), &blocked));
     // The resource tried to leave, and the peer did not take it over.
     placement.end(RES, Ended::Failed, at(5));
-    assert!(!leaves(&placement, &wish(), &ready()));
-    assert!(placement.may_leave(RES, &wish(), &ready(), at(65)));
+    assert!(!leaves(&placement, &policy(), &ready()));
+    assert!(placement.may_leave(RES, &policy(), &ready(), at(65)));
     // Two bad hosts do not pass a resource to and fro for ever.
     for second in [70, 80, 90] {
-        assert!(placement.may_leave(RES, &wish(), &ready(), at(second)));
+        assert!(placement.may_leave(RES, &policy(), &ready(), at(second)));
         placement.begin(RES, at(second));
         placement.end(RES, Ended::Home, at(second));
     }
-    assert!(!placement.may_leave(RES, &wish(), &ready(), at(100)));
+    assert!(!placement.may_leave(RES, &policy(), &ready(), at(100)));
 }
 
 /// Scenario: a host with a hundred guests lost its LAN, and the last of them was reached again after more than an hour.
@@ -563,9 +574,9 @@ fn resources_leave_a_host_without_its_network_without_a_pause() {
     let mut placement = Placement::default();
     placement.begin(ResourceId(8), at(20));
     placement.end(ResourceId(8), Ended::Home, at(20));
-    assert!(placement.may_leave(RES, &wish(), &ready(), at(20)));
-    assert!(!placement.may_return(RES, &wish(), &ready(), at(20).now));
-    assert!(placement.may_return(RES, &wish(), &ready(), at(22).now));
+    assert!(placement.may_leave(RES, &policy(), &ready(), at(20)));
+    assert!(!placement.may_return(RES, &policy(), &ready(), at(20).now));
+    assert!(placement.may_return(RES, &policy(), &ready(), at(22).now));
 }
 
 /// Scenario: a failback asks a guest to shut down and waits a minute, but the guest takes two. The failback goes on
@@ -573,7 +584,7 @@ fn resources_leave_a_host_without_its_network_without_a_pause() {
 #[test]
 fn a_move_goes_on_when_its_guest_went_late_and_counts_once() {
     let mut placement = Placement::default();
-    let state = |placement: &Placement, second| state(placement, &wish(), &ready(), at(second));
+    let state = |placement: &Placement, second| state(placement, &policy(), &ready(), at(second));
     for (round, second) in [10_000, 20_000, 30_000].into_iter().enumerate() {
         assert_eq!(state(&placement, second), PlacementState::Due);
         placement.end(RES, Ended::Asked { counts: true }, at(second));
@@ -623,7 +634,7 @@ fn a_guest_that_nobody_reaches_is_soon_asked_again_however_often_it_was() {
     let mut now = 1_000;
     for _ in 0..12 {
         placement.end(RES, Ended::Asked { counts: false }, at(now));
-        let stays = state(&placement, &wish(), &ready(), at(now));
+        let stays = state(&placement, &policy(), &ready(), at(now));
         let PlacementState::Stays(Stay::BackOff { left }) = stays else {
             panic!("{stays:?}");
         };

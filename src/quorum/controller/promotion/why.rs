@@ -11,7 +11,7 @@ use replicator::types::{Failover, NodeId, View, ViewNumber};
 
 use super::precondition::{Check, Precondition};
 use crate::controller::consensus::view::{Abort, ProposalKind};
-use crate::controller::input::Order;
+use crate::controller::input::Command;
 use crate::controller::output::Blocker;
 
 /// Everything that decides whether a node serves a resource.
@@ -38,7 +38,7 @@ pub struct Why {
     /// Whether the node takes over automatically.
     pub failover: Failover,
     /// The command being carried out here.
-    pub order: Option<Order>,
+    pub order: Option<Command>,
     /// The proposal being decided.
     pub proposal: Option<ProposalKind>,
     /// Why the last proposal did not apply, unless a view was committed since.

@@ -16,7 +16,7 @@ use replicator::types::Instant;
 use super::Resource;
 use crate::controller::consensus::view::ProposalKind;
 use crate::controller::context::Context;
-use crate::controller::input::Order;
+use crate::controller::input::Command;
 use crate::controller::output::ControllerEvent;
 use crate::controller::promotion::consent::{Consent, Occasion, Question, Reply};
 
@@ -66,8 +66,8 @@ impl ConsentState {
     }
 
     /// Whether the command `kind`, which has just arrived, needs no consent.
-    pub(super) fn take_waiver(&mut self, kind: Order) -> bool {
-        core::mem::take(&mut self.waives_next) || kind == Order::Force
+    pub(super) fn take_waiver(&mut self, kind: Command) -> bool {
+        core::mem::take(&mut self.waives_next) || kind == Command::Force
     }
 
     /// Notes that a command begins. It gets an answer of its own: the operator may just have fixed something.

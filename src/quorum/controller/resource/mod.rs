@@ -50,7 +50,7 @@ use replica::LocalReplica;
 use restart::{OwnRestart, PeerRestart};
 use role::Role;
 
-pub use peer::claims::BOOT_PATIENCE;
+pub use peer::claims::BOOT_TIMEOUT;
 
 /// Everything this node knows and does about one resource.
 #[derive(Debug)]

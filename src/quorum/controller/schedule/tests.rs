@@ -10,8 +10,8 @@ use replicator::types::{InSync, NodeId, ReplicaFacts, VoterId};
 use super::*;
 use crate::controller::tests::world::used_replica;
 use crate::controller::{
-    Action, Automation, Configured, ControllerSettings, EngineCommand, EngineReport, Input, Order,
-    OrderId, ResourceSnapshot, Timing,
+    Action, Automation, Command, Configured, ControllerSettings, EngineCommand, EngineReport,
+    Input, OrderId, ResourceSnapshot, Timing,
 };
 
 /// Checks the next deadline against a look at every resource. All scenarios do this after each input.
@@ -149,7 +149,7 @@ impl Cluster {
         }
     }
 
-    fn order(&mut self, index: usize, resource: ResourceId, what: Order) {
+    fn order(&mut self, index: usize, resource: ResourceId, what: Command) {
         self.orders += 1;
         let input = Input::Order {
             order: OrderId(self.orders),
@@ -190,13 +190,13 @@ proptest! {
         for (step, index, id, number) in steps {
             let id = ResourceId(id);
             match step {
-                0 => cluster.order(index, id, Order::Up),
+                0 => cluster.order(index, id, Command::Up),
                 1 => cluster.attach(index, id),
-                2 => cluster.order(index, id, Order::Primary),
+                2 => cluster.order(index, id, Command::Primary),
                 3 => cluster.connect(index, id),
                 4 => cluster.report(index, id, EngineReport::ResyncDone),
-                5 => cluster.order(index, id, Order::Move),
-                6 => cluster.order(index, id, Order::Secondary),
+                5 => cluster.order(index, id, Command::Move),
+                6 => cluster.order(index, id, Command::Secondary),
                 7 => cluster.report(index, id, EngineReport::Disconnected),
                 8 => cluster.queue.retain(|(_, input)| !matches!(input, Input::Received { .. })),
                 9 => {
@@ -227,7 +227,7 @@ fn a_deadline_that_passes_during_another_input_is_not_missed() {
     };
     // Both wait for the end of a grant that this node may have given before it started.
     cluster.now = cluster.now.plus(Timing::FAST.grant);
-    cluster.order(0, ResourceId(1), Order::Up);
+    cluster.order(0, ResourceId(1), Command::Up);
     assert!(is_due(&cluster), "the other one has not acted on it");
     cluster.input(0, Input::Tick);
     assert!(!is_due(&cluster));
@@ -249,7 +249,7 @@ fn a_silence_that_is_long_enough_during_another_input_is_not_missed() {
     cluster.input(0, Input::Tick);
     assert!(!is_due(&cluster));
     cluster.now = cluster.now.plus(moment);
-    cluster.order(0, ResourceId(1), Order::Up);
+    cluster.order(0, ResourceId(1), Command::Up);
     assert!(is_due(&cluster), "the other one has not acted on it");
     cluster.input(0, Input::Tick);
     assert!(!is_due(&cluster));
@@ -265,7 +265,7 @@ fn an_input_about_one_of_many_resources_costs_no_look_at_the_others() {
     for id in [7, 8].map(ResourceId) {
         let asked = |cluster: &Cluster| cluster.nodes[0].schedule.asked;
         let before = asked(&cluster);
-        cluster.order(0, id, Order::Up);
+        cluster.order(0, id, Command::Up);
         assert_eq!(cluster.nodes[0].concerned(), [id]);
         // The record is written.
         cluster.deliver(1);
@@ -344,10 +344,10 @@ impl Cluster {
                 blank: true,
                 ..used_replica(index)
             };
-            self.for_each_resource(index, order(Order::Up));
+            self.for_each_resource(index, order(Command::Up));
             self.for_each_resource(index, report(EngineReport::Replica(blank)));
         }
-        self.for_each_resource(0, order(Order::Primary));
+        self.for_each_resource(0, order(Command::Primary));
         self.beat_until(None, |it| it.activated, 0);
         for index in [0, 1] {
             let peer_replica = Some(used_replica(1 - index).replica);

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, Setup, TIMEOUT};
 use crate::support::programs::{am_root, have, program, run};
 
 /// Two network namespaces with a cable between the interface `left` of the first and `right` of the second.
@@ -82,7 +82,7 @@ fn set_address(cluster: &Cluster, node: usize, address: &str) {
 /// Each node is asked through `asked`, and must report the same digest of the cluster's tables.
 fn assert_same_files(cluster: &Cluster, asked: usize) {
     for node in [A, B, ARBITRATOR] {
-        crate::support::programs::wait_for("the node answers", PATIENCE, || {
+        crate::support::programs::wait_for("the node answers", TIMEOUT, || {
             (cluster.passed_on(asked, node, &["status"]).code == Some(0)).then_some(())
         });
         assert_eq!(cluster.adm(node, &["adjust", "--dry-run"]).ok(), "");
@@ -133,7 +133,7 @@ fn an_interface_that_comes_late_or_is_made_anew_is_used_without_a_restart() {
     for fill in [1, 2] {
         link.plug(["back"; 2], ["fe80::a/64", "fe80::b/64"]);
         link.run(1, "ip link set right down");
-        cluster.wait_status_within(4 * PATIENCE, B, "the direct link is used", |status| {
+        cluster.wait_status_within(4 * TIMEOUT, B, "the direct link is used", |status| {
             let path = &status["peers"][0]["paths"][0];
             path["up"] == true && path["used"] == true
         });
@@ -141,7 +141,7 @@ fn an_interface_that_comes_late_or_is_made_anew_is_used_without_a_restart() {
         cluster.attach(A).write(0, &[fill; 4096]).unwrap();
         link.run(1, "ip link set right up");
         link.run(0, "ip link del back");
-        cluster.wait_status_within(4 * PATIENCE, B, "its loss is noticed", |status| {
+        cluster.wait_status_within(4 * TIMEOUT, B, "its loss is noticed", |status| {
             status["peers"][0]["paths"][0]["up"] == false
         });
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde_json::Value;
 
 use crate::admin::adjust::write_resource;
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::wait_for;
 
 const OTHER: &str = "vm-mail";
@@ -17,7 +17,7 @@ fn file(cluster: &Cluster, name: &str) -> PathBuf {
 
 /// The names of the files that `node` does not use, and whether it refuses them.
 fn unused(cluster: &Cluster, node: usize) -> Vec<(String, bool)> {
-    let status = wait_for("the daemon answers", PATIENCE, || {
+    let status = wait_for("the daemon answers", TIMEOUT, || {
         cluster.ask_status_of_all(node)
     });
     let files = status["cluster"]["unused_files"].as_array().cloned();

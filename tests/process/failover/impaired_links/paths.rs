@@ -9,7 +9,7 @@ use testkit::network::Net;
 use testkit::parallel::Workers;
 
 use super::{PROBED_WITHIN, uses};
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, Setup};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, Setup, TIMEOUT};
 use crate::support::programs::{am_root, have, wait_for};
 
 fn prepared() -> Option<Cluster> {
@@ -27,7 +27,7 @@ fn run_on(cluster: &Cluster, node: usize, script: &str) {
 
 fn wait_voters(cluster: &Cluster, count: u8) {
     for node in [A, B] {
-        wait_for("that many voters are seen", PATIENCE * 2, || {
+        wait_for("that many voters are seen", TIMEOUT * 2, || {
             (cluster.typed_status(node, None)?.cluster.voters_seen == count).then_some(())
         });
     }
@@ -67,7 +67,7 @@ fn foreign_traffic_that_delays_a_path_is_reported_by_both_hosts_and_avoided() {
     cluster.bring_up().unwrap();
     cluster.wait_status(A, "it uses the backplane", uses(0));
     for node in [A, B] {
-        wait_for("the usual round trips are known", PATIENCE, || {
+        wait_for("the usual round trips are known", TIMEOUT, || {
             let status = cluster.ask_status_of_all(node)?;
             let paths = status["paths"].as_array()?;
             let is_known = |path: &serde_json::Value| path["round_trip_seconds"].is_number();

@@ -23,7 +23,7 @@ use crate::support::programs::poll;
 pub(super) const OTHER_PROGRAM: &str = "TWINBLK_TEST_ARBITRATOR";
 
 /// How long anything may take that concerns hundreds of clusters.
-pub(super) const PATIENCE: Duration = Duration::from_secs(90);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) struct Arbitrator {
     dir: TestDir,
@@ -165,7 +165,7 @@ impl Arbitrator {
     /// Waits until `is_so`, which `what` describes.
     #[track_caller]
     pub(super) fn wait(&self, what: &str, mut is_so: impl FnMut() -> bool) {
-        let found = poll(PATIENCE, || is_so().then_some(()));
+        let found = poll(TIMEOUT, || is_so().then_some(()));
         assert!(
             found.is_some(),
             "waited in vain until {what}\n{}",

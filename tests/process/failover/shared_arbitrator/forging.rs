@@ -15,7 +15,7 @@ use twinblk_host::identity::stream::SecureStream;
 use twinblk_quorum::controller::wire::message::Part;
 use twinblk_quorum::controller::{Datagram, Header, Versions};
 
-use super::arbitrator::{Arbitrator, PATIENCE, key, seals};
+use super::arbitrator::{Arbitrator, TIMEOUT, key, seals};
 use crate::support::cluster::NAMES;
 use crate::support::programs::occupy;
 
@@ -61,7 +61,7 @@ fn the_keys_of_one_cluster_give_no_vote_and_no_call_in_another() {
     socket
         .connect(arbitrator.address(NodeId::ARBITRATOR))
         .unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let is_promised = |cluster, round| {
         socket
             .send(&prepare(cluster, Some(cluster), round))
@@ -131,7 +131,7 @@ fn call(
         exchange(&mut socket, &opening.encode())?,
         PreambleStatus::Accepted
     );
-    let mut stream = SecureStream::new(connection, socket, || PATIENCE)?;
+    let mut stream = SecureStream::new(connection, socket, || TIMEOUT)?;
     let relay = RelayPreamble {
         versions: VersionRange::RELAY,
         cluster: key(asked),

@@ -13,11 +13,11 @@ use nix::sys::socket::{setsockopt, sockopt};
 use replicator::types::{InSync, Instant, NodeId, ReplicaId, ResourceId, VoterId};
 use twinblk_host::identity::sealing::{DatagramKeys, named_cluster};
 use twinblk_quorum::controller::{
-    Action, Configured, Controller, ControllerSettings, Datagram, EngineCommand, EngineReport,
-    Input, Order, OrderId, ReplicaFacts, Timing,
+    Action, Command, Configured, Controller, ControllerSettings, Datagram, EngineCommand,
+    EngineReport, Input, OrderId, ReplicaFacts, Timing,
 };
 
-use super::arbitrator::{Arbitrator, PATIENCE, key, seals};
+use super::arbitrator::{Arbitrator, TIMEOUT, key, seals};
 use crate::support::programs::{now, occupy};
 
 /// The resource of each pair.
@@ -68,7 +68,7 @@ impl Pairs {
             sent: 0,
         };
         for place in &places {
-            pairs.order(*place, Order::Up);
+            pairs.order(*place, Command::Up);
             pairs.report(*place, replica(place.1, true));
         }
         pairs.run_until("all voters are met", |pairs| {
@@ -77,7 +77,7 @@ impl Pairs {
                 .all(|nr| pairs.sees_arbitrator(*nr) == [true; 2])
         });
         for cluster in clusters {
-            pairs.order((*cluster, NodeId::A), Order::Primary);
+            pairs.order((*cluster, NodeId::A), Command::Primary);
         }
         pairs.run_until("all pairs are in sync", |pairs| {
             pairs.hosts.values().all(|host| {
@@ -117,7 +117,7 @@ impl Pairs {
 
     #[track_caller]
     pub(super) fn run_until(&mut self, what: &str, mut is_so: impl FnMut(&Self) -> bool) {
-        let deadline = now() + PATIENCE;
+        let deadline = now() + TIMEOUT;
         while !is_so(self) {
             assert!(now() < deadline, "waited in vain until {what}");
             self.step();
@@ -230,12 +230,12 @@ impl Pairs {
             .push_back((place, Input::Engine { resource, report }));
     }
 
-    fn order(&mut self, place: Place, what: Order) {
+    fn order(&mut self, place: Place, what: Command) {
         let input = Input::Order {
-            order: OrderId(u64::from(what == Order::Primary)),
+            order: OrderId(u64::from(what == Command::Primary)),
             resource: RESOURCE,
             what,
-            deadline: self.now.plus(PATIENCE),
+            deadline: self.now.plus(TIMEOUT),
         };
         self.inputs.push_back((place, input));
     }

@@ -10,7 +10,7 @@ use testkit::nbd::Nbd;
 
 use super::{Lab, advance, content, content_of};
 use crate::storage::volume_add::log_disk;
-use crate::support::cluster::{A, B, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, RES, Setup, TIMEOUT};
 use crate::support::programs::{Ran, have, program, wait_until};
 
 impl Lab {
@@ -132,7 +132,7 @@ fn a_single_copy_is_checked_whichever_disk_is_detached_and_whichever_host_asks()
         lab.fill(A, 1);
         lab.run(detached, "detach vm-web").ok();
         lab.cluster.wait_in_sync(A, 1);
-        wait_until("a sound copy is taken", PATIENCE, || {
+        wait_until("a sound copy is taken", TIMEOUT, || {
             lab.snapshot(detached, "create", "s").code == Some(0)
         });
 
@@ -252,7 +252,7 @@ fn only_the_same_volumes_come_back_and_holes_cost_nothing() {
     assert_eq!(names, ["s", "s", "torn", "torn"]);
     fs::write(lab.records(B).join("torn.snapshot"), "{").unwrap();
     lab.run(B, "backup vm-web --to DIR").ok();
-    wait_until("it is reported", 2 * PATIENCE, || {
+    wait_until("it is reported", 2 * TIMEOUT, || {
         lab.has_problem(B, "record is damaged")
     });
     lab.snapshot(A, "remove", "torn").ok();
@@ -266,7 +266,7 @@ fn only_the_same_volumes_come_back_and_holes_cost_nothing() {
     );
     lab.snapshot(A, "rollback", "s").ok();
     assert!(lab.on_disk(B) == content(1));
-    wait_until("they are known to be equal", PATIENCE, || {
+    wait_until("they are known to be equal", TIMEOUT, || {
         !lab.has_problem(A, "W0140")
     });
 
@@ -330,7 +330,7 @@ fn only_the_same_volumes_come_back_and_holes_cost_nothing() {
     }
     lab.run(A, "primary huge").ok();
     lab.run(A, "wait-sync huge").ok();
-    Nbd::attach(&lab.cluster.export_socket(A, "huge"), "huge", PATIENCE)
+    Nbd::attach(&lab.cluster.export_socket(A, "huge"), "huge", TIMEOUT)
         .unwrap()
         .write(FAR, &[9; 4096])
         .unwrap();

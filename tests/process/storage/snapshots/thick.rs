@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use test_common::files::{edit, sparse_file, write_with_mode};
 use test_common::require;
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{am_root, have, program, wait_until};
 
 const MIB: u64 = 1 << 20;
@@ -161,7 +161,7 @@ fn thick_snapshots_grow_on_both_hosts_and_no_restore_overflows_them() {
     run("snapshot create vm-web t --size 4MiB").ok();
     set_free(1024 * MIB);
     write(3, 2);
-    wait_until("both have room for the whole volume", PATIENCE, || {
+    wait_until("both have room for the whole volume", TIMEOUT, || {
         groups
             .iter()
             .all(|group| group.size_of("t") > Some(VOLUME_LEN))

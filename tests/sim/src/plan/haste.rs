@@ -14,7 +14,7 @@ pub const HASTE_FROM: u64 = 8_000_000_000_000;
 /// Key of the draws.
 const HASTE: u64 = 1 << 60;
 /// Time after which such an operator gives up: before a flush on a slow disk ends, or just after it.
-const PATIENCE: [u64; 2] = [5 * MILLIS, 800 * MILLIS];
+const TIMEOUT: [u64; 2] = [5 * MILLIS, 800 * MILLIS];
 
 /// An order that may be given in haste.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,7 +87,7 @@ fn obstacle(rng: &mut Rng, at: SimTime, node: NodeId, order: HastyOrder) -> Faul
 
 /// The same order, again and again: each time when the last one was given up, or just before.
 fn row(rng: &mut Rng, begins: SimTime, node: NodeId, order: HastyOrder) -> Vec<Fault> {
-    let within = rng.log_between(PATIENCE[0], PATIENCE[1]);
+    let within = rng.log_between(TIMEOUT[0], TIMEOUT[1]);
     let rest = rng.log_between(20 * MILLIS, SECS);
     let mut at = begins;
     let mut row = Vec::new();

@@ -1,7 +1,7 @@
 //! The words for what happens in a story: mostly a fault that plans have, too.
 
 use replicator::types::NodeId;
-use twinblk_quorum::controller::Order;
+use twinblk_quorum::controller::Command;
 
 use crate::clock::{MILLIS, SECS};
 use crate::net::Path;
@@ -23,7 +23,7 @@ pub struct Deed {
 #[derive(Clone, Copy, Debug)]
 pub enum Act {
     /// An operator's order, whose answer is kept.
-    Order(NodeId, Order),
+    Order(NodeId, Command),
     /// `move` to the peer, with the guest.
     Move {
         /// The Primary.
@@ -168,10 +168,10 @@ impl Deed {
 
 fn act(words: &[&str]) -> Result<Option<Act>, String> {
     Ok(Some(match *words {
-        ["primary", at] => Act::Order(node(at)?, Order::Primary),
-        ["force", at] => Act::Order(node(at)?, Order::Force),
-        ["confirm-fenced", at] => Act::Order(node(at)?, Order::Fenced),
-        ["readmit", voter, "at", at] => Act::Order(node(at)?, Order::ReadmitVoter(node(voter)?)),
+        ["primary", at] => Act::Order(node(at)?, Command::Primary),
+        ["force", at] => Act::Order(node(at)?, Command::Force),
+        ["confirm-fenced", at] => Act::Order(node(at)?, Command::Fenced),
+        ["readmit", voter, "at", at] => Act::Order(node(at)?, Command::ReadmitVoter(node(voter)?)),
         [word @ ("move" | "migrate"), "from", at] => Act::Move {
             from: node(at)?,
             live: word == "migrate",

@@ -1,12 +1,12 @@
 //! A controller's inputs and actions, and the voter store, as the daemon carries them out.
 
 use replicator::engine::{AdminRequest, Input as EngineInput};
-use replicator::protocol::Refusal;
+use replicator::protocol::SessionRefusal;
 use replicator::types::time::Duration;
 use replicator::types::{DiskState, Failover, InSync, Instant, NodeId, OpId, Role, View};
 use twinblk_quorum::controller::{
-    Action, Blocker, Configured, Controller, ControllerSettings, Datagram, EngineCommand, Input,
-    Order, OrderId, Timing, VoterRecord,
+    Action, Blocker, Command, Configured, Controller, ControllerSettings, Datagram, EngineCommand,
+    Input, OrderId, Timing, VoterRecord,
 };
 use twinblk_quorum::engine_adapter;
 
@@ -239,18 +239,18 @@ impl World {
 
     /// What an operator would do: found the resource, keep both nodes up, end holds after the heal.
     pub(super) fn operator_turn(&mut self) {
-        const PATIENCE: u64 = 200 * crate::clock::MILLIS;
+        const TIMEOUT: u64 = 200 * crate::clock::MILLIS;
         self.watch_deadlines();
         self.watch_whole_copies();
         for node in [NodeId::A, NodeId::B] {
             self.tend_failed_disk(node);
             let up = self.node(node).record().up;
             if !self.is_kept_down(node) && self.may_come_up(node) && !up {
-                self.order(node, Order::Up);
+                self.order(node, Command::Up);
             }
         }
         if self.follows_story() {
-            return self.schedule(PATIENCE, Event::Operator);
+            return self.schedule(TIMEOUT, Event::Operator);
         }
         self.resolve_diverged();
         self.put_disks_back();
@@ -267,13 +267,13 @@ impl World {
         match self.writer.newest().copied() {
             None => {
                 if let Some(node) = self.first_primary() {
-                    self.order(node, Order::Primary);
+                    self.order(node, Command::Primary);
                 }
             }
             Some(view) if self.healed => self.put_right(view),
             Some(view) => self.promote_again(&view),
         }
-        self.schedule(PATIENCE, Event::Operator);
+        self.schedule(TIMEOUT, Event::Operator);
     }
 
     /// Gives voters that lost their store their vote back, as `status` advises.
@@ -307,7 +307,7 @@ impl World {
             if !shown.activated && waits && no_vote {
                 // Then the resource is held, and `put_right` has the peer serve it.
                 if shown.view.as_ref().is_some_and(|view| !view.held) {
-                    self.order(node, Order::Secondary);
+                    self.order(node, Command::Secondary);
                 }
                 continue;
             }
@@ -315,7 +315,7 @@ impl World {
                 .into_iter()
                 .filter(|it| shown.forgot[it.index()])
             {
-                self.order(node, Order::ReadmitVoter(voter));
+                self.order(node, Command::ReadmitVoter(voter));
             }
         }
     }
@@ -327,7 +327,7 @@ impl World {
             let (Some(own), Some(peer)) = (state(node), state(node.peer())) else {
                 continue;
             };
-            let diverged = own.refused == Some(Refusal::Diverged);
+            let diverged = own.refused == Some(SessionRefusal::Diverged);
             if diverged {
                 self.watch_own_lineage(node);
             }
@@ -365,18 +365,18 @@ impl World {
         // A forced view may be decided though its order was given up: then the replica's own record does not
         // know of it.
         if view.forced && !self.is_served() {
-            return self.order(view.primary, Order::Force);
+            return self.order(view.primary, Command::Force);
         }
         let turn = usize::try_from(self.figures.events % 2).unwrap_or_default();
         let good = [NodeId::A, NodeId::B][turn];
         let wanted = view.held || (self.people_decide() && !self.is_served());
         if wanted && view.in_sync.contains(good) {
-            self.order(good, Order::Primary);
+            self.order(good, Command::Primary);
         } else if !view.held
             && !view.in_sync.contains(view.primary)
             && !self.gets_disk_back(view.primary)
         {
-            self.order(view.primary, Order::Secondary);
+            self.order(view.primary, Command::Secondary);
         }
     }
 
@@ -412,11 +412,11 @@ impl World {
         }
     }
 
-    pub(super) fn order(&mut self, node: NodeId, what: Order) {
+    pub(super) fn order(&mut self, node: NodeId, what: Command) {
         self.order_within(node, what, Duration::from_secs(2));
     }
 
-    pub(super) fn order_within(&mut self, node: NodeId, what: Order, limit: Duration) {
+    pub(super) fn order_within(&mut self, node: NodeId, what: Command, limit: Duration) {
         let deadline = self.local_now(node).plus(limit);
         let resource = self.resource;
         let Some(process) = &mut self.node(node).process else {
@@ -425,7 +425,7 @@ impl World {
         process.orders += 1;
         let order = OrderId(process.orders);
         process.given.insert(order, what);
-        if what == Order::Force {
+        if what == Command::Force {
             self.node(node).exchanged.is_reverted_since_force = false;
         }
         self.tell_controller(

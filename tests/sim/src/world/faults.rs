@@ -7,7 +7,7 @@ use replicator::types::time::Duration;
 use replicator::types::{
     DiskState, NodeId, ReplicationProtocol, ReplicationState, ResyncRate, Role, View, ViewCause,
 };
-use twinblk_quorum::controller::{Automation, Input as ControllerInput, Order};
+use twinblk_quorum::controller::{Automation, Command, Input as ControllerInput};
 
 use crate::checkers::{Violation, state};
 use crate::clock::{MICROS, MILLIS, SECS, SimTime};
@@ -132,15 +132,15 @@ impl World {
             FaultWhat::Move { from, .. } => self.begin_move(from),
             FaultWhat::Stop(node) => {
                 self.tell_controller(node, ControllerInput::Stopping);
-                self.order(node, Order::HandOver);
+                self.order(node, Command::HandOver);
             }
             FaultWhat::MoveAway(node) => {
                 self.note_choice(node, node.peer());
-                self.order(node, Order::Move);
+                self.order(node, Command::Move);
             }
             FaultWhat::Promote(node) => {
                 self.note_choice(node, node);
-                self.order(node, Order::Primary);
+                self.order(node, Command::Primary);
             }
             FaultWhat::Disconnect(node) => self.admin(node, AdminRequest::Disconnect),
             FaultWhat::Hasty {
@@ -148,15 +148,15 @@ impl World {
                 order,
                 within,
             } => self.order_in_haste(node, order, within),
-            FaultWhat::Force(node) => self.order_beside_a_dead_peer(node, Order::Force),
-            FaultWhat::Fenced(node) => self.order_beside_a_dead_peer(node, Order::Fenced),
+            FaultWhat::Force(node) => self.order_beside_a_dead_peer(node, Command::Force),
+            FaultWhat::Fenced(node) => self.order_beside_a_dead_peer(node, Command::Fenced),
             FaultWhat::Forget(node) => {
                 self.node(node).held_down += 1;
                 self.kill(node);
                 self.lose_store(node);
             }
             FaultWhat::Configure { node, protocol } => self.configure(node, protocol),
-            FaultWhat::Readmit { asked, voter } => self.order(asked, Order::ReadmitVoter(voter)),
+            FaultWhat::Readmit { asked, voter } => self.order(asked, Command::ReadmitVoter(voter)),
             FaultWhat::Automation { node, maintenance } => {
                 self.automate(
                     node,
@@ -368,7 +368,7 @@ impl World {
 
     /// The order requires a dead peer, so it is only given if that is true. It times out before the node would decide
     /// alone, which only a story of its own may do: two lineages that live at once no checker here understands.
-    fn order_beside_a_dead_peer(&mut self, node: NodeId, order: Order) {
+    fn order_beside_a_dead_peer(&mut self, node: NodeId, order: Command) {
         const LESS_THAN_A_GRANT: Duration = Duration::from_millis(500);
         if self.nodes[node.peer().index()].process.is_none() {
             self.order_within(node, order, LESS_THAN_A_GRANT);

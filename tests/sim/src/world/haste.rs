@@ -4,7 +4,7 @@
 use replicator::engine::{AdminRequest, Input};
 use replicator::types::time::Duration;
 use replicator::types::{DiskState, NodeId};
-use twinblk_quorum::controller::Order;
+use twinblk_quorum::controller::Command;
 
 use crate::plan::{COMPLETE_FROM, FaultWhat, HastyOrder};
 
@@ -16,18 +16,18 @@ impl World {
         let what = match order {
             HastyOrder::Primary => {
                 self.note_choice(node, node);
-                Order::Primary
+                Command::Primary
             }
             HastyOrder::Move => {
                 self.note_choice(node, node.peer());
-                Order::Move
+                Command::Move
             }
             HastyOrder::Secondary => {
                 self.promotion = None;
-                Order::Secondary
+                Command::Secondary
             }
-            HastyOrder::Down => Order::Down,
-            HastyOrder::Up if self.may_come_up(node) => Order::Up,
+            HastyOrder::Down => Command::Down,
+            HastyOrder::Up if self.may_come_up(node) => Command::Up,
             HastyOrder::Up => return,
         };
         self.order_within(node, what, Duration::from_nanos(within));
@@ -53,8 +53,8 @@ impl World {
     }
 
     /// An order was carried out: `down` ends with the release of the disk.
-    pub(super) fn follow_order(&mut self, node: NodeId, done: Order) {
-        if done != Order::Down {
+    pub(super) fn follow_order(&mut self, node: NodeId, done: Command) {
+        if done != Command::Down {
             return;
         }
         let tells_once = self.plan.seed >= COMPLETE_FROM;

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 use replicator::types::time::Duration;
 use replicator::types::{InSync, NodeId, ReplicationProtocol, View};
-use twinblk_quorum::controller::{Order, VoterRecord};
+use twinblk_quorum::controller::{Command, VoterRecord};
 
 use crate::checkers::writer::OneWriter;
 use crate::checkers::{Checked, Violation, dirty};
@@ -210,7 +210,7 @@ impl World {
             .is_some_and(|it| it.in_sync.contains(node));
         if counts && self.is_last_alive(node) {
             self.limits.forced = Some((self.now, self.figures.faults));
-            self.order_within(node, Order::Force, Duration::from_nanos(FORCED_WITHIN));
+            self.order_within(node, Command::Force, Duration::from_nanos(FORCED_WITHIN));
         }
     }
 

@@ -4,7 +4,7 @@
 //! so. Nobody serves until `primary` is given again, since the first order came from a person, too.
 
 use replicator::types::{NodeId, View};
-use twinblk_quorum::controller::{Blocker, Done, Order, OrderId, OrderRefusal};
+use twinblk_quorum::controller::{Blocker, Command, Done, OrderId, OrderRefusal};
 
 use crate::plan::DAMAGE_FROM;
 
@@ -22,11 +22,11 @@ pub(super) struct Promotion {
 impl World {
     pub(super) fn begin_move(&mut self, from: NodeId) {
         self.promotion = None;
-        self.order(from, Order::Secondary);
+        self.order(from, Command::Secondary);
     }
 
     pub(super) fn end_move(&mut self, to: NodeId) {
-        self.order(to, Order::Primary);
+        self.order(to, Command::Primary);
         let process = self.nodes[to.index()].process.as_ref();
         self.promotion = process.map(|process| Promotion {
             node: to,

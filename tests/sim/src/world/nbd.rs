@@ -11,13 +11,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use nbd_frontend::proto::reply::ReplyStyle;
 use nbd_frontend::{
-    ClientCommand, ClientError, CloseReason, Completion, Export, ExportList, Pause, Refusal,
+    ClientCommand, ClientError, CloseReason, Completion, Export, ExportList, ExportRefusal, Pause,
     RequestHandle,
 };
 use replicator::engine::{GuestError, GuestReply, GuestRequest, Input};
 use replicator::types::{BlockIndex, ByteOffset, NodeId, Payload, RequestId, Role, VolumeRow};
 use twinblk_bridge as bridge;
-use twinblk_bridge::Order;
+use twinblk_bridge::IoRequest;
 
 use crate::checkers::Violation;
 use crate::clock::MICROS;
@@ -96,7 +96,7 @@ impl World {
         let row = self.whole_row();
         let (start, size) = (row.offset(place), row.blocks(place, total).len().0);
         let export = |place| Export {
-            refusal: refuses.then(|| Refusal::NotNow("not Primary on this node".to_owned())),
+            refusal: refuses.then(|| ExportRefusal::NotNow("not Primary on this node".to_owned())),
             ..Export::new(format!("sim/{place}"), row.blocks(place, total).len().0)
         };
         let exports = ExportList::new((0..row.count()).map(export).collect());
@@ -281,7 +281,7 @@ impl World {
                 (attached.node, attached.sent.pop_front(), attached.repeats);
             let order = bridge::order(kind, attached.start, Payload::from);
             let sent = sent.or_else(|| Some((self.ask_as_stranger(node, repeats?)?, 0)));
-            let (Some((request, cookie)), Order::Engine(kind)) = (sent, order) else {
+            let (Some((request, cookie)), IoRequest::Engine(kind)) = (sent, order) else {
                 let detail = format!("NBD {socket} submits what no client has rightly asked for");
                 return self.fail(Violation::new("bad requests have no effect", detail));
             };

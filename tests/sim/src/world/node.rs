@@ -10,7 +10,7 @@ use replicator::types::{
     VolumeRow, VoterId,
 };
 use twinblk_quorum::controller::{
-    Controller, Input as ControllerInput, Order, OrderId, VoterRecord,
+    Command, Controller, Input as ControllerInput, OrderId, VoterRecord,
 };
 
 use crate::checkers::fence::Fence;
@@ -176,7 +176,7 @@ pub(super) struct Process {
     pub(super) to_controller_at: SimTime,
     pub(super) orders: u64,
     /// The orders that were not answered yet.
-    pub(super) given: BTreeMap<OrderId, Order>,
+    pub(super) given: BTreeMap<OrderId, Command>,
     /// The age of its replica's metadata, on its way to the voter store.
     pub(super) told: Option<ToldAge>,
 }

@@ -2,7 +2,7 @@
 //! not serve, and the view names the node that became Primary.
 
 use replicator::types::{NodeId, ViewNumber};
-use twinblk_quorum::controller::{Done, Order, OrderId, OrderRefusal};
+use twinblk_quorum::controller::{Command, Done, OrderId, OrderRefusal};
 
 use crate::checkers::Violation;
 
@@ -15,7 +15,7 @@ impl World {
         node: NodeId,
         order: OrderId,
         result: &Result<Done, OrderRefusal>,
-    ) -> Option<Order> {
+    ) -> Option<Command> {
         let process = self.node(node).process.as_mut()?;
         let Some(what) = process.given.remove(&order) else {
             let detail = format!("{node:?} answers {order:?}, which is not given (any more)");
@@ -31,7 +31,7 @@ impl World {
     }
 
     /// What shows that the order was not carried out, although the node says so.
-    fn contradiction(&self, node: NodeId, what: Order, done: &Done) -> Option<&'static str> {
+    fn contradiction(&self, node: NodeId, what: Command, done: &Done) -> Option<&'static str> {
         let target = &self.nodes[node.index()];
         let controller = &target.process.as_ref()?.controller;
         let shown = controller.snapshot(self.local_now(node), self.resource);
@@ -39,12 +39,12 @@ impl World {
         let primary = self.writer.chosen(done.view).map(|view| view.primary);
         let is_elsewhere = primary == Some(node.peer()) || done.view == ViewNumber::NONE;
         match what {
-            Order::Up | Order::Down if target.record().up != (what == Order::Up) => {
+            Command::Up | Command::Down if target.record().up != (what == Command::Up) => {
                 Some("a restart would undo it")
             }
-            Order::Down | Order::Secondary if serves => Some("it still serves"),
-            Order::Primary | Order::Force if is_elsewhere => Some("no view made it Primary"),
-            Order::Move if primary == Some(node) => Some("the view still names it"),
+            Command::Down | Command::Secondary if serves => Some("it still serves"),
+            Command::Primary | Command::Force if is_elsewhere => Some("no view made it Primary"),
+            Command::Move if primary == Some(node) => Some("the view still names it"),
             _ => None,
         }
     }
@@ -58,11 +58,11 @@ mod tests {
     #[test]
     fn an_order_that_counts_as_done_but_was_not_carried_out_is_caught() {
         for (what, is_true) in [
-            (Order::Up, false),
-            (Order::Primary, false),
+            (Command::Up, false),
+            (Command::Primary, false),
             // The node is down, and serves nothing.
-            (Order::Down, true),
-            (Order::Secondary, true),
+            (Command::Down, true),
+            (Command::Secondary, true),
         ] {
             let mut world = World::new(Plan::of_seed(DAMAGE_FROM), false);
             world.create_metadata();

@@ -6,9 +6,9 @@
 use replicator::engine::Snapshot;
 use replicator::types::{Failback, Failover, NodeId, ReplicationProtocol, Role, View};
 use twinblk_quorum::controller::placement::{
-    Away, Busy, Clocks, Ended, Facts, Placement, PlacementState, Stay, Wish,
+    Away, Busy, Clocks, Ended, Facts, Placement, PlacementPolicy, PlacementState, Stay,
 };
-use twinblk_quorum::controller::{Automation, Order, OrderId, ResourceSnapshot};
+use twinblk_quorum::controller::{Automation, Command, OrderId, ResourceSnapshot};
 
 use crate::clock::MILLIS;
 
@@ -100,7 +100,7 @@ impl World {
             // Noted before the order is given, since that may end in this very step.
             let orders = self.node(node).process.as_ref().map(|it| it.orders);
             self.places[node.index()].moving = orders.map(|it| OrderId(it + 1));
-            self.order(node, Order::Move);
+            self.order(node, Command::Move);
         }
     }
 
@@ -188,9 +188,9 @@ impl World {
         }
     }
 
-    fn wish(&self) -> Wish {
+    fn wish(&self) -> PlacementPolicy {
         let options = &self.plan.options;
-        Wish {
+        PlacementPolicy {
             prefer: options.prefer,
             failback: Failback::WhenSynced,
             hold_down: core::time::Duration::from_nanos(options.hold_down),

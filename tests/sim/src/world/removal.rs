@@ -6,7 +6,7 @@
 
 use replicator::engine::AdminRequest;
 use replicator::types::{BlockCount, ConnectionState, DiskState, InSync, NodeId, View};
-use twinblk_quorum::controller::Order;
+use twinblk_quorum::controller::Command;
 
 use crate::checkers::Violation;
 use crate::clock::MICROS;
@@ -42,7 +42,7 @@ impl World {
         let (blocks, about) = (row.start(row.last_place()).0, view.number);
         self.removed_from = Some(blocks);
         if view.held {
-            self.order(node, Order::Shorten { blocks, about });
+            self.order(node, Command::Shorten { blocks, about });
         } else {
             let (to, primary, view) = (BlockCount(blocks), view.primary, about);
             self.admin(primary, AdminRequest::Shorten { to, view });

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use replicator::meta::{ReplicaState, go_on_with_older_data, note_undone_resync};
 use replicator::types::{BLOCK_LEN, InSync, NodeId, Role};
-use twinblk_quorum::controller::{Order, VoterRecord};
+use twinblk_quorum::controller::{Command, VoterRecord};
 
 use crate::checkers::{Violation, dirty};
 use crate::clock::{MILLIS, SECS, SimTime};
@@ -51,7 +51,7 @@ enum Step {
     /// `repair-md --yes` was run, on a replica that is not the only one that counts.
     Repaired { keeps: NodeId, at: SimTime },
     /// It may serve.
-    Chosen { keeps: NodeId, by: Order },
+    Chosen { keeps: NodeId, by: Command },
     /// It has served.
     Served,
 }
@@ -185,7 +185,7 @@ impl World {
         match self.restores.step {
             Some(Step::Restored { keeps }) => self.repair_metadata(keeps),
             Some(Step::Repaired { keeps, at }) if at.plus(FORCED_AFTER) <= self.now => {
-                let by = Order::Force;
+                let by = Command::Force;
                 self.restores.step = Some(Step::Chosen { keeps, by });
             }
             Some(Step::Chosen { keeps, by }) if !self.is_served() => self.order(keeps, by),
@@ -218,7 +218,7 @@ impl World {
         (target.exchanged.is_foreign, target.exchanged.drawer) = (false, None);
         self.restores.unnoticed[keeps.index()] = false;
         self.history.force();
-        let (at, by) = (self.now, Order::Primary);
+        let (at, by) = (self.now, Command::Primary);
         self.trace.say(at, || format!("{keeps:?}: repair-md --yes"));
         self.restores.step = Some(match is_only_copy {
             true => Step::Chosen { keeps, by },

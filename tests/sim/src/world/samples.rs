@@ -1,7 +1,7 @@
 //! Disks without an identity, which a node can recognise only by the recorded samples of their content
 //! (docs/dev/design.md#disk-identity).
 
-use replicator::meta::evidence::{Candidate, Evidence, Verdict};
+use replicator::meta::evidence::{Candidate, DiskTrust, Evidence};
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::page::PageBytes;
 use replicator::meta::{SAMPLES_OFFSETS, Superblock, probe};
@@ -128,7 +128,7 @@ impl World {
                 pages,
                 identity,
             };
-            evidence.examine(&superblock, &target.row, place, &disk) != Verdict::Trusted
+            evidence.examine(&superblock, &target.row, place, &disk) != DiskTrust::Trusted
         });
         let rejected = rejected.collect();
         Some((evidence, rejected))

@@ -40,7 +40,7 @@ use replicator::types::{NodeId, ResourceId};
 use twinblk_policy::fencing::Witness;
 use twinblk_quorum::controller::wire::message::Part;
 use twinblk_quorum::controller::{
-    Action, Configured, ControllerEvent, ControllerSettings, Done, Input, Order, OrderId,
+    Action, Command, Configured, ControllerEvent, ControllerSettings, Done, Input, OrderId,
     OrderRefusal, Timing,
 };
 
@@ -336,7 +336,7 @@ impl World {
                 }
                 let process = self.nodes[node.index()].process.as_ref();
                 let what = process.and_then(|it| it.given.get(order));
-                if result.is_ok() && what == Some(&Order::Fenced) {
+                if result.is_ok() && what == Some(&Command::Fenced) {
                     self.note_dead(node, Witness::Operator);
                 }
                 order.0 > BARE_ORDERS
@@ -354,7 +354,7 @@ impl World {
     }
 
     /// Gives an order about a resource; `None` if the daemon is down.
-    fn give(&mut self, node: NodeId, nr: usize, what: Order) -> Option<Given> {
+    fn give(&mut self, node: NodeId, nr: usize, what: Command) -> Option<Given> {
         let within = core::time::Duration::from_nanos(ORDER_WITHIN);
         let mut order = OrderId(self.node(node).process.as_ref()?.orders + 1);
         if nr == 0 {

@@ -25,7 +25,7 @@ use crate::outcome::Outcome;
 use crate::post_mortem;
 
 /// How long a pair without faults may take for any step: many times what it needs on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Once the faults are over, each request is answered within this time, or its connection is closed, so that the guest
 /// can send it elsewhere. A takeover needs a tenth of it.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
@@ -58,7 +58,7 @@ pub(super) fn run(
     let setup = Setup {
         seed,
         relayed: bench.setup.topology != Topology::Hosts || plan.needs_relay(),
-        timeout: PATIENCE,
+        timeout: TIMEOUT,
         resync_rate: plan.resync_rate,
         resource: format!("vhost-user = {}\n{terms}", plan.vhost_user).leak(),
         tls: if plan.tls { "required" } else { "off" },

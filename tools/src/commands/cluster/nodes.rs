@@ -1,7 +1,7 @@
 //! Verbs about a node: drain, resume, maintenance, confirm-fenced.
 
 use replicator::types::Role;
-use twinblk_api::{Code, ErrorReport, Problem, Status, Verb, VoterReport, exit};
+use twinblk_api::{Code, Problem, Status, Verb, VoterReport, exit};
 
 use crate::cli::{self, Switch};
 use crate::client;

@@ -16,7 +16,7 @@ use crate::client::local;
 use crate::client::orders::{put_plan, selected};
 use crate::context::{Context, Failure};
 use crate::drbd::metadata::{SUPERBLOCK_LEN, decode, internal_superblock};
-use crate::operations::replica::create_md::failed;
+use crate::tasks::replica::create_md::failed;
 
 /// Erases the superblocks on this node's disks of the selected volumes.
 ///

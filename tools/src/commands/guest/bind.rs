@@ -3,7 +3,7 @@
 use std::fs::File;
 
 use twinblk_api::text::quoted;
-use twinblk_api::{OperationKind, exit};
+use twinblk_api::{TaskKind, exit};
 use twinblk_host::libvirt::defined::defined_with;
 use twinblk_policy::guests::definition::Backing;
 
@@ -12,15 +12,15 @@ use crate::cli::{IntoResource, ToPath, Transport};
 use crate::client::local;
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
-use crate::operations::guest::defined::defined_with_export;
-use crate::operations::guest::disk::{DomainWords, Found};
-use crate::operations::guest::format::{NewSource, format_of};
-use crate::operations::guest::{Endpoint, QemuVersions, backing_of_path, driver, vhost_user};
-use crate::operations::migrate::check_no_partial_copy;
-use crate::operations::migrate::fitness::{
+use crate::tasks::guest::defined::defined_with_export;
+use crate::tasks::guest::disk::{DomainWords, Found};
+use crate::tasks::guest::format::{NewSource, format_of};
+use crate::tasks::guest::{Endpoint, QemuVersions, backing_of_path, driver, vhost_user};
+use crate::tasks::migrate::check_no_partial_copy;
+use crate::tasks::migrate::fitness::{
     check_export_unused, check_heir, check_no_other_guest, check_path_unused, must_be_free,
 };
-use crate::operations::replica::create_md::{check_no_writer, failed as path_failed};
+use crate::tasks::replica::create_md::{check_no_writer, failed as path_failed};
 
 /// `guest bind`.
 ///
@@ -42,7 +42,7 @@ pub(crate) fn bind(
     let other = defined_with_export(config.node(node), name, &arguments.disk.domain)?;
     check_no_other_guest(context, &found, name, other)?;
     check_export_unused(&found, named)?;
-    check_no_partial_copy(context, &OperationKind::Protect, &arguments.disk)?;
+    check_no_partial_copy(context, &TaskKind::Protect, &arguments.disk)?;
     let index = named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
     let volume = &resource.volumes[index];
     let new = NewSource {
@@ -94,7 +94,7 @@ pub(crate) fn unbind(context: &Context, arguments: &ToPath) -> Result<u8, Failur
     found.must_be_off(&DomainWords::of(&found, &path).migrate_out)?;
     must_be_free(context, &config, &found, &arguments.path)?;
     check_path_unused(&found, &arguments.path)?;
-    check_no_partial_copy(context, &OperationKind::Release, &arguments.disk)?;
+    check_no_partial_copy(context, &TaskKind::Release, &arguments.disk)?;
     let node = local::data_node(&config, &local::node_name(context, "guest")?)?;
     let domain = Some(arguments.disk.domain.as_str());
     let other = defined_with(config.node(node), &arguments.path, domain)?;

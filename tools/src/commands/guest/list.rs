@@ -13,9 +13,9 @@ use twinblk_policy::guests::definition::{Inventory, Source};
 
 use crate::client::{self, local};
 use crate::context::{Context, Failure, Output};
-use crate::operations::guest::halted_domains;
-use crate::operations::task::background;
 use crate::render::tasks::table;
+use crate::tasks::guest::halted_domains;
+use crate::tasks::task::background;
 
 const SCHEMA: &str = "twinblk.guests/1";
 

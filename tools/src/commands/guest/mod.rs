@@ -8,7 +8,7 @@ mod xml;
 use self::xml::xml;
 use crate::cli::GuestSubcommand;
 use crate::context::{Context, Failure};
-use crate::operations::{migrate, protect, remove, transport};
+use crate::tasks::{migrate, protect, remove, transport};
 
 /// `guest`.
 ///

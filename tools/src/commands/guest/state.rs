@@ -2,7 +2,7 @@
 
 use replicator::types::NodeId;
 use serde_json::json;
-use twinblk_api::{Code, ErrorReport, GenerationStep, KeptState, StatePart, Verb, exit};
+use twinblk_api::{Code, GenerationStep, KeptState, StatePart, Verb, exit};
 
 use crate::cli::GuestState;
 use crate::client;

@@ -6,9 +6,9 @@ use crate::cli::selector::VolumeName;
 use crate::cli::{GuestXml, QueueChoice, Transport};
 use crate::client::local;
 use crate::context::{Context, Failure};
-use crate::operations::guest::disk::unfit;
-use crate::operations::guest::queue::QueuePolicy;
-use crate::operations::guest::{Endpoint, QemuVersions, target_after, vhost_user};
+use crate::tasks::guest::disk::unfit;
+use crate::tasks::guest::queue::QueuePolicy;
+use crate::tasks::guest::{Endpoint, QemuVersions, target_after, vhost_user};
 
 /// Name of the disk in the guest, if the configuration has none.
 const TARGET: &str = "vda";

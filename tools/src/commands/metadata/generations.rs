@@ -10,7 +10,7 @@ use replicator::types::{ConnectionState, DiskState, Role};
 use serde::Serialize;
 use twinblk_api::{PeerStatus, ResourceStatus};
 
-use crate::operations::replica::metadata::report::{Replica, Wanted, id_text};
+use crate::tasks::replica::metadata::report::{Replica, Wanted, id_text};
 use twinblk_api::text::size;
 
 /// Value of [`Generations::schema`].
@@ -325,8 +325,8 @@ mod tests {
     };
 
     use super::*;
-    use crate::operations::replica::metadata::wipe::tests::wanted;
     use crate::render::samples;
+    use crate::tasks::replica::metadata::wipe::tests::wanted;
 
     fn contents(change: impl FnOnce(&mut Contents)) -> Contents {
         let size = BlockCount(1024);

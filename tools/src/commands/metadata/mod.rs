@@ -19,12 +19,12 @@ use crate::cli;
 use crate::cli::selector::Selector;
 use crate::client::local;
 use crate::client::orders::{after, put_plan};
-use crate::client::standing::{Standing, Verdict, status_of};
+use crate::client::standing::{KnownStanding, Standing, status_of};
 use crate::context::{Context, Failure, Output};
-use crate::operations::replica::create_md::{failed, is_device, lock_area};
-use crate::operations::replica::metadata::area::{self, Area};
-use crate::operations::replica::metadata::report::{self, Metadata, Wanted};
-use crate::operations::replica::metadata::{repair, same_data, wanted, wipe};
+use crate::tasks::replica::create_md::{failed, is_device, lock_area};
+use crate::tasks::replica::metadata::area::{self, Area};
+use crate::tasks::replica::metadata::report::{self, Metadata, Wanted};
+use crate::tasks::replica::metadata::{repair, same_data, wanted, wipe};
 
 /// Shows the metadata of all selected volumes on this node. If one cannot be shown, the others still are; the first
 /// problem decides the exit code.
@@ -111,7 +111,7 @@ pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, 
         let (label, node, shown) = (wanted.label(), &wanted.node_name, &wanted.place);
         let name = &wanted.resource_name;
         let own = (local::resource(config, name)?, wanted.node);
-        let verdict = Verdict::of(context, &arguments.state_dir.state_dir, config, own);
+        let verdict = KnownStanding::of(context, &arguments.state_dir.state_dir, config, own);
         let replica = seen.contents.as_ref().map(|it| it.superblock.replica);
         let again = format!("twinadm wipe-md {name} --yes");
         let yes_lose = arguments.yes_lose.as_deref();

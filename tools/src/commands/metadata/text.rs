@@ -2,7 +2,7 @@
 //! pairs. Pure.
 
 use super::generations::Generations;
-use crate::operations::replica::metadata::report::{
+use crate::tasks::replica::metadata::report::{
     Bitmap, CopyReport, Disk, Log, Metadata, Replica, Run,
 };
 
@@ -50,26 +50,29 @@ fn superblock(copy: &CopyReport, choice: Option<&str>) -> String {
     line + "\n"
 }
 
-fn replica_lines(it: &Replica) -> String {
-    let flags = &it.flags;
-    let features = &it.features;
+fn replica_lines(replica: &Replica) -> String {
+    let flags = &replica.flags;
+    let features = &replica.features;
     [
         format!(
             "replica id:{} resource:{} volume:{} node-index:{} ours:{}",
-            it.id,
-            it.resource,
-            it.volume,
-            it.node_index,
-            yes(it.ours)
+            replica.id,
+            replica.resource,
+            replica.volume,
+            replica.node_index,
+            yes(replica.ours)
         ),
-        state_line(it),
+        state_line(replica),
         format!(
             "generation data:{} bitmap-base:{} boot:{}",
-            or_none(&it.data_generation),
-            it.bitmap_base.as_deref().unwrap_or("zeroes"),
-            it.boot_id
+            or_none(&replica.data_generation),
+            replica.bitmap_base.as_deref().unwrap_or("zeroes"),
+            replica.boot_id
         ),
-        format!("size bytes:{} metadata:{}", it.size_bytes, it.needed_bytes),
+        format!(
+            "size bytes:{} metadata:{}",
+            replica.size_bytes, replica.needed_bytes
+        ),
         format!(
             "flags open:{} full-sync-needed:{} bits-coarse:{} zero-proven:{} \
              unwritten-bits-set:{} may-be-ahead:{} may-be-behind:{} put-back:{}",
@@ -84,12 +87,12 @@ fn replica_lines(it: &Replica) -> String {
         ),
         format!(
             "features compat:{} ro-compat:{} incompat:{} integrity:{}",
-            features.compat, features.ro_compat, features.incompat, it.integrity
+            features.compat, features.ro_compat, features.incompat, replica.integrity
         ),
     ]
     .map(|line| line + "\n")
     .concat()
-        + &it.disks.iter().map(disk_line).collect::<String>()
+        + &replica.disks.iter().map(disk_line).collect::<String>()
 }
 
 fn disk_line(disk: &Disk) -> String {
@@ -117,25 +120,25 @@ fn log_lines(log: &Log) -> String {
     text
 }
 
-fn bitmap_lines(it: &Bitmap) -> String {
+fn bitmap_lines(bitmap: &Bitmap) -> String {
     let mut text = format!(
         "bitmap pages:{} written:{} unwritten:{} damaged:{} missing:{} block:{}\n\
          marked-on-disk blocks:{} bytes:{}\n\
          marked blocks:{} bytes:{} all:{}\n",
-        it.pages,
-        it.written,
-        it.unwritten,
-        it.damaged,
-        it.missing,
-        it.block_bytes,
-        it.marked_on_disk_blocks,
-        it.marked_on_disk_bytes,
-        it.marked_blocks,
-        it.marked_bytes,
-        yes(it.all_marked)
+        bitmap.pages,
+        bitmap.written,
+        bitmap.unwritten,
+        bitmap.damaged,
+        bitmap.missing,
+        bitmap.block_bytes,
+        bitmap.marked_on_disk_blocks,
+        bitmap.marked_on_disk_bytes,
+        bitmap.marked_blocks,
+        bitmap.marked_bytes,
+        yes(bitmap.all_marked)
     );
-    for page in &it.damaged_pages {
-        let first_block = u64::from(*page) * it.blocks_per_page;
+    for page in &bitmap.damaged_pages {
+        let first_block = u64::from(*page) * bitmap.blocks_per_page;
         text += &format!("damaged-page {page} first-block:{first_block}\n");
     }
     text
@@ -162,16 +165,16 @@ fn state_line(replica: &Replica) -> String {
 }
 
 /// The output of `show-gi`: first the values that decide which replica is newest, then an explanation.
-pub(super) fn generations(it: &Generations) -> String {
+pub(super) fn generations(generations: &Generations) -> String {
     let base = |id: &Option<String>| id.clone().unwrap_or_else(|| "zeroes".to_owned());
-    let (replica, claim) = (&it.replica, &it.claim);
+    let (replica, claim) = (&generations.replica, &generations.claim);
     let mut lines = vec![
         format!(
             "{} node:{} meta:{} in-use:{}",
-            it.volume,
-            it.node,
-            it.meta,
-            yes(it.in_use)
+            generations.volume,
+            generations.node,
+            generations.meta,
+            yes(generations.in_use)
         ),
         format!(
             "replica id:{} generation:{} bitmap-base:{}",
@@ -194,7 +197,7 @@ pub(super) fn generations(it: &Generations) -> String {
             claim.size_bytes
         ),
     ];
-    if let Some(view) = &it.view {
+    if let Some(view) = &generations.view {
         lines.push(format!(
             "view number:{} primary:{} in-sync:{}",
             view.number,
@@ -202,7 +205,7 @@ pub(super) fn generations(it: &Generations) -> String {
             view.in_sync.join(",")
         ));
     }
-    if let Some(peer) = &it.peer {
+    if let Some(peer) = &generations.peer {
         lines.push(format!(
             "peer {} connection:{} role:{} disk:{} out-of-sync:{}",
             peer.node,
@@ -212,6 +215,11 @@ pub(super) fn generations(it: &Generations) -> String {
             or_none(&peer.out_of_sync_bytes)
         ));
     }
-    lines.extend(it.explanation.iter().map(|words| format!("# {words}")));
+    lines.extend(
+        generations
+            .explanation
+            .iter()
+            .map(|words| format!("# {words}")),
+    );
     lines.join("\n") + "\n"
 }

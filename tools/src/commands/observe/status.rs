@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use twinblk_api::{
-    CompressionStatus, DurabilityStatus, ErrorReport, Operation, Status, exit, rfc3339_seconds,
+    CompressionStatus, DurabilityStatus, ErrorReport, Status, TaskRecord, exit, rfc3339_seconds,
 };
 use twinblk_host::wait::sleep;
 
@@ -74,7 +74,7 @@ fn text(report: &Status, detail: Detail) -> String {
     text
 }
 
-fn shown_tasks(report: &Status, problems_only: bool) -> impl Iterator<Item = &Operation> {
+fn shown_tasks(report: &Status, problems_only: bool) -> impl Iterator<Item = &TaskRecord> {
     report
         .operations
         .iter()

@@ -9,7 +9,7 @@ use twinblk_host::config::keys;
 
 use crate::cli::{SchemaArgs, SchemaSubject};
 use crate::context::{Context, Failure};
-use crate::operations::qualify::outcome::Qualification;
+use crate::tasks::qualify::outcome::Qualification;
 
 /// Prints one of the schemas.
 ///

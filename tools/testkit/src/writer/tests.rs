@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use nbd_frontend::proto::error::NbdError;
 use nbd_frontend::session::{BufferPool, Completion, Outbox, Output, RequestKind, Session};
-use nbd_frontend::{Export, ExportList, Refusal};
+use nbd_frontend::{Export, ExportList, ExportRefusal};
 
 use super::*;
 use crate::nbd::{Endpoint, Nbd};
@@ -16,7 +16,7 @@ use crate::{journal, verdict};
 use test_common::TestDir;
 
 const BLOCKS: u64 = 1024;
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 const SERVE: u8 = 0;
 const REFUSE: u8 = 1;
@@ -115,8 +115,8 @@ fn serve(mut stream: UnixStream, disk: &Mutex<Vec<u8>>, mode: &AtomicU8) -> Opti
         fall_silent();
     }
     let mut export = Export::new("vm", BLOCKS * 4096);
-    export.refusal =
-        (mode.load(Ordering::SeqCst) == REFUSE).then(|| Refusal::NotNow("not Primary".to_owned()));
+    export.refusal = (mode.load(Ordering::SeqCst) == REFUSE)
+        .then(|| ExportRefusal::NotNow("not Primary".to_owned()));
     let exports = ExportList::new(vec![export]).ok()?;
     let mut out: Outbox<Vec<u8>, Vec<u8>> = Outbox::new();
     let mut session = Session::new(exports, &mut out);
@@ -182,7 +182,7 @@ fn execute(
 
 /// Waits until `wanted` accepts the writer's progress.
 fn wait_until(writer: &Writer, wanted: impl Fn(&Progress) -> bool) -> Progress {
-    let deadline = now() + PATIENCE;
+    let deadline = now() + TIMEOUT;
     loop {
         writer.check().unwrap();
         let progress = writer.progress();
@@ -377,13 +377,13 @@ fn the_journal_demands_no_prefix_of_a_node_that_has_lost_its_order() {
 fn a_served_volume_is_judged_by_all_writers_of_its_journal_and_may_tear_only_in_a_power_cut() {
     let bench = Bench::new("served");
     let write = || {
-        let writer = bench.unpaced(PATIENCE);
+        let writer = bench.unpaced(TIMEOUT);
         writer.wait_for_writes(40).unwrap();
         writer.finish().unwrap().acknowledged
     };
     let path = bench.dir.join("journal");
     let judge = |had_power_cut| {
-        let mut nbd = Nbd::attach(&bench.socket(0), "vm", PATIENCE).unwrap();
+        let mut nbd = Nbd::attach(&bench.socket(0), "vm", TIMEOUT).unwrap();
         verdict::judge_served(5, &path, &mut nbd, had_power_cut).unwrap()
     };
     write();
@@ -420,7 +420,7 @@ fn a_served_volume_is_judged_by_all_writers_of_its_journal_and_may_tear_only_in_
 
 #[test]
 fn a_writer_that_only_reconnects_fails_at_an_error_or_a_timeout() {
-    for (mode, timeout) in [(FAIL, PATIENCE), (MUTE, SILENCE_MAX)] {
+    for (mode, timeout) in [(FAIL, TIMEOUT), (MUTE, SILENCE_MAX)] {
         let bench = Bench::new(&format!("strict-{mode}"));
         bench.set(0, mode);
         let writer = bench.unpaced(timeout);

@@ -46,7 +46,7 @@ pub(crate) fn test(arguments: &[String]) -> Outcome {
 fn matching(filters: Vec<String>, flags: Vec<String>) -> Outcome {
     if Suite::get()?.count(Selection::Matching(&filters)) == 0 {
         bail!(
-            "no test has `{}` in its name; names look like operations::gate::tests::NAME",
+            "no test has `{}` in its name; names look like tasks::gate::tests::NAME",
             filters.join("` or `")
         );
     }

@@ -21,7 +21,6 @@ use crate::commands::Outcome;
 use crate::commands::guest::libvirt_hook::libvirt_domain;
 use crate::commands::guest::libvirt_setup::{libvirt_findings, unmarked_disks};
 use crate::hooks::findings::hook_findings;
-use crate::state::board::Board;
 use crate::state::daemon::{Daemon, timing};
 use crate::workloads::memory::guest_memory;
 use twinblk_host::disk_cache::{disks_of, driver_has_cache, place_of};

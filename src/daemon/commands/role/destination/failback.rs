@@ -16,11 +16,11 @@ pub(super) fn away(
     let same_failback = place.and_then(|place| place.failback.as_deref()) == Some(failback);
     match place.map(|place| place.word.as_str()) {
         Some("by-hand") => Some(Away::ByHand),
-        _ if !is_preferred => Some(Away::OtherWish),
+        _ if !is_preferred => Some(Away::OtherPolicy),
         Some("guest") => Some(Away::Guest),
         Some("flap-limit") => Some(Away::LeftOften),
         Some("not-here") if same_failback => None,
-        Some("not-here") => Some(Away::OtherWish),
+        Some("not-here") => Some(Away::OtherPolicy),
         // It believes that it serves.
         _ => Some(Away::Unknown),
     }
@@ -45,10 +45,10 @@ mod tests {
         assert_eq!(answer(true, "not-here", "when-synced"), None);
         assert_eq!(
             answer(false, "not-here", "when-synced"),
-            Some(Away::OtherWish)
+            Some(Away::OtherPolicy)
         );
         for failback in ["never", "manual", "Sat 02:00", ""] {
-            assert_eq!(answer(true, "not-here", failback), Some(Away::OtherWish));
+            assert_eq!(answer(true, "not-here", failback), Some(Away::OtherPolicy));
         }
         for (word, wanted) in [
             ("by-hand", Away::ByHand),

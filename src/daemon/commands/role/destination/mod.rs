@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use twinblk_api::{Code, ErrorReport, PingStatus, Problem, ReadinessReport};
 
-use super::manual_placement::{reached, wish_of};
+use super::manual_placement::{placement_policy, reached};
 use super::move_resource::Mover;
 use super::pre_promote::ask_peer_hook;
 use crate::peer::view::PeerView;
-use crate::report::placement::wish_text;
-use crate::report::progress::{Voice, WORTH_TELLING};
+use crate::report::placement::policy_text;
+use crate::report::progress::{Progress, WORTH_TELLING};
 use crate::state::readiness::migration_blockers;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::rpc::{self, RpcError};
@@ -114,15 +114,15 @@ impl<'a> Destination<'a> {
     pub(super) fn confirm(
         &mut self,
         load: Load,
-        voice: &mut Voice<'_>,
-        send_state: impl FnOnce(&mut Voice<'_>) -> Result<(), ErrorReport>,
+        progress: &mut Progress<'_>,
+        send_state: impl FnOnce(&mut Progress<'_>) -> Result<(), ErrorReport>,
     ) -> Result<(), ErrorReport> {
         let (local, peers) = (self.mover.local(self.resource), &self.mover.peers);
-        let hook = ask_peer_hook(local, peers, voice);
+        let hook = ask_peer_hook(local, peers, progress);
         if self.hook.insert(hook).is_err() {
             self.check(load)?;
         }
-        send_state(voice)?;
+        send_state(progress)?;
         let Some(guest) = self
             .resource
             .guest
@@ -138,9 +138,9 @@ impl<'a> Destination<'a> {
                 guest.domain
             )
         };
-        voice.remind_after(WORTH_TELLING, step);
+        progress.remind_after(WORTH_TELLING, step);
         let request = rpc::assess(&self.resource.name);
-        self.readiness = Some(peers.ask_reporting(request, || voice.remind(step)));
+        self.readiness = Some(peers.ask_reporting(request, || progress.remind(step)));
         self.check(load)
     }
 
@@ -222,7 +222,7 @@ impl<'a> Destination<'a> {
         failback::away(
             is_preferred,
             shown.placement.as_ref(),
-            &wish_text(&wish_of(daemon, self.resource)),
+            &policy_text(&placement_policy(daemon, self.resource)),
         )
     }
 

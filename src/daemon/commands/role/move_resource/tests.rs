@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use replicator::engine::AdminRequest::Hurry;
 use replicator::types::ViewNumber;
-use twinblk_api::OperationKind::{Backup, Resize};
-use twinblk_api::{Code, ErrorReport, Reply, Verb};
+use twinblk_api::TaskKind::{Backup, Resize};
+use twinblk_api::{Code, Reply, Verb};
 
 use crate::tests::{Guest, Host, Peer, Replica, pair, pair_with_guest_keys, pair_with_migration};
 use twinblk_quorum::controller::Blocker;
@@ -218,7 +218,7 @@ fn a_resize_on_either_host_prevents_a_move_and_a_backup_does_not() {
     for host in [&a, &b] {
         let resize = host.begin(Resize, "web");
         a.run("move web kvm-b --timeout 0ms")
-            .assert_refused(Code::OperationRunning);
+            .assert_refused(Code::TaskRunning);
         resize.finish();
     }
     assert_undisturbed(&a);

@@ -11,10 +11,10 @@ use replicator::types::{GuestPhase, Instant, ResourceId};
 
 use crate::monitors::reconnect::may_reconnect;
 use crate::monitors::scheduler::Node;
-use crate::operations::guest_pause::VolumeUse;
 use crate::report::errors::guest_fault;
 use crate::state::board::BoardState;
 use crate::state::guest_disks::waiting_since;
+use crate::tasks::guest_pause::VolumeUse;
 use crate::workloads::hypervisor::running_guest::RunningGuest;
 use twinblk_host::qemu_disks::delay::DelayError;
 

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::types::{Failover, ResourceId, Role};
-use twinblk_api::{OperationKind, Problem, Severity};
+use twinblk_api::{Problem, Severity, TaskKind};
 
 use self::delays::Delays;
 use self::exempt::Exempt;
 use crate::monitors::scheduler::{Monitor, Node};
-use crate::operations::guest_pause::VolumeUse;
 use crate::state::board::{BoardState, Publisher, subject};
 use crate::state::daemon::Daemon;
+use crate::tasks::guest_pause::VolumeUse;
 use crate::workloads::hypervisor::running_guest::RunningGuest;
 use crate::workloads::qemus_on_device;
 use twinblk_datapath as shard;
@@ -55,7 +55,7 @@ fn switching(board: &BoardState) -> impl Iterator<Item = &String> {
         .iter()
         .filter(|task| task.is_running());
     running
-        .filter(|task| matches!(task.kind, OperationKind::Protect | OperationKind::Release))
+        .filter(|task| matches!(task.kind, TaskKind::Protect | TaskKind::Release))
         .map(|task| &task.resource)
 }
 

@@ -8,7 +8,6 @@ use replicator::io::DiskNumber;
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem};
 
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use twinblk_host::disk_cache::{Layer, UnflushedCache, unflushed_below};
 use twinblk_host::disk_identity::sysfs;

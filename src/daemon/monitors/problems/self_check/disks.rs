@@ -10,7 +10,6 @@ use replicator::types::{BlockCount, DiskState, Role};
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem};
 
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use twinblk_host::config::{Config, ResourceConfig};
 

@@ -10,7 +10,6 @@ use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem};
 use twinblk_host::disk_identity::sysfs;
 
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 
 /// A resource with mapped volumes on this host.

@@ -30,7 +30,7 @@ use crate::hooks::findings::fence_hook_finding;
 use crate::monitors::scheduler::{Monitor, Node};
 use crate::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::report::state_files;
-use crate::state::board::{Board, Publisher, subject};
+use crate::state::board::{Publisher, subject};
 use crate::state::daemon::Daemon;
 use crate::state::replicas::is_result_lost;
 use twinblk_host::config::{TimingProfile, WatchdogMode};

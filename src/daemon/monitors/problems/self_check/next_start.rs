@@ -9,12 +9,11 @@ use std::time::Duration;
 use replicator::io::{DiskNumber, clock};
 use replicator::types::Instant;
 use twinblk_api::text::quoted;
-use twinblk_api::{Code, ErrorReport, Problem};
+use twinblk_api::{Code, Problem};
 
 use super::host_name::HostName;
 use super::service::Service;
 use crate::preflight::rehearsal::{Setback, rehearse_restart};
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use twinblk_host::config::{self, Config, Diagnostic, Earlier, RefusedFile, Usable};
 use twinblk_host::identity::files::KEYS_DIR;

@@ -15,7 +15,6 @@ use twinblk_host::storage_hazards::{Hazard, Inspection};
 
 use super::direct_writes::DirectWrites;
 use super::mapped::Mapped;
-use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 

@@ -14,7 +14,7 @@ use twinblk_api::{StateLayout, StatePart};
 use super::{GuestState, InstallLock, StateError, decode, encode, files};
 use twinblk_policy::evidence::Fact;
 use twinblk_policy::guest_generation::{
-    CopyKind, Finding, Misfit, Unit, continues, copy_before_overwrite, examine,
+    CopyKind, FileCondition, Misfit, Unit, continues, copy_before_overwrite, examine,
 };
 use twinblk_policy::guest_state::Parts;
 use twinblk_policy::guests::definition::{nvram_template, state_files};
@@ -72,7 +72,7 @@ impl Recorder<'_> {
         part: StatePart,
         present: &Unit,
         recorded: &'a Unit,
-    ) -> Result<Finding<'a>, Misfit> {
+    ) -> Result<FileCondition<'a>, Misfit> {
         let template = present
             .layout
             .template
@@ -88,12 +88,12 @@ impl Recorder<'_> {
         let (mut lost, mut reset) = (Vec::new(), Vec::new());
         for part in StatePart::ALL {
             match self.examine(part, &present, &recorded)? {
-                Finding::Sound => {}
-                Finding::Lost(content) => {
+                FileCondition::Sound => {}
+                FileCondition::Lost(content) => {
                     *state.file_mut(part) = Some(encode(content));
                     lost.push(part);
                 }
-                Finding::Absent => {
+                FileCondition::Absent => {
                     *state.file_mut(part) = None;
                     reset.extend(old.reset.contains(&part).then_some(part));
                 }
@@ -198,9 +198,11 @@ impl Recorder<'_> {
             .map(|path| path.replace(&old_uuid, uuid));
         for part in StatePart::ALL {
             match self.examine(part, &present, &recorded) {
-                Ok(Finding::Sound) | Err(Misfit::OtherTpm) => {}
-                Ok(Finding::Lost(content)) => *new.state.file_mut(part) = Some(encode(content)),
-                Ok(Finding::Absent) => new.reset.push(part),
+                Ok(FileCondition::Sound) | Err(Misfit::OtherTpm) => {}
+                Ok(FileCondition::Lost(content)) => {
+                    *new.state.file_mut(part) = Some(encode(content))
+                }
+                Ok(FileCondition::Absent) => new.reset.push(part),
                 Err(misfit) => return Err(misfit.into()),
             }
         }

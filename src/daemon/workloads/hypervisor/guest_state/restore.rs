@@ -22,7 +22,7 @@ use twinblk_policy::guests::definition::needs::Footprint;
 use twinblk_policy::guests::definition::{
     Inventory, UnsupportedState, disk_with, is_same_definition, with_name,
 };
-use twinblk_policy::readiness::guest::{Finding, Guest, assess};
+use twinblk_policy::readiness::guest::{Guest, GuestFinding, assess};
 
 /// Why a guest keeps its present definition.
 #[derive(Debug, Error)]
@@ -186,7 +186,7 @@ fn unmet_need(
     let mut unmet = findings.iter().filter(|finding| {
         matches!(
             finding,
-            Finding::Unmet {
+            GuestFinding::Unmet {
                 prevents_start: true,
                 ..
             }

@@ -6,7 +6,7 @@ use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem};
 
 use twinblk_policy::readiness::service::network::AddressFault;
-use twinblk_policy::readiness::service::{Effect, Finding, Lack, MountFault, UnitFault};
+use twinblk_policy::readiness::service::{Effect, Lack, MountFault, ServiceFinding, UnitFault};
 
 enum Remedy {
     /// A command for the host.
@@ -21,7 +21,12 @@ enum Remedy {
 use Remedy::{Configure, Do, Run, Sysctl};
 
 /// `is_here`: the service is on `node`.
-pub(super) fn problem(finding: &Finding, node: &str, resource: &str, is_here: bool) -> Problem {
+pub(super) fn problem(
+    finding: &ServiceFinding,
+    node: &str,
+    resource: &str,
+    is_here: bool,
+) -> Problem {
     let (cause, remedy) = describe(finding, is_here);
     let state = match (finding.effect(), is_here) {
         (Effect::NoStart, false) => "could not be started",
@@ -48,19 +53,19 @@ pub(super) fn problem(finding: &Finding, node: &str, resource: &str, is_here: bo
 }
 
 /// Why a start is refused, in one line.
-pub(in super::super) fn refusal(finding: &Finding) -> String {
+pub(in super::super) fn refusal(finding: &ServiceFinding) -> String {
     match describe(finding, false) {
         (cause, Run(command)) => format!("{cause} ({command})"),
         (cause, _) => cause,
     }
 }
 
-fn describe(finding: &Finding, is_here: bool) -> (String, Remedy) {
+fn describe(finding: &ServiceFinding, is_here: bool) -> (String, Remedy) {
     match finding {
-        Finding::Lacks(lack) => of_lack(lack),
-        Finding::Unit(unit, fault) => of_unit(unit, fault, is_here),
-        Finding::Address(ip, fault) => of_address(*ip, fault),
-        Finding::Mount(path, fault) => of_mount(path, fault),
+        ServiceFinding::Lacks(lack) => of_lack(lack),
+        ServiceFinding::Unit(unit, fault) => of_unit(unit, fault, is_here),
+        ServiceFinding::Address(ip, fault) => of_address(*ip, fault),
+        ServiceFinding::Mount(path, fault) => of_mount(path, fault),
     }
 }
 

@@ -15,7 +15,7 @@ use replicator::types::View;
 use super::{RunningCommand, Stage};
 use crate::controller::consensus::view::Change;
 use crate::controller::context::{Context, Me};
-use crate::controller::input::Order;
+use crate::controller::input::Command;
 use crate::controller::output::{Blocker, EngineCommand, StepDownReason};
 use crate::controller::resource::Resource;
 
@@ -35,7 +35,7 @@ impl RunningCommand {
             // As long as the peer would have waited before an unplanned takeover.
             Stage::Leaving => me.timing.grant,
             Stage::Returning => me.timing.grant * RETURN_GRANTS,
-            Stage::Promoting if self.is(Order::Force) => me.timing.grant,
+            Stage::Promoting if self.is(Command::Force) => me.timing.grant,
             Stage::Promoting
             | Stage::AwaitingQuorum
             | Stage::Holding
@@ -47,7 +47,7 @@ impl RunningCommand {
 
     /// Whether the command goes on after its deadline: a move must not be given up while no node serves.
     pub(super) fn outlives_deadline(&self) -> bool {
-        self.is(Order::Move) && matches!(self.stage, Stage::Leaving | Stage::Returning)
+        self.is(Command::Move) && matches!(self.stage, Stage::Leaving | Stage::Returning)
     }
 }
 
@@ -145,8 +145,8 @@ impl Resource {
     }
 
     /// Steps down, now that everything is durable on both replicas, and tells the peer at once.
-    pub(super) fn leave_to_peer(&mut self, cx: &mut Context<'_>, view: &View, kind: Order) {
-        if kind == Order::Move {
+    pub(super) fn leave_to_peer(&mut self, cx: &mut Context<'_>, view: &View, kind: Command) {
+        if kind == Command::Move {
             let blockers = self.move_blockers(cx);
             if !blockers.is_empty() {
                 self.unquiesce(cx);
@@ -154,19 +154,19 @@ impl Resource {
             }
         }
         let is_followed = self.role.peer_is_in_sync(cx.me) && !self.awaits_view(cx);
-        if kind == Order::HandOver && !is_followed {
+        if kind == Command::HandOver && !is_followed {
             replicator::rare!("a stop waits for the next view (R20)");
             // Another view may be chosen already, and then no node might take over. Guests are served until that is
             // known.
             self.unquiesce(cx);
             return self.commands.set_stage(cx, Stage::AwaitingQuorum);
         }
-        self.role.hand_over(view.number, kind == Order::HandOver);
+        self.role.hand_over(view.number, kind == Command::HandOver);
         self.step_down(cx, StepDownReason::Ordered);
         self.commands.set_stage(cx, Stage::Leaving);
     }
 
-    pub(super) fn progress_leaving(&mut self, cx: &mut Context<'_>, kind: Order) {
+    pub(super) fn progress_leaving(&mut self, cx: &mut Context<'_>, kind: Command) {
         if self
             .committed()
             .is_none_or(|view| view.primary != cx.me.node)
@@ -179,7 +179,7 @@ impl Resource {
             .committed()
             .is_some_and(|view| !view.in_sync.contains(peer));
         let silent = cx.peer_is_suspect();
-        if kind == Order::Move && (peer_is_stale || silent || self.commands.stage_is_over(cx)) {
+        if kind == Command::Move && (peer_is_stale || silent || self.commands.stage_is_over(cx)) {
             self.commands.set_stage(cx, Stage::Returning);
         }
     }

@@ -1,4 +1,4 @@
-//! Executes an operator's commands ([`Order`]) on one resource, one at a time, as a state machine of [`Stage`]s. Each
+//! Executes an operator's commands ([`Command`]) on one resource, one at a time, as a state machine of [`Stage`]s. Each
 //! command succeeds, is refused with its reasons, or ends as undecided while it may still take effect (`outcome.rs`).
 //!
 //! For example, `secondary` on the Primary first waits for a quorum. It then has the *engine* (the data path)
@@ -23,7 +23,7 @@ use super::Resource;
 use super::peer::session::REJOIN_TIMEOUT;
 use crate::controller::consensus::store::Dependent;
 use crate::controller::context::{Context, Me, seen_window};
-use crate::controller::input::{Order, OrderId};
+use crate::controller::input::{Command, OrderId};
 use crate::controller::order::{Done, OrderRefusal};
 use crate::controller::output::{Blocker, EngineCommand, StepDownReason};
 
@@ -44,7 +44,7 @@ pub(super) struct Commands {
 #[derive(Clone, Copy, Debug)]
 struct RunningCommand {
     id: OrderId,
-    kind: Order,
+    kind: Command,
     since: Instant,
     deadline: Instant,
     stage: Stage,
@@ -93,7 +93,7 @@ impl RunningCommand {
         self.since.plus(REJOIN_TIMEOUT.min(given / 2))
     }
 
-    fn is(&self, kind: Order) -> bool {
+    fn is(&self, kind: Command) -> bool {
         self.kind == kind
     }
 }
@@ -103,7 +103,7 @@ impl Commands {
         self.running.map(|command| command.stage)
     }
 
-    pub(super) fn kind(&self) -> Option<Order> {
+    pub(super) fn kind(&self) -> Option<Command> {
         self.running.map(|command| command.kind)
     }
 
@@ -117,29 +117,29 @@ impl Commands {
     }
 
     pub(super) fn wants_primary(&self) -> bool {
-        matches!(self.kind(), Some(Order::Primary | Order::Force))
+        matches!(self.kind(), Some(Command::Primary | Command::Force))
     }
 
     /// Whether the running command is making this node stop serving, or needs it to stay inactive.
     pub(super) fn wants_down(&self) -> bool {
         match self.kind() {
             Some(
-                Order::Secondary
-                | Order::Down
-                | Order::HandOver
-                | Order::End
-                | Order::Shorten { .. },
+                Command::Secondary
+                | Command::Down
+                | Command::HandOver
+                | Command::End
+                | Command::Shorten { .. },
             ) => true,
-            Some(Order::Move) => {
+            Some(Command::Move) => {
                 matches!(self.stage(), Some(Stage::Quiescing | Stage::Leaving))
             }
             Some(
-                Order::Primary
-                | Order::Force
-                | Order::Fenced
-                | Order::Up
-                | Order::ReadmitVoter(_)
-                | Order::ReplaceVoter(_),
+                Command::Primary
+                | Command::Force
+                | Command::Fenced
+                | Command::Up
+                | Command::ReadmitVoter(_)
+                | Command::ReplaceVoter(_),
             )
             | None => false,
         }
@@ -191,19 +191,22 @@ impl Commands {
 
     pub(super) fn check_invariants(&self) {
         let Some(order) = &self.running else { return };
-        let demotes = matches!(order.kind, Order::Secondary | Order::Down);
-        let hands_over = matches!(order.kind, Order::HandOver | Order::Move);
+        let demotes = matches!(order.kind, Command::Secondary | Command::Down);
+        let hands_over = matches!(order.kind, Command::HandOver | Command::Move);
         let fits = match order.stage {
             Stage::Promoting => self.wants_primary(),
             Stage::AwaitingQuorum | Stage::Quiescing => demotes || hands_over,
             Stage::Holding => demotes,
             Stage::Leaving => hands_over,
-            Stage::Returning => order.is(Order::Move),
-            Stage::Recording => matches!(order.kind, Order::Up | Order::Down),
+            Stage::Returning => order.is(Command::Move),
+            Stage::Recording => matches!(order.kind, Command::Up | Command::Down),
             Stage::ChangingVoter => {
-                matches!(order.kind, Order::ReadmitVoter(_) | Order::ReplaceVoter(_))
+                matches!(
+                    order.kind,
+                    Command::ReadmitVoter(_) | Command::ReplaceVoter(_)
+                )
             }
-            Stage::Ending => matches!(order.kind, Order::End | Order::Shorten { .. }),
+            Stage::Ending => matches!(order.kind, Command::End | Command::Shorten { .. }),
         };
         debug_assert!(fits, "an order is in a stage of another one: {order:?}");
         debug_assert!(!order.quiesced || matches!(order.stage, Stage::Holding | Stage::Recording));
@@ -216,22 +219,23 @@ impl Resource {
         &mut self,
         cx: &mut Context<'_>,
         id: OrderId,
-        kind: Order,
+        kind: Command,
         deadline: Instant,
     ) {
         let is_waived = self.consent.take_waiver(kind);
-        if self.configured.is_none() && kind != Order::End {
+        if self.configured.is_none() && kind != Command::End {
             return cx.command_done(id, Err(OrderRefusal::UnknownResource));
         }
-        if kind == Order::Fenced {
+        if kind == Command::Fenced {
             // `confirm-fenced` only records a fact, so it leaves a running command alone, which may be waiting for that
             // fact.
             let result = self.note_fenced(cx);
             return cx.command_done(id, result);
         }
         if let Some(running) = self.commands.running {
-            let promotes = |command| matches!(command, Order::Primary | Order::Force);
-            let may_overrule = !matches!(kind, Order::Move | Order::End | Order::Shorten { .. });
+            let promotes = |command| matches!(command, Command::Primary | Command::Force);
+            let may_overrule =
+                !matches!(kind, Command::Move | Command::End | Command::Shorten { .. });
             let overrules = promotes(running.kind) && !promotes(kind) && may_overrule;
             if !overrules {
                 return cx.command_done(id, Err(OrderRefusal::Busy));
@@ -242,7 +246,7 @@ impl Resource {
             return cx.command_done(id, Err(refusal));
         }
         // An earlier `up` counts until a majority can record it, unless this command says the contrary.
-        self.commands.ends_hold &= !matches!(kind, Order::Secondary | Order::Down);
+        self.commands.ends_hold &= !matches!(kind, Command::Secondary | Command::Down);
         match self.first_stage(cx, kind) {
             None => cx.command_done(id, Ok(self.done(true))),
             Some(stage) => {
@@ -258,9 +262,9 @@ impl Resource {
                     vote: self.vote_to_end(kind),
                     quiesce: QuiesceId::default(),
                     quiesced: false,
-                    parks: kind == Order::HandOver && cx.me.is_parked,
+                    parks: kind == Command::HandOver && cx.me.is_parked,
                 });
-                if kind == Order::Force || self.has_ended() {
+                if kind == Command::Force || self.has_ended() {
                     // The data generation drawn earlier may already be that of the view which this command replaces.
                     self.proposer.renew_generation(cx);
                 }
@@ -272,30 +276,30 @@ impl Resource {
     }
 
     /// The first stage of a command; `None` if there is nothing to do.
-    fn first_stage(&self, cx: &Context<'_>, kind: Order) -> Option<Stage> {
+    fn first_stage(&self, cx: &Context<'_>, kind: Command) -> Option<Stage> {
         let active = self.role.is_active();
         let up = self.is_up();
         // An earlier command may have been given up before its record was durable.
         let recorded = self.store.is_durable(self.commands.up_version);
         match kind {
-            Order::Primary => (!active).then_some(Stage::Promoting),
-            Order::Force => (!active || self.is_stuck(cx)).then_some(Stage::Promoting),
-            Order::Up => (!up || !recorded || self.is_held_here(cx)).then_some(Stage::Recording),
-            Order::Secondary | Order::Down if active => Some(Stage::AwaitingQuorum),
-            Order::Fenced => None,
-            Order::End | Order::Shorten { .. } => Some(Stage::Ending),
-            Order::ReadmitVoter(_) | Order::ReplaceVoter(_) => {
+            Command::Primary => (!active).then_some(Stage::Promoting),
+            Command::Force => (!active || self.is_stuck(cx)).then_some(Stage::Promoting),
+            Command::Up => (!up || !recorded || self.is_held_here(cx)).then_some(Stage::Recording),
+            Command::Secondary | Command::Down if active => Some(Stage::AwaitingQuorum),
+            Command::Fenced => None,
+            Command::End | Command::Shorten { .. } => Some(Stage::Ending),
+            Command::ReadmitVoter(_) | Command::ReplaceVoter(_) => {
                 (!self.has_changed_voter(cx, kind)).then_some(Stage::ChangingVoter)
             }
-            Order::HandOver if cx.me.is_parked => active.then_some(Stage::AwaitingQuorum),
-            Order::HandOver => {
+            Command::HandOver if cx.me.is_parked => active.then_some(Stage::AwaitingQuorum),
+            Command::HandOver => {
                 let follows = self.role.peer_is_in_sync(cx.me) || (active && self.may_rejoin(cx));
                 let moves = follows && !cx.me.automation.keeps_places();
                 moves.then_some(Stage::AwaitingQuorum)
             }
-            Order::Move => (!self.peer_serves(cx)).then_some(Stage::AwaitingQuorum),
-            Order::Down => (up || !recorded).then_some(Stage::Recording),
-            Order::Secondary => {
+            Command::Move => (!self.peer_serves(cx)).then_some(Stage::AwaitingQuorum),
+            Command::Down => (up || !recorded).then_some(Stage::Recording),
+            Command::Secondary => {
                 // The Primary of record would serve again by itself, so it must be held, too. The same goes for a node
                 // whose promotion may still be chosen, or whose hold may still be lost.
                 let of_record = self
@@ -339,8 +343,8 @@ impl Resource {
         Ok(self.done(!waits))
     }
 
-    fn record_up(&mut self, kind: Order) {
-        let up = kind == Order::Up;
+    fn record_up(&mut self, kind: Command) {
+        let up = kind == Command::Up;
         self.commands.ends_hold = up;
         if !up {
             self.peer.forget_data();
@@ -359,21 +363,21 @@ impl Resource {
             _ if command.parks && !self.role.is_active() => self.complete_command(cx, true),
             Stage::AwaitingQuorum if command.parks => self.begin_quiesce(cx),
             Stage::Promoting => self.progress_promotion(cx),
-            Stage::AwaitingQuorum | Stage::Quiescing if command.kind == Order::Move => {
+            Stage::AwaitingQuorum | Stage::Quiescing if command.kind == Command::Move => {
                 self.progress_move(cx, command.stage);
             }
             Stage::AwaitingQuorum => self.progress_awaiting_quorum(cx, &command),
             // This node stepped down meanwhile for another reason.
             Stage::Quiescing if !self.role.is_active() => {
                 let next = match command.kind {
-                    Order::HandOver => Stage::Leaving,
+                    Command::HandOver => Stage::Leaving,
                     _ => Stage::Holding,
                 };
                 self.commands.set_stage(cx, next);
             }
             // The engine would wait for ever. Acknowledged writes stay where they are, as after a crash of this
             // process.
-            Stage::Quiescing if command.kind != Order::HandOver && self.has_no_copy(cx) => {
+            Stage::Quiescing if command.kind != Command::HandOver && self.has_no_copy(cx) => {
                 self.step_down(cx, StepDownReason::Ordered);
                 self.commands.set_stage(cx, Stage::Holding);
             }
@@ -393,7 +397,7 @@ impl Resource {
 
     /// Advances a demotion or a hand-over to the moment in which guests' requests are held.
     fn progress_awaiting_quorum(&mut self, cx: &mut Context<'_>, command: &RunningCommand) {
-        let handover = command.kind == Order::HandOver;
+        let handover = command.kind == Command::HandOver;
         if self.awaits_rejoin(cx) {
             // Wait: the next view will list both replicas as in sync.
         } else if handover && !self.role.peer_is_in_sync(cx.me) {
@@ -448,14 +452,14 @@ impl Resource {
         }
     }
 
-    fn progress_hold(&mut self, cx: &mut Context<'_>, kind: Order) {
+    fn progress_hold(&mut self, cx: &mut Context<'_>, kind: Command) {
         let held_or_not_ours = self
             .committed()
             .is_none_or(|view| view.held || view.primary != cx.me.node);
         if !held_or_not_ours || self.open_views().next().is_some() {
             return;
         }
-        if kind == Order::Down {
+        if kind == Command::Down {
             self.commands.set_stage(cx, Stage::Recording);
             self.record_up(kind);
         } else {
@@ -482,7 +486,7 @@ impl Resource {
                 self.step_down(cx, StepDownReason::Ordered);
                 self.complete_command(cx, true);
             }
-            Order::HandOver | Order::Move => self.leave_to_peer(cx, &view, command.kind),
+            Command::HandOver | Command::Move => self.leave_to_peer(cx, &view, command.kind),
             _ => {
                 self.step_down(cx, StepDownReason::Ordered);
                 self.commands.set_stage(cx, Stage::Holding);
@@ -520,7 +524,7 @@ impl Resource {
                 self.commands.ends_hold = true;
                 Vec::new()
             }
-            Some(Stage::AwaitingQuorum) if self.commands.kind() == Some(Order::Move) => {
+            Some(Stage::AwaitingQuorum) if self.commands.kind() == Some(Command::Move) => {
                 self.move_blockers(cx)
             }
             Some(Stage::AwaitingQuorum | Stage::Leaving | Stage::Returning | Stage::Ending)

@@ -9,7 +9,7 @@ use replicator::types::{View, ViewCause};
 
 use super::{RunningCommand, Stage};
 use crate::controller::context::Context;
-use crate::controller::input::Order;
+use crate::controller::input::Command;
 use crate::controller::order::OrderRefusal;
 use crate::controller::output::Blocker;
 use crate::controller::resource::Resource;
@@ -22,20 +22,20 @@ impl RunningCommand {
             VoterDismissed,
         };
         match self.kind {
-            Order::Primary | Order::Force => {
+            Command::Primary | Command::Force => {
                 view.primary == cx.me.node
                     && matches!(
                         view.cause,
                         Founded | Recovered | TookOver | Claimed | Forced
                     )
             }
-            Order::Secondary | Order::Down => view.cause == Held,
-            Order::End => view.cause == Ended,
-            Order::Shorten { .. } => view.cause == Resized,
-            Order::ReadmitVoter(_) | Order::ReplaceVoter(_) => {
+            Command::Secondary | Command::Down => view.cause == Held,
+            Command::End => view.cause == Ended,
+            Command::Shorten { .. } => view.cause == Resized,
+            Command::ReadmitVoter(_) | Command::ReplaceVoter(_) => {
                 matches!(view.cause, VoterAdded | VoterDismissed)
             }
-            Order::HandOver | Order::Move | Order::Fenced | Order::Up => false,
+            Command::HandOver | Command::Move | Command::Fenced | Command::Up => false,
         }
     }
 }

@@ -2,8 +2,8 @@
 //! bring the resource back later, so the removal is itself a *view*: a numbered record, committed by a majority of the
 //! three voters, that normally names the Primary and the in-sync replicas.
 //!
-//! `Order::End` commits a final view, which only the first view of another resource with the same name can follow
-//! (docs/dev/design.md#removing-a-resource). `Order::Shorten` commits a view whose size ends where the last volume
+//! `Command::End` commits a final view, which only the first view of another resource with the same name can follow
+//! (docs/dev/design.md#removing-a-resource). `Command::Shorten` commits a view whose size ends where the last volume
 //! begins (docs/dev/design.md#growing-adding-and-removing).
 //!
 //! No node may serve at that time: either the Primary that the view names proposes the change itself while it is not
@@ -18,7 +18,7 @@ use replicator::types::{View, VoterSet};
 
 use crate::controller::consensus::view::{Abort, ProposalKind};
 use crate::controller::context::Context;
-use crate::controller::input::Order;
+use crate::controller::input::Command;
 use crate::controller::order::OrderRefusal;
 use crate::controller::output::Blocker;
 use crate::controller::resource::Resource;
@@ -42,7 +42,7 @@ impl Resource {
     /// Ends the command once the last view, or the one without the last volume, is committed, or if it cannot be.
     pub(super) fn progress_ending(&mut self, cx: &mut Context<'_>) {
         let is_wanted = |view: View| match self.commands.kind() {
-            Some(Order::Shorten { blocks, .. }) => view.size_blocks <= blocks,
+            Some(Command::Shorten { blocks, .. }) => view.size_blocks <= blocks,
             _ => view.is_end(),
         };
         match self.proposer.last_abort() {
@@ -59,8 +59,12 @@ impl Resource {
     }
 
     /// Checks that a command to remove the resource or its last volume may begin. Any other command passes.
-    pub(super) fn check_end(&mut self, cx: &Context<'_>, kind: Order) -> Result<(), OrderRefusal> {
-        if !matches!(kind, Order::End | Order::Shorten { .. }) {
+    pub(super) fn check_end(
+        &mut self,
+        cx: &Context<'_>,
+        kind: Command,
+    ) -> Result<(), OrderRefusal> {
+        if !matches!(kind, Command::End | Command::Shorten { .. }) {
             return Ok(());
         }
         // The result of an earlier command does not concern this one.

@@ -20,7 +20,7 @@ use replicator::types::{NodeId, View, ViewCause, VoterId, VoterSet};
 use super::Stage;
 use crate::controller::consensus::view::Change;
 use crate::controller::context::Context;
-use crate::controller::input::Order;
+use crate::controller::input::Command;
 use crate::controller::output::Blocker;
 use crate::controller::resource::Resource;
 
@@ -47,8 +47,8 @@ impl Resource {
             return None;
         }
         match self.commands.kind()? {
-            Order::ReadmitVoter(voter) => Some((voter, false)),
-            Order::ReplaceVoter(voter) => Some((voter, true)),
+            Command::ReadmitVoter(voter) => Some((voter, false)),
+            Command::ReplaceVoter(voter) => Some((voter, true)),
             _ => None,
         }
     }
@@ -65,11 +65,11 @@ impl Resource {
     }
 
     /// Whether there is nothing to do for a command that changes a voter.
-    pub(super) fn has_changed_voter(&self, cx: &Context<'_>, kind: Order) -> bool {
+    pub(super) fn has_changed_voter(&self, cx: &Context<'_>, kind: Command) -> bool {
         match kind {
-            Order::ReadmitVoter(voter) => self.is_voter_changed(cx, voter, false),
+            Command::ReadmitVoter(voter) => self.is_voter_changed(cx, voter, false),
             // A voter that is there and votes does not fulfil the command: it should end that vote.
-            Order::ReplaceVoter(voter) => {
+            Command::ReplaceVoter(voter) => {
                 cx.voter_there(voter).is_none() && self.is_voter_changed(cx, voter, true)
             }
             _ => false,
@@ -97,8 +97,8 @@ impl Resource {
     }
 
     /// The store whose vote the command `kind` should end, as the newest view records it.
-    pub(super) fn vote_to_end(&self, kind: Order) -> Option<VoterId> {
-        let Order::ReplaceVoter(voter) = kind else {
+    pub(super) fn vote_to_end(&self, kind: Command) -> Option<VoterId> {
+        let Command::ReplaceVoter(voter) = kind else {
             return None;
         };
         self.record().newest()?.voters.0[voter.index()]

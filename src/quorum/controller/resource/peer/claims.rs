@@ -28,7 +28,7 @@ const HEAD_START: Duration = Duration::from_secs(5);
 /// firmware alone can make two hosts boot two minutes apart. All guests would then start on the wrong host, and be
 /// restarted by the failback. This cannot delay any other takeover: a Primary that had outlived this host would have
 /// removed it from the in-sync set.
-pub const BOOT_PATIENCE: Duration = Duration::from_secs(180);
+pub const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// What the peer has reported.
 #[derive(Debug, Default)]

@@ -15,7 +15,7 @@ use replicator::types::{Ballot, Instant, NodeId, View, ViewNumber};
 use super::{Attempt, apply};
 use crate::controller::consensus::view::{Alone, Change, alone_number, alone_round, era};
 use crate::controller::context::{Context, Me};
-use crate::controller::input::Order;
+use crate::controller::input::Command;
 use crate::controller::output::{Blocker, StepDownReason};
 use crate::controller::promotion::precondition::Situation;
 use crate::controller::resource::Resource;
@@ -65,7 +65,7 @@ impl Resource {
 
     /// Why the command to become Primary cannot succeed now.
     pub(crate) fn promotion_blockers(&self, cx: &Context<'_>) -> Vec<Blocker> {
-        if self.commands.kind() != Some(Order::Force) || self.role.is_active() {
+        if self.commands.kind() != Some(Command::Force) || self.role.is_active() {
             return self.blockers(cx);
         }
         let mut blockers = self.forced_situation(cx).blockers();
@@ -117,7 +117,7 @@ impl Resource {
     fn force_requested_since(&self) -> Option<Instant> {
         self.commands
             .since()
-            .filter(|_| self.commands.kind() == Some(Order::Force))
+            .filter(|_| self.commands.kind() == Some(Command::Force))
     }
 
     /// Whether a plain `primary` would be refused, or would wait for voters that are gone.

@@ -28,7 +28,7 @@ use crate::controller::output::ControllerEvent;
 use crate::controller::random::Random;
 use crate::controller::rules::Rules;
 use crate::controller::wire::message::Part;
-use recheck::Verdict;
+use recheck::ProposalAssessment;
 
 /// Number of retransmissions before a silent voter may be dismissed.
 const RETRIES_BEFORE_DISMISSAL: u32 = 2;
@@ -85,9 +85,9 @@ struct Attempt {
     /// This is a forced promotion without a quorum: the ballot is higher than any round that this node may not have
     /// heard of.
     alone: bool,
-    /// The verdict on the proposed view when its Accept was first sent. It is worse than [`Verdict::Wanted`] only if the
+    /// The verdict on the proposed view when its Accept was first sent. It is worse than [`ProposalAssessment::Wanted`] only if the
     /// view could not be bypassed.
-    verdict: Verdict,
+    verdict: ProposalAssessment,
 }
 
 #[derive(Clone, Copy, Debug)]

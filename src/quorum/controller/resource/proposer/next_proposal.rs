@@ -14,7 +14,7 @@ use replicator::types::{InSync, ReplicaFacts, View, VoterSet};
 use crate::controller::consensus::decision::Candidate;
 use crate::controller::consensus::view::Change;
 use crate::controller::context::Context;
-use crate::controller::input::Order;
+use crate::controller::input::Command;
 use crate::controller::resource::Resource;
 use crate::controller::resource::orders::Stage;
 
@@ -125,7 +125,7 @@ impl Resource {
         let newest = self.record().standing();
         if self.commands.is_ending() {
             return Some(match self.commands.kind() {
-                Some(Order::Shorten { blocks, about }) => Change::Resize {
+                Some(Command::Shorten { blocks, about }) => Change::Resize {
                     size_blocks: blocks,
                     number: about.next(),
                 },

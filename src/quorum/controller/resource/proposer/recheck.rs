@@ -22,14 +22,14 @@ use crate::controller::consensus::bypass::Bypass;
 use crate::controller::consensus::register::Read;
 use crate::controller::consensus::view::Change;
 use crate::controller::context::Context;
-use crate::controller::input::Order;
+use crate::controller::input::Command;
 use crate::controller::promotion::precondition::Situation;
 use crate::controller::resource::Resource;
 use crate::controller::resource::orders::Stage;
 
 /// What this node thinks now of a view that is proposed, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Verdict {
+pub(super) enum ProposalAssessment {
     /// It should be decided.
     Wanted,
     /// Its reason is gone, but the resource can be served after it. It is finished unless the third voter answers soon.
@@ -41,14 +41,14 @@ pub(super) enum Verdict {
 
 impl Resource {
     /// Judges a view that a voter may have accepted, whoever proposed it.
-    pub(super) fn judge(&self, cx: &Context<'_>, view: &View) -> Verdict {
+    pub(super) fn judge(&self, cx: &Context<'_>, view: &View) -> ProposalAssessment {
         if view.number <= self.committed_number() {
-            return Verdict::Wanted;
+            return ProposalAssessment::Wanted;
         }
         let own = self.proposer.undecided.filter(|own| own.view == *view);
         let by_reason = match own.is_none_or(|own| self.reason_holds(cx, own.change)) {
-            true => Verdict::Wanted,
-            false => Verdict::Obsolete,
+            true => ProposalAssessment::Wanted,
+            false => ProposalAssessment::Obsolete,
         };
         by_reason.max(self.judge_replicas(cx, view))
     }
@@ -56,7 +56,7 @@ impl Resource {
     /// Whether this node has an undecided view that it no longer wants.
     pub(super) fn has_withdrawn(&self, cx: &Context<'_>) -> bool {
         let undecided = self.proposer.undecided;
-        undecided.is_some_and(|own| self.judge(cx, &own.view) != Verdict::Wanted)
+        undecided.is_some_and(|own| self.judge(cx, &own.view) != ProposalAssessment::Wanted)
     }
 
     /// Whether this node would still propose `change`.
@@ -74,12 +74,12 @@ impl Resource {
                 };
                 situation.still_allows()
             }
-            Change::Force { .. } => self.commands.kind() == Some(Order::Force),
+            Change::Force { .. } => self.commands.kind() == Some(Command::Force),
             Change::Hold { .. } => self.commands.stage() == Some(Stage::Holding),
-            Change::End => self.commands.kind() == Some(Order::End),
+            Change::End => self.commands.kind() == Some(Command::End),
             // The engine of a Primary waits for the outcome, and both disks have the new size.
             Change::Resize { .. } if self.role.is_active() => true,
-            Change::Resize { .. } => matches!(self.commands.kind(), Some(Order::Shorten { .. })),
+            Change::Resize { .. } => matches!(self.commands.kind(), Some(Command::Shorten { .. })),
             Change::DismissVoter { .. } => {
                 let voters = self.role.view().map(|view| view.voters);
                 voters.and_then(|voters| self.voter_proposal(cx, &voters)) == Some(change)
@@ -96,25 +96,25 @@ impl Resource {
     }
 
     /// Judges a view by the replica that it leaves as the only one in sync.
-    fn judge_replicas(&self, cx: &Context<'_>, view: &View) -> Verdict {
+    fn judge_replicas(&self, cx: &Context<'_>, view: &View) -> ProposalAssessment {
         let Some(committed) = self.committed() else {
-            return Verdict::Wanted;
+            return ProposalAssessment::Wanted;
         };
         let drops_other = view.number == committed.number.next()
             && view.in_sync == InSync::only(view.primary)
             && committed.in_sync.contains(view.primary.peer());
         if !drops_other {
-            Verdict::Wanted
+            ProposalAssessment::Wanted
         } else if view.primary == cx.me.node {
             self.judge_own_replica(cx, view)
         } else if self.replica.is_usable_in(cx.me, &committed) {
             self.judge_peer_replica(cx, view)
         } else {
-            Verdict::Wanted
+            ProposalAssessment::Wanted
         }
     }
 
-    fn judge_own_replica(&self, cx: &Context<'_>, view: &View) -> Verdict {
+    fn judge_own_replica(&self, cx: &Context<'_>, view: &View) -> ProposalAssessment {
         // Then this replica is the better one even if its disk has failed: it may work again.
         let peer_is_worse = self.session.is_peer_unprepared()
             || (self.peer).says(cx, |claim| claim.attached && !claim.eligible);
@@ -124,27 +124,29 @@ impl Resource {
             false => self.replica.is_usable_in(cx.me, view) && self.takes_role(cx),
         };
         if peer_is_worse {
-            Verdict::Wanted
+            ProposalAssessment::Wanted
         } else if !serves_alone {
-            Verdict::Harmful
+            ProposalAssessment::Harmful
         } else if !is_active && !view.lossy && self.replica.reports(|facts| facts.lost_volatile) {
             // This disk has lost its cache since. The peer may have kept those writes, and is waited for (R16).
             match cx.now < self.peer.kept_wait_end(self.takes_part_since, cx.me) {
-                true => Verdict::Harmful,
-                false => Verdict::Obsolete,
+                true => ProposalAssessment::Harmful,
+                false => ProposalAssessment::Obsolete,
             }
         } else {
-            Verdict::Wanted
+            ProposalAssessment::Wanted
         }
     }
 
-    fn judge_peer_replica(&self, cx: &Context<'_>, view: &View) -> Verdict {
+    fn judge_peer_replica(&self, cx: &Context<'_>, view: &View) -> ProposalAssessment {
         match self.peer.fresh(cx) {
-            Some(claim) if claim.view >= view.number => Verdict::Wanted,
-            Some(claim) if !(claim.up && claim.attached && claim.eligible) => Verdict::Harmful,
+            Some(claim) if claim.view >= view.number => ProposalAssessment::Wanted,
+            Some(claim) if !(claim.up && claim.attached && claim.eligible) => {
+                ProposalAssessment::Harmful
+            }
             // The peer may have withdrawn it for a reason that beacons do not show. If not, it proposes it again.
-            _ if cx.hears_peer() => Verdict::Obsolete,
-            _ => Verdict::Wanted,
+            _ if cx.hears_peer() => ProposalAssessment::Obsolete,
+            _ => ProposalAssessment::Wanted,
         }
     }
 
@@ -166,7 +168,7 @@ impl Resource {
             return Some(read);
         };
         let verdict = self.judge(cx, &view);
-        if verdict == Verdict::Wanted {
+        if verdict == ProposalAssessment::Wanted {
             return Some(read);
         }
         match Bypass::of(&attempt.round, &view, &committed, &cx.me.rules) {
@@ -175,7 +177,8 @@ impl Resource {
             Bypass::Open => {
                 let since = self.proposer.await_third_voter(cx, view.number);
                 let is_over = cx.now >= since.plus(cx.me.timing.suspicion);
-                let may_finish = verdict == Verdict::Obsolete || self.command_insists(cx, attempt);
+                let may_finish =
+                    verdict == ProposalAssessment::Obsolete || self.command_insists(cx, attempt);
                 (is_over && may_finish).then_some(read)
             }
         }
@@ -187,7 +190,7 @@ impl Resource {
     fn command_insists(&self, cx: &Context<'_>, attempt: &Attempt) -> bool {
         match self.commands.kind() {
             None => false,
-            Some(Order::Force | Order::End) => true,
+            Some(Command::Force | Command::End) => true,
             Some(_) => attempt.has_promise_of(cx.me.node.peer()),
         }
     }

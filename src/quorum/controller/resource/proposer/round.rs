@@ -15,7 +15,7 @@
 
 use replicator::types::{Ballot, CommittedView, Instant, NodeId, View, ViewNumber, VoterId};
 
-use super::recheck::Verdict;
+use super::recheck::ProposalAssessment;
 use super::{Attempt, Drain, Phase, Presence, SLOW_RETRY_INTERVAL, Undecided, apply};
 use crate::controller::consensus::decision::{Knowledge, Outcome, Step, has_left};
 use crate::controller::consensus::register::{Promise, Read, Round};
@@ -68,7 +68,7 @@ impl Resource {
             committed_at_begin: self.committed_number(),
             refused_by: 0,
             alone,
-            verdict: Verdict::Wanted,
+            verdict: ProposalAssessment::Wanted,
         }));
         let resource = self.id;
         cx.send_others(&Part::Prepare { resource, ballot });

@@ -50,15 +50,15 @@ fn an_order_by_hand_and_a_move_are_followed_all_the_same() {
     for automation in [STANDBY, MAINTENANCE, FROZEN] {
         let mut world = World::pair(131);
         world.automate(B, automation);
-        world.order(8, A, Order::Move);
+        world.order(8, A, Command::Move);
         world.run_until(ms(1_000), |world| world.serves(B));
         world.run_until(ms(3_000), |world| world.view(B).in_sync == InSync::BOTH);
-        world.order(9, B, Order::Move);
+        world.order(9, B, Command::Move);
         world.run_until(ms(1_000), |world| world.serves(A));
         world.run_until(ms(3_000), |world| world.view(A).in_sync == InSync::BOTH);
         world.kill(A);
         world.run(ms(250));
-        world.order(10, B, Order::Primary);
+        world.order(10, B, Command::Primary);
         world.run_until(ms(2_000), |world| world.serves(B));
     }
 }
@@ -85,12 +85,12 @@ fn in_maintenance_and_frozen_a_stop_hands_nothing_over() {
     for automation in [MAINTENANCE, FROZEN] {
         let mut world = World::pair(133);
         world.automate(A, automation);
-        world.order(8, A, Order::HandOver);
+        world.order(8, A, Command::HandOver);
         world.run(ms(500));
         assert!(matches!(world.orders[&8], Ok(Done { already: true, .. })));
         assert!(world.serves(A) && !world.active(B));
         world.automate(A, Automation::default());
-        world.order(9, A, Order::HandOver);
+        world.order(9, A, Command::HandOver);
         world.run_until(ms(1_000), |world| world.serves(B));
     }
 }
@@ -101,7 +101,7 @@ fn a_peer_that_is_heard_one_way_is_not_dead() {
     let mut world = World::pair(135);
     world.cut_one_way(B, A);
     world.run(ms(400));
-    world.order(8, B, Order::Fenced);
+    world.order(8, B, Command::Fenced);
     world.run(ms(10));
     assert!(
         matches!(
@@ -117,7 +117,7 @@ fn a_peer_that_is_heard_one_way_is_not_dead() {
 #[test]
 fn a_peer_said_to_be_dead_is_waited_for_no_more_unless_it_is_heard() {
     let mut world = World::pair(134);
-    world.order(8, B, Order::Fenced);
+    world.order(8, B, Command::Fenced);
     world.run(ms(10));
     let Err(OrderRefusal::Blocked { blockers, .. }) = &world.orders[&8] else {
         panic!("it is alive");
@@ -126,14 +126,14 @@ fn a_peer_said_to_be_dead_is_waited_for_no_more_unless_it_is_heard() {
     world.kill(A);
     world.run(ms(250));
     assert!(!world.active(B));
-    world.order(9, B, Order::Fenced);
+    world.order(9, B, Command::Fenced);
     let took = world.run_until(ms(500), |world| world.serves(B));
     assert!(took < 100, "no wait for what A was promised: {took} ms");
     assert!(matches!(world.orders[&9], Ok(Done { already: false, .. })));
     // A returns and follows the new Primary.
     world.restart(A);
     world.run_until(ms(3_000), |world| world.view(B).in_sync == InSync::BOTH);
-    world.order(10, B, Order::Fenced);
+    world.order(10, B, Command::Fenced);
     world.run(ms(10));
     assert!(world.orders[&10].is_err(), "it is heard again");
 }
@@ -146,7 +146,7 @@ fn a_peer_said_to_be_dead_stays_so_when_the_arbitrator_restarts() {
     world.kill(A);
     world.kill(T);
     world.run(ms(1_100));
-    world.order(8, B, Order::Fenced);
+    world.order(8, B, Command::Fenced);
     world.start(T);
     let took = world.run_until(ms(5_000), |world| world.serves(B));
     assert!(took < 1_000, "no wait for what A was promised: {took} ms");
@@ -159,7 +159,7 @@ fn a_word_about_one_life_says_nothing_of_the_next() {
     world.kill(A);
     world.run(ms(250));
     // Without a majority the operator's word decides nothing.
-    world.order(8, B, Order::Fenced);
+    world.order(8, B, Command::Fenced);
     world.run(ms(200));
     assert!(!world.active(B));
     world.restart(A);
@@ -177,9 +177,9 @@ fn manual_failover_stays_manual_after_the_word() {
     world.found(A);
     world.kill(A);
     world.run(ms(250));
-    world.order(8, B, Order::Fenced);
+    world.order(8, B, Command::Fenced);
     world.run(ms(2_000));
     assert!(!world.active(B));
-    world.order(9, B, Order::Primary);
+    world.order(9, B, Command::Primary);
     world.run_until(ms(500), |world| world.serves(B));
 }

@@ -106,19 +106,19 @@ fn an_order_gets_an_answer_of_its_own_and_may_do_without_one() {
     let lineage = world.view(B).data_generation;
     world.kill(A);
     answer(&mut world, B, Occasion::Takeover, false);
-    world.order(8, B, Order::Primary);
+    world.order(8, B, Command::Primary);
     answer(&mut world, B, Occasion::Order, false);
     assert_eq!(world.blockers(8), [Blocker::HookRefused]);
     world.reply(B, Reply::Waived);
-    world.order(9, B, Order::Primary);
+    world.order(9, B, Command::Primary);
     world.run_until(ms(200), |world| world.serves(B));
     assert_eq!(world.view(B).data_generation, lineage);
 
     // The waiver was for one order. The node that served last is asked, too, once it was demoted by hand.
-    world.order(10, B, Order::Secondary);
+    world.order(10, B, Command::Secondary);
     world.run_until(ms(2_000), |world| world.orders.contains_key(&10));
     assert!(world.why(B).awaits_order());
-    world.order(11, B, Order::Primary);
+    world.order(11, B, Command::Primary);
     answer(&mut world, B, Occasion::Order, true);
     world.run_until(ms(200), |world| world.serves(B));
 }
@@ -129,7 +129,7 @@ fn force_asks_nothing_and_forces_nothing_for_a_hook() {
     let mut world = asking(904);
     world.kill(A);
     answer(&mut world, B, Occasion::Takeover, false);
-    world.order(8, B, Order::Force);
+    world.order(8, B, Command::Force);
     world.run_until(ms(200), |world| world.serves(B));
     assert!(!world.view(B).forced);
     assert_eq!(questions(&world), 1);
@@ -139,12 +139,12 @@ fn force_asks_nothing_and_forces_nothing_for_a_hook() {
 fn a_move_that_was_agreed_before_is_not_asked_about_and_any_other_one_may_be_refused() {
     let mut world = asking(905);
     world.reply(B, Reply::BeforeMove { agrees: true });
-    world.order(8, A, Order::Move);
+    world.order(8, A, Command::Move);
     world.run_until(ms(1_000), |world| world.serves(B));
     assert_eq!(questions(&world), 0);
     world.run_until(ms(3_000), |world| world.view(B).in_sync == InSync::BOTH);
 
-    world.order(9, B, Order::Move);
+    world.order(9, B, Command::Move);
     answer(&mut world, A, Occasion::HandOver, false);
     world.run_until(ms(3_000), |world| world.orders.contains_key(&9));
     assert_eq!(world.blockers(9), [Blocker::NotTaken]);

@@ -149,7 +149,7 @@ fn data_from_a_backup_wait_for_a_newer_disk_that_may_be_a_recording() {
     world.cut_power(A);
     world.wipe_store(A);
     world.start(A);
-    world.order(7, A, Order::Up);
+    world.order(7, A, Command::Up);
     world.run(ms(30));
     let restored = ReplicaFacts {
         unvouched: Some(ViewNumber::NONE),
@@ -218,7 +218,7 @@ fn data_from_a_backup_are_not_served_while_the_other_disk_is_away() {
     world.wipe_store(A);
     world.start(A);
     world.start(B);
-    world.order(7, A, Order::Up);
+    world.order(7, A, Command::Up);
     world.run(ms(30));
     let restored = ReplicaFacts {
         unvouched: Some(ViewNumber::NONE),

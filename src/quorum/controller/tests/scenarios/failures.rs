@@ -41,7 +41,7 @@ fn a_peer_that_may_have_other_volumes_does_not_make_the_resource_smaller() {
     world.up(A);
     world.up(B);
     world.run(ms(500));
-    world.order(1, B, Order::Primary);
+    world.order(1, B, Command::Primary);
     world.run(ms(2_000));
     assert_eq!(world.view(B).size_blocks, 101, "{}", world.story());
 }
@@ -50,7 +50,7 @@ fn a_peer_that_may_have_other_volumes_does_not_make_the_resource_smaller() {
 fn without_the_peer_a_resource_is_founded_alone_and_the_third_voter_is_added_later() {
     let mut world = World::of(2, Timing::FAST, true, &[A, T]);
     world.up(A);
-    world.order(1, A, Order::Primary);
+    world.order(1, A, Command::Primary);
     world.run(ms(2_000));
     assert!(world.serves(A));
     assert_eq!(world.view(A).voters.0[1], None);
@@ -67,7 +67,7 @@ fn a_founder_records_its_own_vote_although_stores_are_slow() {
         world.up(B);
         world.run(ms(500));
         world.weather.store = ms(400);
-        world.order(1, A, Order::Primary);
+        world.order(1, A, Command::Primary);
         world.run(ms(4_000));
         assert!(world.view(A).voters.0[A].is_some(), "seed {seed}");
     }
@@ -79,7 +79,7 @@ fn one_voter_alone_founds_nothing() {
     world.kill(B);
     world.kill(T);
     world.up(A);
-    world.order_within(1, A, Order::Primary, ms(3_000));
+    world.order_within(1, A, Command::Primary, ms(3_000));
     world.run(ms(4_000));
     assert_eq!(world.blockers(1), [Blocker::NoQuorum { seen: 1 }]);
     assert!(!world.active(A));
@@ -91,7 +91,7 @@ fn a_used_replica_without_a_register_is_not_founded_anew() {
     world.up(A);
     let used = used_replica(A);
     world.report_facts(A, used);
-    world.order(1, A, Order::Primary);
+    world.order(1, A, Command::Primary);
     world.run(ms(10));
     assert_eq!(world.blockers(1), [Blocker::NotBlank]);
 }
@@ -111,7 +111,7 @@ fn a_resource_can_begin_although_a_new_replica_has_failed() {
         };
         world.report_facts(B, failed);
         world.run(ms(500));
-        world.order(1, founder, Order::Primary);
+        world.order(1, founder, Command::Primary);
         world.run_until(ms(3_000), |world| world.serves(founder));
         world.run(ms(500));
         // B dies before its metadata say that it is in use.
@@ -130,8 +130,8 @@ fn two_first_primaries_at_once_found_one_resource() {
         world.up(A);
         world.up(B);
         world.run(ms(300));
-        world.order(1, A, Order::Primary);
-        world.order(2, B, Order::Primary);
+        world.order(1, A, Command::Primary);
+        world.order(2, B, Command::Primary);
         world.run(ms(5_000));
         let won = [1, 2]
             .iter()
@@ -336,7 +336,7 @@ fn a_replica_left_out_does_not_serve_after_the_other_died() {
     world.restart(B);
     world.run(ms(5_000));
     assert!(!world.active(B));
-    world.order(5, B, Order::Primary);
+    world.order(5, B, Command::Primary);
     world.run(ms(100));
     assert!(matches!(world.blockers(5), [Blocker::NotInSync { .. }, ..]));
     world.restart(A);
@@ -468,7 +468,7 @@ fn without_an_arbitrator_nobody_takes_over() {
     world.kill(A);
     world.run(ms(5_000));
     assert!(!world.active(B));
-    world.order_within(7, B, Order::Primary, ms(1_000));
+    world.order_within(7, B, Command::Primary, ms(1_000));
     world.run(ms(1_500));
     assert_eq!(world.blockers(7), [Blocker::NoQuorum { seen: 1 }]);
     world.restart(A);
@@ -484,7 +484,7 @@ fn without_an_arbitrator_nobody_takes_over() {
 fn an_add_with_unknown_outcome_is_followed_by_a_remove() {
     let mut world = World::of(60, Timing::FAST, true, &[A, T]);
     world.up(A);
-    world.order(1, A, Order::Primary);
+    world.order(1, A, Command::Primary);
     world.run(ms(1_500));
     world.start(B);
     world.up(B);
@@ -528,7 +528,7 @@ fn a_primary_whose_disk_failed_leaves_and_never_removes_the_peer() {
 fn a_peer_that_went_down_in_order_is_removed_at_once() {
     let mut world = World::pair(62);
     let began = world.mark();
-    world.order(8, B, Order::Down);
+    world.order(8, B, Command::Down);
     world.run(ms(500));
     assert!(world.orders[&8].is_ok());
     assert_eq!(world.view(A).in_sync, InSync::only(NODE_A));
@@ -541,7 +541,7 @@ fn a_peer_that_comes_up_is_added_once_although_it_said_a_moment_ago_that_it_was_
     for seed in 0..20 {
         let mut world = World::new(seed, Timing::DEFAULT, true);
         world.up(A);
-        world.order(1, A, Order::Primary);
+        world.order(1, A, Command::Primary);
         world.run(ms(3_000 + 13 * seed));
         let alone = world.view(A).number;
         world.up(B);
@@ -569,7 +569,7 @@ fn a_peer_that_answers_without_a_disk_is_removed() {
 #[test]
 fn a_demotion_by_hand_holds_against_everything_automatic() {
     let mut world = World::pair(70);
-    world.order(2, A, Order::Secondary);
+    world.order(2, A, Command::Secondary);
     world.run(ms(500));
     assert!(world.orders[&2].is_ok(), "{:?}", world.orders);
     assert!(world.view(A).held);
@@ -582,8 +582,8 @@ fn a_demotion_by_hand_holds_against_everything_automatic() {
     }
     world.run(ms(5_000));
     assert_eq!(world.who_serves(), None);
-    world.order(3, A, Order::Secondary);
-    world.order(4, A, Order::Primary);
+    world.order(3, A, Command::Secondary);
+    world.order(4, A, Command::Primary);
     world.run_until(ms(1_000), |world| world.serves(A));
     assert!(matches!(world.orders[&3], Ok(Done { already: true, .. })));
 }
@@ -591,9 +591,9 @@ fn a_demotion_by_hand_holds_against_everything_automatic() {
 #[test]
 fn after_a_demotion_the_other_node_may_be_promoted_at_once() {
     let mut world = World::pair(71);
-    world.order(2, A, Order::Secondary);
+    world.order(2, A, Command::Secondary);
     world.run_until(ms(500), |world| world.orders.contains_key(&2));
-    world.order(3, B, Order::Primary);
+    world.order(3, B, Command::Primary);
     let took = world.run_until(ms(1_000), |world| world.serves(B));
     assert!(took < 200, "no lease to wait for: {took} ms");
     assert_eq!(world.view(B).cause, ViewCause::Claimed);
@@ -603,12 +603,12 @@ fn after_a_demotion_the_other_node_may_be_promoted_at_once() {
 #[test]
 fn primary_is_refused_while_the_other_node_serves() {
     let mut world = World::pair(72);
-    world.order(2, B, Order::Primary);
+    world.order(2, B, Command::Primary);
     // Its next beacon shows that it is still alive.
     let took = world.run_until(ms(100), |world| world.orders.contains_key(&2));
     assert!(took <= 52, "{took} ms");
     assert!(matches!(world.blockers(2), [Blocker::PeerActive { .. }]));
-    world.order(3, A, Order::Primary);
+    world.order(3, A, Command::Primary);
     assert!(matches!(world.orders[&3], Ok(Done { already: true, .. })));
 }
 
@@ -619,7 +619,7 @@ fn primary_waits_for_a_dead_peers_lease() {
         let mut world = World::pair(73);
         world.kill(A);
         world.run(ms(since_death));
-        world.order(2, B, Order::Primary);
+        world.order(2, B, Command::Primary);
         assert!(!world.orders.contains_key(&2));
         world.run_until(ms(1_000), |world| world.orders.contains_key(&2));
         assert!(world.orders[&2].is_ok(), "{:?}", world.orders[&2]);
@@ -630,25 +630,25 @@ fn primary_waits_for_a_dead_peers_lease() {
 #[test]
 fn down_demotes_first_and_up_ends_the_hold_on_the_primary_of_record() {
     let mut world = World::pair(74);
-    world.order(2, A, Order::Down);
+    world.order(2, A, Command::Down);
     world.run(ms(500));
     assert!(world.orders[&2].is_ok());
     assert!(world.view(B).held && !world.record(A).up);
     assert_eq!(world.who_serves(), None);
-    world.order(3, A, Order::Up);
+    world.order(3, A, Command::Up);
     world.run_until(ms(2_000), |world| world.serves(A));
     assert!(!world.view(A).held);
-    world.order(4, A, Order::Up);
+    world.order(4, A, Command::Up);
     assert!(matches!(world.orders[&4], Ok(Done { already: true, .. })));
 }
 
 #[test]
 fn up_on_the_other_node_ends_no_hold() {
     let mut world = World::pair(75);
-    world.order(2, A, Order::Secondary);
-    world.order(3, B, Order::Down);
+    world.order(2, A, Command::Secondary);
+    world.order(3, B, Command::Down);
     world.run(ms(500));
-    world.order(4, B, Order::Up);
+    world.order(4, B, Command::Up);
     world.run(ms(3_000));
     assert_eq!(world.who_serves(), None);
     assert!(world.view(A).held);
@@ -661,7 +661,7 @@ fn a_demotion_without_a_majority_is_refused_and_the_primary_serves_on() {
     world.run(ms(1_000));
     world.kill(T);
     world.run(ms(5_000));
-    for (id, order) in [(2, Order::Secondary), (3, Order::Down)] {
+    for (id, order) in [(2, Command::Secondary), (3, Command::Down)] {
         world.order(id, A, order);
         let took = world.run_until(ms(5_000), |world| world.orders.contains_key(&id));
         assert!(took < 4_000, "there is nothing to wait for: {took} ms");
@@ -673,15 +673,15 @@ fn a_demotion_without_a_majority_is_refused_and_the_primary_serves_on() {
 #[test]
 fn orders_for_nobody_and_orders_in_a_row_are_refused() {
     let mut world = World::new(77, Timing::FAST, true);
-    world.order(1, T, Order::Primary);
+    world.order(1, T, Command::Primary);
     assert_eq!(world.orders[&1], Err(OrderRefusal::UnknownResource));
-    world.order(2, A, Order::Primary);
+    world.order(2, A, Command::Primary);
     assert_eq!(world.blockers(2)[..2], [Blocker::NotUp, Blocker::NoReplica]);
     world.up(A);
-    world.order(3, A, Order::Primary);
-    world.order(4, A, Order::Primary);
+    world.order(3, A, Command::Primary);
+    world.order(4, A, Command::Primary);
     assert_eq!(world.orders[&4], Err(OrderRefusal::Busy));
-    world.order(5, A, Order::Down);
+    world.order(5, A, Command::Down);
     assert_eq!(world.orders[&3], Err(OrderRefusal::Superseded));
 }
 
@@ -734,7 +734,7 @@ fn whatever_happens_one_node_serves_at_most_and_in_the_end_one_does() {
         world.run(ms(2_000));
         if world.view(A).held {
             let of_record = world.view(A).primary.index();
-            world.order(1_000, of_record, Order::Primary);
+            world.order(1_000, of_record, Command::Primary);
         }
         let settled = |world: &World| {
             let in_sync = |node| world.view(node).in_sync == InSync::BOTH;
@@ -776,10 +776,10 @@ pub(super) fn misfortune(world: &mut World, chaos: &mut Random, dead: &mut [bool
         5 => world.cut_one_way(node, (node + 2) % 3),
         6 => world.data_cut = true,
         7 if node != T && !dead[node] => {
-            world.order_within(100 + step, node, Order::Secondary, ms(2_000));
+            world.order_within(100 + step, node, Command::Secondary, ms(2_000));
         }
         8 if node != T && !dead[node] => {
-            world.order_within(100 + step, node, Order::Primary, ms(2_000));
+            world.order_within(100 + step, node, Command::Primary, ms(2_000));
         }
         9 if !dead[node] => {
             world.pause(node, true);

@@ -63,7 +63,7 @@ fn a_link_that_never_lasts_causes_no_more_views() {
 /// Scenario: the operator drains the host with the bad interface, or a UPS shuts it down.
 #[test]
 fn an_order_that_needs_the_peer_ends_its_wait() {
-    for order in [Order::Move, Order::HandOver] {
+    for order in [Command::Move, Command::HandOver] {
         let mut world = held_off(3);
         for _ in 0..3 {
             world.run_until(ms(20_000), both);

@@ -31,10 +31,10 @@ fn lineage(world: &World, node: usize) -> DataGeneration {
 fn an_outdated_replica_serves_by_force_alone_and_the_better_one_is_kept_apart() {
     let mut world = left_behind(120);
     let before = world.view(B);
-    world.order(8, B, Order::Primary);
+    world.order(8, B, Command::Primary);
     world.run(ms(100));
     assert!(matches!(world.blockers(8), [Blocker::NotInSync { .. }]));
-    world.order(9, B, Order::Force);
+    world.order(9, B, Command::Force);
     let took = world.run_until(ms(1_000), |world| world.serves(B));
     assert!(
         took < 200,
@@ -56,7 +56,7 @@ fn an_outdated_replica_serves_by_force_alone_and_the_better_one_is_kept_apart() 
     assert_eq!(world.view(B).in_sync, InSync::only(NodeId::B));
     assert!(world.view(B).forced, "said until somebody decided");
     // Not even by force while B is Primary.
-    world.order(10, A, Order::Force);
+    world.order(10, A, Command::Force);
     world.run(ms(100));
     assert!(matches!(world.blockers(10), [Blocker::PeerActive { .. }]));
     // Once A's data are given up this is an ordinary pair again.
@@ -80,7 +80,7 @@ fn what_was_decided_unheard_of_is_not_given_up_by_an_order_that_knew_less() {
     world.restart(B);
     world.run(ms(1_000));
     let known = world.view(B).number;
-    world.order(8, B, Order::Force);
+    world.order(8, B, Command::Force);
     world.run(ms(100));
     world.heal();
     world.run(ms(1_500));
@@ -93,7 +93,7 @@ fn what_was_decided_unheard_of_is_not_given_up_by_an_order_that_knew_less() {
         world.story()
     );
     // Now that the operator was told of that view, he may force all the same.
-    world.order(9, B, Order::Force);
+    world.order(9, B, Command::Force);
     world.run_until(ms(1_000), |world| world.serves(B));
 }
 
@@ -105,7 +105,7 @@ fn a_force_that_activated_nobody_is_followed_by_a_lossy_view() {
         data_generation: Some(lineage(&world, B)),
         ..used_replica(B)
     };
-    world.order(9, B, Order::Force);
+    world.order(9, B, Command::Force);
     world.run_until(ms(1_000), |world| {
         let accepted = world.record(T).acceptor.accepted;
         accepted.is_some_and(|(_, view)| view.forced)
@@ -127,7 +127,7 @@ fn a_live_primary_is_never_forced_aside() {
         let mut world = World::pair(121);
         world.data_cut = behind;
         world.run(ms(2_000));
-        world.order(8, B, Order::Force);
+        world.order(8, B, Command::Force);
         world.run(ms(100));
         assert!(matches!(
             world.blockers(8),
@@ -144,7 +144,7 @@ fn what_needs_no_force_is_done_without() {
     let old = lineage(&world, A);
     world.kill(A);
     world.run(ms(300));
-    world.order(8, B, Order::Force);
+    world.order(8, B, Command::Force);
     let took = world.run_until(ms(2_000), |world| world.serves(B));
     assert!(took >= 290, "the grant counts: {took} ms");
     world.run_until(ms(500), |world| world.orders.contains_key(&8));
@@ -154,7 +154,7 @@ fn what_needs_no_force_is_done_without() {
     let mut world = World::new(123, Timing::FAST, true);
     world.up(A);
     world.up(B);
-    world.order(8, A, Order::Force);
+    world.order(8, A, Command::Force);
     world.run_until(ms(2_000), |world| world.serves(A));
     assert!(!world.view(A).forced);
 }
@@ -167,7 +167,7 @@ fn a_node_without_any_voter_decides_alone_and_meets_the_others_as_newer() {
     world.kill(T);
     world.run(ms(3_000));
     assert!(!world.active(B), "no majority, no takeover");
-    world.order(8, B, Order::Force);
+    world.order(8, B, Command::Force);
     let took = world.run_until(ms(3_000), |world| world.serves(B));
     assert!(took >= 590, "as long as a takeover waits: {took} ms");
     world.run(ms(10));
@@ -182,7 +182,7 @@ fn a_node_without_any_voter_decides_alone_and_meets_the_others_as_newer() {
     assert!(!world.active(B), "others may have gone on");
     world.kill(B);
     world.restart(B);
-    world.order(9, B, Order::Primary);
+    world.order(9, B, Command::Primary);
     let took = world.run_until(ms(3_000), |world| world.serves(B));
     assert!(took >= 590, "nobody may be heard for so long: {took} ms");
     assert_eq!(lineage(&world, B), forced.data_generation);
@@ -210,7 +210,7 @@ fn a_node_once_forced_alone_does_not_come_back_over_those_who_went_on() {
     world.kill(A);
     world.kill(T);
     world.run(ms(1_000));
-    world.order(8, B, Order::Force);
+    world.order(8, B, Command::Force);
     world.run_until(ms(3_000), |world| world.serves(B));
     world.run(ms(100));
     world.kill(B);
@@ -249,7 +249,7 @@ fn a_node_once_forced_alone_asks_again_where_another_voter_is_heard() {
     world.kill(A);
     world.kill(T);
     world.run(ms(1_000));
-    world.order(8, B, Order::Force);
+    world.order(8, B, Command::Force);
     world.run_until(ms(3_000), |world| world.serves(B));
     world.run(ms(100));
     let forced = lineage(&world, B);
@@ -257,13 +257,13 @@ fn a_node_once_forced_alone_asks_again_where_another_voter_is_heard() {
     world.restart(T);
     world.restart(B);
     world.run(ms(3_000));
-    world.order(9, B, Order::Primary);
+    world.order(9, B, Command::Primary);
     world.run(ms(100));
     assert!(matches!(
         world.blockers(9),
         [Blocker::DecidedAlone { heard: true, .. }]
     ));
-    world.order(10, B, Order::Force);
+    world.order(10, B, Command::Force);
     world.run_until(ms(3_000), |world| world.serves(B));
     assert_ne!(lineage(&world, B), forced, "others may have served");
     world.run_until(ms(5_000), |world| {
@@ -282,14 +282,14 @@ fn of_two_nodes_forced_apart_one_goes_on_and_the_other_is_refused() {
         world.run(ms(2_000));
         // Also where one of them was forced before, and knows of more ballots.
         if seed % 4 >= 2 {
-            world.order(7, B, Order::Force);
+            world.order(7, B, Command::Force);
             world.run_until(ms(3_000), |world| world.serves(B));
             world.kill(B);
             world.restart(B);
             world.run(ms(1_000));
         }
-        world.order(8, B, Order::Force);
-        world.order(9, A, Order::Force);
+        world.order(8, B, Command::Force);
+        world.order(9, A, Command::Force);
         world.run_until(ms(5_000), |world| world.serves(A) && world.serves(B));
         world.run(ms(50));
         let [a, b] = [A, B].map(|node| world.view(node));
@@ -336,7 +336,7 @@ fn a_majority_that_is_gone_half_way_is_not_waited_for() {
     for (patient, seed) in [(true, 135), (false, 136)] {
         let mut world = left_behind(seed);
         let limit = if patient { ms(5_000) } else { ms(300) };
-        world.order_within(8, B, Order::Force, limit);
+        world.order_within(8, B, Command::Force, limit);
         world.run_until(ms(1_000), |world| {
             let sealed = |event: &ControllerEvent| matches!(event, ControllerEvent::Sealed { .. });
             world
@@ -363,7 +363,7 @@ fn a_node_that_decides_alone_gives_its_vote_to_nobody_who_cannot_vote() {
     world.kill(A);
     world.kill(T);
     world.run(ms(1_000));
-    world.order(8, B, Order::Force);
+    world.order(8, B, Command::Force);
     world.run_until(ms(3_000), |world| world.serves(B));
     world.break_store(T, true);
     world.restart(T);
@@ -381,7 +381,7 @@ fn a_force_alone_that_was_left_half_done_refuses_only_what_it_left() {
     world.kill(A);
     world.kill(T);
     world.run(ms(1_000));
-    world.order(8, B, Order::Force);
+    world.order(8, B, Command::Force);
     world.run_until(ms(3_000), |world| world.record(B).seal > ViewNumber::NONE);
     world.kill(B);
     assert!(
@@ -405,7 +405,7 @@ fn a_force_alone_that_was_left_half_done_refuses_only_what_it_left() {
 #[test]
 fn a_primary_without_a_disk_gets_away_from_a_peer_that_is_gone() {
     for left in [true, false] {
-        for order in [Order::Force, Order::Secondary, Order::Down] {
+        for order in [Command::Force, Command::Secondary, Command::Down] {
             let mut world = World::pair(138);
             world.idle = true;
             world.report(A, EngineReport::DiskFailed);
@@ -422,7 +422,7 @@ fn a_primary_without_a_disk_gets_away_from_a_peer_that_is_gone() {
             world.order(8, A, order);
             world.run_until(ms(3_000), |world| world.orders.contains_key(&8));
             assert!(!world.active(A), "{order:?}{}", world.story());
-            if order == Order::Force {
+            if order == Command::Force {
                 assert_eq!(world.blockers(8), [Blocker::Ineligible]);
             } else {
                 assert!(world.orders[&8].is_ok(), "{:?}", world.orders[&8]);
@@ -433,7 +433,7 @@ fn a_primary_without_a_disk_gets_away_from_a_peer_that_is_gone() {
             }
             // The disk is attached again, as old as it is.
             world.report(A, EngineReport::Detached);
-            world.order(9, A, Order::Up);
+            world.order(9, A, Command::Up);
             world.run(ms(100));
             let old = ReplicaFacts {
                 eligible: false,
@@ -442,7 +442,7 @@ fn a_primary_without_a_disk_gets_away_from_a_peer_that_is_gone() {
             world.report_facts(A, old);
             world.run(ms(100));
             assert!(!world.active(A));
-            world.order(10, A, Order::Force);
+            world.order(10, A, Command::Force);
             world.run_until(ms(3_000), |world| world.serves(A));
             assert!(world.view(A).forced);
         }
@@ -468,11 +468,11 @@ fn a_primary_without_a_disk_makes_way_for_a_last_copy_that_has_failed() {
     world.report(B, EngineReport::Replica(failed));
     world.quiesce_takes = ms(100_000);
     world.run(ms(500));
-    world.order(8, A, Order::Secondary);
+    world.order(8, A, Command::Secondary);
     world.run_until(ms(3_000), |world| world.orders.contains_key(&8));
     assert!(world.orders[&8].is_ok(), "{:?}", world.orders[&8]);
     world.run(ms(500));
-    world.order(9, B, Order::Force);
+    world.order(9, B, Command::Force);
     world.run_until(ms(5_000), |world| world.serves(B));
     assert!(world.view(B).forced);
 }
@@ -501,7 +501,7 @@ fn what_was_forced_is_served_again_after_a_restart_although_its_disk_had_failed(
     world.report(B, EngineReport::Mark { op: OpId(1), mark });
     world.run(ms(100));
     assert!(world.record(B).replica_failed);
-    world.order(8, B, Order::Force);
+    world.order(8, B, Command::Force);
     world.run_until(ms(2_000), |world| world.serves(B));
     world.run(ms(100));
     assert!(!world.record(B).replica_failed);
@@ -516,7 +516,7 @@ fn voters_that_are_there_are_asked_and_only_replaced_ones_are_not() {
     world.wipe_store(T);
     world.start(T);
     world.run(ms(5_000));
-    world.order(8, B, Order::Force);
+    world.order(8, B, Command::Force);
     world.run_until(ms(3_000), |world| world.serves(B));
     world.run_until(ms(3_000), |world| {
         world.view(B).voters.0[T] == Some(VoterId(902)) && world.view(B).voters.needed() == 2
@@ -532,11 +532,11 @@ fn a_held_primary_whom_nobody_is_left_to_free_goes_on_by_force() {
     world.kill(B);
     world.run(ms(2_000));
     assert!(world.active(A) && !world.serves(A), "frozen: B may serve");
-    world.order(8, A, Order::Primary);
+    world.order(8, A, Command::Primary);
     world.run(ms(10));
     assert!(matches!(world.orders[&8], Ok(Done { already: true, .. })));
     let acked = world.acked;
-    world.order(9, A, Order::Force);
+    world.order(9, A, Command::Force);
     world.run_until(ms(3_000), |world| world.serves(A));
     assert!(world.acked >= acked, "it had every write");
     assert_ne!(lineage(&world, A), old);
@@ -561,7 +561,7 @@ fn a_primary_that_waits_for_the_end_of_an_add_goes_on_by_force() {
             continue;
         }
         held += 1;
-        world.order(9, A, Order::Force);
+        world.order(9, A, Command::Force);
         world.run_until(ms(3_000), |world| world.serves(A));
     }
     assert!(held > 0);
@@ -596,7 +596,7 @@ fn nothing_is_forced_out_of_a_replica_that_never_held_anything() {
                 ..used_replica(B)
             },
         );
-        world.order(8, B, Order::Force);
+        world.order(8, B, Command::Force);
         world.run(ms(100));
         assert_eq!(world.blockers(8), [Blocker::NoData], "failed: {failed}");
         assert!(!world.active(B));
@@ -609,7 +609,7 @@ fn force_in_rough_weather_is_as_safe() {
     for seed in 0..12 {
         let mut world = left_behind(12_800 + seed);
         world.weather = Weather::ROUGH;
-        world.order(8, B, Order::Force);
+        world.order(8, B, Command::Force);
         world.run_until(ms(10_000), |world| world.serves(B));
         world.run_until(ms(500), |world| world.orders.contains_key(&8));
         assert!(

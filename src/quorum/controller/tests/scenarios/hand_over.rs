@@ -15,7 +15,7 @@ use crate::controller::*;
 fn a_primary_that_stops_is_followed_at_once() {
     let mut world = World::pair(64);
     let began = world.mark();
-    world.order(8, A, Order::HandOver);
+    world.order(8, A, Command::HandOver);
     let took = world.run_until(ms(500), |world| world.serves(B));
     assert!(took < 200, "no wait for the grant: {took} ms");
     world.run(ms(100));
@@ -34,7 +34,7 @@ fn a_primary_hands_over_without_an_arbitrator_too() {
     let mut world = World::new(65, Timing::FAST, false);
     world.found(A);
     world.run_until(ms(3_000), |world| world.view(A).in_sync == InSync::BOTH);
-    world.order(8, A, Order::HandOver);
+    world.order(8, A, Command::HandOver);
     world.run_until(ms(500), |world| world.serves(B));
 }
 
@@ -43,7 +43,7 @@ fn without_a_peer_that_could_follow_nothing_is_handed_over() {
     let mut world = World::pair(66);
     world.kill(B);
     world.run(ms(1_000));
-    world.order(8, A, Order::HandOver);
+    world.order(8, A, Command::HandOver);
     world.run(ms(500));
     assert!(world.orders[&8].as_ref().is_ok_and(|done| done.already));
     assert!(world.serves(A), "it goes on until it is stopped");
@@ -52,7 +52,7 @@ fn without_a_peer_that_could_follow_nothing_is_handed_over() {
 #[test]
 fn word_of_an_earlier_view_shortens_no_later_wait() {
     let mut world = World::pair(67);
-    world.order(8, A, Order::HandOver);
+    world.order(8, A, Command::HandOver);
     world.run_until(ms(500), |world| world.serves(B));
     world.kill(A);
     world.restart(A);
@@ -67,7 +67,7 @@ fn word_of_an_earlier_view_shortens_no_later_wait() {
 fn nothing_is_handed_over_before_everything_is_durable() {
     let mut world = World::pair(68);
     world.quiesce_takes = ms(1_000);
-    world.order(8, A, Order::HandOver);
+    world.order(8, A, Command::HandOver);
     world.run(ms(900));
     assert!(world.active(A) && !world.active(B));
     world.run_until(ms(500), |world| world.serves(B));
@@ -79,11 +79,11 @@ fn nothing_is_handed_over_before_everything_is_durable() {
 fn the_late_answer_to_an_order_given_up_ends_no_later_one() {
     let mut world = World::pair(72);
     world.quiesce_takes = ms(200);
-    world.order_within(8, A, Order::Secondary, ms(100));
+    world.order_within(8, A, Command::Secondary, ms(100));
     world.run_until(ms(150), |world| world.orders.contains_key(&8));
     assert_eq!(world.blockers(8), [Blocker::NotQuiet]);
     world.quiesce_takes = ms(1_000);
-    world.order(9, A, Order::Secondary);
+    world.order(9, A, Command::Secondary);
     world.run(ms(800));
     assert!(world.active(A), "{}", world.story());
     world.run_until(ms(1_500), |world| world.orders.contains_key(&9));
@@ -93,7 +93,7 @@ fn the_late_answer_to_an_order_given_up_ends_no_later_one() {
 /// Scenario: the controller's thread is late, so the answers to two orders that were given up arrive during the third.
 #[test]
 fn two_late_answers_end_no_later_order() {
-    for what in [Order::Secondary, Order::HandOver] {
+    for what in [Command::Secondary, Command::HandOver] {
         let mut world = World::pair(73);
         world.quiesce_takes = ms(400);
         for order in [8, 9] {
@@ -115,7 +115,7 @@ fn nothing_is_handed_over_to_a_peer_that_is_being_left_out() {
     // so when the engine is quiet it is not known whether the Remove was chosen.
     let mut world = World::pair(87);
     world.quiesce_takes = ms(200);
-    world.order(8, A, Order::HandOver);
+    world.order(8, A, Command::HandOver);
     world.run(ms(100));
     world.report(A, EngineReport::PeerGivesUpData);
     world.run_until(ms(100), |world| {
@@ -145,7 +145,7 @@ fn nothing_is_handed_over_before_the_next_view_is_known() {
     };
     world.configure(B, vec![manual]);
     world.quiesce_takes = ms(50);
-    world.order(8, A, Order::HandOver);
+    world.order(8, A, Command::HandOver);
     let now = world.view(A);
     let larger = EngineReport::ResizePrepared {
         view: now.number.next(),
@@ -172,7 +172,7 @@ fn after_a_stop_of_both_hosts_together_either_can_serve_alone() {
         for node in [A, B] {
             world.begin_stop(node);
         }
-        world.order_within(8, A, Order::HandOver, ms(500));
+        world.order_within(8, A, Command::HandOver, ms(500));
         world.run(ms(2_000));
         assert!(!world.active(A) && !world.active(B), "{}", world.story());
         for node in [A, B] {
@@ -187,7 +187,7 @@ fn after_a_stop_of_both_hosts_together_either_can_serve_alone() {
 fn a_move_to_a_node_that_is_stopping_leaves_the_resource_where_it_was() {
     let mut world = World::pair(70);
     world.begin_stop(B);
-    world.order(8, A, Order::Move);
+    world.order(8, A, Command::Move);
     world.run_until(ms(3_000), |world| world.orders.contains_key(&8));
     assert!(world.orders[&8].is_err() && !world.active(B));
     world.run_until(ms(1_000), |world| world.serves(A));
@@ -199,7 +199,7 @@ fn a_peer_that_was_stopping_takes_over_if_it_is_back_in_time() {
     let mut world = World::pair(71);
     world.configured.failover = Failover::Manual;
     world.begin_stop(B);
-    world.order(8, A, Order::HandOver);
+    world.order(8, A, Command::HandOver);
     world.run(ms(300));
     assert!(!world.active(A) && !world.active(B), "{}", world.story());
     world.kill(B);

@@ -58,16 +58,16 @@ fn a_view_that_only_the_arbitrator_can_prove_is_found_after_a_restart() {
 fn an_up_that_no_majority_heard_yet_is_ended_only_by_its_contrary() {
     for (contrary, serves) in [(false, true), (true, false)] {
         let mut world = World::pair(73);
-        world.order(2, A, Order::Secondary);
+        world.order(2, A, Command::Secondary);
         world.run_until(ms(1_000), |world| world.view(A).held);
         world.kill(B);
         world.kill(T);
         world.run(ms(5_000));
-        world.order(3, A, Order::Up);
+        world.order(3, A, Command::Up);
         world.run_until(ms(1_000), |world| world.orders.contains_key(&3));
         let next = match contrary {
-            true => Order::Secondary,
-            false => Order::ReadmitVoter(NodeId::ARBITRATOR),
+            true => Command::Secondary,
+            false => Command::ReadmitVoter(NodeId::ARBITRATOR),
         };
         world.order_within(4, A, next, ms(300));
         world.run_until(ms(1_000), |world| world.orders.contains_key(&4));
@@ -84,11 +84,11 @@ fn an_up_that_no_majority_heard_yet_is_ended_only_by_its_contrary() {
 fn a_record_written_after_its_order_was_given_up_ends_no_other_order() {
     let mut world = World::new(88, Timing::FAST, true);
     world.break_store(A, true);
-    world.order_within(1, A, Order::Up, ms(300));
+    world.order_within(1, A, Command::Up, ms(300));
     world.run_until(ms(1_000), |world| world.orders.contains_key(&1));
     assert_eq!(world.undecided(1), [Blocker::StoreSlow]);
     world.attach(A);
-    world.order(2, A, Order::Primary);
+    world.order(2, A, Command::Primary);
     world.run(ms(100));
     assert!(!world.orders.contains_key(&2), "{:?}", world.orders);
     world.break_store(A, false);
@@ -102,7 +102,7 @@ fn a_record_written_after_its_order_was_given_up_ends_no_other_order() {
 #[test]
 fn an_up_or_down_that_is_not_recorded_yet_is_not_done_already() {
     let mut world = World::new(91, Timing::FAST, true);
-    for (first, what) in [(1, Order::Up), (4, Order::Down)] {
+    for (first, what) in [(1, Command::Up), (4, Command::Down)] {
         world.break_store(A, true);
         for order in [first, first + 1] {
             world.order_within(order, A, what, ms(300));
@@ -165,7 +165,7 @@ fn a_node_does_not_serve_from_another_disk_than_the_voters_agreed_to() {
 #[test]
 fn a_node_at_rest_asks_the_voters_once() {
     let mut world = World::pair(72);
-    world.order(5, A, Order::Secondary);
+    world.order(5, A, Command::Secondary);
     world.run(ms(5_000));
     let promised = world.record(T).acceptor.promised;
     world.run(ms(20_000));
@@ -439,7 +439,7 @@ fn guests_of_a_solo_primary_do_not_wait_for_a_peer_whose_beacons_stopped() {
 #[test]
 fn a_host_that_lost_its_cache_waits_for_a_peer_that_only_restarts() {
     let mut world = World::pair(81);
-    world.order(5, A, Order::Secondary);
+    world.order(5, A, Command::Secondary);
     world.run(ms(500));
     world.kill(A);
     world.start(A);
@@ -448,7 +448,7 @@ fn a_host_that_lost_its_cache_waits_for_a_peer_that_only_restarts() {
     // Long after A's own start, B's daemon is restarted; B kept everything.
     world.run(ms(10_000));
     world.kill(B);
-    world.order_within(6, A, Order::Primary, ms(3_000));
+    world.order_within(6, A, Command::Primary, ms(3_000));
     world.run(ms(1_000));
     assert!(!world.active(A), "B may be back at any moment");
     world.restart(B);
@@ -604,7 +604,7 @@ fn a_resource_that_is_configured_later_is_one_like_the_others() {
     for node in [A, B] {
         world.configure(node, Vec::new());
     }
-    world.order(1, A, Order::Up);
+    world.order(1, A, Command::Up);
     world.run(ms(50));
     assert_eq!(world.orders[&1], Err(OrderRefusal::UnknownResource));
     for node in [A, B] {
@@ -638,9 +638,9 @@ fn a_peer_that_was_just_made_primary_is_waited_for() {
     for seed in 0..40 {
         let mut world = World::pair(800 + seed);
         world.weather = Weather::ROUGH;
-        world.order(5, A, Order::Secondary);
+        world.order(5, A, Command::Secondary);
         world.run(ms(1_500));
-        world.order(6, A, Order::Primary);
+        world.order(6, A, Command::Primary);
         world.run(ms(1_500));
         let view = world.view(A);
         assert!(world.serves(A), "seed {seed}: {view:?}");
@@ -716,10 +716,10 @@ fn what_a_peer_without_its_disk_may_have_kept_is_given_up_by_force_only() {
     world.kill(B);
     world.run(ms(20_000));
     assert!(!world.active(A));
-    world.order_within(5, A, Order::Primary, ms(1_000));
+    world.order_within(5, A, Command::Primary, ms(1_000));
     world.run(ms(1_500));
     assert!(world.orders[&5].is_err() && !world.active(A));
-    world.order(6, A, Order::Force);
+    world.order(6, A, Command::Force);
     world.run_until(ms(3_000), |world| world.serves(A));
 }
 
@@ -732,14 +732,14 @@ fn nobody_founds_beside_data_whose_node_has_just_died() {
     world.report_facts(A, used_replica(A));
     world.run(ms(100));
     world.kill(A);
-    world.order(2, B, Order::Primary);
+    world.order(2, B, Command::Primary);
     assert_eq!(world.blockers(2), [Blocker::PeerNotBlank]);
     // Nor later, when the order is given again.
     world.run(ms(2_000));
-    world.order(3, B, Order::Primary);
+    world.order(3, B, Command::Primary);
     assert_eq!(world.blockers(3), [Blocker::PeerNotBlank]);
     // A node that is lost permanently does not block the resource for ever: the operator takes it down and up again.
-    for (order, what) in [(4, Order::Down), (5, Order::Up), (6, Order::Primary)] {
+    for (order, what) in [(4, Command::Down), (5, Command::Up), (6, Command::Primary)] {
         world.order(order, B, what);
         world.run(ms(500));
     }
@@ -760,7 +760,7 @@ fn the_data_of_the_first_primary_are_not_cut_to_a_smaller_disk_of_its_peer() {
         };
         world.report_facts(B, facts);
         world.run(ms(500));
-        world.order(1, B, Order::Primary);
+        world.order(1, B, Command::Primary);
         world.run(ms(2_000));
         let expected = used_replica(if protected { B } else { A }).size_blocks;
         assert_eq!(world.view(B).size_blocks, expected, "{}", world.story());

@@ -21,7 +21,7 @@ fn a_moved_primary_is_followed_at_once_and_stays_a_normal_node() {
     let mut world = World::pair(80);
     for (order, from, to) in [(8, A, B), (9, B, A), (10, A, B)] {
         let began = world.mark();
-        world.order(order, from, Order::Move);
+        world.order(order, from, Command::Move);
         world.run_until(ms(1_000), |world| world.serves(to));
         // The order itself may be answered slightly later.
         world.run_until(ms(500), |world| world.orders.contains_key(&order));
@@ -46,7 +46,7 @@ fn a_moved_primary_is_followed_at_once_and_stays_a_normal_node() {
 fn the_volume_is_down_for_less_than_any_lease() {
     for seed in 0..20 {
         let mut world = World::pair(8_000 + seed);
-        world.order(8, A, Order::Move);
+        world.order(8, A, Command::Move);
         world.run_until(ms(500), |world| !world.serves(A));
         let took = world.run_until(ms(500), |world| world.serves(B));
         assert!(took < 100, "seed {seed}: {took} ms");
@@ -58,7 +58,7 @@ fn a_move_needs_no_arbitrator() {
     let mut world = World::new(81, Timing::FAST, false);
     world.found(A);
     both_in_sync(&mut world, A);
-    world.order(8, A, Order::Move);
+    world.order(8, A, Command::Move);
     both_in_sync(&mut world, B);
 }
 
@@ -70,7 +70,7 @@ fn a_restart_of_the_arbitrator_does_not_end_a_move() {
     world.run(ms(1_000));
     both_in_sync(&mut world, A);
     world.quiesce_takes = ms(4_000);
-    world.order(8, A, Order::Move);
+    world.order(8, A, Command::Move);
     world.run_until(ms(200), |world| !world.serves(A));
     world.start(T);
     world.run_until(ms(5_000), |world| world.orders.contains_key(&8));
@@ -89,7 +89,7 @@ fn a_move_does_what_manual_failover_leaves_to_people() {
         world.start(node);
     }
     world.found(A);
-    world.order(8, A, Order::Move);
+    world.order(8, A, Command::Move);
     both_in_sync(&mut world, B);
 }
 
@@ -100,7 +100,7 @@ fn a_peer_that_cannot_follow_refuses_the_move_at_once_and_guests_notice_nothing(
     world.run_until(ms(2_000), |world| {
         world.serves(A) && world.view(A).in_sync != InSync::BOTH
     });
-    world.order(8, A, Order::Move);
+    world.order(8, A, Command::Move);
     assert!(matches!(
         world.blockers(8)[0],
         Blocker::PeerNotInSync { .. }
@@ -108,9 +108,9 @@ fn a_peer_that_cannot_follow_refuses_the_move_at_once_and_guests_notice_nothing(
     assert!(world.serves(A));
     world.restart(B);
     both_in_sync(&mut world, A);
-    world.order(9, B, Order::Down);
+    world.order(9, B, Command::Down);
     world.run(ms(20));
-    world.order(10, A, Order::Move);
+    world.order(10, A, Command::Move);
     // The last beacon before the order may be outdated: the next one decides.
     world.run_until(ms(100), |world| world.orders.contains_key(&10));
     assert!(world.serves(A));
@@ -123,12 +123,12 @@ fn a_peer_that_cannot_follow_refuses_the_move_at_once_and_guests_notice_nothing(
 #[test]
 fn a_move_of_what_the_peer_serves_is_done_already_and_of_what_nobody_serves_refused() {
     let mut world = World::pair(84);
-    world.order(8, B, Order::Move);
+    world.order(8, B, Command::Move);
     assert!(world.orders[&8].as_ref().is_ok_and(|done| done.already));
-    world.order(9, A, Order::Secondary);
+    world.order(9, A, Command::Secondary);
     world.run(ms(200));
     for (order, node) in [(10, A), (11, B)] {
-        world.order(order, node, Order::Move);
+        world.order(order, node, Command::Move);
         assert_eq!(world.blockers(order), [Blocker::NobodyServes]);
     }
 }
@@ -137,7 +137,7 @@ fn a_move_of_what_the_peer_serves_is_done_already_and_of_what_nobody_serves_refu
 fn guests_are_not_held_for_long_by_a_peer_that_cannot_make_things_durable() {
     let mut world = World::pair(85);
     world.quiesce_takes = ms(60_000);
-    world.order(8, A, Order::Move);
+    world.order(8, A, Command::Move);
     world.run(ms(4_900));
     assert!(!world.serves(A), "held");
     world.run(ms(200));
@@ -154,7 +154,7 @@ fn a_primary_without_a_disk_moves_to_the_only_replica() {
     let view = world.view(A).number.next();
     world.report(A, EngineReport::LeavePrepared { view });
     world.run(ms(500));
-    world.order(8, A, Order::Move);
+    world.order(8, A, Command::Move);
     world.run_until(ms(500), |world| world.serves(B));
     world.run(ms(200));
     assert!(world.orders[&8].is_ok(), "{}", world.story());
@@ -165,7 +165,7 @@ fn a_primary_without_a_disk_moves_to_the_only_replica() {
 fn a_successor_that_dies_before_the_primary_left_ends_the_move() {
     let mut world = World::pair(86);
     world.quiesce_takes = ms(2_000);
-    world.order(8, A, Order::Move);
+    world.order(8, A, Command::Move);
     world.run(ms(50));
     world.kill(B);
     world.run_until(ms(1_500), |world| world.orders.contains_key(&8));
@@ -181,7 +181,7 @@ fn a_successor_that_fails_in_the_middle_leaves_nobody_without_a_primary() {
     let (mut returned, mut followed) = (0, 0);
     for seed in 0..120 {
         let mut world = World::pair(8_100 + seed);
-        world.order_within(8, A, Order::Move, ms(2_000));
+        world.order_within(8, A, Command::Move, ms(2_000));
         world.run_until(ms(500), |world| !world.active(A));
         let moment = world.mark();
         world.run(ms(seed / 3));
@@ -227,7 +227,7 @@ fn a_late_successor_and_a_returning_primary_do_not_both_serve() {
     for seed in 0..30 {
         let mut world = World::pair(8_400 + seed);
         world.weather.store = ms(100 + 30 * seed);
-        world.order(8, A, Order::Move);
+        world.order(8, A, Command::Move);
         world.run(ms(6_000));
         assert!(world.orders.contains_key(&8), "{}", world.story());
         world.weather.store = ms(5);
@@ -242,7 +242,7 @@ fn a_late_successor_and_a_returning_primary_do_not_both_serve() {
 #[test]
 fn a_move_that_is_under_way_is_not_given_up_for_an_impatient_client() {
     let mut world = World::pair(87);
-    world.order_within(8, A, Order::Move, ms(1));
+    world.order_within(8, A, Command::Move, ms(1));
     world.run(ms(3_000));
     // Refused before it began, or carried out to the end.
     match &world.orders[&8] {
@@ -250,6 +250,6 @@ fn a_move_that_is_under_way_is_not_given_up_for_an_impatient_client() {
         Err(_) => assert!(world.serves(A), "{}", world.story()),
     }
     let again = world.who_serves().unwrap();
-    world.order(9, again, Order::Move);
+    world.order(9, again, Command::Move);
     both_in_sync(&mut world, 1 - again);
 }

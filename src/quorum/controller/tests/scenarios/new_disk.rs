@@ -40,7 +40,7 @@ fn copied(seed: u64) -> World {
 /// Scenario: B burns before everything is copied. What A has then is served only if an operator insists.
 #[test]
 fn a_primary_with_half_a_copy_gets_away_from_a_peer_that_is_gone() {
-    for order in [Order::Force, Order::Secondary, Order::Down] {
+    for order in [Command::Force, Command::Secondary, Command::Down] {
         let mut world = copying(402);
         // The engine cannot make anything durable without B.
         world.quiesce_takes = ms(100_000);
@@ -50,8 +50,8 @@ fn a_primary_with_half_a_copy_gets_away_from_a_peer_that_is_gone() {
         world.order(8, A, order);
         world.run_until(ms(3_000), |world| world.orders.contains_key(&8));
         assert!(world.orders[&8].is_ok(), "{:?}", world.orders[&8]);
-        assert_eq!(world.active(A), order == Order::Force);
-        assert_eq!(world.view(A).forced, order == Order::Force);
+        assert_eq!(world.active(A), order == Command::Force);
+        assert_eq!(world.view(A).forced, order == Command::Force);
     }
 }
 

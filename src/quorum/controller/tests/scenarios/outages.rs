@@ -101,7 +101,7 @@ fn a_flapping_link_does_not_renew_the_head_start_of_a_dead_primary() {
 
 #[test]
 fn an_operator_ends_the_head_start() {
-    for order in [Order::Primary, Order::Fenced] {
+    for order in [Command::Primary, Command::Fenced] {
         let mut world = pair(3);
         world.kill(A);
         run_without(&mut world, &[B], 5_000);

@@ -126,7 +126,7 @@ fn a_preferred_primary_that_returns_without_its_disk_is_not_waited_for() {
 
 #[test]
 fn an_order_and_the_word_that_it_is_dead_wait_for_no_preferred_node() {
-    for (order, fenced) in [(Order::Primary, false), (Order::Fenced, true)] {
+    for (order, fenced) in [(Command::Primary, false), (Command::Fenced, true)] {
         let mut world = pair_preferring(203, NodeId::A);
         for node in [A, B] {
             world.kill(node);

@@ -36,7 +36,7 @@ fn under_manual_failover_the_survivor_waits_for_an_order() {
         world.kill(A);
         world.run(ms(20_000));
         assert!(!world.active(B), "{protocol:?}");
-        world.order(2, B, Order::Primary);
+        world.order(2, B, Command::Primary);
         world.run_until(ms(3_000), |world| world.serves(B));
         assert_eq!(world.view(B).lossy, lossy, "{protocol:?}");
     }
@@ -48,12 +48,12 @@ fn under_manual_failover_the_survivor_waits_for_an_order() {
 fn a_held_resource_is_not_claimed_by_a_replica_that_lacks_what_it_acknowledged() {
     let mut world = configured(ReplicationProtocol::B, Failover::Manual);
     world.break_drain(B);
-    world.order(2, A, Order::Secondary);
+    world.order(2, A, Command::Secondary);
     world.run_until(ms(3_000), |world| world.view(B).held);
-    world.order(3, B, Order::Primary);
+    world.order(3, B, Command::Primary);
     world.run_until(ms(3_000), |world| world.orders.contains_key(&3));
     assert!(world.orders[&3].is_err() && !world.active(B));
-    world.order(4, A, Order::Primary);
+    world.order(4, A, Command::Primary);
     world.run_until(ms(3_000), |world| world.serves(A));
 }
 
@@ -198,7 +198,7 @@ fn a_primary_of_record_without_its_cache_leaves_the_choice_to_a_person() {
     world.report_facts(A, lost);
     world.run(ms(20_000));
     assert!(!world.active(A) && !world.active(B));
-    world.order(2, B, Order::Primary);
+    world.order(2, B, Command::Primary);
     world.run_until(ms(3_000), |world| world.serves(B));
     assert!(!world.view(B).lossy);
 }
@@ -225,12 +225,12 @@ fn where_both_replicas_lost_something_a_person_chooses() {
             keeper: Keeper::There,
         };
         assert_eq!(blocker, Some(kept));
-        world.order_within(2, chosen, Order::Primary, ms(1_000));
+        world.order_within(2, chosen, Command::Primary, ms(1_000));
         if chosen == A {
             // This would overwrite acknowledged writes, so an order without force is refused.
             world.run(ms(1_500));
             assert!(world.orders[&2].is_err() && !world.active(A));
-            world.order(3, A, Order::Force);
+            world.order(3, A, Command::Force);
         }
         world.run_until(ms(3_000), |world| world.serves(chosen));
         let view = world.view(chosen);
@@ -241,10 +241,10 @@ fn where_both_replicas_lost_something_a_person_chooses() {
 #[test]
 fn a_demotion_in_order_under_a_loses_nothing() {
     let mut world = configured(ReplicationProtocol::A, Failover::Manual);
-    world.order(2, A, Order::Secondary);
+    world.order(2, A, Command::Secondary);
     world.run(ms(2_000));
     assert!(!world.active(A));
-    world.order(3, B, Order::Primary);
+    world.order(3, B, Command::Primary);
     world.run_until(ms(3_000), |world| world.serves(B));
     assert!(!world.view(B).lossy);
 }
@@ -260,7 +260,7 @@ fn a_peer_that_took_writes_under_a_waits_for_a_person_whatever_is_configured_now
     world.kill(A);
     world.run(ms(20_000));
     assert!(!world.active(B), "nobody said so");
-    world.order(2, B, Order::Primary);
+    world.order(2, B, Command::Primary);
     world.run_until(ms(3_000), |world| world.serves(B));
     assert!(world.view(B).lossy);
 }
@@ -285,10 +285,10 @@ fn a_hold_of_a_primary_that_did_not_end_in_order_is_claimed_as_a_loss() {
         world.run(ms(50));
         world.start(A);
         world.report(A, EngineReport::Detached);
-        world.order(2, A, Order::Secondary);
+        world.order(2, A, Command::Secondary);
         world.run(ms(3_000));
         assert!(world.view(A).held, "{protocol:?}");
-        world.order(3, B, Order::Primary);
+        world.order(3, B, Command::Primary);
         world.run_until(ms(3_000), |world| world.serves(B));
         assert_eq!(world.view(B).lossy, lossy, "{protocol:?}, {behind}");
     }
@@ -337,7 +337,7 @@ fn a_protocol_changed_live_decides_here_before_the_engine_hears_of_it() {
     world.kill(A);
     world.run(ms(20_000));
     assert!(!world.active(B));
-    world.order(2, B, Order::Primary);
+    world.order(2, B, Command::Primary);
     world.run_until(ms(3_000), |world| world.serves(B));
     assert!(world.view(B).lossy);
 }
@@ -359,10 +359,10 @@ fn a_primary_that_was_ahead_and_is_let_go_of_is_a_loss_whatever_is_configured_no
     world.start(A);
     world.report_facts(A, ahead);
     world.report(A, EngineReport::Detached);
-    world.order(2, A, Order::Secondary);
+    world.order(2, A, Command::Secondary);
     world.run(ms(3_000));
     assert!(world.view(A).held);
-    world.order(3, B, Order::Primary);
+    world.order(3, B, Command::Primary);
     world.run_until(ms(3_000), |world| world.serves(B));
     assert!(world.view(B).lossy);
 }

@@ -37,12 +37,12 @@ fn an_arbitrator_with_a_new_store_votes_again_by_one_order() {
     forget(&mut world, T);
     world.run(ms(2_000));
     assert_eq!(votes(&world, A).0[T], Some(VoterId(102)), "not by itself");
-    world.order(8, A, Order::ReadmitVoter(ARBITRATOR));
+    world.order(8, A, Command::ReadmitVoter(ARBITRATOR));
     world.run_until(ms(1_000), |world| world.orders.contains_key(&8));
     assert!(matches!(world.orders[&8], Ok(Done { already: false, .. })));
     assert_eq!(votes(&world, A).0[T], Some(VoterId(902)));
     // When repeated, the order has nothing to do. And the new vote counts:
-    world.order(9, A, Order::ReadmitVoter(ARBITRATOR));
+    world.order(9, A, Command::ReadmitVoter(ARBITRATOR));
     world.run(ms(10));
     assert!(matches!(world.orders[&9], Ok(Done { already: true, .. })));
     world.kill(A);
@@ -56,12 +56,12 @@ fn nobody_is_readmitted_by_one_voter() {
     forget(&mut world, T);
     world.kill(B);
     world.run(ms(2_000));
-    world.order_within(8, A, Order::ReadmitVoter(ARBITRATOR), ms(1_000));
+    world.order_within(8, A, Command::ReadmitVoter(ARBITRATOR), ms(1_000));
     world.run(ms(1_500));
     assert_eq!(world.blockers(8), [Blocker::OthersNeeded { gone: false }]);
     assert_eq!(votes(&world, A).0[T], Some(VoterId(102)));
     world.restart(B);
-    world.order(9, A, Order::ReadmitVoter(ARBITRATOR));
+    world.order(9, A, Command::ReadmitVoter(ARBITRATOR));
     world.run_until(ms(3_000), |world| {
         votes(world, A).0[T] == Some(VoterId(902))
     });
@@ -80,7 +80,7 @@ fn a_data_node_with_a_new_store_is_in_sync_again_once_it_votes() {
     world.run(ms(2_000));
     assert_eq!(world.view(A).in_sync, InSync::only(NodeId::A));
     assert_eq!(world.view(A).number, left_out, "{}", world.story());
-    world.order(8, A, Order::ReadmitVoter(NodeId::B));
+    world.order(8, A, Command::ReadmitVoter(NodeId::B));
     world.run_until(ms(3_000), |world| world.view(A).in_sync == InSync::BOTH);
     world.kill(A);
     world.run_until(ms(3_000), |world| world.serves(B));
@@ -99,7 +99,7 @@ fn a_primary_that_forgot_serves_what_is_its_own_and_votes_again() {
     world.heal();
     world.run_until(ms(5_000), |world| world.serves(A));
     assert_eq!(votes(&world, A).0[A], Some(VoterId(100)));
-    world.order(8, A, Order::ReadmitVoter(NodeId::A));
+    world.order(8, A, Command::ReadmitVoter(NodeId::A));
     world.run_until(ms(3_000), |world| {
         votes(world, A).0[A] == Some(VoterId(900)) && world.view(A).in_sync == InSync::BOTH
     });
@@ -109,18 +109,18 @@ fn a_primary_that_forgot_serves_what_is_its_own_and_votes_again() {
 #[test]
 fn whoever_comes_in_place_of_a_voter_that_was_replaced_gets_its_vote() {
     let mut world = World::pair(304);
-    world.order(7, A, Order::ReplaceVoter(ARBITRATOR));
+    world.order(7, A, Command::ReplaceVoter(ARBITRATOR));
     world.run(ms(10));
     assert_eq!(world.blockers(7), [Blocker::VoterAlive]);
     world.kill(T);
     world.run(ms(5_000));
-    world.order(8, A, Order::ReadmitVoter(ARBITRATOR));
-    world.order(9, A, Order::ReplaceVoter(ARBITRATOR));
+    world.order(8, A, Command::ReadmitVoter(ARBITRATOR));
+    world.order(9, A, Command::ReplaceVoter(ARBITRATOR));
     world.run(ms(500));
     assert_eq!(world.orders.get(&9), Some(&Err(OrderRefusal::Busy)));
     world.run_until(ms(31_000), |world| world.orders.contains_key(&8));
     assert_eq!(world.blockers(8), [Blocker::VoterSilent]);
-    world.order(10, A, Order::ReplaceVoter(ARBITRATOR));
+    world.order(10, A, Command::ReplaceVoter(ARBITRATOR));
     world.run_until(ms(1_000), |world| world.orders.contains_key(&10));
     assert_eq!(votes(&world, A).0[T], None);
     world.wipe_store(T);
@@ -140,7 +140,7 @@ fn a_living_voter_is_not_replaced_by_any_other_decision() {
     world.kill(A);
     world.restart(A);
     let before = world.view(A).number;
-    world.order(8, A, Order::ReplaceVoter(ARBITRATOR));
+    world.order(8, A, Command::ReplaceVoter(ARBITRATOR));
     world.run_until(ms(5_000), |world| world.orders.contains_key(&8));
     assert_eq!(world.blockers(8), [Blocker::VoterAlive]);
     assert!(world.view(A).number > before, "{}", world.story());
@@ -153,7 +153,7 @@ fn a_voter_that_was_only_silent_is_readmitted_when_it_is_heard() {
     let mut world = World::pair(328);
     world.kill(T);
     world.run(ms(5_000));
-    world.order(8, A, Order::ReadmitVoter(ARBITRATOR));
+    world.order(8, A, Command::ReadmitVoter(ARBITRATOR));
     world.run(ms(500));
     assert_eq!(world.orders.get(&8), None);
     world.restart(T);
@@ -165,21 +165,21 @@ fn a_voter_that_was_only_silent_is_readmitted_when_it_is_heard() {
 #[test]
 fn the_vote_of_a_held_resource_passes_on_once_somebody_serves() {
     let mut world = World::pair(305);
-    world.order(7, A, Order::Secondary);
+    world.order(7, A, Command::Secondary);
     world.run(ms(500));
     forget(&mut world, T);
     world.run(ms(2_000));
     let before = world.view(A);
     for (order, node) in [(8, A), (9, B)] {
-        world.order(order, node, Order::ReadmitVoter(ARBITRATOR));
+        world.order(order, node, Command::ReadmitVoter(ARBITRATOR));
         world.run(ms(10));
         assert_eq!(world.blockers(order)[0], Blocker::NobodyServes);
     }
     world.run(ms(1_000));
     assert_eq!(world.view(A), before);
-    world.order(10, A, Order::Primary);
+    world.order(10, A, Command::Primary);
     world.run_until(ms(2_000), |world| world.serves(A));
-    world.order(11, A, Order::ReadmitVoter(ARBITRATOR));
+    world.order(11, A, Command::ReadmitVoter(ARBITRATOR));
     world.run_until(ms(2_000), |world| world.orders.contains_key(&11));
     assert!(world.orders[&11].is_ok(), "{:?}", world.orders[&11]);
     assert_eq!(votes(&world, A).0[T], Some(VoterId(902)));
@@ -195,7 +195,7 @@ fn a_node_that_forgot_beside_a_dead_peer_is_promoted_by_force_alone() {
     world.run(ms(5_000));
     assert!(!world.active(B), "it has no vote");
     assert_eq!(world.why(B).first_blocker(), Some(Blocker::NoVote));
-    world.order(8, B, Order::Force);
+    world.order(8, B, Command::Force);
     world.run_until(ms(5_000), |world| world.serves(B));
     world.run_until(ms(3_000), |world| votes(world, B).needed() == 2);
 }
@@ -212,12 +212,12 @@ fn a_peer_that_kept_more_but_has_no_vote_serves_by_force_and_votes_again() {
     world.run(ms(3_000));
     assert!(!world.active(A) && !world.active(B));
     assert_eq!(world.why(A).first_blocker(), Some(KEPT));
-    world.order_within(8, A, Order::ReadmitVoter(NodeId::B), ms(1_000));
+    world.order_within(8, A, Command::ReadmitVoter(NodeId::B), ms(1_000));
     world.run(ms(1_500));
     assert_eq!(world.blockers(8), [Blocker::NobodyServes, KEPT]);
-    world.order(9, B, Order::Force);
+    world.order(9, B, Command::Force);
     world.run_until(ms(5_000), |world| world.serves(B));
-    world.order(10, B, Order::ReadmitVoter(NodeId::B));
+    world.order(10, B, Command::ReadmitVoter(NodeId::B));
     world.run_until(ms(5_000), |world| {
         votes(world, B).0[B] == Some(VoterId(901))
     });
@@ -236,13 +236,13 @@ fn a_peer_without_a_vote_serves_once_the_primary_with_another_disk_is_demoted() 
     assert!(!world.active(A) && !world.active(B));
     assert_eq!(world.why(A).first_blocker(), Some(Blocker::WrongReplica));
     assert_eq!(world.why(B).first_blocker(), Some(Blocker::NoVote));
-    world.order(8, A, Order::Secondary);
+    world.order(8, A, Command::Secondary);
     world.run_until(ms(2_000), |world| world.orders.contains_key(&8));
     assert!(world.orders[&8].is_ok(), "{:?}", world.orders[&8]);
     world.run(ms(100));
-    world.order(9, B, Order::Primary);
+    world.order(9, B, Command::Primary);
     world.run_until(ms(3_000), |world| world.serves(B));
-    world.order(10, B, Order::ReadmitVoter(NodeId::B));
+    world.order(10, B, Command::ReadmitVoter(NodeId::B));
     world.run_until(ms(5_000), |world| {
         votes(world, B).0[B] == Some(VoterId(901))
     });
@@ -260,7 +260,12 @@ fn voters_are_replaced_in_rough_weather() {
         world.run(ms(200 * (seed / 3)));
         let voter = NodeId::ALL[lost];
         for node in [A, B] {
-            world.order_within(8 + node as u64, node, Order::ReadmitVoter(voter), ms(2_000));
+            world.order_within(
+                8 + node as u64,
+                node,
+                Command::ReadmitVoter(voter),
+                ms(2_000),
+            );
         }
         world.run(ms(20 * seed));
         let victim = usize::try_from(seed / 3 % 3).unwrap();
@@ -278,7 +283,7 @@ fn voters_are_replaced_in_rough_weather() {
         for order in 20..32 {
             world.run_until(ms(20_000), |world| world.who_serves().is_some());
             let primary = world.who_serves().unwrap();
-            world.order_within(order, primary, Order::ReadmitVoter(voter), ms(2_000));
+            world.order_within(order, primary, Command::ReadmitVoter(voter), ms(2_000));
             world.run(ms(2_500));
             if whole(&world) {
                 break;
@@ -298,7 +303,7 @@ fn a_voter_that_returns_meanwhile_is_not_dismissed() {
         world.run(ms(5_000));
         world.restart(T);
         world.run(ms(seed % 10));
-        world.order_within(8, A, Order::ReplaceVoter(ARBITRATOR), ms(1_000));
+        world.order_within(8, A, Command::ReplaceVoter(ARBITRATOR), ms(1_000));
         world.run_until(ms(1_500), |world| {
             assert!(
                 votes(world, A).0[T].is_some(),
@@ -319,7 +324,7 @@ fn a_force_without_a_vote_does_not_overrule_what_the_arbitrator_tells_of() {
     forget(&mut world, B);
     world.run(ms(2_000));
     world.cut(A, B);
-    world.order(7, A, Order::Secondary);
+    world.order(7, A, Command::Secondary);
     let accepted = |world: &World| world.record(T).newest().map(|view| view.number);
     let known = world.view(B).number;
     world.run_until(ms(2_000), |world| accepted(world) > Some(known));
@@ -330,13 +335,13 @@ fn a_force_without_a_vote_does_not_overrule_what_the_arbitrator_tells_of() {
         known,
         "nobody told that it is committed"
     );
-    world.order(8, B, Order::Force);
+    world.order(8, B, Command::Force);
     world.run_until(ms(3_000), |world| world.orders.contains_key(&8));
     let newest = accepted(&world).unwrap();
     assert_eq!(world.blockers(8), [Blocker::ViewMoved { view: newest }]);
     assert!(!world.active(B));
     // Now the operator was told.
-    world.order(9, B, Order::Force);
+    world.order(9, B, Command::Force);
     world.run_until(ms(3_000), |world| world.serves(B));
 }
 
@@ -352,10 +357,10 @@ fn without_an_arbitrator_a_lost_voter_is_overruled_by_force() {
     forget(&mut world, B);
     world.run(ms(3_000));
     assert!(!world.serves(A), "what B grants is no lease");
-    world.order(8, A, Order::ReadmitVoter(NodeId::B));
+    world.order(8, A, Command::ReadmitVoter(NodeId::B));
     world.run(ms(100));
     assert_eq!(world.blockers(8), [Blocker::OthersNeeded { gone: true }]);
-    world.order(9, A, Order::Force);
+    world.order(9, A, Command::Force);
     world.run_until(ms(5_000), |world| world.serves(A));
     world.run_until(ms(5_000), |world| {
         votes(world, A).0[B] == Some(VoterId(901))
@@ -369,7 +374,7 @@ fn a_primary_alone_among_new_voters_begins_again_by_force() {
     let mut world = World::pair(321);
     world.kill(B);
     world.run_until_only(ms(2_000), NodeId::A);
-    world.order(7, A, Order::Force);
+    world.order(7, A, Command::Force);
     world.run(ms(10));
     assert!(matches!(world.orders[&7], Ok(Done { already: true, .. })));
     world.wipe_store(B);
@@ -378,10 +383,10 @@ fn a_primary_alone_among_new_voters_begins_again_by_force() {
     forget(&mut world, T);
     world.run(ms(2_000));
     assert!(world.serves(A));
-    world.order_within(8, A, Order::ReadmitVoter(NodeId::B), ms(1_000));
+    world.order_within(8, A, Command::ReadmitVoter(NodeId::B), ms(1_000));
     world.run(ms(1_500));
     assert_eq!(world.blockers(8), [Blocker::OthersNeeded { gone: false }]);
-    world.order(9, A, Order::Force);
+    world.order(9, A, Command::Force);
     world.run_until(ms(5_000), |world| world.view(A).forced && world.serves(A));
     world.forget_lineage(B);
     world.run_until(ms(5_000), |world| {
@@ -405,11 +410,11 @@ fn who_is_left_with_a_stranger_is_no_majority_and_may_be_forced() {
     world.kill(A);
     world.run(ms(3_000));
     assert!(!world.active(B) && !world.snapshot(B).may_promote);
-    world.order_within(8, B, Order::Primary, ms(500));
+    world.order_within(8, B, Command::Primary, ms(500));
     world.run(ms(600));
     assert_eq!(world.blockers(8), [Blocker::NoQuorum { seen: 1 }]);
     let old = world.view(B).data_generation;
-    world.order(9, B, Order::Force);
+    world.order(9, B, Command::Force);
     let took = world.run_until(ms(3_000), |world| world.serves(B));
     assert!(took >= 590, "as long as a takeover waits: {took} ms");
     assert_ne!(world.view(B).data_generation, old);
@@ -433,7 +438,7 @@ fn primary_from_a_backup(seed: u64) -> World {
     world.kill(A);
     world.wipe_store(A);
     world.start(A);
-    world.order(7, A, Order::Up);
+    world.order(7, A, Command::Up);
     world.run(ms(30));
     let restored = ReplicaFacts {
         unvouched: Some(ViewNumber::NONE),
@@ -453,7 +458,7 @@ fn a_primary_from_a_backup_lets_its_peer_go_first() {
         keeper: Keeper::Newer,
     };
     assert_eq!(world.why(A).first_blocker(), Some(newer));
-    world.order(8, B, Order::Primary);
+    world.order(8, B, Command::Primary);
     world.run_until(ms(3_000), |world| world.serves(B));
 }
 
@@ -469,7 +474,7 @@ fn a_primary_from_a_backup_is_older_than_a_peer_that_lost_its_cache() {
     world.report_facts(B, lost_its_cache(B));
     world.run(ms(20_000));
     assert!(!world.active(A) && !world.active(B));
-    world.order(8, B, Order::Primary);
+    world.order(8, B, Command::Primary);
     world.run_until(ms(3_000), |world| world.serves(B));
 }
 

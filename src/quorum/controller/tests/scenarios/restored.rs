@@ -68,7 +68,7 @@ fn a_restored_arbitrator_hears_of_a_hold_from_a_secondary() {
     let copy = world.copy_store(T);
     world.kill(B);
     world.run(ms(1_500));
-    world.order(2, A, Order::Secondary);
+    world.order(2, A, Command::Secondary);
     world.run(ms(500));
     assert!(world.view(A).held);
     world.kill(T);
@@ -91,7 +91,7 @@ fn a_restored_arbitrator_that_promised_first_is_told_all_the_same() {
         let copy = world.copy_store(T);
         world.kill(B);
         world.run(ms(1_500));
-        world.order(2, A, Order::Secondary);
+        world.order(2, A, Command::Secondary);
         world.run(ms(500));
         world.kill(T);
         world.kill(A);

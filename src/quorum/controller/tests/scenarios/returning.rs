@@ -22,7 +22,7 @@ fn a_primary_is_moved_there_and_back_without_a_pause() {
         let mut world = World::pair(9_000 + seed);
         for order in 10..30 {
             let from = if order % 2 == 0 { A } else { B };
-            world.order(order, from, Order::Move);
+            world.order(order, from, Command::Move);
             let (result, took) = ended(&mut world, order);
             assert!(result.is_ok(), "{result:?}{}", world.story());
             assert!(took < 600, "{took} ms{}", world.story());
@@ -34,11 +34,11 @@ fn a_primary_is_moved_there_and_back_without_a_pause() {
 /// the hold must count on both: either node may die then.
 #[test]
 fn a_hold_right_after_a_change_of_the_primary_counts_on_both() {
-    for (seed, last) in [(1, Order::Secondary), (2, Order::Down)] {
+    for (seed, last) in [(1, Command::Secondary), (2, Command::Down)] {
         let mut world = World::pair(9_100 + seed);
         for (order, node, what) in [
-            (8, A, Order::Secondary),
-            (9, B, Order::Primary),
+            (8, A, Command::Secondary),
+            (9, B, Command::Primary),
             (10, B, last),
         ] {
             world.order(order, node, what);
@@ -48,7 +48,7 @@ fn a_hold_right_after_a_change_of_the_primary_counts_on_both() {
         let view = world.view(B);
         assert!(view.held && view.in_sync == InSync::BOTH, "{view:?}");
         world.kill(B);
-        world.order(11, A, Order::Primary);
+        world.order(11, A, Command::Primary);
         world.run_until(ms(2_000), |world| world.serves(A));
     }
 }
@@ -56,9 +56,9 @@ fn a_hold_right_after_a_change_of_the_primary_counts_on_both() {
 #[test]
 fn a_primary_that_stops_right_after_a_change_is_followed_all_the_same() {
     let mut world = World::pair(92);
-    world.order(8, A, Order::Move);
+    world.order(8, A, Command::Move);
     assert!(ended(&mut world, 8).0.is_ok());
-    world.order_within(9, B, Order::HandOver, ms(2_000));
+    world.order_within(9, B, Command::HandOver, ms(2_000));
     assert!(ended(&mut world, 9).0.is_ok_and(|done| !done.already));
     world.run_until(ms(500), |world| world.serves(A));
 }
@@ -72,11 +72,11 @@ fn a_peer_that_does_not_become_equal_is_not_waited_for_long() {
     world.run_until(ms(3_000), |world| {
         world.serves(A) && world.view(A).in_sync != InSync::BOTH
     });
-    world.order(8, A, Order::Move);
+    world.order(8, A, Command::Move);
     let (result, _) = ended(&mut world, 8);
     assert!(result.is_err());
     world.run(ms(5_000));
-    world.order(9, A, Order::Move);
+    world.order(9, A, Command::Move);
     let Err(OrderRefusal::Blocked { blockers, waited }) = ended(&mut world, 9).0 else {
         panic!("{}", world.story());
     };
@@ -84,7 +84,7 @@ fn a_peer_that_does_not_become_equal_is_not_waited_for_long() {
         |blocker: &Blocker| matches!(blocker, Blocker::PeerNotInSync { returns: false, .. });
     assert!(blockers.iter().any(left_out), "{blockers:?}");
     assert!(waited < ms(100), "{waited:?}");
-    world.order(10, A, Order::Secondary);
+    world.order(10, A, Command::Secondary);
     let (result, took) = ended(&mut world, 10);
     assert!(result.is_ok() && took < 200, "{result:?} {took} ms");
 }
@@ -100,7 +100,7 @@ fn a_returning_arbitrator_is_no_reason_to_wait_for_the_peer() {
     world.run(ms(6_000));
     world.start(T);
     world.run(ms(1_500));
-    world.order(8, A, Order::Move);
+    world.order(8, A, Command::Move);
     let (_, took) = ended(&mut world, 8);
     let blockers = world.blockers(8);
     assert!(

@@ -64,7 +64,7 @@ fn what_is_foretold_in_any_state_comes_true() {
             world.data_cut = true;
         }
         if case(3) {
-            world.order(8, A, Order::Secondary);
+            world.order(8, A, Command::Secondary);
         }
         if case(4) {
             let gone = EngineReport::Detached;

@@ -59,13 +59,13 @@ fn a_secondary_has_its_peer_in_the_way_until_the_grant_is_over() {
 #[test]
 fn what_an_order_would_mend_is_told_from_what_it_would_not() {
     let mut world = World::pair(92);
-    world.order(8, A, Order::Secondary);
+    world.order(8, A, Command::Secondary);
     world.run(ms(300));
     for node in [A, B] {
         assert_eq!(in_the_way(&world, node), [Precondition::NotHeld]);
         assert!(world.why(node).awaits_order());
     }
-    world.order(9, A, Order::Primary);
+    world.order(9, A, Command::Primary);
     world.run_until(ms(1_000), |world| world.serves(A));
     world.kill(B);
     world.run_until(ms(2_000), |world| world.view(A).in_sync != InSync::BOTH);

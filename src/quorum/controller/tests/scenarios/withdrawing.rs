@@ -45,14 +45,14 @@ fn taking_over(seed: u64) -> World {
 /// An operator has demoted A.
 fn held(seed: u64) -> World {
     let mut world = World::pair(seed);
-    world.order(2, A, Order::Secondary);
+    world.order(2, A, Command::Secondary);
     world.run(ms(500));
     assert!(world.view(A).held);
     world
 }
 
 /// A gets an order, and its Accepts are lost until that has timed out.
-fn time_out(world: &mut World, id: u64, order: Order) {
+fn time_out(world: &mut World, id: u64, order: Command) {
     world.accepts_lost.insert(A);
     world.order_within(id, A, order, ms(300));
     world.run(ms(600));
@@ -145,7 +145,7 @@ fn demoting_a_primary_with_a_failed_disk_does_not_complete_its_remove() {
     let (mut world, before) = removing(713);
     world.report(A, EngineReport::DiskFailed);
     world.accepts_lost.clear();
-    world.order_within(8, A, Order::Secondary, ms(3_000));
+    world.order_within(8, A, Command::Secondary, ms(3_000));
     world.run(ms(4_000));
     assert!(world.orders[&8].is_err());
     assert_eq!(world.view(A), before, "{}", world.story());
@@ -211,7 +211,7 @@ fn a_node_that_cannot_serve_any_more_does_not_complete_its_takeover() {
     let mishaps: [fn(&mut World); 5] = [
         |world| world.report(B, EngineReport::DiskFailed),
         |world| world.report(B, EngineReport::Detached),
-        |world| world.order(8, B, Order::Down),
+        |world| world.order(8, B, Command::Down),
         |world| world.begin_stop(B),
         |world| world.park(B, true),
     ];
@@ -252,13 +252,13 @@ fn a_takeover_that_is_chosen_does_not_activate_a_parked_node() {
 fn a_command_whose_view_was_sent_is_undecided_and_its_view_is_withdrawn() {
     for seed in SEEDS {
         let before = held(seed).view(A);
-        let shorten = Order::Shorten {
+        let shorten = Command::Shorten {
             blocks: before.size_blocks / 2,
             about: before.number,
         };
         for (order, proposal) in [
-            (Order::Primary, ProposalKind::Recover),
-            (Order::End, ProposalKind::End),
+            (Command::Primary, ProposalKind::Recover),
+            (Command::End, ProposalKind::End),
             (shorten, ProposalKind::Resize),
         ] {
             let mut world = held(seed);
@@ -281,7 +281,7 @@ fn a_command_whose_view_was_sent_is_undecided_and_its_view_is_withdrawn() {
 fn an_undecided_command_may_take_effect() {
     let mut world = held(730);
     world.kill(T);
-    time_out(&mut world, 8, Order::Primary);
+    time_out(&mut world, 8, Command::Primary);
     assert!(!world.undecided(8).is_empty());
     world.accepts_lost.clear();
     world.run_until(ms(3_000), |world| world.serves(A));
@@ -289,7 +289,7 @@ fn an_undecided_command_may_take_effect() {
 
 #[test]
 fn a_command_that_has_sent_no_view_is_refused_and_has_no_effect() {
-    for order in [Order::Primary, Order::End] {
+    for order in [Command::Primary, Command::End] {
         let mut world = held(731);
         let before = world.view(A);
         world.cut(A, B);
@@ -310,11 +310,11 @@ fn repeating_an_undecided_demotion_does_not_report_it_as_done() {
     world.kill(T);
     world.accepts_lost.insert(B);
     for id in [8, 9] {
-        time_out(&mut world, id, Order::Secondary);
+        time_out(&mut world, id, Command::Secondary);
         assert!(!world.undecided(id).is_empty());
     }
     world.accepts_lost.clear();
-    world.order(10, A, Order::Secondary);
+    world.order(10, A, Command::Secondary);
     world.run(ms(3_000));
     assert!(world.orders[&10].is_ok() && world.view(A).held);
     assert_eq!(world.who_serves(), None);
@@ -327,7 +327,7 @@ fn a_voter_that_is_back_before_its_dismissal_is_decided_keeps_its_vote() {
     world.kill(T);
     world.run(ms(5_000));
     world.accepts_lost.insert(A);
-    world.order(8, A, Order::ReplaceVoter(NodeId::ARBITRATOR));
+    world.order(8, A, Command::ReplaceVoter(NodeId::ARBITRATOR));
     run_until_voted(&mut world, A, ViewCause::VoterDismissed);
     world.restart(T);
     world.run(ms(4_000));

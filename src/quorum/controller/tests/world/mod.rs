@@ -295,7 +295,7 @@ impl World {
     pub(crate) fn found(&mut self, node: usize) {
         self.up(A);
         self.up(B);
-        self.order(1, node, Order::Primary);
+        self.order(1, node, Command::Primary);
         self.run(ms(3_000));
         assert!(
             matches!(self.orders.get(&1), Some(Ok(_))),
@@ -311,7 +311,7 @@ impl World {
     }
 
     pub(crate) fn up(&mut self, node: usize) {
-        self.order(90 + node as u64, node, Order::Up);
+        self.order(90 + node as u64, node, Command::Up);
         self.run(ms(30));
         self.attach(node);
     }
@@ -417,11 +417,11 @@ impl World {
         }
     }
 
-    pub(crate) fn order(&mut self, id: u64, node: usize, what: Order) {
+    pub(crate) fn order(&mut self, id: u64, node: usize, what: Command) {
         self.order_within(id, node, what, Duration::from_secs(30));
     }
 
-    pub(crate) fn order_within(&mut self, id: u64, node: usize, what: Order, limit: Duration) {
+    pub(crate) fn order_within(&mut self, id: u64, node: usize, what: Command, limit: Duration) {
         let deadline = self.local_now(node).plus(limit);
         let input = Input::Order {
             order: OrderId(id),

@@ -6,7 +6,7 @@
 
 use replicator::types::{InSync, NodeId, OpId, ReplicaId, ResourceId, View, ViewNumber};
 use twinblk_quorum::controller::{
-    Action, ControllerEvent, EngineCommand, EngineReport, Input, Order, ReplicaFacts, VoterRecord,
+    Action, Command, ControllerEvent, EngineCommand, EngineReport, Input, ReplicaFacts, VoterRecord,
 };
 
 use crate::checkers::Violation;
@@ -131,10 +131,10 @@ impl World {
             let is_down = |node: &NodeId| !it.records[node.index()].is_some_and(|it| it.up);
             let down: Vec<_> = DATA_NODES.into_iter().filter(is_down).collect();
             if down.is_empty() && it.writer.newest().is_none() {
-                self.give(self.stage.home(at + 1), at + 1, Order::Primary);
+                self.give(self.stage.home(at + 1), at + 1, Command::Primary);
             }
             for node in down {
-                self.give(node, at + 1, Order::Up);
+                self.give(node, at + 1, Command::Up);
             }
         }
     }

@@ -3,7 +3,7 @@
 
 use replicator::types::NodeId;
 use twinblk_policy::guests::{Arrival, DomainState, Ended, PauseReason, Stop};
-use twinblk_quorum::controller::{Input, Order};
+use twinblk_quorum::controller::{Command, Input};
 
 use crate::clock::{MILLIS, SECS, SimTime};
 use crate::draws::Whose;
@@ -16,7 +16,7 @@ use super::Given;
 /// How long the memory of a guest takes to be copied while it runs.
 const COPIED_IN: [u64; 2] = [300 * MILLIS, SECS];
 /// Longest time of a move.
-const PATIENCE: u64 = 20 * SECS;
+const TIMEOUT: u64 = 20 * SECS;
 
 /// A resource on its way to the other node.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub(super) struct Departure {
     from: NodeId,
     is_live: bool,
     /// What the controller is told when the guest has left.
-    order: Order,
+    order: Command,
     pub(super) phase: Phase,
     began: SimTime,
     copied_at: SimTime,
@@ -70,7 +70,7 @@ impl World {
             nr,
             from,
             is_live,
-            order: Order::Move,
+            order: Command::Move,
             phase: if is_live {
                 Phase::Awaited
             } else {
@@ -87,7 +87,7 @@ impl World {
     pub(super) fn hand_over(&mut self, from: NodeId) {
         self.depart(0, from, false);
         if let Some(it) = self.stage.departures.last_mut() {
-            it.order = Order::HandOver;
+            it.order = Command::HandOver;
         }
     }
 
@@ -116,7 +116,7 @@ impl World {
 
     fn can_go_on(&self, it: &Departure) -> bool {
         let is_same = it.lives == [self.nodes[0].life, self.nodes[1].life];
-        is_same && self.are_linked() && self.now < it.began.plus(PATIENCE)
+        is_same && self.are_linked() && self.now < it.began.plus(TIMEOUT)
     }
 
     /// `None`: the move fails.
@@ -148,7 +148,7 @@ impl World {
                 Phase::Left
             }
             Phase::Left => {
-                if it.order == Order::HandOver {
+                if it.order == Command::HandOver {
                     self.tell_controller(from, Input::Stopping);
                 }
                 it.given = self.give(from, nr, it.order);

@@ -25,7 +25,7 @@ const LOOKS_MAX: u64 = 20_000;
 /// By how much the worlds of several pairs may differ in time.
 const SLICE: u64 = MILLIS;
 /// Longest wait for a moment that has no deadline of its own.
-const PATIENCE: u64 = 60 * SECS;
+const TIMEOUT: u64 = 60 * SECS;
 /// A client gives a silent node up after 4 s at most.
 const ANSWERED_WITHIN: u64 = 5 * SECS;
 
@@ -96,7 +96,7 @@ impl Director {
     }
 
     fn begin(&mut self) -> Checked {
-        self.expect_in([0, PATIENCE], &[fact("ready", "yes")])?;
+        self.expect_in([0, TIMEOUT], &[fact("ready", "yes")])?;
         let pause = self.rng.between(300 * MILLIS, 1300 * MILLIS);
         self.advance(pause)?;
         for (world, since) in self.worlds.iter_mut().zip(&mut self.since) {
@@ -147,7 +147,7 @@ impl Director {
                 Ok(())
             }
             When::Once => {
-                let limit = self.now.plus(PATIENCE);
+                let limit = self.now.plus(TIMEOUT);
                 while let Some(wrong) = self.wrong(facts)? {
                     let next = self.worlds.iter().filter_map(|it| it.agenda.next_at());
                     let Some(at) = next.min().filter(|at| *at <= limit) else {

@@ -6,7 +6,7 @@
 use core::time::Duration;
 
 use replicator::types::{Instant, NodeId, View};
-use twinblk_policy::guests::freeze::{FreezeGuard, Verdict};
+use twinblk_policy::guests::freeze::{FreezeGuard, GuardianAction};
 use twinblk_policy::guests::{Bound, DomainState, GuestTiming, Stop};
 
 use crate::checkers::Violation;
@@ -59,11 +59,11 @@ impl World {
             return;
         };
         match guardian.guard.verdict(now, guardian.holds) {
-            Verdict::Freeze => {
+            GuardianAction::Freeze => {
                 guardian.holds |= can_freeze && guardian.frozen_since.is_some();
                 guardian.frozen_since.get_or_insert(guardian.guard.until());
             }
-            Verdict::Run => {
+            GuardianAction::Run => {
                 guardian.frozen_since = None;
                 if core::mem::take(&mut guardian.holds) && guardian.is_superseded {
                     let detail =
@@ -71,7 +71,7 @@ impl World {
                     self.fail(Violation::new("a superseded guest never continues", detail));
                 }
             }
-            Verdict::Kill(_) => self.fence_vm(nr, node),
+            GuardianAction::Kill(_) => self.fence_vm(nr, node),
         }
     }
 

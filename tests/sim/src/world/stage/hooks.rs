@@ -24,9 +24,9 @@ use super::Stage;
 /// How long a hook takes that does not hang. An agent is slower; this one is done before κ is over, which is harder.
 const ANSWERS_IN: [u64; 2] = [MILLIS, 30 * MILLIS];
 /// When the daemon gives up on `pre-promote`. That counts as yes.
-const PRE_PROMOTE_PATIENCE: u64 = 10 * SECS;
+const PRE_PROMOTE_TIMEOUT: u64 = 10 * SECS;
 /// When it gives up on `fence`. That counts as a failure.
-const FENCE_PATIENCE: u64 = 180 * SECS;
+const FENCE_TIMEOUT: u64 = 180 * SECS;
 /// How long a host is off after it was fenced.
 const FENCED_FOR: u64 = 5 * SECS;
 
@@ -103,7 +103,7 @@ impl World {
             return;
         };
         let (takes, agrees) = match self.stage.has_trouble(node, Trouble::HookHangs) {
-            true => (PRE_PROMOTE_PATIENCE, true),
+            true => (PRE_PROMOTE_TIMEOUT, true),
             false => (
                 self.draw(Whose::Node(node), Stream::Client, ANSWERS_IN),
                 !self.stage.has_trouble(node, Trouble::HookRefuses),
@@ -177,7 +177,7 @@ impl World {
         let [hangs, fails, lies] = [Trouble::AgentHangs, Trouble::AgentFails, Trouble::AgentLies]
             .map(|it| self.stage.has_trouble(node, it));
         let takes = match hangs {
-            true => FENCE_PATIENCE,
+            true => FENCE_TIMEOUT,
             false => self.draw(Whose::Node(node), Stream::Client, ANSWERS_IN),
         };
         // No power is cut after the heal, so the agent has nothing to report then.

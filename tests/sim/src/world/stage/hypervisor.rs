@@ -10,7 +10,7 @@ use core::time::Duration;
 
 use replicator::types::{Instant, NodeId};
 use twinblk_policy::guests::{
-    DomainState, Ended, Fault, Feeder, Order, OrderId, PauseReason, ProcessId, Seen, Step,
+    DomainState, Ended, Fault, Feeder, GuestAction, OrderId, PauseReason, ProcessId, Seen, Step,
     watchdog_timeout,
 };
 
@@ -54,7 +54,7 @@ pub(super) struct Domain {
     /// How the last process ended; `None`: there was none in this boot.
     ended: Option<Ended>,
     /// The order that the hypervisor has, and when it is done.
-    job: Option<(OrderId, Order, SimTime)>,
+    job: Option<(OrderId, GuestAction, SimTime)>,
     /// Why the last keeper of a service has ended before that ran.
     pub(super) start_failure: Option<Fault>,
 }
@@ -217,16 +217,16 @@ impl World {
     }
 
     /// Sends a signal, or gives an order to the hypervisor.
-    pub(super) fn perform(&mut self, nr: usize, node: NodeId, id: OrderId, order: Order) {
+    pub(super) fn perform(&mut self, nr: usize, node: NodeId, id: OrderId, order: GuestAction) {
         let obeys = !self.stage.has_trouble(node, Trouble::Unkillable);
         let vm = self.domain(nr, node).vm.as_mut();
         match order {
-            Order::Freeze(process) | Order::Thaw(process) => {
+            GuestAction::Freeze(process) | GuestAction::Thaw(process) => {
                 if let Some(vm) = vm.filter(|vm| vm.id == process && obeys) {
-                    vm.is_frozen = order == Order::Freeze(process);
+                    vm.is_frozen = order == GuestAction::Freeze(process);
                 }
             }
-            Order::Kill(process) => {
+            GuestAction::Kill(process) => {
                 if vm.is_some_and(|vm| vm.id == process) {
                     self.fence_vm(nr, node);
                 }
@@ -273,8 +273,11 @@ impl World {
         })
     }
 
-    fn carry_job(&mut self, nr: usize, node: NodeId, order: Order) -> Result<(), Fault> {
-        if let Some(fault) = self.wrong_disk(nr, node).filter(|_| order == Order::Create) {
+    fn carry_job(&mut self, nr: usize, node: NodeId, order: GuestAction) -> Result<(), Fault> {
+        if let Some(fault) = self
+            .wrong_disk(nr, node)
+            .filter(|_| order == GuestAction::Create)
+        {
             return Err(fault);
         }
         let is_service = self.stage.setup.service;
@@ -288,15 +291,17 @@ impl World {
         let takes = self.draw(Whose::Node(node), Stream::Client, SHUTS_DOWN_IN);
         let off_at = self.now.plus(takes);
         match (order, &mut self.domain(nr, node).vm) {
-            (Order::Create, None) if starts => self.create_vm(nr, node, PauseReason::Starting),
-            (Order::Guard(id), Some(vm)) if vm.id == id && until.is_some() => {
+            (GuestAction::Create, None) if starts => {
+                self.create_vm(nr, node, PauseReason::Starting)
+            }
+            (GuestAction::Guard(id), Some(vm)) if vm.id == id && until.is_some() => {
                 vm.guardian = vm.guardian.take().or(guardian);
             }
-            (Order::Resume, Some(vm)) if is_service => vm.up_at = vm.up_at.or(up_at),
-            (Order::Resume, Some(vm)) => vm.state = DomainState::Running,
-            (Order::Shutdown, Some(vm)) => vm.off_at = vm.off_at.or(Some(off_at)),
-            (Order::Destroy, Some(_)) => self.kill_vm(nr, node),
-            (Order::Look | Order::Glance | Order::Inspect, _) => {}
+            (GuestAction::Resume, Some(vm)) if is_service => vm.up_at = vm.up_at.or(up_at),
+            (GuestAction::Resume, Some(vm)) => vm.state = DomainState::Running,
+            (GuestAction::Shutdown, Some(vm)) => vm.off_at = vm.off_at.or(Some(off_at)),
+            (GuestAction::Destroy, Some(_)) => self.kill_vm(nr, node),
+            (GuestAction::Look | GuestAction::Glance | GuestAction::Inspect, _) => {}
             _ => return Err(Fault::Said("the hypervisor refuses".into())),
         }
         Ok(())

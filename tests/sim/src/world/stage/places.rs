@@ -11,7 +11,7 @@ use replicator::types::{Failback, Instant, NodeId};
 use twinblk_policy::guests::{Attempt, PeerSays, State, WayBack};
 use twinblk_quorum::controller::placement::reach::Target;
 use twinblk_quorum::controller::placement::{
-    Clocks, Ended, Facts, Placement, PlacementState, Wish, reach,
+    Clocks, Ended, Facts, Placement, PlacementPolicy, PlacementState, reach,
 };
 
 use crate::clock::SECS;
@@ -107,7 +107,7 @@ impl World {
             return false;
         };
         let failback = self.stage.setup.failback;
-        let wish = Wish {
+        let wish = PlacementPolicy {
             prefer: failback.map(|_| self.stage.home(nr)),
             failback: Failback::WhenSynced,
             hold_down: Duration::from_nanos(failback.unwrap_or_default()),

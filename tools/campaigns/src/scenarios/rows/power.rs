@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use twinblk_quorum::controller::BOOT_PATIENCE;
+use twinblk_quorum::controller::BOOT_TIMEOUT;
 
 use super::super::story::Step::*;
 use super::super::story::{Fact, ROW, Row};
@@ -24,7 +24,7 @@ pub(super) const ROWS: &[Row] = &[
         ],
         volatile: true,
         prefers_a: true,
-        patience: BOOT_PATIENCE.saturating_add(ROW.patience),
+        patience: BOOT_TIMEOUT.saturating_add(ROW.patience),
         ..ROW
     },
     Row {

@@ -11,7 +11,7 @@ pub(super) enum Fate {
     Refused(&'static str),
 }
 
-use super::wishes::Effect;
+use super::options::Effect;
 use Fate::{Dropped, Mapped, Refused};
 
 /// Options by section. A name that ends with `*` stands for all options with that beginning.

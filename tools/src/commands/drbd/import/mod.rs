@@ -9,11 +9,11 @@ mod devices;
 mod fates;
 mod files;
 mod notes;
+mod options;
 mod pair;
 mod patterns;
 mod resource;
 mod translate;
-mod wishes;
 
 use std::collections::BTreeMap;
 use std::io;

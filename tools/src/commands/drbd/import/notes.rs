@@ -9,7 +9,7 @@ use crate::drbd::statement::Spot;
 /// What became of a part of DRBD's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Verdict {
+pub(super) enum ImportOutcome {
     Mapped,
     Dropped,
     Refused,
@@ -18,7 +18,7 @@ pub(super) enum Verdict {
 /// One line of the report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Note {
-    pub(super) verdict: Verdict,
+    pub(super) verdict: ImportOutcome,
     /// The resource, or `common` for what applies to all of them.
     pub(super) subject: String,
     /// The part of DRBD's configuration.
@@ -42,7 +42,7 @@ impl Notes {
     /// Adds a note. What has the same fate for the same reason shares a line.
     pub(super) fn add(
         &mut self,
-        verdict: Verdict,
+        verdict: ImportOutcome,
         subject: &str,
         what: &str,
         why: &str,
@@ -74,11 +74,11 @@ impl Notes {
             for note in notes {
                 let Note { what, why, at, .. } = note;
                 text += &match (note.verdict, *at) {
-                    (Verdict::Mapped, _) => format!("  mapped   {what} → {why}\n"),
-                    (Verdict::Dropped, _) => format!("  dropped  {what}: {why}\n"),
-                    (Verdict::Refused, None) => format!("  refused  {what}: {why}\n"),
+                    (ImportOutcome::Mapped, _) => format!("  mapped   {what} → {why}\n"),
+                    (ImportOutcome::Dropped, _) => format!("  dropped  {what}: {why}\n"),
+                    (ImportOutcome::Refused, None) => format!("  refused  {what}: {why}\n"),
                     // The place is only needed for what has to be changed by hand.
-                    (Verdict::Refused, Some(at)) => {
+                    (ImportOutcome::Refused, Some(at)) => {
                         format!("  refused  {what} ({}): {why}\n", place(at))
                     }
                 };

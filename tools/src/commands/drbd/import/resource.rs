@@ -7,12 +7,12 @@ use twinblk_host::config::canonical::{Value, key_text, toml_text};
 use twinblk_host::config::{duration_text, name_fault, size_text};
 use twinblk_host::lvm;
 
-use super::notes::Verdict;
+use super::notes::ImportOutcome;
+use super::options::{Options, ResourceOptions};
 use super::pair::{Pair, data_hosts, is_on};
-use super::translate::{Facts, Obstacle, Size, Sizes};
-use super::wishes::{Options, Wishes};
+use super::translate::{Facts, ImportBlocker, Size, Sizes};
 use crate::drbd::model::{Host, MetaDisk, Resource};
-use crate::operations::replica::beside::{MetadataPlace, place};
+use crate::tasks::replica::beside::{MetadataPlace, place};
 
 /// What LINSTOR writes for the disk of every host but the one that has the file.
 const PLACEHOLDER: &str = "/dev/drbd/this/is/not/used";
@@ -23,7 +23,7 @@ const DRIVERS: [&str; 6] = ["bcache", "cciss", "etherd", "ida", "mpath", "rbd"];
 /// A resource that can be imported, unless it conflicts with others.
 pub(super) struct Draft<'d> {
     pub(super) resource: &'d Resource,
-    pub(super) wishes: Wishes<'d>,
+    pub(super) options: ResourceOptions<'d>,
     /// The text of its file.
     pub(super) text: String,
     /// Its disks, each with the index of its node.
@@ -31,7 +31,7 @@ pub(super) struct Draft<'d> {
     /// Names of nodes, each with a command that creates the place for the metadata there.
     pub(super) commands: Vec<(String, String)>,
     /// Lines of the report that are not about options: verdict, what, why.
-    pub(super) notes: Vec<(Verdict, String, String)>,
+    pub(super) notes: Vec<(ImportOutcome, String, String)>,
     hosts: [&'d Host; 2],
 }
 
@@ -50,7 +50,7 @@ impl<'d> Draft<'d> {
         options: &Options<'d>,
         pair: Option<&Pair>,
         facts: &Facts,
-    ) -> Result<Self, Obstacle> {
+    ) -> Result<Self, ImportBlocker> {
         let (name, at) = (&resource.name.text, resource.name.at);
         let own = pair.filter(|pair| is_on(resource, &pair.nodes));
         let Some((pair, hosts)) = own.zip(data_hosts(resource)) else {
@@ -60,28 +60,28 @@ impl<'d> Draft<'d> {
             let why = format!(
                 "the data nodes of this cluster are {nodes}: import it into a cluster of its own"
             );
-            return Err(Obstacle::new("other hosts", why, at));
+            return Err(ImportBlocker::new("other hosts", why, at));
         };
         if !hosts[0].volumes.keys().eq(hosts[1].volumes.keys()) {
-            return Err(Obstacle::new(
+            return Err(ImportBlocker::new(
                 "its volumes",
                 "they are not the same on both hosts",
                 at,
             ));
         }
         if let Some(why) = name_fault(name) {
-            return Err(Obstacle::new("its name", why, at));
+            return Err(ImportBlocker::new("its name", why, at));
         }
         let mut draft = Self {
             resource,
-            wishes: Wishes::of(options),
+            options: ResourceOptions::of(options),
             text: format!("[resource.{}]\n", key_text(name)),
             disks: Vec::new(),
             commands: Vec::new(),
             notes: Vec::new(),
             hosts,
         };
-        let refused = |(what, why): (String, String)| Obstacle::new(what, why, at);
+        let refused = |(what, why): (String, String)| ImportBlocker::new(what, why, at);
         let volumes = draft.volumes(&facts.sizes).map_err(refused)?;
         draft.write_options();
         for volume in &volumes {
@@ -96,31 +96,31 @@ impl<'d> Draft<'d> {
         Ok(draft)
     }
 
-    fn note(&mut self, verdict: Verdict, what: impl Into<String>, why: impl Into<String>) {
+    fn note(&mut self, verdict: ImportOutcome, what: impl Into<String>, why: impl Into<String>) {
         self.notes.push((verdict, what.into(), why.into()));
     }
 
     /// Writes the settings that do not belong to a volume.
     fn write_options(&mut self) {
-        if let Some(node) = self.wishes.prefer {
+        if let Some(node) = self.options.prefer {
             self.text += &line("prefer", &Value::Text(node.to_owned()));
         }
-        if self.wishes.protocol != ReplicationProtocol::C {
-            self.text += &line("protocol", &Value::Text(self.wishes.protocol.to_string()));
+        if self.options.protocol != ReplicationProtocol::C {
+            self.text += &line("protocol", &Value::Text(self.options.protocol.to_string()));
         }
-        if self.wishes.protocol == ReplicationProtocol::A {
+        if self.options.protocol == ReplicationProtocol::A {
             self.text += "failover = \"manual\"  # With A the other node may lack writes that were already \
                           acknowledged.\n";
             let to = "failover = \"manual\": an automatic takeover could lose acknowledged writes";
-            self.note(Verdict::Mapped, "protocol A", to);
+            self.note(ImportOutcome::Mapped, "protocol A", to);
             self.text += "# flush-sync = false  # As in DRBD: flushes do not wait for the other node, which may then lack \
                           flushed writes.\n";
             let to = "unlike in DRBD, each flush waits for a peer that is in sync; `flush-sync = false` in the resource's \
                       file keeps flushes local, and a takeover can then lose flushed writes";
-            self.note(Verdict::Mapped, "flushes under protocol A", to);
+            self.note(ImportOutcome::Mapped, "flushes under protocol A", to);
         }
         // A table must come after all other settings.
-        if let Some(policy) = self.wishes.congestion {
+        if let Some(policy) = self.options.congestion {
             let name = key_text(&self.resource.name.text);
             self.text += &format!("[resource.{name}.congestion]\npolicy = \"{policy}\"\n");
         }
@@ -142,7 +142,7 @@ impl<'d> Draft<'d> {
         let host = &unknown.name.text;
         let what = format!("LINSTOR's placeholder for the disk of {host}");
         let to = format!("{disk}, as on the other host: check that {host} has the same path");
-        self.note(Verdict::Mapped, what, to);
+        self.note(ImportOutcome::Mapped, what, to);
         Ok([disk; 2])
     }
 
@@ -238,14 +238,18 @@ impl<'d> Draft<'d> {
         let places = disks.map(|disk| self.metadata_place(disk, total, facts));
         let paths = places.each_ref().map(|place| place.path.clone());
         self.text += &line("meta", &self.per_node(paths));
-        if let Some(slots) = self.wishes.al_slots {
+        if let Some(slots) = self.options.al_slots {
             self.text += &line("al-extents", &Value::Number(slots.into()));
-            if let Some(set) = self.wishes.clamped {
+            if let Some(set) = self.options.clamped {
                 let to = format!("{slots}, the nearest value that twinblk allows");
-                self.note(Verdict::Mapped, format!("al-extents {}", set.value), to);
+                self.note(
+                    ImportOutcome::Mapped,
+                    format!("al-extents {}", set.value),
+                    to,
+                );
             }
         }
-        if let Some(time) = self.wishes.disk_timeout {
+        if let Some(time) = self.options.disk_timeout {
             self.text += &line("disk-timeout", &Value::Text(duration_text(time)));
         }
         for (host, place) in self.hosts.iter().zip(places) {
@@ -269,7 +273,7 @@ impl<'d> Draft<'d> {
             "the file {path}, since DRBD keeps its metadata in {}",
             place.path
         );
-        self.note(Verdict::Mapped, "meta-disk", to);
+        self.note(ImportOutcome::Mapped, "meta-disk", to);
         MetadataPlace {
             path,
             command: None,
@@ -292,14 +296,14 @@ impl<'d> Draft<'d> {
             is_mapped || !is_plain || DRIVERS.contains(&group.as_str())
         });
         if !is_doubtful {
-            let slots = self.wishes.al_slots.unwrap_or(SLOTS_ELASTIC);
+            let slots = self.options.al_slots.unwrap_or(SLOTS_ELASTIC);
             return place(name, disk, size, MetaOptions::with_slots(slots));
         }
         let path = format!("/var/lib/twinblk/{name}.md");
         let to = format!(
             "the file {path}, since {disk} is not known to be a logical volume; `meta` may name any other device"
         );
-        self.note(Verdict::Mapped, "meta-disk", to);
+        self.note(ImportOutcome::Mapped, "meta-disk", to);
         MetadataPlace {
             path,
             command: None,
@@ -317,7 +321,7 @@ impl<'d> Draft<'d> {
                 let why =
                     "the cluster has one arbitrator; other hosts can use a volume by NBD over TCP";
                 self.note(
-                    Verdict::Dropped,
+                    ImportOutcome::Dropped,
                     format!("diskless host {}", host.name.text),
                     why,
                 );
@@ -344,7 +348,7 @@ impl<'d> Draft<'d> {
                 true => how,
                 false => format!("volume {}: {how}", volume.id),
             };
-            self.note(Verdict::Mapped, what, to);
+            self.note(ImportOutcome::Mapped, what, to);
         }
         let alike = |volume: &Volume| {
             let known = sizes.get(&(name.clone(), volume.number));
@@ -352,7 +356,7 @@ impl<'d> Draft<'d> {
         };
         if volumes.iter().all(alike) {
             let to = "nothing has to be copied: create-md --assume-clean, on both nodes, once DRBD is down";
-            self.note(Verdict::Mapped, "equal copies", to);
+            self.note(ImportOutcome::Mapped, "equal copies", to);
         }
     }
 

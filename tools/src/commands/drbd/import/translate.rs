@@ -7,10 +7,10 @@ use twinblk_host::config::canonical::{Value, toml_text};
 use twinblk_host::config::{Diagnostic, FileKind, SourceFile, parse, size_text};
 
 use super::fates::{Fate, fate, reason};
-use super::notes::{Notes, Verdict};
+use super::notes::{ImportOutcome, Notes};
+use super::options::{ClusterOptions, Effect, Effects, Options};
 use super::pair::{self, Pair};
 use super::resource::Draft;
-use super::wishes::{ClusterWishes, Effect, Effects, Options};
 use crate::drbd::model::{Beyond, Drbd, Resource, Setting};
 use crate::drbd::statement::{Spot, Word, short};
 
@@ -59,13 +59,13 @@ pub(super) struct Import {
 
 /// Why a resource cannot be imported, and where that stands.
 #[derive(Clone, Debug)]
-pub(super) struct Obstacle {
+pub(super) struct ImportBlocker {
     pub(super) what: String,
     pub(super) why: String,
     pub(super) at: Spot,
 }
 
-impl Obstacle {
+impl ImportBlocker {
     pub(super) fn new(what: impl Into<String>, why: impl Into<String>, at: Spot) -> Self {
         let (what, why) = (what.into(), why.into());
         Self { what, why, at }
@@ -87,7 +87,7 @@ pub(super) fn translate(drbd: &Drbd, facts: &Facts, cluster: &str) -> Import {
         .collect();
     let pair = pair::find(&whole);
     let drafts = all().map(|(resource, options)| {
-        let options = options.as_ref().map_err(Obstacle::clone)?;
+        let options = options.as_ref().map_err(ImportBlocker::clone)?;
         Draft::new(resource, options, pair.as_ref(), facts)
     });
     let mut drafts: Vec<_> = drafts.collect();
@@ -101,22 +101,22 @@ pub(super) fn translate(drbd: &Drbd, facts: &Facts, cluster: &str) -> Import {
         import.lacks_arbitrator = pair.arbitrator.is_none();
         refuse_invalid(&import.cluster, &mut drafts);
     }
-    let mut wishes: Vec<_> = drafts
+    let mut options: Vec<_> = drafts
         .iter_mut()
         .flatten()
-        .map(|it| &mut it.wishes)
+        .map(|it| &mut it.options)
         .collect();
-    import.cluster += &shared_tables(&ClusterWishes::settle(&mut wishes));
+    import.cluster += &shared_tables(&ClusterOptions::settle(&mut options));
     import.note_shared(drbd, &drafts, pair.as_ref());
     for (resource, draft) in drbd.resources.iter().zip(drafts) {
         match draft {
             Ok(draft) => import.accept(drbd, draft),
-            Err(Obstacle { what, why, at }) => {
+            Err(ImportBlocker { what, why, at }) => {
                 import.refused += 1;
                 let name = &resource.name.text;
                 import
                     .notes
-                    .add(Verdict::Refused, name, &what, &why, Some(at));
+                    .add(ImportOutcome::Refused, name, &what, &why, Some(at));
             }
         }
     }
@@ -134,11 +134,11 @@ impl Import {
     fn note_shared(
         &mut self,
         drbd: &Drbd,
-        drafts: &[Result<Draft<'_>, Obstacle>],
+        drafts: &[Result<Draft<'_>, ImportBlocker>],
         pair: Option<&Pair>,
     ) {
         let mut effects = Effects::default();
-        for (set, effect) in drafts.iter().flatten().flat_map(|it| &it.wishes.effects) {
+        for (set, effect) in drafts.iter().flatten().flat_map(|it| &it.options.effects) {
             effects.record(set, *effect);
         }
         self.note_settings("global", &drbd.global, &effects);
@@ -152,7 +152,7 @@ impl Import {
         }
         let mut note = |what: &str, to| {
             self.notes
-                .add(Verdict::Mapped, "every resource", what, to, None)
+                .add(ImportOutcome::Mapped, "every resource", what, to, None)
         };
         note("device", "an NBD socket: twinadm guest xml");
         note(
@@ -180,10 +180,10 @@ impl Import {
                 template.path.text
             );
             self.notes
-                .add(Verdict::Mapped, name, "template-file", &to, None);
+                .add(ImportOutcome::Mapped, name, "template-file", &to, None);
         }
         let mut effects = Effects::default();
-        for (set, effect) in &draft.wishes.effects {
+        for (set, effect) in &draft.options.effects {
             effects.record(set, *effect);
         }
         self.note_settings(name, &resource.settings, &effects);
@@ -208,14 +208,17 @@ impl Import {
             let is_one_copy = set.name() == "quorum-minimum-redundancy"
                 && matches!(set.value.as_str(), "off" | "1");
             let (verdict, why) = match fate(&set.section, set.name()) {
-                _ if is_one_copy => (Verdict::Dropped, "one up-to-date copy is always needed"),
+                _ if is_one_copy => (
+                    ImportOutcome::Dropped,
+                    "one up-to-date copy is always needed",
+                ),
                 Some(Fate::Mapped(to)) => match reason(effects.of(set)) {
-                    Some(why) => (Verdict::Dropped, why),
-                    None => (Verdict::Mapped, to),
+                    Some(why) => (ImportOutcome::Dropped, why),
+                    None => (ImportOutcome::Mapped, to),
                 },
-                Some(Fate::Dropped(why)) => (Verdict::Dropped, why),
-                Some(Fate::Refused(why)) => (Verdict::Refused, why),
-                None => (Verdict::Dropped, "twinblk does not know it"),
+                Some(Fate::Dropped(why)) => (ImportOutcome::Dropped, why),
+                Some(Fate::Refused(why)) => (ImportOutcome::Refused, why),
+                None => (ImportOutcome::Dropped, "twinblk does not know it"),
             };
             let Word { text, at } = &set.key;
             self.notes
@@ -225,7 +228,7 @@ impl Import {
 }
 
 /// The options of a resource, unless it is of a kind that twinblk cannot have.
-fn supported<'d>(drbd: &'d Drbd, resource: &'d Resource) -> Result<Options<'d>, Obstacle> {
+fn supported<'d>(drbd: &'d Drbd, resource: &'d Resource) -> Result<Options<'d>, ImportBlocker> {
     if let Some((beyond, at)) = resource.beyond.first() {
         let (what, why) = match beyond {
             Beyond::Floating => (
@@ -241,10 +244,10 @@ fn supported<'d>(drbd: &'d Drbd, resource: &'d Resource) -> Result<Options<'d>, 
                 "twinblk has no buffer for long links; protocol A may be enough without it",
             ),
         };
-        return Err(Obstacle::new(what, why, *at));
+        return Err(ImportBlocker::new(what, why, *at));
     }
     if let Some(template) = resource.template.as_ref().filter(|it| it.index.is_none()) {
-        return Err(Obstacle::new(
+        return Err(ImportBlocker::new(
             "template-file",
             "it was not read",
             template.path.at,
@@ -257,20 +260,20 @@ fn supported<'d>(drbd: &'d Drbd, resource: &'d Resource) -> Result<Options<'d>, 
             .filter(|host| !host.volumes.is_empty());
         let what = format!("{} hosts with a disk", hosts.count());
         let why = "a resource of twinblk has two replicas";
-        return Err(Obstacle::new(what, why, resource.name.at));
+        return Err(ImportBlocker::new(what, why, resource.name.at));
     };
     let two_primaries = options.each("net", "allow-two-primaries").into_iter();
     if let Some(set) = two_primaries.flatten().find(|set| set.value != "no") {
         let why = "only one node serves a volume at a time, so cluster filesystems do not work; if you need it only \
                    for live migration, remove it and import again: guests move by shutdown and start, or live with \
                    `migrate-to` (/usr/share/doc/twinblk/guests.md)";
-        return Err(Obstacle::new("allow-two-primaries", why, set.key.at));
+        return Err(ImportBlocker::new("allow-two-primaries", why, set.key.at));
     }
     Ok(options)
 }
 
 /// Refuses a resource that has a disk of an earlier one.
-fn refuse_shared_disks(drafts: &mut [Result<Draft<'_>, Obstacle>]) {
+fn refuse_shared_disks(drafts: &mut [Result<Draft<'_>, ImportBlocker>]) {
     let mut owners: BTreeMap<(usize, &str), &str> = BTreeMap::new();
     for entry in drafts {
         let Ok(draft) = entry else { continue };
@@ -282,7 +285,7 @@ fn refuse_shared_disks(drafts: &mut [Result<Draft<'_>, Obstacle>]) {
         {
             Some(((_, disk), owner)) => {
                 let why = format!("{owner} has it, too");
-                *entry = Err(Obstacle::new(format!("disk {disk}"), why, *at));
+                *entry = Err(ImportBlocker::new(format!("disk {disk}"), why, *at));
             }
             None => owners.extend(draft.disks.iter().map(|disk| (*disk, name.as_str()))),
         }
@@ -290,7 +293,7 @@ fn refuse_shared_disks(drafts: &mut [Result<Draft<'_>, Obstacle>]) {
 }
 
 /// Refuses the resources that the rules of twinblk's configuration do not allow, with the errors as the reason.
-fn refuse_invalid(cluster: &str, drafts: &mut [Result<Draft<'_>, Obstacle>]) {
+fn refuse_invalid(cluster: &str, drafts: &mut [Result<Draft<'_>, ImportBlocker>]) {
     let cluster_errors = errors(cluster, &[]);
     if !cluster_errors.is_empty() {
         for draft in drafts {
@@ -310,7 +313,7 @@ fn refuse_invalid(cluster: &str, drafts: &mut [Result<Draft<'_>, Obstacle>]) {
 fn refuse_among(
     cluster: &str,
     mut accepted: Option<&mut Vec<String>>,
-    drafts: &mut [Result<Draft<'_>, Obstacle>],
+    drafts: &mut [Result<Draft<'_>, ImportBlocker>],
 ) {
     let mut texts = accepted.as_deref().cloned().unwrap_or_default();
     texts.extend(drafts.iter().flatten().map(|it| it.text.clone()));
@@ -331,13 +334,13 @@ fn refuse_among(
     }
 }
 
-fn refuse(draft: &mut Result<Draft<'_>, Obstacle>, what: &str, errors: &[Diagnostic]) {
+fn refuse(draft: &mut Result<Draft<'_>, ImportBlocker>, what: &str, errors: &[Diagnostic]) {
     if let Ok(Draft { resource, .. }) = draft {
         let quoted = errors.iter().take(ERRORS_MAX);
         let why: Vec<_> = quoted
             .map(|it| format!("{} ({})", it.message, it.label))
             .collect();
-        *draft = Err(Obstacle::new(what, why.join("; "), resource.name.at));
+        *draft = Err(ImportBlocker::new(what, why.join("; "), resource.name.at));
     }
 }
 
@@ -352,22 +355,22 @@ fn errors(cluster: &str, resources: &[String]) -> Vec<Diagnostic> {
     found
 }
 
-fn shared_tables(wishes: &ClusterWishes<'_>) -> String {
+fn shared_tables(options: &ClusterOptions<'_>) -> String {
     let mut text = String::new();
-    if wishes.io_error {
+    if options.io_error {
         text += "\n[quorum]\non-no-quorum = \"io-error\"\n";
     }
-    if wishes.rate.is_some() || wishes.checksums {
+    if options.rate.is_some() || options.checksums {
         text += "\n[resync]\n";
     }
-    if let Some((rate, set)) = wishes.rate {
+    if let Some((rate, set)) = options.rate {
         let (key, value) = (&set.key.text, &set.value);
         text += &format!(
             "max-rate = \"{}/s\"  # DRBD: {key} {value}; \"auto\" measures the link\n",
             size_text(rate)
         );
     }
-    if wishes.checksums {
+    if options.checksums {
         text += "checksum-first = true\n";
     }
     text

@@ -2,7 +2,7 @@
 //! the same.
 
 use twinblk_api::text::size;
-use twinblk_api::{Code, ErrorReport, GuestReport};
+use twinblk_api::{Code, GuestReport};
 
 use super::judge::{Answer, Check, listed};
 

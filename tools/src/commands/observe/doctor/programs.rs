@@ -19,7 +19,7 @@ use twinblk_policy::guests::definition::security_label;
 use super::judge::{Check, Facts, note};
 use crate::client::local::{data_node, node_name};
 use crate::context::Context;
-use crate::operations::guest::vhost_user;
+use crate::tasks::guest::vhost_user;
 
 /// The checks of hooks, LVM and libvirt on all nodes, and of the security module on this host.
 pub(super) fn checks(context: &Context, facts: &Facts) -> Vec<Check> {

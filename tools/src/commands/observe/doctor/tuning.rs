@@ -11,9 +11,9 @@ use super::judge::Check;
 use super::programs::this_host;
 use crate::cli::QueueChoice;
 use crate::context::Context;
-use crate::operations::guest::defined::is_export_of;
-use crate::operations::guest::libvirt_table;
-use crate::operations::guest::queue::QueuePolicy;
+use crate::tasks::guest::defined::is_export_of;
+use crate::tasks::guest::libvirt_table;
+use crate::tasks::guest::queue::QueuePolicy;
 
 const SHMEM_ENABLED: &str = "/sys/kernel/mm/transparent_hugepage/shmem_enabled";
 

@@ -28,7 +28,7 @@ use twinblk_host::program::{NO_TIMEOUT, Program};
 use twinblk_host::rpc;
 
 use self::draw::Look;
-use self::model::{Model, Moment, Wish};
+use self::model::{KeyAction, Model, Moment};
 use self::screen::Screen;
 use crate::context::clock::{now, unix_millis};
 use crate::context::{Context, Failure};
@@ -85,9 +85,9 @@ pub(crate) fn top(context: &Context, arguments: &cli::Top) -> Result<u8, Failure
         match happened.recv().unwrap_or(Happened::Over(exit::FAILED)) {
             Happened::Redraw => {}
             Happened::Key(key) => match model.press(key) {
-                Wish::Nothing => {}
-                Wish::Quit => return Ok(exit::OK),
-                Wish::Run(arguments) => run_order(arguments, &sender)?,
+                KeyAction::Nothing => {}
+                KeyAction::Quit => return Ok(exit::OK),
+                KeyAction::Run(arguments) => run_order(arguments, &sender)?,
             },
             Happened::Status(status, peer) => {
                 let at = Moment {

@@ -23,7 +23,7 @@ const TOO_NARROW: &str = "the window is too narrow to show the command";
 
 /// What the caller has to do after a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Wish {
+pub(super) enum KeyAction {
     Nothing,
     Quit,
     /// Run `twinadm` with these arguments.
@@ -214,11 +214,11 @@ impl Model {
     }
 
     /// Handles a key.
-    pub(super) fn press(&mut self, key: KeyCode) -> Wish {
+    pub(super) fn press(&mut self, key: KeyCode) -> KeyAction {
         match core::mem::replace(&mut self.line, Line::Keys) {
             Line::Filter => {
                 self.type_filter(key);
-                Wish::Nothing
+                KeyAction::Nothing
             }
             Line::Question(order) => self.answer(order, key),
             Line::Keys | Line::Message(_) => self.command(key),
@@ -240,31 +240,31 @@ impl Model {
         self.keep_choice();
     }
 
-    fn answer(&mut self, order: Vec<String>, key: KeyCode) -> Wish {
+    fn answer(&mut self, order: Vec<String>, key: KeyCode) -> KeyAction {
         match key {
             KeyCode::Char('y' | 'Y') => {
                 if !self.is_readable(&order) {
                     self.line = Line::Message(TOO_NARROW.to_owned());
-                    return Wish::Nothing;
+                    return KeyAction::Nothing;
                 }
                 self.running = Some(order.join(" "));
-                Wish::Run([order, self.globals.clone()].concat())
+                KeyAction::Run([order, self.globals.clone()].concat())
             }
             KeyCode::Char('n' | 'N' | 'q') | KeyCode::Esc => {
                 self.line = Line::Message("nothing was done".to_owned());
-                Wish::Nothing
+                KeyAction::Nothing
             }
             // Any other key was not meant for this question.
             _ => {
                 self.line = Line::Question(order);
-                Wish::Nothing
+                KeyAction::Nothing
             }
         }
     }
 
-    fn command(&mut self, key: KeyCode) -> Wish {
+    fn command(&mut self, key: KeyCode) -> KeyAction {
         match key {
-            KeyCode::Char('q') if self.page == Page::List => return Wish::Quit,
+            KeyCode::Char('q') if self.page == Page::List => return KeyAction::Quit,
             KeyCode::Char('q') | KeyCode::Esc if self.page != Page::List => self.open(Page::List),
             KeyCode::Esc => {
                 self.filter.clear();
@@ -291,7 +291,7 @@ impl Model {
             _ => {}
         }
         self.keep_choice();
-        Wish::Nothing
+        KeyAction::Nothing
     }
 
     /// Shows the command line that the key stands for, and asks.
@@ -373,42 +373,42 @@ mod tests {
         }
     }
 
-    fn press(model: &mut Model, keys: &str) -> Wish {
-        let mut wish = Wish::Nothing;
+    fn press(model: &mut Model, keys: &str) -> KeyAction {
+        let mut action = KeyAction::Nothing;
         for letter in keys.chars() {
-            wish = model.press(match letter {
+            action = model.press(match letter {
                 '\n' => KeyCode::Enter,
                 '\x1b' => KeyCode::Esc,
                 letter => KeyCode::Char(letter),
             });
         }
-        wish
+        action
     }
 
-    fn run(line: &str) -> Wish {
-        Wish::Run(line.split(' ').map(str::to_owned).collect())
+    fn run(line: &str) -> KeyAction {
+        KeyAction::Run(line.split(' ').map(str::to_owned).collect())
     }
 
     #[test]
     fn an_order_is_shown_and_given_only_after_a_yes() {
         let mut model = model();
         assert_eq!(model.chosen.as_deref(), Some("vm-db"));
-        assert_eq!(press(&mut model, "jm"), Wish::Nothing);
+        assert_eq!(press(&mut model, "jm"), KeyAction::Nothing);
         let Line::Question(order) = &model.line else {
             panic!("{:?}", model.line);
         };
         assert_eq!(model.command_line(order), "twinadm move vm-web kvm-b");
         // Neither a stray key nor Enter out of habit is a yes.
-        assert_eq!(press(&mut model, "jx\n"), Wish::Nothing);
+        assert_eq!(press(&mut model, "jx\n"), KeyAction::Nothing);
         assert_eq!(press(&mut model, "y"), run("move vm-web kvm-b"));
-        assert_eq!(press(&mut model, "vy"), Wish::Nothing, "one at a time");
+        assert_eq!(press(&mut model, "vy"), KeyAction::Nothing, "one at a time");
         model.note_end("vm-web is Primary on kvm-b\n");
         assert_eq!(
             model.line,
             Line::Message("vm-web is Primary on kvm-b".to_owned())
         );
-        assert_eq!(press(&mut model, "vn"), Wish::Nothing);
-        assert_eq!(press(&mut model, "y"), Wish::Nothing);
+        assert_eq!(press(&mut model, "vn"), KeyAction::Nothing);
+        assert_eq!(press(&mut model, "y"), KeyAction::Nothing);
     }
 
     #[test]
@@ -418,7 +418,7 @@ mod tests {
         model.running = None;
         assert_eq!(press(&mut model, "my"), run("move vm-db kvm-a"));
         model.running = None;
-        assert_eq!(press(&mut model, "jpy"), Wish::Nothing);
+        assert_eq!(press(&mut model, "jpy"), KeyAction::Nothing);
         assert_eq!(press(&mut model, "zy"), run("pause-sync vm-web"));
         model.running = None;
         let mut status = healthy();
@@ -435,7 +435,7 @@ mod tests {
         let mut model = model();
         model.read_only = true;
         model.globals = vec!["--run-dir".to_owned(), "/tmp/my lab".to_owned()];
-        assert_eq!(press(&mut model, "vy"), Wish::Nothing);
+        assert_eq!(press(&mut model, "vy"), KeyAction::Nothing);
         press(&mut model, "v");
         let said = "read-only; the command would be: twinadm verify vm-db --run-dir '/tmp/my lab'";
         assert_eq!(model.line, Line::Message(said.to_owned()));
@@ -446,7 +446,7 @@ mod tests {
         let mut model = model();
         press(&mut model, "jm");
         model.size.0 = 30;
-        assert_eq!(press(&mut model, "y"), Wish::Nothing);
+        assert_eq!(press(&mut model, "y"), KeyAction::Nothing);
         press(&mut model, "m");
         assert_eq!(model.line, Line::Message(TOO_NARROW.to_owned()));
         model.size.0 = 80;
@@ -478,10 +478,10 @@ mod tests {
     #[test]
     fn q_leaves_the_page_and_then_the_program() {
         let mut model = model();
-        assert_eq!(press(&mut model, "?"), Wish::Nothing);
-        assert_eq!(press(&mut model, "q"), Wish::Nothing);
+        assert_eq!(press(&mut model, "?"), KeyAction::Nothing);
+        assert_eq!(press(&mut model, "q"), KeyAction::Nothing);
         assert_eq!(model.page, Page::List);
-        assert_eq!(press(&mut model, "q"), Wish::Quit);
+        assert_eq!(press(&mut model, "q"), KeyAction::Quit);
     }
 
     #[test]

@@ -1,0 +1,189 @@
+//! Finishes or undoes what an interrupted operation has left: a paused or frozen guest, or a locked resource. Closes
+//! one that has left neither once its goal holds.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use replicator::io::clock;
+use replicator::types::{Instant, ResourceId, Role, ViewNumber};
+use twinblk_api::{Job, TaskRecord, UndoAction};
+
+use crate::monitors::scheduler::{IDLE, Monitor, Node};
+use crate::state::board::BoardState;
+use crate::state::daemon::Daemon;
+use crate::state::guest_disks::halt_of;
+use crate::tasks::{store, undo, worker};
+use twinblk_host::program::NO_TIMEOUT;
+use twinblk_os::threads::{STACK_LEN, spawn_named};
+use twinblk_policy::tasks::exclusion::{is_half_done, lock_of, obstacle};
+use twinblk_policy::tasks::lifecycle::awaits_goal;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Pause after an attempt that did not succeed. It grows by [`Remedy::pause_after`].
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(crate) struct TaskRecovery {
+    /// The count of changes to the records at the last pass.
+    seen: Option<u64>,
+    has_work: bool,
+    has_goals: bool,
+    /// By resource and start time, which a worker's record shares with the one that it resumes.
+    attempts: BTreeMap<(String, u64, Remedy), Attempts>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Remedy {
+    /// The daemon thaws or resumes the guest.
+    Undo,
+    /// A worker looks after the guest.
+    RecoverGuest,
+    /// A worker completes the volumes, if it can. In a new view it is tried again at once.
+    RecoverVolumes(ViewNumber),
+    /// A worker checks whether the goal holds. A new view, or a new process of the guest, begins the attempts anew.
+    CheckGoal(Option<ViewNumber>, Option<i32>),
+}
+
+#[derive(Default)]
+struct Attempts {
+    running: Option<JoinHandle<()>>,
+    pause: Duration,
+    retry_at: Instant,
+}
+
+impl Remedy {
+    fn pause_after(self, last: Duration) -> Duration {
+        let max = match self {
+            Self::Undo => PAUSE_MIN,
+            Self::RecoverGuest => Duration::from_secs(15),
+            Self::RecoverVolumes(_) => Duration::from_secs(300),
+            // Slowly, since somebody may be at work on it.
+            Self::CheckGoal(..) => (last * 9 / 8).clamp(PAUSE_MIN, Duration::from_secs(60)),
+        };
+        (last * 2).clamp(PAUSE_MIN, max)
+    }
+
+    fn apply(self, daemon: &Daemon, record: TaskRecord) {
+        if self == Self::Undo {
+            return undo::settle(daemon, &record.id);
+        }
+        if let Self::CheckGoal(..) = self {
+            if worker::has_reached_goal(daemon, record.clone()) {
+                store::finish(daemon, &record.id);
+            }
+            return;
+        }
+        let resource = record.resource.clone();
+        let started = worker::start(daemon, &Job::Recover(Box::new(record)));
+        if let Err(error) = started.map(|it| it.finish(NO_TIMEOUT)) {
+            tracing::error!(%error, resource, "twinadm cannot be run to finish an interrupted operation");
+        }
+    }
+}
+
+impl TaskRecovery {
+    fn remedy(&self, node: &Node, record: &TaskRecord, all: &[TaskRecord]) -> Option<Remedy> {
+        if awaits_goal(record) {
+            let id = ResourceId::of_name(&record.resource);
+            return node.daemon.read(|board| {
+                let view = board.shard_state(id).map(|shard| shard.engine.view);
+                let pid = board
+                    .known(id)
+                    .guest
+                    .shown
+                    .as_ref()
+                    .and_then(|shown| shown.pid);
+                // Without a warning there is no hurry.
+                let (view, pid) = if is_half_done(record) {
+                    (view, pid)
+                } else {
+                    (None, None)
+                };
+                // A halted QEMU answers nothing.
+                halt_of(board, id)
+                    .is_none()
+                    .then_some(Remedy::CheckGoal(view, pid))
+            });
+        }
+        let owes = |action| {
+            record.node == node.daemon.name() && record.undo.iter().any(|it| it.action == action)
+        };
+        if owes(UndoAction::Thaw) || owes(UndoAction::Resume) {
+            return Some(Remedy::Undo);
+        }
+        if owes(UndoAction::Recover) {
+            return Some(Remedy::RecoverGuest);
+        }
+        lock_of(all, &record.resource).filter(|it| it.id == record.id)?;
+        node.daemon.read(|board| {
+            let engine = &board
+                .shard_state(ResourceId::of_name(&record.resource))?
+                .engine;
+            (engine.role == Role::Primary).then_some(Remedy::RecoverVolumes(engine.view))
+        })
+    }
+}
+
+impl Monitor for TaskRecovery {
+    fn interval(&self) -> Duration {
+        match self.has_work {
+            true => CHECK_INTERVAL,
+            false if self.has_goals => PAUSE_MIN,
+            false => IDLE,
+        }
+    }
+
+    fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
+        self.seen != Some(board.operations.changes)
+    }
+
+    fn run(&mut self, node: &Node) {
+        if self.seen.is_none() {
+            undo::import_released(&node.daemon);
+        }
+        store::reap(&node.daemon);
+        self.seen = Some(node.daemon.read(|board| board.operations.changes));
+        let all = store::records(&node.daemon.board);
+        self.has_work = all.iter().any(|it| it.is_running() || it.needs_recovery());
+        self.has_goals = all.iter().any(awaits_goal);
+        let mut earlier = std::mem::take(&mut self.attempts);
+        for record in all
+            .iter()
+            .filter(|it| it.needs_recovery() || awaits_goal(it))
+        {
+            let Some(remedy) = self.remedy(node, record, &all) else {
+                continue;
+            };
+            let key = (record.resource.clone(), record.started_unix_millis, remedy);
+            let attempts = earlier.remove(&key).unwrap_or_else(|| Attempts {
+                // A script that repeats its command at once goes first.
+                retry_at: clock::now().plus(PAUSE_MIN * u32::from(awaits_goal(record))),
+                ..Attempts::default()
+            });
+            let attempts = self.attempts.entry(key).or_insert(attempts);
+            let mut recovery = record.clone();
+            recovery.is_recovery = true;
+            let is_busy = record.is_running()
+                || remedy != Remedy::Undo && obstacle(&recovery, &all, &[]).is_some();
+            if attempts.is_due(remedy) && !is_busy {
+                let (daemon, record) = (Arc::clone(&node.daemon), record.clone());
+                let apply = move || remedy.apply(&daemon, record);
+                // Without a thread, the next pass tries again.
+                attempts.running = spawn_named("task-remedy", STACK_LEN, apply).ok();
+            }
+        }
+    }
+}
+
+impl Attempts {
+    fn is_due(&mut self, remedy: Remedy) -> bool {
+        if self.running.take_if(|it| it.is_finished()).is_some() {
+            self.pause = remedy.pause_after(self.pause);
+            self.retry_at = clock::now().plus(self.pause);
+        }
+        self.running.is_none() && clock::now() >= self.retry_at
+    }
+}

@@ -1,0 +1,89 @@
+//! The state of `daemon::operations`, which alone changes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use replicator::types::{Instant, ResourceId, VolumeId};
+use twinblk_api::{Problem, TaskRecord};
+
+use super::board::{Publisher, subject};
+use twinblk_os::guarded::Guarded;
+use twinblk_quorum::controller::EngineReport;
+
+/// What other threads may read without waiting for a disk.
+#[derive(Debug, Default)]
+pub(crate) struct TaskBoard {
+    pub(crate) records: Arc<Vec<TaskRecord>>,
+    /// Grows with each change of `records`.
+    pub(crate) changes: u64,
+    /// Grows whenever the peer has something to learn.
+    pub(crate) news: u64,
+    pub(crate) problems: Vec<Problem>,
+    /// The problems of background tasks that hang outside of an operation.
+    pub(crate) stalled_commands: Vec<Problem>,
+    /// The host shuts down, so it schedules no backup before this time.
+    pub(crate) backups_held_until: Option<Instant>,
+    /// Why `records` are not durable.
+    pub(crate) store_error: Option<String>,
+}
+
+/// Locks and claims, and the owner of the [`TaskBoard`].
+pub(crate) struct TaskClaims {
+    publisher: Publisher<subject::Operations>,
+    /// Held while the records are changed. It has the version of the peer's list that was merged last.
+    pub(crate) writer: Guarded<(u64, u64)>,
+    /// Ids of the records that a thread of this process works on.
+    pub(crate) held: Guarded<BTreeSet<String>>,
+    /// Operations that are being admitted, and moves.
+    pub(crate) starting: Guarded<Vec<TaskRecord>>,
+    /// The resources that are locked for their incomplete volumes.
+    pub(crate) locked: Guarded<BTreeSet<String>>,
+    /// The resources that a shard has locked for the marker in this volume, until they have a record.
+    pub(crate) half_written: Guarded<BTreeMap<ResourceId, VolumeId>>,
+    /// Reports that would let the peer into `in_sync`.
+    pub(crate) deferred_adds: Guarded<BTreeMap<ResourceId, EngineReport>>,
+}
+
+impl TaskClaims {
+    pub(crate) fn new(publisher: Publisher<subject::Operations>) -> Self {
+        Self {
+            publisher,
+            writer: Guarded::default(),
+            held: Guarded::default(),
+            starting: Guarded::default(),
+            locked: Guarded::default(),
+            half_written: Guarded::default(),
+            deferred_adds: Guarded::default(),
+        }
+    }
+
+    pub(crate) fn show_records(&self, records: Vec<TaskRecord>, problems: Vec<Problem>) {
+        self.publisher.publish(|step| {
+            let shown = step.operations();
+            shown.records = Arc::new(records);
+            shown.problems = problems;
+            shown.changes += 1;
+        });
+    }
+
+    pub(crate) fn show_stalled_commands(&self, problems: Vec<Problem>) {
+        self.publisher
+            .publish(|step| step.operations().stalled_commands = problems);
+    }
+
+    pub(crate) fn hold_backups(&self, until: Option<Instant>) {
+        self.publisher
+            .publish(|step| step.operations().backups_held_until = until);
+    }
+
+    /// `error`: why the records could not be saved.
+    pub(crate) fn note_saved(&self, error: Option<String>) {
+        self.publisher
+            .publish(|step| step.operations().store_error = error);
+    }
+
+    /// The peer has something to learn.
+    pub(crate) fn add_news(&self) {
+        self.publisher.publish(|step| step.operations().news += 1);
+    }
+}

@@ -1,0 +1,150 @@
+//! Lets an operation begin once no conflicting one runs on either host.
+
+use std::time::Duration;
+
+use replicator::io::clock;
+use replicator::types::NodeId;
+use twinblk_api::{ErrorReport, Reply, TaskKind, TaskRecord};
+use twinblk_host::wait::{Timeout, Wait};
+
+use super::reconcile::{self, PeerError};
+use super::{TaskContext, store, text};
+use crate::state::board::Board;
+use crate::state::daemon::Daemon;
+use twinblk_net::request::Answers;
+use twinblk_os::process_stat::ProcessStat;
+use twinblk_policy::tasks::exclusion::{TaskBlocker, obstacle};
+use twinblk_policy::tasks::lifecycle;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// When both nodes have backed off, the first one retries sooner, and wins.
+const RETRY_INTERVAL_FIRST: Duration = Duration::from_millis(10);
+
+/// What happens once nothing is in the way.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Record,
+    /// For a move, which leaves nothing to resume, and must not wait for a failing peer.
+    AnnounceOnly,
+    CheckOnly,
+}
+
+/// While this lives, conflicting operations wait even without a record.
+pub(super) struct Announcement<'a> {
+    daemon: &'a Daemon,
+    id: String,
+}
+
+impl Drop for Announcement<'_> {
+    fn drop(&mut self) {
+        self.daemon
+            .operations()
+            .starting
+            .lock()
+            .retain(|it| it.id != self.id);
+    }
+}
+
+pub(super) fn admit<'a>(
+    context: TaskContext<'a>,
+    new: &TaskRecord,
+    mode: Mode,
+    timeout: Option<Duration>,
+    answers: &mut dyn Answers,
+) -> Result<Announcement<'a>, ErrorReport> {
+    let began = clock::now();
+    loop {
+        let announcement = Announcement {
+            daemon: context.daemon,
+            id: new.id.clone(),
+        };
+        if mode != Mode::CheckOnly {
+            context
+                .daemon
+                .operations()
+                .starting
+                .lock()
+                .push(new.clone());
+        }
+        let Some((obstacle, other)) = attempt(context, new, mode) else {
+            return Ok(announcement);
+        };
+        drop(announcement);
+        let wait = timeout.unwrap_or_else(|| default_wait(new, &other));
+        let (wait, pause) = match (obstacle, context.daemon.node()) {
+            (TaskBlocker::Incomplete, _) => return Err(text::half_written(new, &other)),
+            (TaskBlocker::Running, _) => (wait, RETRY_INTERVAL),
+            (TaskBlocker::Starting, NodeId::A) if other.kind != TaskKind::Move => {
+                (wait.max(Timeout::Brief.get()), RETRY_INTERVAL_FIRST)
+            }
+            (TaskBlocker::Starting, _) => (wait.max(Timeout::Brief.get()), RETRY_INTERVAL),
+        };
+        let message = format!("waiting for {}", text::name(&other));
+        if clock::now().since(began) >= wait
+            || answers.send(&Reply::Progress { message }).is_err()
+            || context
+                .daemon
+                .wait(pause, |board| board.stopping.then_some(()))
+                .is_some()
+            || answers.is_gone()
+        {
+            return Err(text::excluded(new, &other));
+        }
+    }
+}
+
+/// Refuses while a running operation needs `resource` to stay as it is, on its Primary.
+pub(crate) fn check_unpinned(board: &Board, resource: &str) -> Result<(), ErrorReport> {
+    let new = TaskRecord::new(TaskKind::Move, resource);
+    let records = store::records(board);
+    obstacle(&new, &records, &[]).map_or(Ok(()), |(_, other)| Err(text::excluded(&new, other)))
+}
+
+fn default_wait(new: &TaskRecord, other: &TaskRecord) -> Duration {
+    let has_ended = |pid| !ProcessStat::of(pid).is_ok_and(|it| !it.is_ending);
+    match other.is_recovery || other.node == new.node && other.pid.is_some_and(has_ended) {
+        true => Timeout::Change.get(),
+        false => Timeout::Thread.get(),
+    }
+}
+
+fn attempt(
+    context: TaskContext<'_>,
+    new: &TaskRecord,
+    mode: Mode,
+) -> Option<(TaskBlocker, TaskRecord)> {
+    let mut starting = match mode {
+        Mode::AnnounceOnly
+            if !context
+                .daemon
+                .read(|board| reconcile::is_peer_seen(context.daemon, board)) =>
+        {
+            Vec::new()
+        }
+        Mode::AnnounceOnly => starting_on_peer(context, Duration::ZERO),
+        Mode::Record | Mode::CheckOnly => starting_on_peer(context, Timeout::Brief.get()),
+    };
+    store::reap(context.daemon);
+    store::note(context.daemon, |records| {
+        let own = context.daemon.operations().starting.lock().clone();
+        starting.extend(own.into_iter().filter(|it| it.kind == TaskKind::Move));
+        let found = obstacle(new, records, &starting).map(|(why, other)| (why, other.clone()));
+        if found.is_none() && mode == Mode::Record {
+            lifecycle::begin(records, new.clone());
+        }
+        found
+    })
+}
+
+/// Also merges the peer's records. Without an answer, those that this node has already decide.
+fn starting_on_peer(context: TaskContext<'_>, timeout: Duration) -> Vec<TaskRecord> {
+    let mut wait = Wait::new(timeout).slow();
+    loop {
+        match reconcile::pull(context) {
+            Ok(list) => return list.starting,
+            Err(PeerError::NoAnswer(_)) if wait.pause().is_ok() => {}
+            Err(_) => return Vec::new(),
+        }
+    }
+}

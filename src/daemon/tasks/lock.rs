@@ -1,0 +1,128 @@
+//! Keeps guests and clients away from a resource with incomplete volumes. Only a process with a reservation gets in.
+
+use std::collections::BTreeSet;
+
+use replicator::types::{ResourceId, Role};
+use twinblk_api::{ErrorReport, TaskKind, TaskRecord, TaskState};
+
+use super::store;
+use crate::state::board::Board;
+use crate::state::daemon::Daemon;
+use crate::state::shards::Shards;
+use crate::state::workload_handle::WorkloadRequest;
+use twinblk_datapath::api::ShardCommand;
+use twinblk_policy::guests::Stop;
+use twinblk_policy::tasks::exclusion::lock_of;
+use twinblk_policy::tasks::lifecycle;
+
+/// The record that locks the resource on this node.
+pub(crate) fn incomplete(board: &Board, resource: &str) -> Option<TaskRecord> {
+    lock_of(&store::records(board), resource).cloned()
+}
+
+/// Records an operation that an older version has begun, as interrupted. It replaces an earlier one for the same work.
+pub(crate) fn import(
+    daemon: &Daemon,
+    shards: &Shards,
+    operation: TaskRecord,
+) -> Result<(), ErrorReport> {
+    let mut new = store::own(daemon, operation);
+    new.state = TaskState::Interrupted;
+    store::commit(daemon, |all| lifecycle::import(all, new))?;
+    enforce_all(daemon, shards);
+    Ok(())
+}
+
+/// Unlocks a resource that an older version has finished writing.
+pub(crate) fn complete(
+    daemon: &Daemon,
+    shards: &Shards,
+    resource: &str,
+) -> Result<(), ErrorReport> {
+    store::commit(daemon, |all| lifecycle::finish_imported(all, resource))?;
+    enforce_all(daemon, shards);
+    Ok(())
+}
+
+/// Gives a record to each resource that a shard has locked for its marker, unless it has one. The record keeps the guest
+/// off, reaches the peer, and ends the lock once the volumes are complete.
+pub(crate) fn record_half_written(daemon: &Daemon, shards: &Shards) {
+    let found = std::mem::take(&mut *daemon.operations().half_written.lock());
+    for (id, marked) in found {
+        let Some(resource) = daemon.resources().with_id(id) else {
+            continue;
+        };
+        let mut record = store::own(daemon, TaskRecord::new(TaskKind::Restore, &resource.name));
+        record.state = TaskState::Interrupted;
+        // Of the volumes that are replaced together, the one with the lowest number has the marker.
+        let volumes = resource.volumes.iter().map(|it| it.id.0);
+        record.incomplete = volumes.filter(|it| *it >= marked.0).collect();
+        store::note(daemon, |all| {
+            if lock_of(all, &resource.name).is_none() {
+                all.push(record);
+            }
+        });
+        enforce_all(daemon, shards);
+    }
+}
+
+/// Unlocks the resources that are locked only because records were lost, and whose guest is here: no volume is
+/// overwritten under a guest, and recovery could not check for a marker beside it.
+pub(crate) fn unlock_in_use(daemon: &Daemon, shards: &Shards) {
+    let records = store::records(&daemon.board);
+    for lock in records
+        .iter()
+        .filter(|it| it.subject == store::LOST_RECORDS && !it.incomplete.is_empty())
+    {
+        let is_used = daemon.read(|board| {
+            let known = board.resources.get(&ResourceId::of_name(&lock.resource))?;
+            Some(
+                known.guest.shown.as_ref()?.here
+                    && known.shard.as_ref()?.engine.role == Role::Primary,
+            )
+        });
+        if is_used == Some(true) {
+            store::note(daemon, |all| {
+                if let Some(own) = all.iter_mut().find(|it| it.id == lock.id) {
+                    lifecycle::finish_imported(std::slice::from_mut(own), &lock.resource);
+                }
+            });
+            enforce_all(daemon, shards);
+        }
+    }
+}
+
+/// Closes the records of a resource that was removed.
+pub(crate) fn forget(daemon: &Daemon, resource: &str) {
+    store::note(daemon, |all| lifecycle::forget(all, resource));
+}
+
+/// Locks a resource that the shard has just been given, if it has incomplete volumes.
+pub(crate) fn enforce(daemon: &Daemon, shards: &Shards, name: &str) {
+    enforce_all(daemon, shards);
+    let all = daemon.operations().locked.lock();
+    if all.contains(name) {
+        let (resource, locked) = (ResourceId::of_name(name), true);
+        shards.send(ShardCommand::Lock { resource, locked });
+    }
+}
+
+/// Makes the locks follow the records.
+pub(super) fn enforce_all(daemon: &Daemon, shards: &Shards) {
+    let mut present = daemon.operations().locked.lock();
+    let records = store::records(&daemon.board);
+    let locks = records.iter().filter(|it| !it.incomplete.is_empty());
+    let wanted: BTreeSet<_> = locks.map(|it| it.resource.clone()).collect();
+    for name in present.symmetric_difference(&wanted) {
+        let (resource, locked) = (ResourceId::of_name(name), wanted.contains(name));
+        // A record has taken the shard's finding over. Recorded later, that could stop the guest of a complete volume.
+        daemon.operations().half_written.lock().remove(&resource);
+        shards.send(ShardCommand::Lock { resource, locked });
+        let request = match locked {
+            true => WorkloadRequest::BeginStop(Stop::KeptOff),
+            false => WorkloadRequest::EndStop,
+        };
+        daemon.workloads().send(resource, request);
+    }
+    *present = wanted;
+}

@@ -1,0 +1,224 @@
+//! Exchanges records with the peer. They travel only in answers, since a request is too short for them.
+//!
+//! Invariant: a node that may be promoted without force knows the incomplete volumes of its replica. The Primary waits
+//! for it before it writes to them, before the peer joins `in_sync`, and before a replaced peer gets its vote.
+
+use replicator::types::{ConnectionState, DiskState, ResourceId, Role};
+use twinblk_api::{Code, ErrorReport, TaskKind, TaskList, TaskRecord, TaskRequest};
+
+use super::{TaskContext, lock, store};
+use crate::state::board::BoardState;
+use crate::state::daemon::Daemon;
+use twinblk_host::rpc::{self, RpcError};
+use twinblk_host::wait::{Timeout, Wait};
+use twinblk_policy::tasks::lifecycle;
+use twinblk_policy::tasks::merge::{Authority, Standing, covers, merge};
+use twinblk_quorum::controller::EngineReport;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PeerError {
+    #[error("it is unreachable")]
+    Away,
+    /// It sends beacons, so its operations may still run.
+    #[error("{0}")]
+    NoAnswer(String),
+}
+
+pub(crate) fn is_peer_seen(daemon: &Daemon, board: &BoardState) -> bool {
+    (board.node.as_ref()).is_some_and(|node| node.voters[daemon.peer().index()].seen)
+}
+
+/// The records of this node.
+pub(super) fn list(daemon: &Daemon) -> TaskList {
+    store::reap(daemon);
+    let mut list = TaskList::default();
+    daemon.name().clone_into(&mut list.node);
+    list.deliveries = daemon.deliveries();
+    // Before the records: an operation enters those before it leaves this list.
+    list.starting
+        .clone_from(&daemon.operations().starting.lock());
+    let resources = daemon.resources().all();
+    daemon.read(|board| {
+        list.version = (daemon.started().to_bits(), board.generation);
+        list.operations = board.operations.records.to_vec();
+        list.store_error.clone_from(&board.operations.store_error);
+        let served = resources.iter().filter_map(|resource| {
+            let engine = &board.shard_state(resource.id())?.engine;
+            let is_in_sync = engine.peer_disk == DiskState::UpToDate
+                && counts_on_peer(daemon, board, resource.id());
+            (engine.role == Role::Primary).then(|| (resource.name.clone(), is_in_sync))
+        });
+        list.served = served.collect();
+        let leaving = resources.iter().filter(|resource| {
+            let known = board.resources.get(&resource.id());
+            known.is_some_and(|known| known.passage.is_leaving())
+        });
+        list.moving = leaving.map(|resource| resource.name.clone()).collect();
+    });
+    list.moving.extend(announced_moves(&list.starting));
+    list
+}
+
+/// The resources of the `move` commands among `starting`.
+fn announced_moves(starting: &[TaskRecord]) -> impl Iterator<Item = String> {
+    let moves = starting.iter().filter(|task| task.kind == TaskKind::Move);
+    moves.map(|task| task.resource.clone())
+}
+
+/// Merges the peer's records into this node's.
+pub(super) fn pull(context: TaskContext<'_>) -> Result<TaskList, PeerError> {
+    ask(context, TaskRequest::List)
+}
+
+/// Has both nodes merge each other's records.
+pub(crate) fn exchange(context: TaskContext<'_>) -> Result<TaskList, PeerError> {
+    let mut theirs = ask(context, TaskRequest::Refresh)?;
+    match theirs.peer_error.take().or(theirs.store_error.take()) {
+        Some(why) => Err(PeerError::NoAnswer(why)),
+        None => Ok(theirs),
+    }
+}
+
+fn ask(context: TaskContext<'_>, request: TaskRequest) -> Result<TaskList, PeerError> {
+    let TaskContext { daemon, .. } = context;
+    let theirs = match context.peers.ask(rpc::operations(request)) {
+        Ok(theirs) => theirs,
+        Err(RpcError::Refused(report) | RpcError::Unknown(_, report)) => {
+            if daemon.read(|board| is_peer_seen(daemon, board)) {
+                return Err(PeerError::NoAnswer(report.what));
+            }
+            note_peer_away(daemon);
+            return Err(PeerError::Away);
+        }
+    };
+    store::learn(daemon, theirs.version, |own| {
+        merge(daemon.name(), own, &theirs.operations, |name| {
+            authority(context, &theirs, name)
+        })
+    });
+    lock::enforce_all(daemon, context.shards);
+    Ok(theirs)
+}
+
+/// The peer's operations count as interrupted until it says otherwise.
+fn note_peer_away(daemon: &Daemon) {
+    store::note(daemon, |all| {
+        lifecycle::interrupt(all, |task| task.node != daemon.name())
+    });
+}
+
+fn authority(context: TaskContext<'_>, theirs: &TaskList, name: &str) -> Authority {
+    let Some(id) = context
+        .daemon
+        .resources()
+        .named(name)
+        .map(|resource| resource.id())
+    else {
+        return Authority::Own;
+    };
+    let peer = context.daemon.peer();
+    let standing = context.daemon.read(|board| {
+        let view = board
+            .controller_state(id)
+            .and_then(|controller| controller.view);
+        Standing {
+            is_primary: board
+                .shard_state(id)
+                .is_some_and(|shard| shard.engine.role == Role::Primary),
+            is_peer_outdated: view
+                .is_some_and(|view| view.primary != peer && !view.in_sync.contains(peer)),
+            follows_peer: theirs.served.get(name) == Some(&true),
+        }
+    });
+    standing.authority()
+}
+
+fn counts_on_peer(daemon: &Daemon, board: &BoardState, id: ResourceId) -> bool {
+    let view = board
+        .controller_state(id)
+        .and_then(|controller| controller.view);
+    view.is_some_and(|view| view.in_sync.contains(daemon.peer()))
+}
+
+/// Whether the peer is in `in_sync`, or may be once the view that is being decided is known.
+pub(crate) fn may_peer_take_over(daemon: &Daemon, board: &BoardState, id: ResourceId) -> bool {
+    let is_deciding =
+        (board.controller_state(id)).is_none_or(|controller| controller.proposal.is_some());
+    is_deciding || counts_on_peer(daemon, board, id)
+}
+
+/// Has the peer store the incomplete volumes of a resource.
+pub(crate) fn send_lock(context: TaskContext<'_>, name: &str) -> Result<(), PeerError> {
+    match exchange(context) {
+        Ok(theirs)
+            if !covers(
+                &theirs.operations,
+                &store::records(&context.daemon.board),
+                name,
+            ) =>
+        {
+            Err(PeerError::NoAnswer(
+                "it does not follow this node".to_owned(),
+            ))
+        }
+        Ok(_) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Waits until the peer knows the incomplete volumes of a resource, or can rejoin only past [`defer_add`].
+pub(super) fn share_lock(context: TaskContext<'_>, name: &str) -> Result<(), ErrorReport> {
+    let id = ResourceId::of_name(name);
+    let mut wait = Wait::new(Timeout::Peer + Timeout::Disk).slow();
+    let is_out = |board: &BoardState| {
+        let is_connected = board.shard_state(id)?.engine.connection == ConnectionState::Connected;
+        (!is_connected && !may_peer_take_over(context.daemon, board, id)).then_some(())
+    };
+    while let Err(error) = send_lock(context, name) {
+        if context.daemon.read(is_out).is_some() {
+            break;
+        }
+        if wait.pause().is_err() {
+            let peer = context.daemon.peer_name();
+            let what = format!("{peer} has not recorded that {name} is being overwritten");
+            return Err(Code::NodeUnreachable
+                .error(what, error.to_string())
+                .next(format!(
+                    "check {peer}, or go on without it: twinadm disconnect {name}"
+                )));
+        }
+    }
+    Ok(())
+}
+
+/// Holds back the report on which the controller adds the peer to `in_sync`, if volumes are incomplete or the peer
+/// may have missed the start of their workload. A monitor delivers it after telling the peer; the controller ignores it
+/// if that attempt is over by then.
+pub(crate) fn defer_add(
+    daemon: &Daemon,
+    id: ResourceId,
+    report: EngineReport,
+) -> Option<EngineReport> {
+    let has_news = |name: &str| {
+        lock::incomplete(&daemon.board, name).is_some()
+            || daemon.read(|board| board.power.has_unheard_start(name))
+    };
+    let is_add = matches!(report, EngineReport::AddPrepared { .. });
+    if !is_add || !has_news(&daemon.resource_name(id)) {
+        return Some(report);
+    }
+    daemon.operations().deferred_adds.lock().insert(id, report);
+    daemon.operations().add_news();
+    None
+}
+
+/// A host that has lost its state directory may still be in sync, and lacks only its vote to be promoted.
+pub(super) fn before_readmission(context: TaskContext<'_>) -> Result<(), ErrorReport> {
+    exchange(context).ok();
+    let records = store::records(&context.daemon.board);
+    let served = list(context.daemon).served;
+    let mut locks = records
+        .iter()
+        .filter(|task| !task.incomplete.is_empty() && served.contains_key(&task.resource));
+    locks.try_for_each(|lock| share_lock(context, &lock.resource))
+}

@@ -1,0 +1,204 @@
+//! Serves the requests about operations.
+
+use std::time::Duration;
+
+use replicator::types::{ResourceId, Role};
+use twinblk_api::{
+    Code, ErrorReport, Reply, TaskChange, TaskList, TaskRecord, TaskRequest, TaskState, UndoAction,
+};
+use twinblk_host::wait::{Timeout, Wait};
+
+use super::admission::{Mode, admit};
+use super::{TaskContext, background, lock, reconcile, store, text};
+use twinblk_net::request::{Answers, Asker};
+use twinblk_policy::tasks::exclusion::{is_freezing, is_midway, preemptor};
+use twinblk_policy::tasks::lifecycle::repeated;
+
+pub(crate) fn answer(
+    context: TaskContext<'_>,
+    request: TaskRequest,
+    timeout: Option<Duration>,
+    asker: Asker,
+    answers: &mut dyn Answers,
+) -> Result<Reply, ErrorReport> {
+    let list = || reconcile::list(context.daemon);
+    let list = match request {
+        TaskRequest::Background(request) => {
+            return background::answer(context, request, asker, answers);
+        }
+        TaskRequest::Probe { payload } => return background::probe(context.daemon, payload),
+        TaskRequest::List => list(),
+        TaskRequest::Refresh => {
+            let theirs = reconcile::pull(context);
+            let mut list = list();
+            let merge = |theirs: TaskList| {
+                list.moving.extend(theirs.moving);
+                list.deliveries.extend(theirs.deliveries);
+            };
+            let error = theirs.map(merge).err();
+            list.peer_error = error.map(|why| format!("{}: {why}", context.daemon.peer_name()));
+            list
+        }
+        TaskRequest::Begin { operation, dry_run } => {
+            let new = checked(context, *operation, asker)?;
+            let mode = if dry_run {
+                Mode::CheckOnly
+            } else {
+                Mode::Record
+            };
+            admit(context, &new, mode, timeout, answers)?;
+            let mut list = list();
+            let earlier = repeated(&list.operations, &new).cloned();
+            list.operations
+                .retain(|it| it.resource == new.resource && it.is_unfinished());
+            list.operations.extend(earlier);
+            list
+        }
+        TaskRequest::Update { id, changes } => {
+            update(context, &id, &changes)?;
+            TaskList::default()
+        }
+        TaskRequest::Abandon { id, dry_run } => {
+            abandon(context, &id, dry_run)?;
+            TaskList::default()
+        }
+    };
+    Ok(Reply::Operations(Box::new(list)))
+}
+
+fn checked(
+    context: TaskContext<'_>,
+    operation: TaskRecord,
+    asker: Asker,
+) -> Result<TaskRecord, ErrorReport> {
+    let mut new = store::own(context.daemon, operation);
+    let is_known = store::records(&context.daemon.board)
+        .iter()
+        .any(|it| it.id == new.id);
+    if is_known
+        || store::lock_path(context.daemon, &new.id).is_none()
+        || !new.is_running()
+        || new.needs_recovery()
+    {
+        let why = "it needs a new id, and must not have changed anything yet";
+        return Err(Code::BadValue.error("the operation is not recorded", why));
+    }
+    new.pid = asker.pid;
+    // After a failover the command is resumed on the other node.
+    if matches!(&new.command[..], [flag, node, ..] if flag == "--node" && *node == new.node) {
+        new.command.drain(..2);
+    }
+    Ok(new)
+}
+
+fn update(context: TaskContext<'_>, id: &str, changes: &[TaskChange]) -> Result<(), ErrorReport> {
+    use TaskChange::{Data, Incomplete, Step, Undo};
+    let TaskContext { daemon, .. } = context;
+    let records = store::records(&daemon.board);
+    let own =
+        (records.iter()).find(|it| it.id == id && it.node == daemon.name() && it.is_running());
+    let own = own.ok_or_else(|| text::unknown(id))?;
+    let has = |is_meant: fn(&TaskChange) -> bool| changes.iter().any(is_meant);
+    if let Some(other) =
+        preemptor(&records, id).filter(|_| has(|it| matches!(it, Step(_) | Incomplete(_))))
+    {
+        return Err(text::preempted(own, other));
+    }
+    let changes_lock = has(|it| matches!(it, Incomplete(_)));
+    if changes_lock {
+        check_primary(context, &own.resource)?;
+    }
+    let edit = store::applying(id, changes);
+    match has(|it| matches!(it, Data(_) | Undo(_) | Incomplete(_))) {
+        true => store::commit(daemon, edit)?,
+        false => store::note(daemon, edit),
+    }
+    // After the record: a move that begins later sees it.
+    let freezes =
+        has(|it| matches!(it, Undo(all) if all.iter().any(|it| it.action == UndoAction::Thaw)));
+    if freezes && !is_freezing(own) && is_changing_role(context, &own.resource) {
+        store::note(daemon, store::applying(id, &[Undo(own.undo.clone())]));
+        let what = format!("the guest of {} is not frozen", own.resource);
+        return Err(
+            Code::OrderUnderWay.error(what, "a command is moving, stopping or suspending it")
+        );
+    }
+    if changes_lock {
+        lock::enforce_all(daemon, context.shards);
+        match lock::incomplete(&daemon.board, &own.resource) {
+            Some(_) => reconcile::share_lock(context, &own.resource)?,
+            // A monitor would do that a moment later, but the next command may be a move.
+            None => drop(reconcile::exchange(context)),
+        }
+    } else if is_midway(own)
+        != (store::records(&daemon.board).iter()).any(|it| it.id == id && is_midway(it))
+        && daemon.read(|board| reconcile::is_peer_seen(daemon, board))
+    {
+        // If this host is lost, the peer must neither overlook begun work nor advise repeating finished work.
+        reconcile::exchange(context).ok();
+    }
+    Ok(())
+}
+
+fn is_changing_role(context: TaskContext<'_>, name: &str) -> bool {
+    let id = ResourceId::of_name(name);
+    context
+        .daemon
+        .read(|board| !board.known(id).passage.is_free())
+}
+
+fn check_primary(context: TaskContext<'_>, name: &str) -> Result<(), ErrorReport> {
+    let resource = context.daemon.resources().named(name);
+    if resource.is_some_and(|resource| {
+        context
+            .daemon
+            .board
+            .engine(&resource, |it| it.role == Role::Primary)
+    }) {
+        return Ok(());
+    }
+    let what = format!("{name} cannot be written on {}", context.daemon.name());
+    Err(Code::NoPrimary
+        .error(what, "this host is not its Primary")
+        .next(format!(
+            "run the command on the Primary: twinadm status {name}"
+        )))
+}
+
+fn abandon(context: TaskContext<'_>, id: &str, dry_run: bool) -> Result<(), ErrorReport> {
+    await_death(context, id);
+    let mut result = Ok(());
+    store::commit(context.daemon, |records| {
+        match records.iter_mut().find(|it| it.id == id) {
+            None => result = Err(text::unknown(id)),
+            Some(record) if record.is_running() || !record.incomplete.is_empty() => {
+                result = Err(text::not_abandoned(record));
+            }
+            Some(record) if record.is_unfinished() && !dry_run => {
+                record.state = TaskState::Abandoned;
+                record.undo.clear();
+            }
+            Some(_) => {}
+        }
+    })?;
+    result
+}
+
+/// Brings the record `id` up to date. Only its own host sees that its process has died, and a process that was killed
+/// keeps its lock for a moment.
+fn await_death(context: TaskContext<'_>, id: &str) {
+    let mut wait = Wait::new(Timeout::Brief.get() / 4);
+    loop {
+        store::reap(context.daemon);
+        let records = store::records(&context.daemon.board);
+        match records.iter().find(|record| record.id == id) {
+            Some(record) if !record.is_running() => return,
+            Some(record) if record.node == context.daemon.name() => {}
+            Some(_) => drop(reconcile::pull(context)),
+            None => return,
+        }
+        if wait.pause().is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! The tasks that run on this host, each with the lock that keeps it running.
+//!
+//! One process may have several: `tasks --start -- snapshot clone` is a background task that records two operations.
+
+use std::path::PathBuf;
+
+use twinblk_api::{TaskKind, TaskRecord};
+
+use super::background::Tasks;
+use super::store;
+use crate::state::daemon::Daemon;
+
+/// The subject of an operation that stands for a single request.
+pub(super) const REQUEST: &str = "request";
+
+/// What runs a task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Runner {
+    /// A thread of the daemon.
+    Daemon,
+    /// A `twinadm` that has recorded an operation, and the children to which it has passed this lock file.
+    Operation(PathBuf),
+    /// A `twinadm` that the daemon has started for a client. It locks its log.
+    Background(PathBuf),
+}
+
+pub(super) struct RunningTask {
+    pub(super) task: TaskRecord,
+    pub(super) runner: Runner,
+}
+
+impl RunningTask {
+    /// The process of its `twinadm`. One of another PID namespace has the id 0.
+    pub(super) fn pid(&self) -> Option<i32> {
+        let is_process = self.runner != Runner::Daemon;
+        self.task.pid.filter(|pid| is_process && *pid > 1)
+    }
+}
+
+/// Whether it is `backup`, or a verb below that.
+pub(super) fn is_backup(operation: &TaskRecord) -> bool {
+    operation.kind.word().split('-').next() == Some(TaskKind::Backup.word())
+}
+
+/// Whether a thread of its node's daemon carries the operation out. Its `pid` is then only that of the client.
+pub(super) fn is_run_by_daemon(operation: &TaskRecord) -> bool {
+    // A snapshot or a guest may have that name, too. But only `twinadm` has a working directory.
+    let is_request = operation.subject == REQUEST && operation.directory.is_none();
+    is_request || operation.kind == TaskKind::Cleanup
+}
+
+/// Operations first, then background tasks.
+pub(super) fn running_tasks(daemon: &Daemon) -> Vec<RunningTask> {
+    store::reap(daemon);
+    let records = store::records(&daemon.board);
+    let own = (records.iter()).filter(|it| it.is_running() && it.node == daemon.name());
+    let operations = own.map(|task| {
+        let lock = store::lock_path(daemon, &task.id).filter(|_| !is_run_by_daemon(task));
+        RunningTask {
+            task: task.clone(),
+            runner: lock.map_or(Runner::Daemon, Runner::Operation),
+        }
+    });
+    let tasks = Tasks::of(daemon);
+    let started = tasks.all().into_iter().filter(TaskRecord::is_running);
+    let started = started.map(|task| RunningTask {
+        runner: Runner::Background(tasks.path(&task.id, "log")),
+        task,
+    });
+    operations.chain(started).collect()
+}

@@ -1,0 +1,127 @@
+//! Samples the tasks of this host, and marks those without progress. The peer learns of that with the records.
+//!
+//! A `twinadm` reports through its lock file what the kernel cannot show: the file's text is what it waits for on
+//! purpose, and its time is a heartbeat.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+
+use replicator::io::clock;
+use replicator::types::Instant;
+use twinblk_api::TaskRecord;
+
+use super::background::Tasks;
+use super::running::{Runner, RunningTask, running_tasks};
+use super::{store, text};
+use crate::state::daemon::Daemon;
+use twinblk_os::process_activity::MainThread;
+use twinblk_policy::tasks::stall::{Signs, StallTimer, ThreadState};
+
+/// The background tasks that only wait for a command of the daemon. That has its own timeouts, and its own problems.
+const WAITING_KINDS: [&str; 6] = [
+    "start",
+    "stop",
+    "restart",
+    "move",
+    "node-drain",
+    "cluster-start",
+];
+
+pub(crate) struct StallWatch {
+    daemon: Arc<Daemon>,
+    /// By the id of the task.
+    timers: BTreeMap<String, StallTimer>,
+}
+
+impl StallWatch {
+    pub(crate) fn new(daemon: &Arc<Daemon>) -> Self {
+        Self {
+            daemon: Arc::clone(daemon),
+            timers: BTreeMap::new(),
+        }
+    }
+
+    /// Takes one sample of each task. Returns whether any runs.
+    pub(crate) fn check(&mut self, now: Instant) -> bool {
+        let daemon = &*self.daemon;
+        let all = running_tasks(daemon);
+        let (mut earlier, mut problems) = (std::mem::take(&mut self.timers), Vec::new());
+        for running in all.iter().filter(|it| is_watched(it, &all)) {
+            let (task, (signs, waiting_for)) = (&running.task, sample(running));
+            let mut timer = (earlier.remove(&task.id))
+                .unwrap_or_else(|| StallTimer::new(now, signs.clone(), task.is_stalled()));
+            timer.sample(now, signs);
+            let mut marked = task.clone();
+            mark(&mut marked, &timer, waiting_for.as_deref());
+            if marked.is_stalled() && !task.is_stalled() {
+                tracing::warn!("{} makes no progress", text::name(task));
+            }
+            if let Runner::Background(_) = running.runner {
+                problems.extend(text::stalled(&marked));
+                if marked != *task {
+                    // Only `tasks` needs this.
+                    Tasks::of(daemon).save(&marked).ok();
+                }
+            } else if marked != *task {
+                store::note(daemon, |records| {
+                    let same = |it: &&mut TaskRecord| it.id == task.id && it.is_running();
+                    if let Some(record) = records.iter_mut().find(same) {
+                        mark(record, &timer, waiting_for.as_deref());
+                    }
+                });
+            }
+            self.timers.insert(task.id.clone(), timer);
+        }
+        if daemon.read(|board| board.operations.stalled_commands != problems) {
+            daemon.operations().show_stalled_commands(problems);
+        }
+        !all.is_empty()
+    }
+}
+
+/// A background task is watched through its operation, while it has one.
+fn is_watched(running: &RunningTask, all: &[RunningTask]) -> bool {
+    let is_its_operation =
+        |it: &RunningTask| matches!(it.runner, Runner::Operation(_)) && it.pid() == running.pid();
+    !matches!(running.runner, Runner::Background(_))
+        || !WAITING_KINDS.contains(&running.task.kind.word()) && !all.iter().any(is_its_operation)
+}
+
+/// Also returns what the task waits for.
+fn sample(running: &RunningTask) -> (Signs, Option<String>) {
+    let task = &running.task;
+    let mut signs = Signs {
+        step: task.step.clone(),
+        copied: task.progress.map(|it| (it.done_bytes, it.total_bytes)),
+        ..Signs::default()
+    };
+    let mut waiting_for = None;
+    if let Runner::Operation(lock) = &running.runner {
+        let changed = fs::metadata(lock).map(|it| it.mtime().cast_unsigned());
+        signs.heartbeat = changed.unwrap_or(0);
+        waiting_for = fs::read_to_string(lock).ok().filter(|it| !it.is_empty());
+        signs.is_waiting = waiting_for.is_some();
+    }
+    if let Some(thread) = running.pid().and_then(MainThread::of) {
+        signs.state = match thread.state() {
+            Some('D') => ThreadState::InKernel,
+            Some('T') => ThreadState::Stopped,
+            _ => ThreadState::Normal,
+        };
+        (signs.activity, signs.children) = (thread.activity(), thread.work_of_children());
+    }
+    (signs, waiting_for)
+}
+
+fn mark(task: &mut TaskRecord, timer: &StallTimer, waiting_for: Option<&str>) {
+    let known = task.stalled_since_unix_millis;
+    task.stalled_since_unix_millis = timer.stalled_for().map(|time| {
+        known.unwrap_or_else(|| clock::unix_millis().saturating_sub(time.as_secs() * 1000))
+    });
+    task.waiting_for = waiting_for.map(str::to_owned);
+    if let Some(progress) = task.progress.as_mut().filter(|_| timer.is_rate_stale()) {
+        progress.rate_bytes_per_second = None;
+    }
+}

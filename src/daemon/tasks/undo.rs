@@ -1,0 +1,178 @@
+//! Guests that the daemon pauses or freezes for a moment.
+//!
+//! Invariant: from before such a change until it is known to be undone, a record names it.
+
+use std::fs;
+
+use replicator::types::{ResourceId, Role};
+use twinblk_api::{Code, ErrorReport, TaskChange, TaskKind, TaskRecord, Undo, UndoAction};
+
+use super::store::{self, Hold};
+use super::text;
+use crate::report::errors::guest_fault;
+use crate::state::daemon::Daemon;
+use crate::state::guest_disks::{halt_of, is_disconnected};
+use crate::workloads::hypervisor::running_guest::Control;
+use twinblk_host::qemu_disks::QemuMonitor;
+use twinblk_host::wait::Timeout;
+use twinblk_os::process_stat::ProcessStat;
+use twinblk_os::state_file;
+use twinblk_policy::guests::Fault;
+use twinblk_policy::tasks::exclusion::is_freezing;
+
+const SETTLED: [TaskChange; 2] = [TaskChange::Undo(Vec::new()), TaskChange::Discard];
+
+/// The duty to undo a change. Unless it is settled, a monitor takes it over.
+pub(crate) struct Debt<'a> {
+    hold: Hold<'a>,
+    was_owed: bool,
+}
+
+impl Debt<'_> {
+    /// Whether an earlier command has left the same change behind.
+    pub(crate) fn was_owed(&self) -> bool {
+        self.was_owed
+    }
+
+    /// Notes that the change is undone, or was never made.
+    pub(crate) fn settle(self) {
+        self.hold.note(&SETTLED);
+    }
+}
+
+/// Durably records a change that is about to be made.
+pub(crate) fn owe<'a>(
+    daemon: &'a Daemon,
+    resource: &str,
+    undo: Undo,
+) -> Result<Debt<'a>, ErrorReport> {
+    let mut new = store::own(daemon, TaskRecord::new(TaskKind::Cleanup, resource));
+    new.undo.push(undo);
+    let mut debt = None;
+    store::commit(daemon, |records| {
+        let earlier = (records.iter())
+            .find(|it| (&it.kind, &it.node, &it.undo) == (&new.kind, &new.node, &new.undo));
+        let was_owed = earlier.is_some();
+        debt = Hold::take(daemon, &earlier.unwrap_or(&new).id).map(|hold| Debt { hold, was_owed });
+        records.extend((!was_owed).then_some(new));
+    })?;
+    debt.ok_or_else(|| {
+        let what = format!("the guest of {resource} is busy");
+        Code::OrderUnderWay.error(what, "an earlier freeze or pause has not ended")
+    })
+}
+
+/// Waits until no operation of this node has the guest frozen: after a live migration, nobody would thaw it.
+pub(crate) fn wait_until_thawed(daemon: &Daemon, resource: &str) -> Result<(), ErrorReport> {
+    let mut other = None;
+    daemon.wait(Timeout::Thread, |board| {
+        let mut all = board.operations.records.iter();
+        other = all
+            .find(|it| it.resource == resource && it.node == daemon.name() && is_freezing(it))
+            .cloned();
+        other.is_none().then_some(())
+    });
+    other.map_or(Ok(()), |other| Err(text::still_frozen(&other)))
+}
+
+/// Tries once to thaw or resume the guest of a record that no longer runs. It may wait long for the guest.
+pub(crate) fn settle(daemon: &Daemon, id: &str) {
+    let Some(hold) = Hold::take(daemon, id) else {
+        return;
+    };
+    let Some(mut record) = store::records(&daemon.board)
+        .iter()
+        .find(|it| it.id == id)
+        .cloned()
+    else {
+        return;
+    };
+    record.undo.retain(|undo| {
+        let undone = carry_out(daemon, &record.resource, undo);
+        !undone.unwrap_or_else(|fault| {
+            record.error = Some(guest_fault(&fault));
+            false
+        })
+    });
+    if record.undo.is_empty() && record.kind == TaskKind::Cleanup {
+        return hold.note(&SETTLED);
+    }
+    store::note(daemon, |all| {
+        if let Some(own) = all.iter_mut().find(|it| it.id == id) {
+            own.undo.retain(|it| record.undo.contains(it));
+            own.error = record.error;
+        }
+    });
+}
+
+/// Returns whether nothing is left to do.
+fn carry_out(daemon: &Daemon, resource: &str, undo: &Undo) -> Result<bool, Fault> {
+    if daemon
+        .read(|board| halt_of(board, ResourceId::of_name(resource)))
+        .is_some()
+    {
+        return Ok(false);
+    }
+    let libvirt = daemon.libvirt();
+    match undo.action {
+        UndoAction::Thaw => {
+            let domain = libvirt.domain(&undo.target);
+            match domain.thaw_unconfirmed() {
+                Err(error) if !domain.has_ended() => Err(error.into()),
+                _ => Ok(true),
+            }
+        }
+        UndoAction::Resume => {
+            let pid = undo
+                .target
+                .parse()
+                .ok()
+                .filter(|pid| ProcessStat::of(*pid).is_ok());
+            let resource = daemon.resources().named(resource).filter(|_| pid.is_some());
+            let Some((resource, guest)) = resource
+                .as_ref()
+                .and_then(|it| Some((it, it.guest.as_ref()?)))
+            else {
+                return Ok(true);
+            };
+            let shown = daemon.read(|board| board.known(resource.id()).guest.shown.clone());
+            let is_served = daemon.board.engine(resource, |it| it.role == Role::Primary);
+            // Without its connections, the guest would get the errors that the pause is to prevent.
+            let is_served =
+                is_served && !daemon.read(|board| is_disconnected(board, resource.id()));
+            match shown.filter(|it| it.looked) {
+                Some(shown) if shown.pid == pid && is_served => {
+                    let control = Control::of(guest, &libvirt);
+                    control.await_pause()?;
+                    control.command("cont").map(|_| true)
+                }
+                // Another process has got that id.
+                Some(shown) => Ok(shown.pid != pid && (shown.pid.is_some() || !shown.here)),
+                None => Ok(false),
+            }
+        }
+        _ => Ok(false),
+    }
+}
+
+/// Takes over the files in which version 0.2.0 noted a frozen or paused guest.
+pub(crate) fn import_released(daemon: &Daemon) {
+    for resource in daemon.resources().all() {
+        let name = &resource.name;
+        let frozen = daemon
+            .state_dir()
+            .join("snapshots")
+            .join(name)
+            .join("frozen");
+        let paused = daemon.run_dir().join(format!("{name}.paused"));
+        for (action, path) in [(UndoAction::Thaw, frozen), (UndoAction::Resume, paused)] {
+            let Ok(text) = state_file::read(&path) else {
+                continue;
+            };
+            let target: String = serde_json::from_str(&text).unwrap_or(text);
+            if owe(daemon, name, Undo::new(action, &target)).is_ok() {
+                fs::remove_file(path).ok();
+            }
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Creates the disks of a booted backup, and serves the backup's images to its overlays.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, lchown};
+use std::path::Path;
+
+use rustix::process::{FlockType, Signal, fcntl_getlk, kill_process};
+use serde_json::json;
+use twinblk_api::Code;
+use twinblk_host::program::{Output, Program, ProgramError};
+use twinblk_host::wait::Timeout;
+
+use super::instance::{Instance, unusable};
+use crate::tasks::backup::chain::Chain;
+use crate::tasks::backup::directory::{Part, VolumeRecord};
+use crate::tasks::backup::error::Result;
+use crate::tasks::backup::point::Backup;
+use crate::tasks::backup::qcow2::CLUSTER;
+use crate::tasks::backup::verifier::Advance;
+
+pub(super) fn create_overlay(instance: &Instance<'_>, volume: &VolumeRecord) -> Result<()> {
+    let path = instance.disk(true, volume.volume);
+    let file = create_private(&path)?;
+    let server = json!({ "type": "unix", "path": instance.file(volume.volume, "sock") });
+    let backing = json!({ "file": { "driver": "nbd", "server": server } });
+    run("qemu-img", |it| {
+        it.args(["create", "-q", "-u", "-f", "qcow2", "-F", "raw", "-b"])
+            .arg(format!("json:{backing}"))
+            .arg(&path)
+            .arg(volume.size_bytes.to_string())
+    })?;
+    file.sync_all().map_err(unusable(&path))
+}
+
+/// Writes a sparse file, and checks each cluster against its digest.
+pub(super) fn create_copy(
+    instance: &Instance<'_>,
+    backup: &Backup,
+    volume: &VolumeRecord,
+    advance: Advance<'_>,
+) -> Result<()> {
+    let path = instance.disk(false, volume.volume);
+    let file = create_private(&path)?;
+    file.set_len(volume.size_bytes).map_err(unusable(&path))?;
+    let mut chain = Chain::open(&backup.dir, backup.manifest.number, volume)?;
+    while let Some(stored) = chain.next_stored()? {
+        file.write_all_at(chain.read(stored)?, stored.cluster * CLUSTER)
+            .map_err(unusable(&path))?;
+        advance(CLUSTER)?;
+    }
+    file.sync_all().map_err(unusable(&path))
+}
+
+/// Starts a server that outlives this process, and ends when the guest's QEMU disconnects. Until then its image locks
+/// keep a prune away.
+pub(super) fn serve(
+    instance: &Instance<'_>,
+    backup: &Backup,
+    volume: &VolumeRecord,
+    qemu_uid: Option<u32>,
+) -> Result<()> {
+    // Refuses an image that would lead QEMU to a file outside the chain.
+    Chain::open(&backup.dir, backup.manifest.number, volume)?;
+    stop_serving(instance, volume.volume);
+    let [socket, pid_file] = ["sock", "pid"].map(|it| instance.file(volume.volume, it));
+    run("qemu-nbd", |it| {
+        it.args(["--read-only", "--format=qcow2", "--fork", "--socket"])
+            .arg(&socket)
+            .arg("--pid-file")
+            .arg(&pid_file)
+            .arg(
+                backup
+                    .dir
+                    .file(backup.manifest.number, Part::Image(volume.volume)),
+            )
+    })?;
+    // libvirt gives files to QEMU's user, but not the sockets of disks.
+    fs::set_permissions(&socket, Permissions::from_mode(0o600))
+        .and_then(|()| lchown(&socket, qemu_uid, None))
+        .map_err(unusable(&socket))
+}
+
+/// Ends a server to which no QEMU has connected. The lock on its pid file names it; the number in that may be stale.
+pub(super) fn stop_serving(instance: &Instance<'_>, volume: u16) {
+    let [socket, pid_file] = ["sock", "pid"].map(|it| instance.file(volume, it));
+    let holder = |file| fcntl_getlk(file, &FlockType::WriteLock.into()).ok()??.pid;
+    if let Some(pid) = File::open(&pid_file).ok().and_then(holder) {
+        kill_process(pid, Signal::KILL).ok();
+    }
+    fs::remove_file(pid_file).ok();
+    fs::remove_file(socket).ok();
+}
+
+fn create_private(path: &Path) -> Result<File> {
+    File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+        .map_err(unusable(path))
+}
+
+fn run(tool: &str, arguments: impl FnOnce(Program) -> Program) -> Result<()> {
+    let output = arguments(Program::new(tool)).run(Timeout::Guest);
+    output.and_then(Output::success).map(drop).map_err(|error| {
+        let report = Code::LibvirtFailed.error(format!("{tool} failed"), error.to_string());
+        match error {
+            ProgramError::NotInstalled => report.next("install the package qemu-utils"),
+            _ => report,
+        }
+    })
+}

@@ -1,0 +1,85 @@
+//! Incremental backups as chains of qcow2 files, and restoring them.
+//!
+//! ```text
+//! create → writer → source → content → copy ─┬▶ qcow2 ── stack ─┬─ chain ─┬▶ verifier ─▶ inspect | retention
+//!              the previous backup's digests ┴▶ digests ────────┘         └▶ restore
+//! ```
+//!
+//! What has changed is decided by the digests in the directory, so the hosts and the engine keep no state for it.
+
+mod boot;
+mod browse;
+mod chain;
+mod clocks;
+mod content;
+mod copy;
+mod create;
+mod digests;
+mod directory;
+mod error;
+mod extents;
+mod files;
+pub mod fuzzing;
+mod guest;
+mod host;
+mod inspect;
+mod manifest;
+mod meter;
+mod owner;
+mod pins;
+mod point;
+mod privacy;
+mod pull;
+mod qcow2;
+mod restore;
+mod retention;
+mod schedule;
+mod source;
+mod stack;
+#[cfg(test)]
+mod tests;
+mod thin;
+mod timeline;
+mod trigger;
+mod verifier;
+mod writer;
+
+use std::path::Path;
+
+use twinblk_api::{ErrorReport, TaskKind};
+
+pub(crate) use self::boot::boot;
+pub(crate) use self::browse::browse;
+pub(crate) use self::inspect::{list, verify};
+pub(crate) use self::pull::recover;
+pub(crate) use self::retention::prune;
+pub(crate) use self::schedule::{run_due, unschedule};
+pub(crate) use self::source::can_snapshot;
+use crate::cli;
+use crate::client::local;
+use crate::context::{Context, Failure};
+use crate::tasks::task::{Intent, with_preamble};
+
+/// `backup RES --to DIR`.
+pub(crate) fn create(context: &Context, arguments: &cli::BackupCreateArgs) -> Result<u8, Failure> {
+    let intent = intent(TaskKind::Backup, &arguments.resource, &arguments.to);
+    with_preamble(context, intent, || create::create(context, arguments))
+}
+
+/// `restore DIR --into RES`.
+pub(crate) fn restore(context: &Context, arguments: &cli::RestoreArgs) -> Result<u8, Failure> {
+    let intent = intent(TaskKind::Restore, &arguments.into, &arguments.dir);
+    with_preamble(context, intent, || restore::restore(context, arguments))
+}
+
+/// Does not touch `directory`, which may hang.
+fn intent(kind: TaskKind, resource: &str, directory: &Path) -> Intent {
+    let absolute = std::path::absolute(directory);
+    Intent::new(kind, resource).subject(absolute.as_deref().unwrap_or(directory).display())
+}
+
+/// Refuses `--node` for another host: the directory is a path of this one.
+fn here(context: &Context, verb: &str) -> Result<Context, ErrorReport> {
+    local::node_name(context, verb)?;
+    Ok(context.here())
+}

@@ -1,0 +1,196 @@
+//! libvirt's backup job, and the freeze around its beginning.
+//!
+//! Invariant: while the guest may be frozen or have the job, the operation's record says so. So the daemon undoes both if
+//! this process dies.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use twinblk_api::{Code, Consistency, TaskRecord, Undo, UndoAction, exit};
+use twinblk_host::libvirt::{BACKUP_PREFIX, Domain, FreezeError, Libvirt, LibvirtError};
+use twinblk_host::system_error;
+use twinblk_host::wait::{FOREVER, Timeout, Wait};
+use twinblk_policy::guests::condition::Action;
+
+use super::super::digests::checksum;
+use super::super::error::Result;
+use crate::context::{Context, Failure};
+use crate::tasks::task::{self, Intent, Task};
+
+/// Dropping it ends the job.
+pub(super) struct Job {
+    pub(super) domain: Domain,
+    /// Begins the names of its files.
+    pub(super) name: String,
+    debt: Arc<Mutex<Debt>>,
+}
+
+/// What has to be undone.
+struct Debt {
+    task: Task,
+    domain: String,
+    may_be_frozen: bool,
+    may_have_job: bool,
+}
+
+impl Debt {
+    fn record(&self) -> Result<()> {
+        let actions = [
+            self.may_be_frozen.then_some(UndoAction::Thaw),
+            self.may_have_job.then_some(UndoAction::Recover),
+        ];
+        let undo = actions
+            .into_iter()
+            .flatten()
+            .map(|it| Undo::new(it, &self.domain));
+        self.task.set_undo(&Vec::from_iter(undo))
+    }
+}
+
+fn locked(debt: &Mutex<Debt>) -> MutexGuard<'_, Debt> {
+    debt.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// `directory` is that of the backups, whose lock keeps the name unique.
+fn name_for(directory: &str) -> String {
+    format!("{BACKUP_PREFIX}{}", &checksum(directory.as_bytes())[..8])
+}
+
+pub(crate) fn libvirt_of(context: &Context, node: &str) -> Libvirt {
+    let usable = context.load_usable().ok();
+    let config = usable.as_ref().map(|it| &it.checked.config);
+    Libvirt::of(config.and_then(|it| it.node(it.node_id(node)?))).patient()
+}
+
+impl Job {
+    /// Undoes what a killed backup into this directory has left.
+    pub(super) fn new(
+        context: &Context,
+        task: &Task,
+        node: &str,
+        domain: &str,
+        directory: &Path,
+    ) -> Result<Self> {
+        let mut inherited = task.previous().into_iter().flat_map(|it| &it.undo);
+        let debt = Debt {
+            task: task.clone(),
+            domain: domain.to_owned(),
+            may_be_frozen: inherited.any(|it| it.action == UndoAction::Thaw),
+            may_have_job: false,
+        };
+        let job = Self {
+            domain: libvirt_of(context, node).domain(domain),
+            name: name_for(&directory.to_string_lossy()),
+            debt: Arc::new(Mutex::new(debt)),
+        };
+        job.domain.end_backup(&job.name)?;
+        job.thaw(Domain::thaw_unconfirmed);
+        Ok(job)
+    }
+
+    /// Does nothing for a guest without an agent that can answer.
+    pub(super) fn freeze(&self, timeout: Option<Duration>) -> Result<Consistency> {
+        if !self.domain.can_ask_agent(Action::Backup)? {
+            return Ok(Consistency::Crash);
+        }
+        let mut debt = locked(&self.debt);
+        let was_frozen = std::mem::replace(&mut debt.may_be_frozen, true);
+        debt.record()
+            .inspect_err(|_| debt.may_be_frozen = was_frozen)?;
+        let Err(error) = self
+            .domain
+            .freeze(timeout.unwrap_or(Timeout::Storage.get()))
+        else {
+            return Ok(Consistency::Filesystem);
+        };
+        // A thaw could spoil the snapshot of whoever has frozen it.
+        debt.may_be_frozen = was_frozen || matches!(error, FreezeError::Failed(_));
+        let (FreezeError::Refused(error) | FreezeError::Failed(error)) = error;
+        let what = format!("the filesystems of {} cannot be frozen", self.domain.name());
+        Err(Code::SnapshotFailed.error(what, error.to_string()).next(
+            "check the agent in the guest, or take a crash-consistent backup with --no-freeze",
+        ))
+    }
+
+    /// Returns whether the agent has confirmed that the freeze lasted. Windows ends it after ten seconds.
+    fn thaw(&self, thaw: fn(&Domain) -> Result<(), LibvirtError>) -> bool {
+        let mut debt = locked(&self.debt);
+        debt.may_be_frozen = debt.may_be_frozen && thaw(&self.domain).is_err();
+        !debt.may_be_frozen
+    }
+
+    /// Begins the job that this file describes.
+    pub(super) fn begin(&self, xml: &Path) -> Result<()> {
+        let mut debt = locked(&self.debt);
+        debt.may_have_job = true;
+        debt.record()?;
+        Ok(self.domain.begin_backup(xml, debt.task.lock_handle())?)
+    }
+
+    /// Returns what is left of `consistency`.
+    pub(super) fn end_freeze(&self, consistency: Consistency) -> Result<Consistency> {
+        if self.thaw(Domain::thaw) {
+            return locked(&self.debt).record().map(|()| consistency);
+        }
+        // The daemon takes over only when this process ends.
+        let (domain, debt) = (self.domain.clone(), Arc::clone(&self.debt));
+        let retry = move || {
+            let thawed = Wait::new(FOREVER).slow().poll(|| domain.thaw().ok());
+            let mut debt = locked(&debt);
+            debt.may_be_frozen = !thawed.is_known();
+            debt.record().ok();
+        };
+        thread::Builder::new()
+            .spawn(retry)
+            .map_err(|error| system_error::without_device("cannot start a thread", &error))?;
+        Ok(Consistency::Crash)
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        // First, since nothing watches its scratch files any more, and the agent may hang.
+        let is_ended = self.domain.end_backup(&self.name).is_ok();
+        self.thaw(Domain::thaw_unconfirmed);
+        let mut debt = locked(&self.debt);
+        debt.may_have_job = !is_ended;
+        debt.record().ok();
+    }
+}
+
+/// The daemon stops undoing what an interrupted backup has left once `task` resumes that, so this comes first. Returns
+/// whether the guest may still be frozen.
+pub(crate) fn undo_inherited(context: &Context, task: &Task, node: &str) -> Result<bool> {
+    let left = task
+        .previous()
+        .filter(|it| it.node == node && !context.dry_run);
+    let Some((previous, undo)) = left.and_then(|it| Some((it, it.undo.first()?))) else {
+        return Ok(false);
+    };
+    let job = Job::new(context, task, node, &undo.target, previous.subject.as_ref())?;
+    Ok(locked(&job.debt).may_be_frozen)
+}
+
+/// Ends the job of a backup that was killed.
+pub(crate) fn recover(context: &Context, operation: &TaskRecord) -> Result<u8, Failure> {
+    task::run(context, Intent::recovery(operation), |task| {
+        let inherited = task.previous().into_iter().flat_map(|it| it.undo.clone());
+        let (jobs, others): (Vec<_>, Vec<_>) =
+            inherited.partition(|it| it.action == UndoAction::Recover);
+        for job in jobs {
+            libvirt_of(context, &operation.node)
+                .domain(&job.target)
+                .end_backup(&name_for(&operation.subject))?;
+        }
+        task.set_undo(&others)?;
+        // A backup that has succeeded may have left only its job.
+        if operation.ended_unix_millis.is_some() && operation.error.is_none() {
+            return Ok(exit::OK);
+        }
+        let what = format!("the backup of {} was not completed", operation.resource);
+        let why = operation.error.as_deref().unwrap_or("it was interrupted");
+        Err(Code::BackupRefused.error(what, why).into())
+    })
+}

@@ -1,0 +1,247 @@
+//! `--keep` and `backup prune`: policy → plan → pruner → merge.
+//!
+//! Invariant (B1): no backup is dropped before those that stay are verified, and those read the same at every moment.
+
+mod merge;
+mod plan;
+mod policy;
+mod pruner;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, TaskKind, TaskRecord, exit};
+use twinblk_host::disk_guard::{DiskUser, unknown_users, users_of};
+use twinblk_host::libvirt::Libvirt;
+use twinblk_host::wait::Wait;
+use twinblk_policy::evidence::Fact;
+
+pub(super) use self::plan::{Plan, displaced};
+pub(super) use self::policy::Policy;
+pub(super) use self::pruner::Pruner;
+use super::directory::{Directory, Part};
+use super::error::Result;
+use super::meter::metered;
+use super::verifier::Verifier;
+use super::{files, inspect, pins};
+use crate::cli;
+use crate::client::orders::put_plan;
+use crate::context::{Context, Failure};
+use crate::tasks::task;
+
+/// `backup prune`.
+pub(crate) fn prune(context: &Context, arguments: &cli::BackupPrune) -> Result<u8, Failure> {
+    let unlocked = Directory::open(&arguments.dir)?;
+    inspect::numbers(&unlocked)?;
+    let timeout = context.timeout.filter(|_| !context.dry_run);
+    match (prune_once(context, arguments), timeout) {
+        (Err(Failure::Report(report)), Some(timeout)) if report.id == Code::BackupBusy => {
+            wait_for_readers(context, &unlocked, timeout)?;
+            prune_once(context, arguments)
+        }
+        (result, _) => result,
+    }
+}
+
+fn prune_once(context: &Context, arguments: &cli::BackupPrune) -> Result<u8, Failure> {
+    let (path, policy) = (
+        &arguments.dir,
+        Policy::new(arguments.keep, &arguments.periods),
+    );
+    let dir = match context.dry_run {
+        true => Directory::open_shared(path)?,
+        false => Directory::open_exclusive(path)?,
+    };
+    let (mut retention, mut verifier) =
+        (Retention::new(context, policy, None), Verifier::new(&dir));
+    if context.dry_run {
+        let plan = retention.plan(&dir, &mut verifier)?;
+        let removals = plan
+            .leftovers
+            .iter()
+            .map(|it| format!("remove the files of backup {it}"));
+        let drops = plan.surplus.iter().map(|it| format!("drop backup {it}"));
+        return put_plan(context, &Vec::from_iter(removals.chain(drops)));
+    }
+    dir.discard_drafts()?;
+    let applied = retention.apply(&dir, &mut verifier);
+    for number in retention.dropped {
+        context.tell_result(&format!("backup {number} is dropped"));
+    }
+    applied?;
+    Ok(exit::OK)
+}
+
+/// Waits until no image is open, without the directory's lock: that would hold new backups up. After the timeout, the
+/// pruner refuses if it needs one of these images.
+fn wait_for_readers(context: &Context, dir: &Directory, timeout: Duration) -> Result<()> {
+    let open_image = || -> Result<_> {
+        let images = dir.images()?.into_iter();
+        let mut paths = images.map(|(number, volume)| dir.file(number, Part::Image(volume)));
+        Ok(paths.find(|it| files::is_unlocked(it) == Fact::No))
+    };
+    let mut wait = Wait::new(timeout).slow();
+    if let Some(path) = open_image()? {
+        context.tell(&format!("waiting until {} is closed", path.display()));
+        while wait.pause().is_ok() && open_image()?.is_some() {}
+    }
+    Ok(())
+}
+
+/// Refuses to drop the backup with which an interrupted restore has half written a resource. If the daemon does not
+/// list its `unfinished` tasks, only the operator can confirm that there is no such restore.
+fn check_unneeded(
+    unfinished: Result<Vec<TaskRecord>>,
+    directory: &Path,
+    surplus: &BTreeSet<u32>,
+    is_confirmed: bool,
+) -> Result<()> {
+    let unfinished = match unfinished {
+        Ok(tasks) => tasks,
+        Err(_) if is_confirmed => Vec::new(),
+        Err(cause) => {
+            let why = format!(
+                "it is not known whether an interrupted restore needs one: {}",
+                cause.what
+            );
+            return Err(Code::BackupBusy
+                .error("no backup is dropped", why)
+                .next("run the command again once this answers: twinadm tasks")
+                .next("or, if no restore is unfinished, add --yes"));
+        }
+    };
+    for it in unfinished {
+        let at = it.command.iter().skip_while(|it| *it != "--at").nth(1);
+        let number = at.and_then(|it| it.parse().ok());
+        let is_of_dir = it.kind == TaskKind::Restore && Path::new(&it.subject) == directory;
+        if let Some(number) = number.filter(|it| surplus.contains(it))
+            && is_of_dir
+            && !it.incomplete.is_empty()
+        {
+            let why = format!("{} is half restored from backup {number}", it.resource);
+            let report = Code::BackupBusy.error("no backup is dropped", why);
+            return Err(report.next(format!("finish that first: twinadm status {}", it.resource)));
+        }
+    }
+    Ok(())
+}
+
+/// Applies a policy, with progress and warnings.
+pub(super) struct Retention<'a> {
+    context: &'a Context,
+    policy: Policy,
+    rate_max: Option<u64>,
+    /// The backups that it has dropped, also if it has failed.
+    pub(super) dropped: BTreeSet<u32>,
+}
+
+impl<'a> Retention<'a> {
+    pub(super) fn new(context: &'a Context, policy: Policy, rate_max: Option<u64>) -> Self {
+        Self {
+            context,
+            policy,
+            rate_max,
+            dropped: BTreeSet::new(),
+        }
+    }
+
+    fn plan(&self, dir: &Directory, verifier: &mut Verifier<'_>) -> Result<Plan> {
+        let (title, total) = ("verifying the backups that stay", verifier.unread_bytes()?);
+        let plan = metered(self.context, title, total, self.rate_max, |it| {
+            Plan::make(dir, self.policy, verifier, it)
+        });
+        if !self.context.dry_run {
+            verifier.record();
+        }
+        let plan = plan?;
+        if !plan.surplus.is_empty() {
+            check_unneeded(
+                task::unfinished(self.context),
+                &dir.path,
+                &plan.surplus,
+                self.context.yes,
+            )?;
+            self.check_no_guest_needs(dir, &plan)?;
+        }
+        for (pin, number) in pins::list(&dir.path)? {
+            self.context.tell(&format!(
+                "backup {number} is kept for a guest of `backup boot`; if that guest no longer exists: rm {}",
+                quoted(&pin.to_string_lossy())
+            ));
+        }
+        let mut damaged = verifier.damaged();
+        damaged.retain(|(number, _)| !plan.surplus.contains(number));
+        if let Some((_, damage)) = damaged.first() {
+            let numbers =
+                Vec::from_iter(damaged.iter().map(|(number, _)| number.to_string())).join(" ");
+            let what = format!("these backups are damaged, and do not count as kept: {numbers}");
+            inspect::warn_of_damage(self.context, dir, what, damage);
+        }
+        Ok(plan)
+    }
+
+    /// Refuses to drop an image on which a guest of this host lies. One that reaches it only through a backup that
+    /// stays reads the same after the merge.
+    fn check_no_guest_needs(&self, dir: &Directory, plan: &Plan) -> Result<()> {
+        let usable = self.context.load_usable().ok();
+        let config = usable.as_ref().map(|usable| &usable.checked.config);
+        let node =
+            config.and_then(|config| config.node(config.node_id(&self.context.local_node())?));
+        let what = format!("the old backups in {} are not dropped", dir.path.display());
+        let users = |stays: bool| {
+            let images =
+                (plan.links.0.keys()).filter(|(number, _)| plan.staying.contains(number) == stays);
+            let paths = Vec::from_iter(
+                images.map(|(number, volume)| dir.file(*number, Part::Image(*volume))),
+            );
+            users_of(&Libvirt::of(node), &paths).map_err(|error| unknown_users(&what, &error))
+        };
+        // The pruner finds processes by their locks.
+        let mut guests = users(false)?;
+        guests.retain(|found| matches!(found.user, DiskUser::Guest(_)));
+        if guests.is_empty() {
+            return Ok(());
+        }
+        let unharmed = users(true)?;
+        let harmed = guests
+            .iter()
+            .find(|found| unharmed.iter().all(|other| other.user != found.user));
+        harmed.map_or(Ok(()), |found| Err(found.refusal(&what)))
+    }
+
+    /// Also finishes what an earlier run has left.
+    pub(super) fn apply(&mut self, dir: &Directory, verifier: &mut Verifier<'_>) -> Result<()> {
+        let mut pruner = Pruner::new(dir, self.plan(dir, verifier)?);
+        pruner.is_sole_user = self.context.yes;
+        let total = pruner.total_bytes()?;
+        let pruned = metered(self.context, "merging", total, self.rate_max, |it| {
+            pruner.run(it)
+        });
+        for number in pruner.postponed {
+            self.context.tell(&format!("backup {number} still reads images of dropped backups; they are merged once there is room"));
+        }
+        self.dropped = pruner.dropped;
+        pruned
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_never_permits_dropping_the_backup_of_a_restore() {
+        test_common::assert_unknown_never_permits(|[is_finished]| {
+            let mut restore = TaskRecord::new(TaskKind::Restore, "web");
+            restore.subject = "/nas/web".to_owned();
+            restore.command = vec!["--at".to_owned(), "3".to_owned()];
+            restore.incomplete = vec![0];
+            let tasks =
+                is_finished.map(|is_finished| Vec::from_iter((!is_finished).then_some(restore)));
+            let tasks = tasks.ok_or_else(|| crate::client::orders::missing("an answer"));
+            check_unneeded(tasks, Path::new("/nas/web"), &[3].into(), false).is_ok()
+        });
+    }
+}

@@ -1,0 +1,227 @@
+//! Decides which backups go, once those that stay are verified. It changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
+
+use twinblk_api::{Code, ErrorReport};
+
+use super::super::directory::{Directory, Part};
+use super::super::error::{Result, damage_of};
+use super::super::qcow2::Image;
+use super::super::stack::backing_of;
+use super::super::timeline::{consistent, contradiction};
+use super::super::verifier::{Advance, ImageId, Verifier};
+use super::Policy;
+use crate::tasks::backup::pins;
+use crate::tasks::snapshot::Coverage;
+
+/// Each image of a directory, with the backup of its backing file.
+#[derive(Default)]
+pub(super) struct Links(pub(super) BTreeMap<ImageId, Option<u32>>);
+
+impl Links {
+    fn read(dir: &Directory) -> Result<Self> {
+        let link = |(number, volume)| {
+            let image = Image::open(&dir.file(number, Part::Image(volume)));
+            let backing = damage_of(image.and_then(|it| backing_of(&it, number, volume)))?;
+            Ok(((number, volume), backing.unwrap_or_default()))
+        };
+        dir.images()?
+            .into_iter()
+            .map(link)
+            .collect::<Result<_>>()
+            .map(Self)
+    }
+
+    /// The backing files that a backup reads, down to those of `floors`, without them.
+    pub(super) fn below(&self, number: u32, floors: &BTreeSet<u32>) -> Vec<ImageId> {
+        let backing = |image: &ImageId| {
+            let older = (*self.0.get(image)?)?;
+            (!floors.contains(&older)).then_some((older, image.1))
+        };
+        let own = self.0.range((number, 0)..=(number, u16::MAX));
+        own.flat_map(|(it, _)| successors(backing(it), backing))
+            .collect()
+    }
+
+    /// The images of other backups that these read.
+    pub(super) fn needed_by(&self, backups: &BTreeSet<u32>) -> BTreeSet<ImageId> {
+        backups
+            .iter()
+            .flat_map(|it| self.below(*it, backups))
+            .collect()
+    }
+}
+
+/// The default does nothing.
+#[derive(Default)]
+pub(crate) struct Plan {
+    /// The backups that go.
+    pub(crate) surplus: BTreeSet<u32>,
+    /// Those that an earlier run has dropped, but not removed.
+    pub(crate) leftovers: BTreeSet<u32>,
+    /// All others.
+    pub(super) staying: BTreeSet<u32>,
+    /// The verified ones among them. Only these are merged.
+    pub(super) good: BTreeSet<u32>,
+    pub(super) links: Links,
+}
+
+impl Plan {
+    /// A damaged backup stays for as long as a good one would, since most of it can be rescued, but it displaces none.
+    pub(crate) fn make(
+        dir: &Directory,
+        policy: Policy,
+        verifier: &mut Verifier<'_>,
+        advance: Advance<'_>,
+    ) -> Result<Self> {
+        let (mut links, leftovers, mut times) = (Links::read(dir)?, dir.dropped()?, dir.times()?);
+        // A backing file without a manifest counts as a damaged backup.
+        for (number, volume) in links.needed_by(&times.keys().copied().collect()) {
+            if !leftovers.contains(&number) && links.0.contains_key(&(number, volume)) {
+                times.insert(number, dir.modified(number, Part::Image(volume)));
+            }
+        }
+        let all: BTreeSet<_> = times.keys().copied().collect();
+        let mut staying = kept(policy, &times, |it| is_partial(dir, it));
+        let pinned = pins::list(&dir.path)?.into_values();
+        staying.extend(pinned.filter(|number| all.contains(number)));
+        if all.is_empty() || (staying == all && leftovers.is_empty()) {
+            return Ok(Self::default());
+        }
+        let mut good = BTreeSet::new();
+        while let Some(&number) = staying
+            .iter()
+            .find(|it| times.contains_key(it) && !good.contains(*it))
+        {
+            match verifier.damage(number, advance)? {
+                None => _ = good.insert(number),
+                Some(damage) if all.last() == Some(&number) => {
+                    return Err(newest_is_damaged(dir, &damage));
+                }
+                Some(_) => {
+                    times.remove(&number);
+                    staying.extend(kept(policy, &times, |it| is_partial(dir, it)));
+                }
+            }
+        }
+        // What a good backup needs must not depend on a read that may have failed.
+        links.0.extend(verifier.backing_files());
+        let mut unmerged: Vec<_> = staying.difference(&good).copied().collect();
+        while let Some(number) = unmerged.pop() {
+            let below = links.below(number, &staying).into_iter().map(|it| it.0);
+            unmerged.extend(below.filter(|it| all.contains(it) && staying.insert(*it)));
+        }
+        Ok(Self {
+            surplus: &all - &staying,
+            leftovers,
+            staying,
+            good,
+            links,
+        })
+    }
+}
+
+/// The backups that one more, taken at `now`, would displace, unless further damage is found. It is expected to be partial
+/// if the newest one is.
+pub(crate) fn displaced(dir: &Directory, policy: Policy, now: u64) -> Result<BTreeSet<u32>> {
+    const NEW: u32 = u32::MAX;
+    let mut times = dir.times()?;
+    let mut surplus: BTreeSet<_> = times.keys().copied().collect();
+    let newest = surplus.last().copied().unwrap_or(NEW);
+    let is_partial = |it| is_partial(dir, if it == NEW { newest } else { it });
+    times.insert(NEW, now);
+    surplus = &surplus - &pins::list(&dir.path)?.into_values().collect();
+    surplus = &surplus - &kept(policy, &times, is_partial);
+    times.retain(|number, _| !dir.has(*number, Part::Damaged));
+    Ok(&surplus - &kept(policy, &times, is_partial))
+}
+
+/// One that may lack a disk counts, too.
+fn is_partial(dir: &Directory, number: u32) -> bool {
+    dir.manifest(number)
+        .is_ok_and(|manifest| manifest.coverage() != Coverage::Complete)
+}
+
+/// What the policy keeps, and the newest complete backup: partial ones lack a disk that it may have.
+///
+/// A backup with a wrong time counts for a period of its own, or for that of another. It must displace none, so the
+/// policy is also applied without the backups that are out of order. Nor may one go for sharing its false period with a
+/// later one, so it stays for as long as it would if each backup had a period of its own.
+fn kept(
+    policy: Policy,
+    times: &BTreeMap<u32, u64>,
+    is_partial: impl Fn(u32) -> bool,
+) -> BTreeSet<u32> {
+    let mut trusted = consistent(times);
+    trusted.extend(times.keys().rev().take(policy.last));
+    let mut kept = policy.kept(times);
+    kept.extend(policy.kept(&trusted.iter().map(|it| (*it, times[it])).collect()));
+    let latest = times.keys().rev().take(policy.count());
+    kept.extend(latest.filter(|number| contradiction(times, **number).is_some()));
+    kept.extend(times.keys().rfind(|it| !is_partial(**it)));
+    kept
+}
+
+fn newest_is_damaged(dir: &Directory, damage: &ErrorReport) -> ErrorReport {
+    let what = format!("the old backups in {} are not dropped", dir.path.display());
+    let why = format!(
+        "the newest one is not good: {}: {}",
+        damage.what, damage.why
+    );
+    Code::BackupDamaged
+        .error(what, why)
+        .next("take another backup, which will be a full one, then run the command again")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_returns_to_the_same_day_at_each_boot_costs_no_recent_backup() {
+        let policy = Policy {
+            daily: 3,
+            ..Policy::default()
+        };
+        let mut times =
+            BTreeMap::from([1, 2, 3].map(|number| (number, (1000 + u64::from(number)) * 86_400)));
+        for number in 4..20 {
+            times.insert(number, 5 * 86_400);
+            let kept = kept(policy, &times, |_| false);
+            times.retain(|number, _| kept.contains(number));
+            assert!(
+                (number - 2..=number).all(|recent| kept.contains(&recent)),
+                "{kept:?}"
+            );
+            assert!(kept.len() <= 2 * policy.daily);
+        }
+    }
+
+    #[test]
+    fn a_backup_with_a_wrong_time_displaces_none_and_expires() {
+        let policy = Policy {
+            daily: 3,
+            ..Policy::default()
+        };
+        // The clock is years behind, on a day that has a backup, or years ahead.
+        for wrong_day in [5, 1002, 9000] {
+            let mut times = BTreeMap::new();
+            let mut back_up = |number: u32, day: u64| {
+                times.insert(number, day * 86_400);
+                let kept = kept(policy, &times, |_| false);
+                times.retain(|number, _| kept.contains(number));
+                Vec::from_iter(kept)
+            };
+            for (number, day) in [(1, 1001), (2, 1002), (3, 1003), (4, 1004)] {
+                back_up(number, day);
+            }
+            // Until the next backup, a time in the future looks right, and displaces what a right one would.
+            let oldest = if wrong_day > 1004 { 3 } else { 2 };
+            assert_eq!(back_up(5, wrong_day), Vec::from_iter(oldest..=5));
+            assert_eq!(back_up(6, 1006), [3, 4, 5, 6], "{wrong_day}");
+            back_up(7, 1007);
+            assert_eq!(back_up(8, 1008), [6, 7, 8], "{wrong_day}");
+        }
+    }
+}

@@ -1,0 +1,359 @@
+//! Holds the volumes still while a backup reads them: by a snapshot, by QEMU, or else by keeping all clients out.
+
+use std::path::{Path, PathBuf};
+
+use replicator::types::{DiskState, Role};
+use twinblk_api::{
+    Code, Consistency, ErrorCause, ErrorReport, GuestStateReport, NewSnapshot, ResourceStatus,
+    SnapshotHosts, SnapshotInfo, SnapshotKind, Status,
+};
+use twinblk_host::files::try_reflink;
+use twinblk_host::{lvm, rpc};
+use twinblk_policy::guests::condition::Action;
+
+use super::content::Export;
+use super::digests::checksum;
+use super::directory::Directory;
+use super::error::{Result, refused};
+use super::pull::{self, Pull};
+use crate::cli::BackupCreateArgs;
+use crate::client::nbd::Nbd;
+use crate::client::{self, orders};
+use crate::context::Context;
+use crate::context::clock::unix_millis;
+use crate::tasks::guest::settle;
+pub(super) use crate::tasks::snapshot::guest::domain;
+use crate::tasks::snapshot::{self, Reservation};
+use crate::tasks::task::Task;
+
+/// A volume at the instant of the backup.
+pub(super) struct Volume {
+    pub(super) volume: u16,
+    pub(super) size: u64,
+    pub(super) access: Access,
+}
+
+pub(super) enum Access {
+    Snapshot(PathBuf),
+    /// `base` is its snapshot from the previous backup.
+    ThinSnapshot {
+        path: PathBuf,
+        base: Option<PathBuf>,
+    },
+    Export(Export),
+}
+
+impl Volume {
+    pub(super) fn exported(volume: u16, connections: Vec<Nbd>) -> Self {
+        let export = Export::new(volume, connections);
+        Self {
+            volume,
+            size: export.size(),
+            access: Access::Export(export),
+        }
+    }
+}
+
+pub(super) struct Source {
+    pub(super) volumes: Vec<Volume>,
+    pub(super) unix_millis: u64,
+    pub(super) consistency: Consistency,
+    pub(super) hold: Hold,
+}
+
+/// Whether the guest's agent freezes its filesystems.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Freeze {
+    Never,
+    Required,
+    /// Nobody could repeat the command, so a failure gives a crash-consistent backup.
+    IfPossible,
+}
+
+pub(super) enum Hold {
+    Qemu(Box<pull::Hold>),
+    Snapshot {
+        name: String,
+        id: String,
+    },
+    /// The connection ends with this host's right to serve.
+    Unused {
+        client: Box<Nbd>,
+        _reservation: Box<Reservation>,
+    },
+}
+
+/// Whether this host's disks of a resource can have snapshots. If not, only the Primary can back it up.
+pub(crate) fn can_snapshot(resource: &ResourceStatus) -> bool {
+    disks(resource).all(|disk| match disk.canonicalize() {
+        Ok(file) if file.is_file() => file.parent().is_some_and(|it| try_reflink(it).is_ok()),
+        _ => lvm::Volume::of(disk).is_some(),
+    })
+}
+
+fn disks(resource: &ResourceStatus) -> impl Iterator<Item = &Path> {
+    let attached = resource
+        .volumes
+        .iter()
+        .filter(|it| it.disk == Some(DiskState::UpToDate));
+    attached.filter_map(|it| it.disk_path.as_deref().map(Path::new))
+}
+
+/// The snapshots of the backups of one resource into one directory. The directory's lock covers them.
+pub(super) struct Snapshots<'a> {
+    context: &'a Context,
+    task: &'a Task,
+    arguments: &'a BackupCreateArgs,
+    resource: &'a str,
+    directory: &'a Path,
+    prefix: String,
+}
+
+fn is_thin(copy: &SnapshotInfo) -> bool {
+    copy.volumes.iter().all(|it| it.kind == SnapshotKind::Thin)
+}
+
+impl<'a> Snapshots<'a> {
+    pub(super) fn new(
+        context: &'a Context,
+        task: &'a Task,
+        arguments: &'a BackupCreateArgs,
+        dir: &'a Directory,
+    ) -> Self {
+        let place = checksum(dir.path.as_os_str().as_encoded_bytes());
+        Self {
+            context,
+            task,
+            arguments,
+            resource: &arguments.resource,
+            directory: &dir.path,
+            prefix: format!("backup-{}-", &place[..8]),
+        }
+    }
+
+    /// Removes all but the thin copies of the snapshot with the id `base`. Returns this host's copy of that.
+    pub(super) fn prune(&self, base: Option<&str>) -> Result<Option<SnapshotInfo>> {
+        // A failure of the other host must not leave a snapshot here, where it may slow the guest.
+        let listing = snapshot::list(self.context, self.resource)
+            .or_else(|_| snapshot::list_local(self.context, self.resource))?;
+        let mut local = None;
+        for (node, copy) in listing.copies {
+            if Some(copy.id.as_str()) == base && is_thin(&copy) && copy.state.is_usable() {
+                local = local.or((node == listing.here).then_some(copy));
+            } else if copy.name.starts_with(&self.prefix) {
+                self.remove(&copy.name, &node);
+            }
+        }
+        Ok(local)
+    }
+
+    /// A snapshot that stays is no reason to go without a backup. The next one tries again.
+    fn remove(&self, name: &str, node: &str) {
+        let remove = || snapshot::remove_on(self.context, self.resource, name, node);
+        // The next backup may be a day away, so one failed call is not final.
+        if let Err(report) = remove().or_else(|_| remove()) {
+            self.context.tell_error(&report);
+        }
+    }
+
+    /// `base` is the id of the snapshot that the previous backup has read.
+    pub(super) fn take(
+        &self,
+        base: Option<&str>,
+        status: &Status,
+        freeze: Freeze,
+    ) -> Result<Source> {
+        let base = self.prune(base)?;
+        let snapshot = |freeze| self.snapshot(base.as_ref(), status, freeze);
+        let report = match snapshot(freeze != Freeze::Never) {
+            Err(report) if report.cause == Some(ErrorCause::NotFrozen) => {
+                return self
+                    .without_freeze(report, freeze)
+                    .and_then(|_| snapshot(false));
+            }
+            Err(report) => report,
+            taken => return taken,
+        };
+        let is_unsupported = report.id == Code::SnapshotUnsupported;
+        if !is_unsupported && report.id != Code::NoRoom {
+            return Err(report);
+        }
+        let resource = &status.resources[0];
+        if let Some(domain) =
+            domain(self.context, resource).filter(|_| resource.role == Some(Role::Primary))
+        {
+            settle(
+                self.context,
+                &pull::libvirt_of(self.context, &status.node),
+                domain,
+                Action::Backup,
+            )?;
+        }
+        // The guest may have ended or started meanwhile.
+        let status = &orders::snapshot(self.context, Some(self.resource))?;
+        let resource = &status.resources[0];
+        let pid = resource
+            .guest
+            .as_ref()
+            .and_then(|it| it.pid)
+            .filter(|_| resource.role == Some(Role::Primary));
+        match domain(self.context, resource).zip(pid) {
+            Some(guest) => {
+                self.context.tell(&format!(
+                    "reading through QEMU, since {}: {}",
+                    report.what, report.why
+                ));
+                self.pull(status, guest, freeze)
+            }
+            _ if is_unsupported => self.unused(&report.why, resource.role),
+            _ => Err(report),
+        }
+    }
+
+    fn without_freeze(&self, failure: ErrorReport, freeze: Freeze) -> Result<Consistency> {
+        if freeze == Freeze::Required {
+            return Err(failure);
+        }
+        let what = format!("this backup of {} is only crash-consistent", self.resource);
+        let warning =
+            Code::BackupDegraded.error(what, format!("{}: {}", failure.what, failure.why));
+        self.context
+            .tell_warning(&warning.next("check the agent in the guest"));
+        Ok(Consistency::Crash)
+    }
+
+    fn pull(&self, status: &Status, guest: (&str, i32), freeze: Freeze) -> Result<Source> {
+        let pull = Pull::prepare(
+            self.context,
+            self.task,
+            status,
+            guest,
+            self.directory,
+            self.arguments.scratch_dir.as_deref(),
+        )?;
+        let consistency = match freeze {
+            Freeze::Never => Consistency::Crash,
+            freeze => pull
+                .freeze()
+                .or_else(|it| self.without_freeze(it, freeze))?,
+        };
+        pull.begin(consistency)
+    }
+
+    fn snapshot(
+        &self,
+        base: Option<&SnapshotInfo>,
+        status: &Status,
+        freeze: bool,
+    ) -> Result<Source> {
+        let name = format!("{}{}", self.prefix, unix_millis());
+        let new = NewSnapshot {
+            name: name.clone(),
+            hosts: SnapshotHosts::Only(status.node.clone()),
+            room: self.arguments.snapshot_size,
+            freeze,
+            will_be_checked: false,
+        };
+        let taken = snapshot::create(self.context, self.resource, new)?;
+        let copy = taken.local(&name).ok_or_else(|| {
+            refused(self.resource, "only the other host could take a snapshot")
+                .next("check that this host's replica is in sync, and that its thin pool is not nearly full")
+        })?;
+        let old = || base.iter().flat_map(|it| &it.volumes);
+        let volumes = copy.volumes.iter().map(|it| Volume {
+            volume: it.volume,
+            size: it.size_bytes,
+            access: match it.kind {
+                SnapshotKind::Thin => Access::ThinSnapshot {
+                    path: PathBuf::from(&it.path),
+                    // Behind the old end, equal chunks are not in the previous backup.
+                    base: old()
+                        .find(|old| (old.volume, old.size_bytes) == (it.volume, it.size_bytes))
+                        .map(|old| PathBuf::from(&old.path)),
+                },
+                SnapshotKind::Thick | SnapshotKind::Reflink => {
+                    Access::Snapshot(PathBuf::from(&it.path))
+                }
+            },
+        });
+        Ok(Source {
+            volumes: volumes.collect(),
+            unix_millis: copy.unix_millis,
+            consistency: copy.consistency,
+            hold: Hold::Snapshot {
+                id: copy.id.clone(),
+                name,
+            },
+        })
+    }
+
+    fn unused(&self, no_snapshot: &str, role: Option<Role>) -> Result<Source> {
+        let name = self.resource;
+        let refusal = |why: &str| {
+            refused(
+                name,
+                format!("this host has no snapshot of it ({no_snapshot}), and {why}"),
+            )
+        };
+        if role != Some(Role::Primary) {
+            return Err(refusal("does not serve it").next("run the command on its Primary"));
+        }
+        let reservation = Reservation::take(self.context, name).map_err(|it| {
+            refusal(&format!("cannot keep it unused: {}", it.why)).next(format!(
+                "stop whatever uses {name} for the backup; or keep its disks on LVM, XFS or btrfs"
+            ))
+        })?;
+        let client = Box::new(reservation.open(0)?);
+        let volume = |&(volume, _): &(u16, u64)| {
+            Ok(Volume::exported(volume, vec![reservation.open(volume)?]))
+        };
+        Ok(Source {
+            volumes: reservation
+                .volumes()
+                .iter()
+                .map(volume)
+                .collect::<Result<_>>()?,
+            unix_millis: unix_millis(),
+            consistency: Consistency::Crash,
+            hold: Hold::Unused {
+                client,
+                _reservation: Box::new(reservation),
+            },
+        })
+    }
+
+    /// The guest's definition, UEFI variables and TPM state that belong to `source`.
+    pub(super) fn guest_state(&self, source: &Source, domain: &str) -> Result<GuestStateReport> {
+        let Hold::Snapshot { name, .. } = &source.hold else {
+            let state = client::send(self.context, None, rpc::guest_state(self.resource, domain));
+            return state.map_err(|error| refused(self.resource, &error.report().why));
+        };
+        let why = format!(
+            "its snapshot lacks the state of {domain}: libvirt has failed, or [net] tls is off and this is the Secondary"
+        );
+        snapshot::guest_state(self.context, self.resource, name)?
+            .ok_or_else(|| refused(self.resource, why))
+    }
+
+    /// Refuses unless the volumes have stayed as they were. Returns the id of the snapshot.
+    pub(super) fn check(&self, source: Source) -> Result<Option<String>> {
+        let changed = |why| refused(self.resource, why);
+        match source.hold {
+            Hold::Qemu(hold) => hold.release(self.context, self.resource).map(|()| None),
+            Hold::Snapshot { name, id } => {
+                let listing = snapshot::list_local(self.context, self.resource)?;
+                let id = listing.local(&name).map(|_| Some(id));
+                id.ok_or_else(|| {
+                    changed("its snapshot has overflowed, or was removed")
+                        .next("a thick snapshot grows only while its volume group has room: free some space there")
+                })
+            }
+            Hold::Unused { mut client, .. } => match client.read_at(0, &mut [0; 4096]) {
+                Ok(()) => Ok(None),
+                Err(_) => Err(changed(
+                    "this host has stopped serving it, so it may have changed",
+                )),
+            },
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! What has started a backup, and whether one is due. Pure.
+
+use twinblk_api::text::duration;
+
+/// A Primary leaves the timer's backups to its Secondary until one fails, or the last is this many times as old as asked.
+const PRIMARY_AGE_FACTOR: u64 = 3;
+
+/// Times are in Unix seconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Trigger {
+    Operator,
+    /// `--scheduled`. `is_alarmed`: a backup has failed, or is overdue.
+    Timer {
+        age_seconds: u64,
+        is_alarmed: bool,
+    },
+    /// `[backup] schedule`. `is_fallback`: the Secondary has had its turn.
+    Schedule {
+        due: u64,
+        is_fallback: bool,
+    },
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum NotDue<'a> {
+    #[error("the last one is {} old", duration(*.0))]
+    Fresh(u64),
+    #[error("it is not overdue, and {0} is its Secondary")]
+    LeftTo(&'a str),
+}
+
+impl Trigger {
+    /// `newest` is the time of the newest backup, and `secondary` the other host, if that can take the next.
+    pub(super) fn not_due(
+        self,
+        now: u64,
+        newest: Option<u64>,
+        secondary: Option<&str>,
+    ) -> Option<NotDue<'_>> {
+        // Clocks differ, but a backup from far in the future must not stop the schedule.
+        let age = newest.map_or(u64::MAX, |it| it.abs_diff(now));
+        let (is_left, is_fresh) = match self {
+            Self::Operator => (false, false),
+            Self::Timer {
+                age_seconds,
+                is_alarmed,
+            } => (
+                !is_alarmed && age < age_seconds.saturating_mul(PRIMARY_AGE_FACTOR),
+                age < age_seconds,
+            ),
+            Self::Schedule { due, is_fallback } => (!is_fallback, age <= now.saturating_sub(due)),
+        };
+        let left = secondary.filter(|_| is_left).map(NotDue::LeftTo);
+        left.or(is_fresh.then_some(NotDue::Fresh(age)))
+    }
+
+    /// Whether the run that has made a fresh backup may have failed to drop the old ones, or to report it.
+    pub(super) fn follows_up(self) -> bool {
+        matches!(
+            self,
+            Self::Timer {
+                is_alarmed: true,
+                ..
+            } | Self::Schedule { .. }
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::NotDue::{Fresh, LeftTo};
+    use super::*;
+
+    #[test]
+    fn a_primary_waits_for_its_secondary_but_not_for_ever() {
+        let timer = |is_alarmed| Trigger::Timer {
+            age_seconds: 10,
+            is_alarmed,
+        };
+        let schedule = |is_fallback| Trigger::Schedule {
+            due: 95,
+            is_fallback,
+        };
+        for (trigger, newest, secondary, expected) in [
+            (Trigger::Operator, 100, Some("b"), None),
+            (timer(false), 91, None, Some(Fresh(9))),
+            (timer(false), 90, None, None),
+            (timer(false), 71, Some("b"), Some(LeftTo("b"))),
+            (timer(false), 70, Some("b"), None),
+            (timer(true), 90, Some("b"), None),
+            (schedule(false), 95, None, Some(Fresh(5))),
+            (schedule(false), 94, Some("b"), Some(LeftTo("b"))),
+            (schedule(true), 94, Some("b"), None),
+            (schedule(true), 9999, None, None),
+        ] {
+            assert_eq!(
+                trigger.not_due(100, Some(newest), secondary),
+                expected,
+                "{trigger:?} {newest}"
+            );
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Finds what a daemon's restart has cost, by the status of a node before and after it.
+//!
+//! A restart promises that every resource stays and every guest keeps its process. That fails if it outlasts the peer's
+//! wait, or if the old daemon is of a version that does not announce it.
+
+use replicator::types::GuestPhase;
+use twinblk_api::{Code, ErrorReport, GuestObstacle, GuestStatus, Problem, ResourceStatus, Status};
+
+use crate::tasks::resource::{find, is_primary, served_on};
+
+/// How many resources a message names; it counts the others.
+const NAMES_MAX: usize = 8;
+
+/// The names of the resources that a restart has disturbed.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Disruption {
+    moved: Vec<String>,
+    lost_guests: Vec<String>,
+}
+
+impl Disruption {
+    /// Compares the status of the restarted node. A resource without an up-to-date disk there is expected to move.
+    pub(super) fn of(before: &Status, after: &Status) -> Self {
+        let moved = served_on(before).filter(|was| {
+            was.in_sync.contains(&before.node)
+                && find(after, &was.name).is_some_and(|now| !is_primary(now))
+        });
+        let mut disruption = Self {
+            moved: moved.map(|was| was.name.clone()).collect(),
+            ..Self::default()
+        };
+        disruption.add_guests(before, after);
+        disruption
+    }
+
+    /// Adds the guests that have lost their process on a node that still serves their resources. A guest that has
+    /// shut down meanwhile owes that to no restart.
+    pub(super) fn add_guests(&mut self, before: &Status, after: &Status) {
+        let is_lost = |(was, is): &(&ResourceStatus, &ResourceStatus)| {
+            is.guest.as_ref().is_some_and(|guest| {
+                let has_ended = guest.pid != process(was) || guest.phase() == GuestPhase::Killing;
+                has_ended
+                    && !guest.is_unknown()
+                    && guest.obstacle != Some(GuestObstacle::SwitchedOff)
+            })
+        };
+        let lost = kept_guests(before, after).filter(is_lost);
+        self.lost_guests
+            .extend(lost.map(|(was, _)| was.name.clone()));
+    }
+
+    /// The error of the restart of `node`, which took `seconds`; `None` if nothing was disturbed.
+    pub(super) fn report(&self, node: &str, peer: &str, seconds: f64) -> Option<ErrorReport> {
+        let first = self.moved.first().or(self.lost_guests.first())?;
+        let mut harms = Vec::new();
+        if !self.moved.is_empty() {
+            harms.push(format!("{peer} took over {}", list(&self.moved)));
+        }
+        if !self.lost_guests.is_empty() {
+            let names = list(&self.lost_guests);
+            harms.push(format!("the guest or service of {names} did not survive"));
+        }
+        let what = format!("{node} runs again, but {}", harms.join(", and "));
+        let why = format!(
+            "the restart took {seconds:.1} s; guests that were killed lose their memory, and boot again"
+        );
+        let mut report = Code::RestartDisrupted
+            .error(what, why)
+            .next(format!("twinadm history {first}"));
+        if !self.moved.is_empty() {
+            report = report.next(format!("to move it back: twinadm move {first} {node}"));
+        }
+        Some(report)
+    }
+}
+
+/// Whether the restarted daemon has found out what became of each guest, and has thawed and resumed it.
+pub(super) fn are_guests_known(before: &Status, after: &Status) -> bool {
+    let mut guests = kept_guests(before, after).filter_map(|(_, is)| is.guest.as_ref());
+    guests.all(|guest| !guest.is_unknown() && !is_in_transit(guest))
+        && still_paused(before, after).is_none_or(Problem::is_alarm)
+}
+
+/// A guest that this restart has paused and not resumed. It is a note until the resume is overdue.
+pub(super) fn still_paused<'a>(before: &Status, after: &'a Status) -> Option<&'a Problem> {
+    let is_old = |new: &Problem| {
+        (before.cluster.self_check.iter())
+            .any(|old| old.is_alarm() && (&old.id, &old.resource) == (&new.id, &new.resource))
+    };
+    (after.cluster.self_check.iter())
+        .find(|problem| problem.is(Code::GuestAwaitsDisks) && !is_old(problem))
+}
+
+/// A guest without a process looks as if it were about to start until the hypervisor has said how it ended.
+fn is_in_transit(guest: &GuestStatus) -> bool {
+    use GuestPhase::{Frozen, Starting, WaitingForDisk, WaitingForFence};
+    match guest.phase() {
+        Starting | WaitingForDisk | WaitingForFence => guest.pid.is_none(),
+        phase => phase == Frozen,
+    }
+}
+
+/// The resources that the node still serves, before and now, whose guests should still be there.
+fn kept_guests<'a>(
+    before: &'a Status,
+    after: &'a Status,
+) -> impl Iterator<Item = (&'a ResourceStatus, &'a ResourceStatus)> {
+    served_on(before)
+        .filter_map(|was| Some((was, find(after, &was.name)?)))
+        .filter(|(was, now)| process(was).is_some() && is_primary(now))
+}
+
+/// The process of the resource's guest, unless that is about to end anyway.
+fn process(resource: &ResourceStatus) -> Option<i32> {
+    use GuestPhase::{Paused, PausedIo, Running, Unguarded, Unmirrored};
+    let guest = resource.guest.as_ref()?;
+    let stays = matches!(
+        guest.phase(),
+        Running | Unguarded | Unmirrored | Paused | PausedIo
+    );
+    guest.pid.filter(|_| stays)
+}
+
+fn list(names: &[String]) -> String {
+    match names.split_at_checked(NAMES_MAX) {
+        Some((named, others)) if !others.is_empty() => {
+            format!("{} and {} more", named.join(", "), others.len())
+        }
+        _ => names.join(", "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use twinblk_api::{GuestObstacle, exit};
+
+    use super::*;
+    use crate::render::samples::healthy;
+    use replicator::types::Role;
+
+    /// The status of kvm-a, which serves vm-web and runs its guest as process 7.
+    fn with_web(change: impl FnOnce(&mut ResourceStatus)) -> Status {
+        let mut status = healthy();
+        let web = status.resources.iter_mut().find(|it| it.name == "vm-web");
+        let web = web.unwrap();
+        web.guest.as_mut().unwrap().pid = Some(7);
+        change(web);
+        status
+    }
+
+    fn with_guest(state: &str, pid: Option<i32>) -> Status {
+        with_web(|web| {
+            let guest = web.guest.as_mut().unwrap();
+            (guest.state, guest.pid) = (state.to_owned(), pid);
+        })
+    }
+
+    fn harm(before: &Status, after: &Status) -> Option<String> {
+        let report = Disruption::of(before, after).report("kvm-a", "kvm-b", 1.0)?;
+        assert_eq!(report.exit, exit::FAILED);
+        Some(report.what)
+    }
+
+    #[test]
+    fn a_move_is_an_error_unless_only_the_peer_had_the_data() {
+        let (before, moved) = (
+            with_web(|_| ()),
+            with_web(|web| web.role = Some(Role::Secondary)),
+        );
+        assert_eq!(harm(&before, &before), None);
+        let took_over = "kvm-a runs again, but kvm-b took over vm-web";
+        assert_eq!(harm(&before, &moved).unwrap(), took_over);
+        let diskless = with_web(|web| web.in_sync = vec!["kvm-b".to_owned()]);
+        assert_eq!(harm(&diskless, &moved), None);
+    }
+
+    #[test]
+    fn a_guest_must_keep_its_process_and_is_judged_only_once_it_is_known() {
+        let before = with_web(|_| ());
+        for (state, pid, is_known, is_lost) in [
+            ("unknown", None, false, false),
+            ("frozen", Some(7), false, false),
+            ("paused-io", Some(7), true, false),
+            ("killing", Some(7), true, true),
+            ("off", None, true, true),
+            ("waiting-for-fence", None, false, true),
+            ("starting", None, false, true),
+            ("starting", Some(8), true, true),
+            ("running", Some(8), true, true),
+        ] {
+            let after = with_guest(state, pid);
+            assert_eq!(are_guests_known(&before, &after), is_known, "{state}");
+            assert_eq!(harm(&before, &after).is_some(), is_lost, "{state}");
+        }
+        let (stopping, off) = (with_guest("stopping", Some(7)), with_guest("off", None));
+        assert_eq!(harm(&stopping, &off), None);
+    }
+
+    #[test]
+    fn a_guest_that_shuts_down_during_the_restart_is_no_loss() {
+        let after = with_web(|web| {
+            let guest = web.guest.as_mut().unwrap();
+            (guest.state, guest.pid) = ("off".to_owned(), None);
+            guest.obstacle = Some(GuestObstacle::SwitchedOff);
+        });
+        let before = with_web(|_| ());
+        assert!(are_guests_known(&before, &after));
+        assert_eq!(harm(&before, &after), None);
+    }
+
+    #[test]
+    fn a_long_list_is_counted() {
+        let names: Vec<_> = (0..200).map(|nr| format!("r{nr}")).collect();
+        assert!(list(&names).ends_with("r7 and 192 more"));
+        assert!(list(&names[..8]).ends_with("r6, r7"));
+    }
+}

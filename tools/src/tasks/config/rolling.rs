@@ -1,0 +1,470 @@
+//! Restarts the daemons of several nodes, one after the other.
+//!
+//! Invariant: a daemon is restarted only while all nodes hear each other, each served resource is in sync, each guest
+//! runs as it did at the beginning, and no node has a problem that it did not have then. The host that serves less goes
+//! first, since a bad program or file costs least there. The arbitrator goes last: one that other clusters share refuses.
+
+use std::time::Duration;
+
+use replicator::types::Role;
+use serde_json::json;
+use twinblk_api::{Code, ConfigChange, ErrorReport, Problem, Status, TaskKind, exit};
+use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
+
+use super::adjust::apply_files;
+use super::reexec::{self, Restarted, served_by};
+use crate::client::orders::{put_plan, snapshot};
+use crate::context::{Context, Failure, Output};
+use crate::tasks::resource::{find, is_in_sync, served_on};
+use crate::tasks::task::{self, Intent};
+
+/// How often the user hears what is awaited.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long a restarted host is watched: its self-check takes 2 s to begin.
+const WATCH_TIME: Duration = Duration::from_secs(3);
+
+/// The same while the other host is still to come. A ping needs 6 s to count as lost.
+const WATCH_TIME_FIRST: Duration = Duration::from_secs(8);
+
+/// Warnings about a host's setup, which no program causes. If one appears with another version, that version checks
+/// more, and to stop for it would only leave the cluster with two versions.
+const OF_SETUP: [Code; 8] = [
+    Code::QemuLosesDisks,
+    Code::CacheNotFlushed,
+    Code::HostNotReady,
+    Code::NoLiveBackup,
+    Code::MigrationBlocked,
+    Code::ServiceDisabled,
+    Code::StorageUnsafe,
+    // It repeats a warning of another node, which counts there.
+    Code::OtherNodeCannotNotify,
+];
+
+/// Warnings about how a guest was started. No restart causes them, but the peer may learn of them during one.
+const OF_GUESTS: [Code; 2] = [Code::GuestGetsErrors, Code::GuestUnprotected];
+
+/// Warnings about a path, which has only one end until the last node has been restarted with its new addresses.
+const OF_PATHS: [Code; 2] = [Code::PathAway, Code::PathUnreliable];
+
+/// Why the next daemon must not be restarted.
+#[derive(Debug, PartialEq, Eq)]
+enum RestartBlocker {
+    Unheard {
+        node: String,
+        by: String,
+    },
+    NotInSync(String),
+    /// The guest of this resource does not run.
+    GuestDown(String),
+    /// It runs as another process.
+    GuestRestarted(String),
+    NewProblem {
+        node: String,
+        problem: Box<Problem>,
+    },
+}
+
+impl RestartBlocker {
+    fn report(&self) -> ErrorReport {
+        let (what, why, next) = match self {
+            Self::Unheard { node, by } => (
+                format!("{by} does not hear {node}"),
+                "a restart would cost the quorum",
+                "twinadm quorum show".to_owned(),
+            ),
+            Self::NotInSync(name) => (
+                format!("{name} is not served with both replicas in sync"),
+                "no host could take over if a daemon did not come back",
+                format!("twinadm status {name}"),
+            ),
+            Self::GuestDown(name) => (
+                format!("the guest of {name} does not run"),
+                "it ran before",
+                format!("twinadm status {name}"),
+            ),
+            Self::GuestRestarted(name) => (
+                format!("the guest of {name} was restarted"),
+                "that may happen to others, too",
+                format!("twinadm history {name}"),
+            ),
+            Self::NewProblem { node, problem } => {
+                let what = format!("{node} reports a new problem, {}", problem.id);
+                let report = Code::RestartRefused.error(what, &problem.what);
+                return report
+                    .steps(&problem.next)
+                    .next("if the next node may get this problem, too, run the command again");
+            }
+        };
+        Code::RestartRefused.error(what, why).next(next)
+    }
+}
+
+/// `reexec --all`.
+pub(crate) fn reexec_all(context: &Context) -> Result<u8, Failure> {
+    if context.dry_run {
+        return put_plan(context, &plan(context, |_| true)?);
+    }
+    let restarted = restart(context, |_| true)?;
+    if context.output == Output::Json {
+        context.put_json(&json!({ "restarted": restarted }), true)?;
+    }
+    Ok(exit::OK)
+}
+
+/// What [`restart`] would do.
+pub(crate) fn plan(
+    context: &Context,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<Vec<String>, Failure> {
+    task::run(context, Intent::new(TaskKind::Reexec, ""), |_| {
+        let nodes = survey(context)?;
+        let wanted = nodes.iter().filter(|it| is_wanted(&it.node));
+        wanted
+            .map(|it| Ok(reexec::plan(&context.at(&it.node))?))
+            .collect()
+    })
+}
+
+/// Restarts the wanted nodes while no other task runs, and stops at the first trouble.
+pub(crate) fn restart(
+    context: &Context,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<Vec<Restarted>, Failure> {
+    task::run(context, Intent::new(TaskKind::Reexec, ""), |_| {
+        let before = survey(context)?;
+        let order: Vec<_> = before
+            .iter()
+            .map(|it| it.node.as_str())
+            .filter(|it| is_wanted(it))
+            .collect();
+        let (mut restarted, mut is_upgrade) = (Vec::new(), false);
+        for (nr, node) in order.iter().enumerate() {
+            context.tell(&format!(
+                "restarting the daemon of {node} ({} of {})",
+                nr + 1,
+                order.len()
+            ));
+            let stopped = |report: ErrorReport| ErrorReport {
+                what: format!("the restart has stopped at {node}: {}", report.what),
+                why: match &order[nr + 1..] {
+                    [] => report.why,
+                    left => format!("{}; not restarted: {}", report.why, left.join(", ")),
+                },
+                ..report
+            };
+            let daemon = reexec::restart(&context.at(node)).map_err(stopped)?;
+            is_upgrade |= daemon.has_other_version();
+            restarted.push(daemon);
+            let checked = Deadline::after(watch_time(&before, &order[nr..]));
+            settle(context, &before, Timeout::Storage.get(), trouble).map_err(stopped)?;
+            sleep(checked.left());
+            let of_setup = OF_SETUP.into_iter().filter(|_| is_upgrade);
+            let of_paths = OF_PATHS.into_iter().filter(|_| nr + 1 < order.len());
+            let excused = Vec::from_iter(of_setup.chain(of_paths));
+            let any = |before: &[Status], now: &[Status]| {
+                trouble(before, now).or_else(|| new_problem(before, now, &excused))
+            };
+            settle(context, &before, Timeout::Query + Timeout::Query, any).map_err(stopped)?;
+        }
+        if is_upgrade
+            && let Ok(now) = statuses(context, &before)
+            && let Some(RestartBlocker::NewProblem { node, problem }) =
+                new_problem(&before, &now, &[])
+        {
+            context.tell(&format!(
+                "{node} now warns that {} ({}); see: twinadm status --node {node}",
+                problem.what, problem.id
+            ));
+        }
+        Ok(restarted)
+    })
+}
+
+/// How long to wait for problems of the first of the nodes that are `left`.
+fn watch_time(all: &[Status], left: &[&str]) -> Duration {
+    let arbitrator = all.iter().find_map(|it| it.cluster.arbitrator.as_ref());
+    let is_host = |node: &&&str| arbitrator.is_none_or(|it| it.node != **node);
+    match left.iter().filter(is_host).count() {
+        // The arbitrator checks itself at once.
+        0 => Duration::ZERO,
+        1 => WATCH_TIME,
+        _ => WATCH_TIME_FIRST,
+    }
+}
+
+/// Refuses what [`restart`] would refuse before its first restart, with the files that each node has now.
+pub(super) fn check_may_begin(context: &Context) -> Result<(), ErrorReport> {
+    survey(context).map(drop)
+}
+
+/// The status of each node, in the order of their restarts. Refuses unless the first one may begin.
+fn survey(context: &Context) -> Result<Vec<Status>, ErrorReport> {
+    let refused = |report: ErrorReport| {
+        let what = format!("no daemon is restarted: {}", report.what);
+        ErrorReport { what, ..report }.next("when that has ended, run the command again; or for one node: twinadm reexec --node NODE")
+    };
+    let own = snapshot(context, None)?;
+    let others = own
+        .cluster
+        .other_nodes
+        .iter()
+        .map(|it| snapshot(&context.at(&it.node), None));
+    let mut nodes = others.collect::<Result<Vec<_>, _>>().map_err(refused)?;
+    nodes.push(own);
+    if nodes.iter().any(Status::is_cluster_stopped) {
+        let why = "the cluster is stopped, and a restart would start its guests";
+        return Err(Code::RestartRefused
+            .error("no daemon is restarted", why)
+            .next("if they may run: twinadm cluster start"));
+    }
+    let arbitrator = nodes
+        .iter()
+        .find_map(|it| Some(it.cluster.arbitrator.as_ref()?.node.clone()));
+    nodes.sort_by_key(|it| (Some(&it.node) == arbitrator.as_ref(), served_by(it).len()));
+    for node in &nodes {
+        let changes = match apply_files(&context.at(&node.node), None, true) {
+            Ok(changes) => changes,
+            Err(_) if context.yes => continue,
+            Err(report) => {
+                let what = format!("no daemon is restarted: on {}, {}", node.node, report.what);
+                return Err(ErrorReport { what, ..report }
+                    .next("if only the new version can read the files, add --yes"));
+            }
+        };
+        check_rollable(&changes)?;
+    }
+    settle(context, &nodes, Timeout::Disk.get(), trouble).map_err(refused)?;
+    Ok(nodes)
+}
+
+/// Refuses changes for which all daemons have to stop together.
+pub(super) fn check_rollable(changes: &[ConfigChange]) -> Result<(), ErrorReport> {
+    let Some(ConfigChange { key, .. }) = changes.iter().find(|it| splits_cluster(it)) else {
+        return Ok(());
+    };
+    let why = format!(
+        "a node that starts with the new {key}, also by a reboot, is cut off from the others"
+    );
+    let what = "the daemons cannot be restarted one by one";
+    let while_running = key
+        .ends_with(".address")
+        .then(|| format!("with the old value in the files, and no other keys: twinadm set {key} ADDRESS --restart"));
+    Err(Code::RestartRefused.error( what, why)
+        .steps(while_running)
+        .next("apply it without --restart, stop the guests and the daemons of all nodes, and then start them"))
+}
+
+/// Whether a node that starts with the change loses the nodes that run without it.
+fn splits_cluster(change: &ConfigChange) -> bool {
+    let (key, new) = (
+        change.key.as_str(),
+        change.to.as_deref().unwrap_or_default(),
+    );
+    let old = change
+        .from
+        .as_ref()
+        .and_then(|it| it.parse::<toml_edit::Value>().ok());
+    let mut addresses = old.iter().filter_map(|it| it.as_array());
+    let loses_all = addresses.any(|all| all.iter().all(|it| !new.contains(it.to_string().trim())));
+    matches!(key, "net.tls" | "cluster.name")
+        || key.starts_with("node.") && key.ends_with(".address") && loses_all
+}
+
+/// The present status of each of these nodes.
+fn statuses(context: &Context, nodes: &[Status]) -> Result<Vec<Status>, ErrorReport> {
+    let ask = |it: &Status| snapshot(&context.at(&it.node), None);
+    nodes.iter().map(ask).collect()
+}
+
+/// Waits until `find` finds no trouble.
+fn settle(
+    context: &Context,
+    before: &[Status],
+    timeout: Duration,
+    find: impl Fn(&[Status], &[Status]) -> Option<RestartBlocker>,
+) -> Result<(), ErrorReport> {
+    let mut wait = Wait::new(context.timeout.unwrap_or(timeout));
+    let mut notice = Deadline::after(NOTICE_INTERVAL / 2);
+    loop {
+        let now = statuses(context, before);
+        let report = match now.map(|now| find(before, &now)) {
+            Ok(None) => return Ok(()),
+            Ok(Some(lasting @ RestartBlocker::GuestRestarted(_))) => return Err(lasting.report()),
+            Ok(Some(trouble)) => trouble.report(),
+            Err(report) => report,
+        };
+        if wait.pause().is_err() {
+            return Err(report);
+        }
+        if notice.is_over() {
+            context.tell(&format!("waiting: {}", report.what));
+            notice = Deadline::after(NOTICE_INTERVAL);
+        }
+    }
+}
+
+/// Compares the status of all nodes with that from `before` the first restart. A node that the files add does not count.
+fn trouble(before: &[Status], now: &[Status]) -> Option<RestartBlocker> {
+    for status in now {
+        let mut others = status.cluster.other_nodes.iter();
+        if let Some(other) =
+            others.find(|other| !other.seen && now.iter().any(|it| it.node == other.node))
+        {
+            return Some(RestartBlocker::Unheard {
+                node: other.node.clone(),
+                by: status.node.clone(),
+            });
+        }
+    }
+    let mut served = before.iter().flat_map(served_on);
+    served.find_map(|was| {
+        let name = was.name.clone();
+        let known = now.iter().filter_map(|node| find(node, &was.name));
+        let mut replicas = known.filter(|replica| replica.role.is_some());
+        let is_mirrored = replicas.clone().all(is_in_sync);
+        let Some(primary) = replicas
+            .find(|it| is_mirrored && it.role == Some(Role::Primary) && it.suspended.is_none())
+        else {
+            return Some(RestartBlocker::NotInSync(name));
+        };
+        let (ran, guest) = (
+            was.guest.as_ref().filter(|it| it.state == "running")?,
+            primary.guest.as_ref()?,
+        );
+        match guest.state == "running" {
+            true => (guest.pid != ran.pid).then_some(RestartBlocker::GuestRestarted(name)),
+            false => Some(RestartBlocker::GuestDown(name)),
+        }
+    })
+}
+
+/// The first problem that a node did not have `before`, or not as badly. Both list the nodes in the same order.
+fn new_problem(before: &[Status], now: &[Status], excused: &[Code]) -> Option<RestartBlocker> {
+    before.iter().zip(now).find_map(|(before, now)| {
+        // Their words may differ without a change, as in a count of seconds.
+        let mut known = before.problems();
+        let mut is_known = |problem: &Problem| {
+            let is_same = |it: &Problem| {
+                it.id == problem.id
+                    && it.resource == problem.resource
+                    && it.severity >= problem.severity
+            };
+            let found = known.iter().position(is_same);
+            found.map(|at| known.remove(at)).is_some()
+        };
+        // Timing profiles differ until the last restart.
+        let counts = |it: &Problem| {
+            it.is_alarm()
+                && !it.is(Code::OtherTiming)
+                // The original counts on its own node.
+                && !it.is(Code::PeerProblem)
+                && !excused.iter().chain(&OF_GUESTS).any(|id| it.is(*id))
+        };
+        let problem = now
+            .problems()
+            .into_iter()
+            .filter(counts)
+            .find(|it| !is_known(it))?;
+        Some(RestartBlocker::NewProblem {
+            node: now.node.clone(),
+            problem: Box::new(problem),
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use twinblk_api::{ChangeEffect, ResourceStatus, Severity};
+
+    use super::*;
+    use crate::render::samples::healthy;
+
+    #[test]
+    fn a_guest_or_replica_that_has_not_come_back_is_trouble() {
+        let after = |change: fn(&mut ResourceStatus)| {
+            let mut now = healthy();
+            change(&mut now.resources[1]);
+            trouble(&[healthy()], &[now])
+        };
+        let web = || "vm-web".to_owned();
+        assert_eq!(after(|_| ()), None);
+        assert_eq!(
+            after(|it| it.in_sync.truncate(1)),
+            Some(RestartBlocker::NotInSync(web()))
+        );
+        assert_eq!(
+            after(|it| it.role = None),
+            Some(RestartBlocker::NotInSync(web()))
+        );
+        assert_eq!(
+            after(|it| it.guest.as_mut().unwrap().state = "paused-io".to_owned()),
+            Some(RestartBlocker::GuestDown(web()))
+        );
+        assert_eq!(
+            after(|it| it.guest.as_mut().unwrap().pid = Some(1)),
+            Some(RestartBlocker::GuestRestarted(web()))
+        );
+    }
+
+    #[test]
+    fn any_alarm_that_is_new_or_worse_is_trouble() {
+        let with = |problems: &[&Problem]| {
+            let mut status = healthy();
+            status.cluster.self_check = problems.iter().copied().cloned().collect();
+            [status]
+        };
+        let is_new = |before: &[&Problem], now: &[&Problem]| {
+            new_problem(&with(before), &with(now), &[]).is_some()
+        };
+        let warning = Problem::new(Code::ListenerClosed, "for 1 s");
+        let reworded = Problem::new(Code::ListenerClosed, "for 2 s");
+        let [note, critical] = [Severity::Note, Severity::Critical].map(|severity| Problem {
+            severity,
+            ..warning.clone()
+        });
+        assert!(is_new(&[], &[&warning]));
+        assert!(is_new(&[&warning], &[&critical]));
+        assert!(is_new(&[&warning], &[&warning, &reworded]));
+        assert!(is_new(&[&warning], &[&warning.clone().about("vm-web")]));
+        assert!(!is_new(&[&warning], &[&reworded]));
+        assert!(!is_new(&[&critical], &[&warning]));
+        assert!(!is_new(&[], &[&note]));
+        assert!(!is_new(
+            &[],
+            &[&Problem::new(Code::OtherTiming, "they differ")]
+        ));
+    }
+
+    #[test]
+    fn an_upgrade_passes_what_a_new_version_finds_in_the_setup_but_no_fault() {
+        let stops = |id: Code, is_upgrade| {
+            let mut now = healthy();
+            now.cluster.self_check = vec![Problem::new(id, "it is so")];
+            let excused: &[Code] = if is_upgrade { &OF_SETUP } else { &[] };
+            new_problem(&[healthy()], &[now], excused).is_some()
+        };
+        for id in [Code::MigrationBlocked, Code::CacheNotFlushed] {
+            assert!(stops(id, false) && !stops(id, true));
+        }
+        for id in [Code::ListenerClosed, Code::RestartUnsafe] {
+            assert!(stops(id, true));
+        }
+    }
+
+    #[test]
+    fn a_node_has_to_keep_one_of_its_addresses() {
+        let splits = |from: Option<&str>, to: &str| {
+            splits_cluster(&ConfigChange {
+                key: "node.a.address".to_owned(),
+                from: from.map(str::to_owned),
+                to: Some(to.to_owned()),
+                effect: ChangeEffect::WaitsForRestart,
+            })
+        };
+        let old = Some(r#"["10.0.0.1:1", "10.1.0.1:1"]"#);
+        assert!(splits(old, r#"["10.0.0.1:11"]"#));
+        assert!(!splits(old, r#"["10.2.0.1:1", "10.1.0.1:1"]"#));
+        assert!(!splits(None, r#"["10.0.0.1:1"]"#));
+    }
+}

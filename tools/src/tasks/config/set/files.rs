@@ -1,0 +1,234 @@
+//! Finds the file and the place that a typed key means, and edits the text there. Pure.
+
+use toml_edit::{DocumentMut, InlineTable, Item, Key, Value};
+use twinblk_host::config::SourceFile;
+
+use super::error::{KeyError, Part};
+use super::schema::Schema;
+use crate::tasks::config::document::{self, Segment};
+use crate::tasks::config::edit::ids;
+
+/// The files of a configuration, `twinblk.toml` first. One that is not TOML is empty.
+pub(super) struct Files {
+    documents: Vec<DocumentMut>,
+    unedited: Vec<String>,
+    /// The keys that were set or unset.
+    touched: Vec<Place>,
+}
+
+/// Where a key is, or would be.
+#[derive(Clone)]
+struct Place {
+    file: usize,
+    path: Vec<Segment>,
+    schema: Schema,
+}
+
+impl Place {
+    fn words(&self) -> Vec<&str> {
+        self.path
+            .iter()
+            .map(|it| it.key().unwrap_or_default())
+            .collect()
+    }
+}
+
+impl Files {
+    pub(super) fn of(sources: &[SourceFile]) -> Self {
+        let parse = |it: &SourceFile| it.text.replace("\r\n", "\n").parse().unwrap_or_default();
+        let documents: Vec<DocumentMut> = sources.iter().map(parse).collect();
+        Self {
+            unedited: documents.iter().map(ToString::to_string).collect(),
+            documents,
+            touched: Vec::new(),
+        }
+    }
+
+    /// The new text of a file, if it has one.
+    pub(super) fn edited(&self, file: usize) -> Option<String> {
+        Some(self.documents[file].to_string()).filter(|it| *it != self.unedited[file])
+    }
+
+    /// The resource to which all changed keys belong, if there is one.
+    pub(super) fn only_resource(&self) -> Option<String> {
+        let mut owners = self.touched.iter().map(|it| match it.words()[..] {
+            ["resource", name, ..] => Some(name.to_owned()),
+            _ => None,
+        });
+        let first = owners.next()?;
+        owners.all(|it| it == first).then_some(first)?
+    }
+
+    /// Gives `key` the value that is typed as `text`, or removes it.
+    pub(super) fn change(&mut self, key: &str, text: Option<&str>) -> Result<(), KeyError> {
+        let place = self.locate(key)?;
+        if matches!(place.words()[..], ["resource"] | ["resource", _]) {
+            return Err(KeyError::WholeResource);
+        }
+        if self.touched.iter().any(|it| it.path == place.path) {
+            return Err(KeyError::Repeated);
+        }
+        self.split_by_node(&place);
+        let document = &mut self.documents[place.file];
+        match text {
+            Some(text) => {
+                let value = place
+                    .schema
+                    .value(text)
+                    .map_err(|it| KeyError::NotToml(it.message().to_owned()))?;
+                let is_entry = matches!(place.path.last(), Some(Segment::Index(_)));
+                let keys = place.schema.keys();
+                if is_entry || !keys.is_empty() && !value.is_inline_table() {
+                    return Err(KeyError::IsTable(keys));
+                }
+                document::set(document, &place.path, value).ok_or(KeyError::Obstructed)?;
+            }
+            None => unset(document, &place),
+        }
+        self.touched.push(place);
+        Ok(())
+    }
+
+    /// Before one node gets a value of its own, gives each node the value that they have had in common.
+    fn split_by_node(&mut self, place: &Place) -> Option<()> {
+        let (last, parent) = place.path.split_last()?;
+        let nodes = self.documents[0].get("node")?.as_table_like()?;
+        nodes.get(last.key()?)?;
+        let common = document::get(&self.documents[place.file], parent)?.as_str()?;
+        let (table, is_data) = (place.words()[0], |node: &Item| {
+            node.get("role").and_then(Item::as_str) != Some("arbitrator")
+        });
+        let concerned = nodes
+            .iter()
+            .filter(|(_, node)| table == "metrics" || is_data(node));
+        let each = InlineTable::from_iter(concerned.map(|(name, _)| (name, common)));
+        document::set(
+            &mut self.documents[place.file],
+            parent,
+            Value::InlineTable(each),
+        )
+    }
+
+    /// The names of the nodes or resources, each with its file.
+    fn names(&self, table: &str) -> Vec<(String, usize)> {
+        let tables = self
+            .documents
+            .iter()
+            .enumerate()
+            .filter_map(|(file, it)| Some((file, it.get(table)?.as_table_like()?)));
+        tables
+            .flat_map(|(file, it)| it.iter().map(move |(name, _)| (name.to_owned(), file)))
+            .collect()
+    }
+
+    /// `resource.` may be left out, unless the rest is a key of the cluster.
+    fn locate(&self, key: &str) -> Result<Place, KeyError> {
+        let keys = Key::parse(&key.replace('[', ".'[").replace(']', "]'"))
+            .map_err(|_| KeyError::Malformed)?;
+        let words: Vec<_> = keys.iter().map(Key::get).collect();
+        let is_table = words
+            .first()
+            .is_some_and(|it| Schema::root().key(it).is_some());
+        self.walk(&words).or_else(
+            |error| match self.walk(&[&["resource"], &words[..]].concat()) {
+                Err(_) if is_table => Err(error),
+                Err(KeyError::Unknown {
+                    kind: Part::Resource,
+                    word,
+                    mut known,
+                }) => {
+                    known.extend(Schema::root().keys().into_iter().map(str::to_owned));
+                    Err(unknown(Part::Key, &word, known))
+                }
+                found => found,
+            },
+        )
+    }
+
+    fn walk(&self, mut words: &[&str]) -> Result<Place, KeyError> {
+        let mut place = Place {
+            file: 0,
+            path: Vec::new(),
+            schema: Schema::root(),
+        };
+        while let Some(&word) = words.first() {
+            let (segment, schema, used) = if let Some(schema) = place.schema.named() {
+                let (name, file, used) = self.name_at(&place, words)?;
+                place.file = file;
+                (Segment::Key(name), schema, used)
+            } else if let Some(schema) = place.schema.repeated() {
+                (Segment::Index(self.entry_at(&place, word)?), schema, 1)
+            } else {
+                let known = || unknown(Part::Key, word, place.schema.keys());
+                (
+                    Segment::Key(word.to_owned()),
+                    place.schema.key(word).ok_or_else(known)?,
+                    1,
+                )
+            };
+            place.path.push(segment);
+            (place.schema, words) = (schema, &words[used..]);
+        }
+        Ok(place)
+    }
+
+    /// The longest name with which `words` begin, the file of the key, and the number of words in the name.
+    fn name_at(&self, place: &Place, words: &[&str]) -> Result<(String, usize, usize), KeyError> {
+        let (kind, names) = match place.words()[..] {
+            ["resource"] => (Part::Resource, self.names("resource")),
+            _ => (Part::Node, self.names("node")),
+        };
+        for used in (1..=words.len()).rev() {
+            let typed = words[..used].join(".");
+            match names.iter().find(|(name, _)| *name == typed) {
+                Some((_, file)) if kind == Part::Resource => return Ok((typed, *file, used)),
+                Some(_) => return Ok((typed, place.file, used)),
+                None => {}
+            }
+        }
+        match (&place.words()[..], words) {
+            // Only these keys begin a new node; with any other, the name is mistyped.
+            (["node"], [name @ .., "address" | "role"]) if !name.is_empty() => {
+                Ok((name.join("."), 0, name.len()))
+            }
+            _ => Err(unknown(kind, words[0], names.iter().map(|it| &it.0))),
+        }
+    }
+
+    /// A number is the `id` of a volume, or the position of another entry. `[N]`, as `adjust` prints it, is a position.
+    fn entry_at(&self, place: &Place, word: &str) -> Result<usize, KeyError> {
+        let entries = document::get(&self.documents[place.file], &place.path);
+        let is_by_id = place.words().ends_with(&["volume"]) && !word.starts_with('[');
+        let numbers = entries.into_iter().flat_map(ids).zip(0_i64..);
+        let numbers: Vec<_> = numbers
+            .map(|(id, at)| if is_by_id { id } else { at })
+            .collect();
+        let wanted = word.trim_matches(['[', ']']).parse().ok();
+        (numbers.iter().position(|it| Some(*it) == wanted))
+            .ok_or_else(|| unknown(Part::Entry, word, &numbers))
+    }
+}
+
+/// Also removes a table that means nothing without keys, since an older version may not know it.
+fn unset(document: &mut DocumentMut, place: &Place) {
+    let table = &place.path[..place.path.len() - 1];
+    if document::remove(document, &place.path).is_some()
+        && matches!(
+            place.words()[..],
+            [_, _] | ["resource", _, "backup" | "congestion", _]
+        )
+        && document::get(document, table)
+            .and_then(Item::as_table_like)
+            .is_some_and(|it| it.is_empty())
+    {
+        document::remove(document, table);
+    }
+}
+
+fn unknown(kind: Part, word: &str, known: impl IntoIterator<Item = impl ToString>) -> KeyError {
+    KeyError::Unknown {
+        kind,
+        word: word.to_owned(),
+        known: known.into_iter().map(|it| it.to_string()).collect(),
+    }
+}

@@ -1,0 +1,339 @@
+//! `set`: changes keys in the files that have them, and applies those files.
+//!
+//! Invariant: all keys change or none. The files are written only if they are valid, and get their old text back if a
+//! node would refuse them.
+
+mod error;
+mod files;
+mod next_run;
+mod renumber;
+mod schema;
+
+use std::path::Path;
+
+use twinblk_api::{ApplyReport, Code, ErrorReport, FileChange, TaskKind};
+use twinblk_host::config::{
+    Config, Diagnostic, FileKind, SourceFile, parse, read_source, read_sources,
+};
+use twinblk_host::config_editor::ConfigEditor;
+
+use self::error::KeyError;
+use self::files::Files;
+use self::next_run::{keeps_one_a_day, tell_catch_up, tell_next_runs};
+use self::renumber::Renumbering;
+pub(crate) use self::schema::is_key;
+use super::apply::{self, Outcome};
+use super::reexec::version;
+use super::rolling;
+use crate::cli::Set;
+use crate::context::{Context, Failure};
+use crate::tasks::guest::vhost_user::check_unused;
+use crate::tasks::task::{self, Intent};
+
+/// A key with its new value; `None` unsets it.
+type Assignment<'a> = (&'a str, Option<&'a str>);
+
+/// Checked edits that are not written yet.
+struct Plan {
+    edits: Vec<FileChange>,
+    /// The only resource that they concern.
+    resource: Option<String>,
+    /// `None` if the files are not valid without the edits.
+    before: Option<Config>,
+    after: Config,
+    /// Those that the edits cause.
+    warnings: Vec<Diagnostic>,
+}
+
+/// Edits the files, and applies them.
+pub(crate) fn set(context: &Context, arguments: &Set) -> Result<u8, Failure> {
+    let assignments = assignments(arguments)?;
+    let planned = plan(context, &assignments)?;
+    context.tell_diagnostics(&planned.warnings);
+    let code = carry_out(context, arguments, &assignments, &planned)?;
+    tell_next_runs(context, &assignments);
+    tell_catch_up(context, &planned);
+    let mut resources = planned.after.resources.iter();
+    if assignments.iter().any(|(key, _)| key.contains("backup."))
+        && let Some(resource) = resources.find(|it| keeps_one_a_day(&planned.after, &it.name))
+    {
+        context.tell(&format!(
+            "{} is backed up several times a day, but only the last backup of a day is kept; to keep more, set \
+             backup.keep-hourly",
+            resource.name
+        ));
+    }
+    Ok(code)
+}
+
+fn carry_out(
+    context: &Context,
+    arguments: &Set,
+    assignments: &[Assignment<'_>],
+    planned: &Plan,
+) -> Result<u8, Failure> {
+    if arguments.no_apply {
+        let edited = write(context, assignments)?;
+        return Outcome::show_unapplied(context, edited);
+    }
+    let context = &of_this_node(context)?;
+    for old in planned.before.iter().flat_map(|it| &it.resources) {
+        if old.vhost_user
+            && planned
+                .after
+                .resource(&old.name)
+                .is_some_and(|it| !it.vhost_user)
+        {
+            check_unused(context, &planned.after, old)?;
+        }
+    }
+    let change =
+        |planned: &Plan| match edit_and_apply(context, arguments.restart, assignments, planned)? {
+            (edited, Some(report)) => {
+                Outcome::new(report, edited).finish(context, arguments.restart)
+            }
+            (edited, None) => Outcome::show_unapplied(context, edited),
+        };
+    let before = planned.before.as_ref();
+    // Another key might be refused only when the daemons have both sets of addresses.
+    let is_address =
+        |(key, _): &Assignment<'_>| key.starts_with("node.") && key.ends_with(".address");
+    let before = before
+        .filter(|_| arguments.restart && !context.dry_run && assignments.iter().all(is_address));
+    match before.and_then(|it| Renumbering::of(it, &planned.after)) {
+        Some(renumbering) => renumbering.around(context, || change(&plan(context, assignments)?)),
+        None => change(planned),
+    }
+}
+
+/// Writes the edits, and has all nodes take them unless it is a dry run. If the caller `will_restart` the daemons for
+/// them, whatever refuses that refuses the edits.
+fn edit_and_apply(
+    context: &Context,
+    will_restart: bool,
+    assignments: &[Assignment<'_>],
+    planned: &Plan,
+) -> Result<(Vec<FileChange>, Option<ApplyReport>), Failure> {
+    let resource = planned.resource.as_deref();
+    let intent = Intent::new(TaskKind::Set, resource.unwrap_or_default());
+    task::run(context, intent, |_| {
+        if !planned.edits.is_empty() {
+            check_no_other_edits(context, resource, &planned.edits)?;
+        }
+        let edited = write(context, assignments)?;
+        if context.dry_run && !edited.is_empty() {
+            return Ok((edited, None));
+        }
+        let checked = apply::ask(context, resource, true, false).and_then(|preview| {
+            // The preview does not know what a key of another node needs there.
+            let is_of_node = assignments.iter().any(|(key, _)| key.starts_with("node."));
+            match will_restart && (is_of_node || preview.nodes.iter().any(apply::waits_for_restart))
+            {
+                true => rolling::check_may_begin(context),
+                false => Ok(()),
+            }
+        });
+        if let Err(refusal) = checked {
+            return Err(take_back(context, &edited, refusal).into());
+        }
+        let report = apply::ask(context, resource, context.dry_run, false).map_err(left_edited)?;
+        Ok((edited, Some(report)))
+    })
+}
+
+/// Keys are unset first, so that a table can be replaced.
+fn assignments(arguments: &Set) -> Result<Vec<Assignment<'_>>, ErrorReport> {
+    let mut all: Vec<_> = arguments
+        .unset
+        .iter()
+        .map(|it| (it.as_str(), None))
+        .collect();
+    let mut words = arguments.pairs.iter().map(String::as_str);
+    while let Some(word) = words.next() {
+        let pair = word.split_once('=').or_else(|| Some((word, words.next()?)));
+        let (key, value) = pair.ok_or_else(|| KeyError::NoValue.report(word))?;
+        all.push((key, Some(value)));
+    }
+    Ok(all)
+}
+
+/// Refuses another `--node`, with which somebody may expect to change only that one.
+fn of_this_node(context: &Context) -> Result<Context, ErrorReport> {
+    let here = context.here();
+    let daemon = version(&here).map_err(|it| {
+        it.next("start the daemon, or add --no-apply to edit only this node's files")
+    })?;
+    if context.node.as_ref().is_some_and(|it| *it != daemon.node) {
+        let why = "all nodes have the same files, and set changes them on all";
+        return Err(Code::BadCommandLine
+            .error("set takes no other --node", why)
+            .next("leave it out; a key of one node has its name, as in node.NAME.guest-memory"));
+    }
+    Ok(here)
+}
+
+/// Edits the files in memory, and checks them. A wrong file is left out, unless it is edited: that may correct it.
+fn plan(context: &Context, assignments: &[Assignment<'_>]) -> Result<Plan, Failure> {
+    let mut sources = read_sources(&context.config_dir).map_err(|found| context.refuse(&found))?;
+    let (before, refused) = match context.load_usable() {
+        Ok(usable) => (Some(usable.checked), usable.refused),
+        Err(found) if found.iter().any(|it| it.id == Code::ConfigSyntax) => {
+            return Err(context.refuse(&found));
+        }
+        Err(_) => (None, Vec::new()),
+    };
+    let is_refused = |file: &SourceFile| refused.iter().any(|it| it.path == file.path);
+    sources.sort_by_key(is_refused);
+    let mut files = Files::of(&sources);
+    for (key, value) in assignments {
+        files.change(key, *value).map_err(|error| {
+            let broken = refused.iter().filter(|it| it.id() == Code::ConfigSyntax);
+            broken.fold(error.report(key), |report, it| {
+                report.next(format!(
+                    "if {} defines it, correct that file first: twinadm check",
+                    it.path
+                ))
+            })
+        })?;
+    }
+    let (mut edits, mut edited) = (Vec::new(), Vec::new());
+    for (nr, mut source) in sources.into_iter().enumerate() {
+        if let Some(text) = files.edited(nr) {
+            let path = Path::new(&source.path);
+            edits.push(FileChange {
+                name: path
+                    .strip_prefix(&context.config_dir)
+                    .unwrap_or(path)
+                    .display()
+                    .to_string(),
+                from: Some(source.text.replace("\r\n", "\n")),
+                to: Some(text.clone()),
+            });
+            source.text = text;
+        } else if is_refused(&source) {
+            continue;
+        }
+        edited.push(source);
+    }
+    let refuse = |mut found: Vec<Diagnostic>| {
+        found.retain(|it| !it.id.is_warning());
+        let failure = context.refuse(&found);
+        context.tell("no file was changed");
+        failure
+    };
+    let after = parse(&edited).map_err(refuse)?;
+    let mut warnings = after.warnings;
+    warnings.retain(|new| {
+        before
+            .iter()
+            .flat_map(|it| &it.warnings)
+            .all(|it| it.message != new.message)
+    });
+    // As for `check`: no other file can define the guest.
+    if let Some(unknown) = warnings.iter().find(|it| it.id == Code::UnknownGuest) {
+        return Err(refuse(vec![Diagnostic {
+            id: Code::BadValue,
+            ..unknown.clone()
+        }]));
+    }
+    Ok(Plan {
+        edits,
+        resource: files.only_resource(),
+        before: before.map(|it| it.config),
+        after: after.config,
+        warnings,
+    })
+}
+
+/// Refuses to apply somebody's unfinished edits along with these, or to cause a conflict with those on the peer.
+fn check_no_other_edits(
+    context: &Context,
+    resource: Option<&str>,
+    edits: &[FileChange],
+) -> Result<(), ErrorReport> {
+    // The edits may correct what is refused now. If not, it is refused again.
+    let Ok(report) = apply::ask(context, resource, true, false) else {
+        return Ok(());
+    };
+    let refusal = |why: String| Code::FilesConflict.error("no key is changed", why);
+    for peer in report.nodes.iter().filter(|it| !it.arbitrator) {
+        if let Some(file) = edits.iter().find(|it| peer.kept.contains(&it.name)) {
+            return Err(refusal(format!(
+                "{} was edited on {}, and not applied",
+                file.name, peer.node
+            ))
+            .next(format!(
+                "to keep that edit: twinadm apply --node {}",
+                peer.node
+            ))
+            .next("to give it up: twinadm apply --force")
+            .next("then run the command again"));
+        }
+    }
+    let own = report.nodes.iter().take(1).flat_map(|it| &it.changes);
+    let pending = own.filter(|change| apply::is_immediate(change));
+    let pending: Vec<_> = pending.map(|it| it.key.as_str()).collect();
+    if pending.is_empty() || context.yes {
+        return Ok(());
+    }
+    Err(refusal(format!(
+        "the files here have edits that are not applied yet: {}",
+        pending.join(", ")
+    ))
+    .next("to see them: twinadm apply --dry-run")
+    .next("to apply them, too, add --yes"))
+}
+
+/// Edits the text that the files have under the lock.
+fn write(context: &Context, assignments: &[Assignment<'_>]) -> Result<Vec<FileChange>, Failure> {
+    if context.dry_run {
+        return Ok(plan(context, assignments)?.edits);
+    }
+    let editor = ConfigEditor::lock(&context.config_dir).map_err(ErrorReport::from)?;
+    let edits = plan(context, assignments)?.edits;
+    let written = edits.iter().try_for_each(|it| {
+        editor.write(
+            &context.config_dir.join(&it.name),
+            it.to.as_deref().unwrap_or_default(),
+        )
+    });
+    drop(editor);
+    written.map_err(|error| take_back(context, &edits, error.into()))?;
+    Ok(edits)
+}
+
+/// Gives the files their old text back, unless somebody has edited them since. Returns `refusal` with what is left.
+fn take_back(context: &Context, edits: &[FileChange], refusal: ErrorReport) -> ErrorReport {
+    let restore = |editor: &ConfigEditor, edit: &FileChange| {
+        let path = context.config_dir.join(&edit.name);
+        let now = read_source(FileKind::Cluster, &path)
+            .ok()
+            .map(|it| it.text.replace("\r\n", "\n"));
+        now == edit.from
+            || now == edit.to
+                && editor
+                    .write(&path, edit.from.as_deref().unwrap_or_default())
+                    .is_ok()
+    };
+    match ConfigEditor::lock(&context.config_dir) {
+        Ok(editor) if edits.iter().all(|it| restore(&editor, it)) => ErrorReport {
+            what: format!("no key is changed: {}", refusal.what),
+            // The daemon advises on files that still have the edits.
+            next: Vec::from_iter(refusal.next.iter().map(|step| step_for_set(step))),
+            ..refusal
+        },
+        _ => left_edited(refusal),
+    }
+}
+
+fn left_edited(report: ErrorReport) -> ErrorReport {
+    report.next("the files here have the new values; to finish: twinadm apply")
+}
+
+/// Turns a step of a refused `apply` into one for `set`, which has taken its edits back.
+fn step_for_set(step: &str) -> String {
+    match step.strip_suffix("then: twinadm apply") {
+        Some(first) => first.replace("the file", "the value") + "then run the command again",
+        None => step.to_owned(),
+    }
+}

@@ -1,0 +1,71 @@
+//! Has each host ask [`twinblk_host::disk_guard`] before a command deletes or overwrites anything on either of them.
+//!
+//! A guest on the peer may have that host's copy of a snapshot as its backing file, which this host cannot see.
+
+use twinblk_api::{ErrorReport, SnapshotInfo};
+use twinblk_host::rpc::{self, RpcError};
+
+use crate::client;
+use crate::context::Context;
+use crate::tasks::provision::said_of;
+use crate::tasks::resource::status_of;
+
+/// Most paths in one request, which has 16 KiB.
+const PATHS_MAX: usize = 16;
+
+/// Refuses if somebody uses one of these copies of snapshots, each with its node.
+pub(crate) fn check_snapshots<'a>(
+    context: &Context,
+    copies: impl IntoIterator<Item = &'a (String, SnapshotInfo)>,
+) -> Result<(), ErrorReport> {
+    copies.into_iter().try_for_each(|(node, copy)| {
+        let paths = Vec::from_iter(copy.volumes.iter().map(|volume| volume.path.clone()));
+        let what = format!("the snapshot {} is not deleted", copy.name);
+        check_on(context, node, &paths, None, &what)
+    })
+}
+
+/// Refuses if somebody other than its own guest uses a replica of `resource` directly.
+pub(crate) fn check_replicas(
+    context: &Context,
+    resource: &str,
+    nodes: &[String],
+) -> Result<(), ErrorReport> {
+    let what = format!("the content of {resource} is not replaced");
+    for node in nodes {
+        // The command does not write to a host that is away.
+        let Ok(status) = status_of(&context.at(node), resource) else {
+            continue;
+        };
+        let paths = Vec::from_iter(
+            status
+                .volumes
+                .into_iter()
+                .filter_map(|volume| volume.disk_path),
+        );
+        let own = status.guest.map(|guest| guest.domain);
+        check_on(context, node, &paths, own.as_deref(), &what)?;
+    }
+    Ok(())
+}
+
+fn check_on(
+    context: &Context,
+    node: &str,
+    paths: &[String],
+    own: Option<&str>,
+    what: &str,
+) -> Result<(), ErrorReport> {
+    paths.chunks(PATHS_MAX).try_for_each(|paths| {
+        match client::send(context, Some(node), rpc::check_unused(paths.to_vec(), own)) {
+            // A daemon before 0.6.0 cannot tell, and its snapshots must stay removable during an upgrade.
+            Err(error) if error.is_unsupported() => Ok(()),
+            Ok(()) => Ok(()),
+            Err(RpcError::Refused(report)) => {
+                let what = what.to_owned();
+                Err(said_of(node, ErrorReport { what, ..report }))
+            }
+            Err(silence) => Err(silence.into()),
+        }
+    })
+}

@@ -1,0 +1,387 @@
+//! Finds out whether the goal of an interrupted task holds, however that came about.
+//!
+//! `volume add --attach` fails because the running guest has no free port. At its next boot, perhaps on the other host,
+//! the guest has the disk, and nothing is left to resume. The daemons of both hosts keep asking here, and close the task.
+//!
+//! The goal follows from the task's command line. A host that cannot see all of it says no.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use replicator::types::{DiskState, VolumeId};
+use twinblk_api::{ErrorReport, Reply, ResourceStatus, TaskRecord, exit};
+use twinblk_host::config::ResourceConfig;
+use twinblk_host::libvirt::{Xml, if_defined};
+use twinblk_host::qemu_disks::smaller_nodes;
+use twinblk_host::rpc;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::definition::{Inventory, Source, WritableDisk, allows_snapshots};
+
+use super::config::{apply, set};
+use super::guest::defined::is_export_of;
+use super::guest::libvirt_table;
+use super::hosts::Hosts;
+use super::provision::known;
+use super::provision::mirrored::{Mirrored, VOLUME_KEY};
+use super::provision::relocation::NodePool;
+use super::resource::{is_in_sync, is_primary};
+use super::{old_disks, protect, resize, snapshot, task, transport};
+use crate::cli::selector::VolumeName;
+use crate::cli::{
+    self, Command, CommandLine, GuestSubcommand, NodeSubcommand, SnapshotVerb, VolumeSubcommand,
+};
+use crate::client;
+use crate::context::{Context, Failure};
+
+/// An error means that it is unknown.
+type Holds = Result<bool, Failure>;
+
+/// The worker's part of [`Job::CheckGoal`](twinblk_api::Job::CheckGoal).
+pub(super) fn check(context: &Context, task: &TaskRecord) -> Result<u8, Failure> {
+    let words = std::iter::once("twinadm").chain(task.command.iter().map(String::as_str));
+    let line = cli::help::parse_as::<CommandLine>(&Vec::from_iter(words.map(OsString::from)));
+    let goal = Goal {
+        hosts: Hosts::find(context, "tasks")?,
+        task,
+        name: &task.resource,
+    };
+    if let Ok(line) = line
+        && goal.holds(&line.command)?
+    {
+        let (changed, message) = (false, format!("the goal of task {} holds", task.id));
+        context.put_json(&Reply::Done { changed, message }, true)?;
+    }
+    Ok(exit::OK)
+}
+
+struct Goal<'a> {
+    hosts: Hosts<'a>,
+    task: &'a TaskRecord,
+    /// Of the resource.
+    name: &'a str,
+}
+
+impl Goal<'_> {
+    fn holds(&self, command: &Command) -> Holds {
+        let context = self.hosts.context;
+        match command {
+            Command::Create(cli::CreateArgs { new, .. }) => {
+                self.has_disks(|now| Ok(now.size_of(VolumeId(0)) >= new.size))
+            }
+            Command::Adopt(old) => self.has_disks(|now| {
+                let mut replicas = now.resource.volumes.iter().flat_map(|own| &own.replicas);
+                Ok(replicas.any(|replica| replica.disk == Path::new(&old.source.path)))
+            }),
+            Command::Volume(VolumeSubcommand::Add(new)) => {
+                self.has_disks(|now| self.is_added(now, new))
+            }
+            Command::ReplaceDisk(new) => self.has_disks(|now| self.is_replaced(&now.resource, new)),
+            Command::Volume(VolumeSubcommand::Del(old)) => {
+                self.is_deleted(old.volume.volume.unwrap_or(0))
+            }
+            Command::Resize(new) => match new.size {
+                Some(size) => self.has_grown(new, size),
+                None => self.has_no_steps(|dry| resize::resize(dry, new)),
+            },
+            Command::Remove(_) => self.is_removed(),
+            Command::UndoResync(_) => {
+                let status = self.hosts.status_on(&self.task.node, self.name)?;
+                let disk = status.volumes.first().and_then(|volume| volume.disk);
+                Ok(disk == Some(DiskState::Outdated))
+            }
+            Command::Snapshot(SnapshotVerb::Create(new)) => self.has_snapshot(&new.snapshot.name),
+            Command::Snapshot(SnapshotVerb::Remove(old)) => {
+                let all = snapshot::list(context, self.name)?;
+                Ok(all.away.is_empty() && all.copies.iter().all(|(_, copy)| copy.name != old.name))
+            }
+            Command::Set(keys) => self.has_no_steps(|dry| set::set(dry, keys)),
+            Command::Apply(files) => self.has_no_steps(|dry| apply::apply(dry, files)),
+            Command::Node(NodeSubcommand::Replace(_)) => self.is_node_replaced(),
+            Command::Reexec(_) => Ok(self.hosts.config.nodes.iter().all(|node| {
+                let began = std::time::Duration::from_millis(self.task.started_unix_millis);
+                let daemon = client::send(context, Some(&node.name), rpc::version());
+                daemon.is_ok_and(|daemon| daemon.started > began.as_secs_f64())
+            })),
+            Command::Guest(verb) => self.holds_for_guest(verb),
+            _ => Ok(false),
+        }
+    }
+
+    fn holds_for_guest(&self, verb: &GuestSubcommand) -> Holds {
+        match verb {
+            _ if old_disks::are_pending(self.task, self.is_own())? => Ok(false),
+            GuestSubcommand::Protect(_) => self.has_disks(|_| self.is_protected()),
+            GuestSubcommand::Release(old) if self.is_own() => {
+                for target in protect::copied_disks(self.task)? {
+                    if !self.has_disk(&old.domain, |disk| disk.target == target)? {
+                        return Ok(false);
+                    }
+                }
+                let now = self.mirrored()?;
+                self.on_both(|node| {
+                    let is_unused = |id| {
+                        now.use_of(node, id, true)
+                            .is_ok_and(|it| it.users.is_empty())
+                    };
+                    Ok(self.hosts.status_on(node, self.name)?.guest.is_none()
+                        && now.resource.row().disk_ids().all(is_unused))
+                })
+            }
+            // This host's definition goes after the peer's, and together with its disks.
+            GuestSubcommand::Delete(old) => {
+                let defined = if_defined(self.hosts.libvirt.domain(&old.domain).xml(Xml::Next));
+                Ok(matches!(defined, Ok(None)) && self.is_removed()?)
+            }
+            GuestSubcommand::Transport(new) => match self.protected_domain() {
+                Some(domain) => Ok(transport::transport(&self.dry(), new)? == exit::OK
+                    && self.is_on_peer(domain)?),
+                None => self.has_no_steps(|dry| transport::transport(dry, new)),
+            },
+            GuestSubcommand::MigrateIn(copy) if self.runs_here(&copy.into.disk.domain) => {
+                let (old, number) = (
+                    &copy.into.disk,
+                    VolumeName::parse(&copy.into.resource)?.number,
+                );
+                self.has_disk(&old.domain, |disk| {
+                    disk.target == old.target
+                        && is_set_up(disk)
+                        && self.is_volume(disk, number.unwrap_or(0))
+                })
+            }
+            GuestSubcommand::MigrateOut(copy) if self.runs_here(&copy.to.disk.domain) => {
+                let (old, new) = (
+                    &copy.to.disk,
+                    Some(Source::Path(copy.to.path.display().to_string())),
+                );
+                self.has_disk(&old.domain, |disk| {
+                    disk.target == old.target && disk.source == new
+                })
+            }
+            _ => Ok(false),
+        }
+    }
+
+    fn is_removed(&self) -> Holds {
+        // Without data, the task has not got as far as the voters.
+        Ok(self.is_own()
+            && !self.task.data.is_empty()
+            && self.hosts.config.resource(self.name).is_none()
+            && self.on_both(|node| Ok(known(self.hosts.context, self.name, node)?.is_none()))?)
+    }
+
+    fn is_added(&self, now: &Mirrored, new: &cli::VolumeAddArgs) -> Holds {
+        let number = new.volume.volume.or(task::data_of(self.task, VOLUME_KEY)?);
+        let number =
+            number.filter(|number| now.size_of(VolumeId(*number)) >= new.size.unwrap_or(1));
+        Ok(match (number, self.protected_domain()) {
+            // An older daemon would not tell a repeated command which volume it has added.
+            (Some(_), _) if !new.attach => self.is_own(),
+            (Some(number), Some(domain)) if now.primary == self.hosts.here => {
+                self.has_disk(domain, |disk| self.is_volume(disk, number))?
+                    && self.is_on_peer(domain)?
+            }
+            _ => false,
+        })
+    }
+
+    fn is_deleted(&self, number: u16) -> Holds {
+        let (now, volume) = (self.mirrored()?, VolumeId(number));
+        Ok(now.resource.row().index_of(volume).is_none()
+            && self.on_both(|node| Ok(!now.use_of(node, volume, false)?.is_named))?)
+    }
+
+    fn has_grown(&self, new: &cli::Resize, size: u64) -> Holds {
+        let (now, number) = (self.mirrored()?, new.resource.volume.unwrap_or(0));
+        if now.size_of(VolumeId(number)) < size || now.primary != self.hosts.here {
+            return Ok(false);
+        }
+        let guest = self.hosts.status_on(&now.primary, self.name)?.guest;
+        let has_process = guest.is_some_and(|guest| !guest.service && guest.pid.is_some());
+        Ok(match libvirt_table(&now.resource) {
+            _ if !new.extend => true,
+            None => !has_process,
+            Some(table) => {
+                // A daemon that has just started knows no process yet.
+                let domain = self.hosts.libvirt.domain(&table.domain);
+                matches!(domain.condition(), Ok(Condition::Off))
+                    || smaller_nodes(&domain, &self.exports(number), size)
+                        .is_ok_and(|all| all.is_empty())
+            }
+        })
+    }
+
+    fn is_replaced(&self, listed: &ResourceConfig, new: &cli::ReplaceDiskArgs) -> Holds {
+        let Hosts {
+            config, node, here, ..
+        } = &self.hosts;
+        let disks = || {
+            listed
+                .volumes
+                .iter()
+                .map(|volume| &volume.replica(*node).disk)
+        };
+        // `--pool` records only which names it has chosen.
+        let attempt = self.task.data.values().find_map(|text| text.parse().ok());
+        let is_listed = match (&new.disk, new.pool.as_ref().zip(attempt)) {
+            (Some(disk), _) => disks().any(|path| *path == disk.path),
+            (None, Some((pool, attempt))) => {
+                let number = VolumeName::parse(&new.resource)?.number;
+                NodePool::new(config, *node, pool)?.relocated(listed, number, attempt) == *listed
+            }
+            (None, None) => false,
+        };
+        let attached = self.hosts.status_on(here, self.name)?.volumes;
+        let attached = attached.iter().map(|volume| volume.disk_path.as_deref());
+        Ok(self.is_own() && is_listed && attached.eq(disks().map(|path| path.to_str())))
+    }
+
+    fn has_snapshot(&self, name: &str) -> Holds {
+        let all = snapshot::list(self.hosts.context, self.name)?;
+        let usable = all
+            .copies
+            .iter()
+            .filter(|(_, copy)| copy.name == name && copy.state.is_usable());
+        let is_whole =
+            matches!(Vec::from_iter(usable)[..], [(_, one), (_, other)] if one.id == other.id);
+        // With checksums, the command goes on to check the copies.
+        let volumes = self.hosts.status_on(&self.hosts.here, self.name)?.volumes;
+        Ok(is_whole && volumes.iter().all(|volume| !volume.integrity))
+    }
+
+    /// Whether the new node has its votes and replicas, and could take over.
+    fn is_node_replaced(&self) -> Holds {
+        let context = self.hosts.context;
+        client::orders::snapshot(&context.at(&self.task.subject), None)?;
+        self.on_both(|node| {
+            let status = client::orders::snapshot(&context.at(node), None)?;
+            let is_whole = |own: &ResourceStatus| {
+                is_in_sync(own)
+                    && own.without_vote.is_empty()
+                    && own
+                        .guest
+                        .iter()
+                        .flat_map(|guest| &guest.state_copy)
+                        .all(|copy| copy.current || !is_primary(own))
+            };
+            Ok(status.resources.iter().all(is_whole)
+                && status
+                    .cluster
+                    .other_nodes
+                    .iter()
+                    .all(|other| other.takeover_blockers.is_empty()))
+        })
+    }
+
+    fn is_protected(&self) -> Holds {
+        let Some(domain) = self.protected_domain() else {
+            return Ok(false);
+        };
+        let guest = self
+            .hosts
+            .libvirt
+            .domain(domain)
+            .describe()
+            .map_err(ErrorReport::from)?;
+        let is_replicated = |disk: &WritableDisk| {
+            disk.mirror.is_none()
+                && disk
+                    .source
+                    .iter()
+                    .any(|source| is_export_of(source, self.name))
+        };
+        let is_defined = |disk: &WritableDisk| {
+            is_replicated(disk)
+                && is_set_up(disk)
+                && (disk.is_vhost_user || !allows_snapshots(&guest.editable_xml, &disk.target))
+        };
+        Ok(!guest.autostarts
+            && Inventory::of(&guest.live_xml)
+                .is_ok_and(|live| live.disks.iter().all(is_replicated))
+            && Inventory::of(&guest.editable_xml)
+                .is_ok_and(|next| next.disks.iter().all(is_defined))
+            && self.on_both(|node| Ok(self.hosts.status_on(node, self.name)?.guest.is_some()))?
+            && self.is_on_peer(domain)?)
+    }
+
+    /// For a task that creates disks. If its goal holds, they no longer count as new.
+    fn has_disks(&self, holds: impl FnOnce(&Mirrored) -> Holds) -> Holds {
+        let now = self.mirrored()?;
+        Ok(holds(&now)? && now.commit_disks().is_ok())
+    }
+
+    /// For a verb whose `-n` lists all that is left to do on the task's host.
+    fn has_no_steps(&self, verb: impl FnOnce(&Context) -> Result<u8, Failure>) -> Holds {
+        Ok(self.is_own() && verb(&self.dry())? == exit::OK)
+    }
+
+    /// Whether the guest has such a disk now, and at its next start.
+    fn has_disk(&self, domain: &str, is_meant: impl Fn(&WritableDisk) -> bool) -> Holds {
+        let has = |which| -> Holds {
+            let xml = self
+                .hosts
+                .libvirt
+                .domain(domain)
+                .xml(which)
+                .map_err(ErrorReport::from)?;
+            Ok(Inventory::of(&xml).is_ok_and(|all| all.disks.iter().any(&is_meant)))
+        };
+        Ok(has(Xml::Live)? && has(Xml::Next)?)
+    }
+
+    /// Whether this is the Primary, and the peer confirms that it has the guest's definition.
+    fn is_on_peer(&self, domain: &str) -> Holds {
+        Ok(self.hosts.send_state(self.name, domain).map(|()| true)?)
+    }
+
+    fn is_volume(&self, disk: &WritableDisk, number: u16) -> bool {
+        matches!(&disk.source, Some(Source::Export { name, .. }) if self.exports(number).contains(name))
+    }
+
+    fn exports(&self, number: u16) -> Vec<String> {
+        let short = (number == 0).then(|| self.name.to_owned());
+        short
+            .into_iter()
+            .chain([format!("{}/{number}", self.name)])
+            .collect()
+    }
+
+    fn protected_domain(&self) -> Option<&str> {
+        let table = libvirt_table(self.hosts.config.resource(self.name)?)?;
+        table.replicate_state.then_some(&table.domain)
+    }
+
+    fn on_both(&self, holds: impl Fn(&str) -> Holds) -> Holds {
+        Ok(holds(&self.hosts.here)? && holds(&self.hosts.peer)?)
+    }
+
+    /// An edited definition alone does not show that a copy is complete.
+    fn runs_here(&self, domain: &str) -> bool {
+        self.is_own()
+            && self
+                .hosts
+                .libvirt
+                .domain(domain)
+                .condition()
+                .is_ok_and(|now| now.runs())
+    }
+
+    fn is_own(&self) -> bool {
+        self.task.node == self.hosts.here
+    }
+
+    fn mirrored(&self) -> Result<Mirrored, Failure> {
+        Mirrored::read(self.hosts.context, self.name, "the task is not finished")
+    }
+
+    fn dry(&self) -> Context {
+        Context {
+            dry_run: true,
+            ..self.hosts.context.clone()
+        }
+    }
+}
+
+/// A pivot puts the volume into the definition, but not how to open it.
+fn is_set_up(disk: &WritableDisk) -> bool {
+    disk.has_error_policy || disk.is_vhost_user
+}

@@ -1,0 +1,64 @@
+//! This host and its peer, for an operation on local guests or disks, such as `guest protect`.
+
+use replicator::types::NodeId;
+use twinblk_api::{ErrorReport, GuestPart, GuestStateStep, ResourceStatus};
+use twinblk_host::config::Config;
+use twinblk_host::libvirt::Libvirt;
+use twinblk_host::rpc;
+
+use crate::client::{self, local};
+use crate::context::{Context, Failure};
+use crate::tasks::resource::status_of;
+
+pub(super) struct Hosts<'a> {
+    pub(super) context: &'a Context,
+    pub(super) config: Config,
+    pub(super) node: NodeId,
+    pub(super) here: String,
+    pub(super) peer: String,
+    pub(super) libvirt: Libvirt,
+}
+
+impl<'a> Hosts<'a> {
+    /// Refuses `verb` on the arbitrator, and for another `--node`.
+    pub(super) fn find(context: &'a Context, verb: &str) -> Result<Self, Failure> {
+        let config = context.load_config()?.config;
+        let here = local::node_name(context, verb)?;
+        let node = local::data_node(&config, &here)?;
+        Ok(Self::of(context, config, node))
+    }
+
+    /// `node` is the data node of this host.
+    pub(super) fn of(context: &'a Context, config: Config, node: NodeId) -> Self {
+        Self {
+            context,
+            here: config.node_name(node).to_owned(),
+            peer: config.node_name(node.peer()).to_owned(),
+            libvirt: Libvirt::of(config.node(node)).patient(),
+            config,
+            node,
+        }
+    }
+
+    pub(super) fn status_on(&self, node: &str, name: &str) -> Result<ResourceStatus, ErrorReport> {
+        status_of(&self.context.at(node), name)
+    }
+
+    /// Has `node` carry out its part in renaming or deleting a guest, and returns its steps.
+    pub(super) fn guest_part(
+        &self,
+        node: &str,
+        resource: &str,
+        part: GuestPart,
+    ) -> Result<Vec<String>, ErrorReport> {
+        let report = client::send(self.context, Some(node), rpc::guest_part(resource, part));
+        Ok(report?.steps)
+    }
+
+    /// Returns once the peer has the guest's present definition, UEFI variables and TPM state.
+    pub(super) fn send_state(&self, resource: &str, domain: &str) -> Result<(), ErrorReport> {
+        let domain = domain.to_owned();
+        let request = rpc::guest_state_step(resource, GuestStateStep::Send { domain });
+        Ok(client::send(self.context, Some(&self.here), request).map(drop)?)
+    }
+}

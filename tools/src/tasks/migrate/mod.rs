@@ -1,0 +1,323 @@
+//! `guest migrate-in` and `guest migrate-out`: QEMU copies one disk while the guest writes, and goes on with the copy.
+//!
+//! The previous disk is never written to: it is the way back. After `migrate-in` it has another name.
+
+pub(crate) mod fitness;
+mod plan;
+
+use std::fs::OpenOptions;
+use std::os::unix::fs::OpenOptionsExt;
+
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorReport, TaskKind, TaskRecord, TaskState, exit};
+use twinblk_host::config::Config;
+use twinblk_host::files::{make_private, sync_parent};
+use twinblk_policy::guests::definition::Backing;
+
+use self::fitness::{
+    check_export_unused, check_no_other_guest, check_path_unused, check_resource, look_at_place,
+    must_be_free, starter,
+};
+use self::plan::{Destination, Step, plan};
+use crate::cli::selector::VolumeName;
+use crate::cli::{CopyInto, CopyTo, GuestDisk};
+use crate::client::orders::{only_resource, snapshot};
+use crate::context::{Context, Failure};
+use crate::tasks::clear_text::{cipher_of_disk, replicas_of};
+use crate::tasks::exposure::{Location, check_stays_encrypted};
+use crate::tasks::guest::defined::{defined_with_export, is_export_of, local_export};
+use crate::tasks::guest::disk::{DomainWords, Found, unfit};
+use crate::tasks::guest::{
+    EXPORT_TUNING, Endpoint, TUNING, backing_of_path, driver, socket_of, vhost_user,
+};
+use crate::tasks::hosts::Hosts;
+use crate::tasks::old_disks;
+use crate::tasks::replica::create_md::{failed as path_failed, is_same};
+use crate::tasks::task::{self, Intent, Task};
+
+/// `guest migrate-in`.
+///
+/// # Errors
+/// If the resource or the guest's disk is not fit for it, or libvirt gives up. The guest then runs on from its
+/// old disk.
+pub(crate) fn migrate_in(context: &Context, order: &CopyInto) -> Result<u8, Failure> {
+    let name = VolumeName::parse(&order.into.resource)?.resource;
+    let intent = Intent::new(TaskKind::Protect, name).subject(subject(&order.into.disk));
+    task::run(context, intent, |task| copy_in(context, task, order))
+}
+
+/// Names the disk in the record.
+fn subject(disk: &GuestDisk) -> String {
+    format!("{} of {}", disk.target, disk.domain)
+}
+
+/// Refuses to give a guest the destination of a copy of this `kind` that has begun, but not succeeded.
+pub(crate) fn check_no_partial_copy(
+    context: &Context,
+    kind: &TaskKind,
+    disk: &GuestDisk,
+) -> Result<(), ErrorReport> {
+    // `bind` and `unbind` change no disk, and must work without a daemon.
+    let tasks = task::of_both_hosts(context).unwrap_or_default().operations;
+    let subject = subject(disk);
+    let Some(copy) = partial_copy(&tasks, kind, &subject).filter(|_| !context.yes) else {
+        return Ok(());
+    };
+    let why = format!(
+        "its last copy (task {}) has not succeeded, so the destination may be incomplete",
+        copy.id
+    );
+    Err(unfit(&format!("{subject} stays as it is"), &why)
+        .next("start the guest, and repeat the copy")
+        .next("or, if the new disk has all its data: run the same command with --yes"))
+}
+
+fn partial_copy<'a>(
+    tasks: &'a [TaskRecord],
+    kind: &TaskKind,
+    subject: &str,
+) -> Option<&'a TaskRecord> {
+    let is_done = |task: &TaskRecord| task.state == TaskState::Done;
+    let copies = tasks
+        .iter()
+        .filter(|task| task.kind == *kind && task.subject == subject);
+    // A copy that was refused has no step, and has changed nothing.
+    let last = copies
+        .filter(|task| task.step.is_some() || is_done(task))
+        .max_by_key(|task| task.started_unix_millis)?;
+    (!is_done(last)).then_some(last)
+}
+
+fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failure> {
+    let (arguments, yes_lose) = (&order.into, &order.yes_lose);
+    let config = context.load_config()?.config;
+    let named = VolumeName::parse(&arguments.resource)?;
+    let (name, export) = (named.resource, &named.export());
+    let status = snapshot(context, Some(name))?;
+    let resource = only_resource(&status)?;
+    let found = Found::look(context, &config, &status.node, &arguments.disk)?;
+    vhost_user::check_copy(&found)?;
+    let path = socket_of(context, &config, name)?;
+    let backing = |format: &str| Endpoint::nbd(&path, export).backing(format, EXPORT_TUNING);
+    let hosts = &Hosts::of(context, config.clone(), found.node);
+    let retire = || old_disks::retire(hosts, task, &arguments.disk.domain, |_| true);
+    // A guest may have been shut down since an interrupted command has switched it.
+    let is_resumed = task.previous().is_some();
+    if (found.running.is_some() || is_resumed) && found.is_export(export, &path) {
+        let code = finish(context, task, &found, backing, export)?;
+        if !context.dry_run {
+            retire()?;
+        }
+        return Ok(code);
+    }
+    let DomainWords { bind, .. } = DomainWords::of(&found, &arguments.resource);
+    found.must_run(&format!(
+        "or, without a copy, only if {export} has its newest data: {bind}"
+    ))?;
+    if starter(context, &config, |starter, _| starter == name)?.is_some() {
+        let what = format!("{} is not copied into {name}", found.name());
+        let why = format!(
+            "{name} has a guest already: after a failure that guest would be started from an incomplete copy"
+        );
+        let domain = &arguments.disk.domain;
+        if resource
+            .guest
+            .as_ref()
+            .is_some_and(|it| it.domain == *domain)
+            && named.number > Some(0)
+        {
+            let next = format!(
+                "to copy it to a new volume: twinadm guest protect {}",
+                quoted(domain)
+            );
+            return Err(unfit(&what, &why).next(next).into());
+        }
+        return Err(unfit(&what, &why)
+            .next(format!(
+                "twinadm down {name} on both nodes, take [resource.{name}.guest] out of its files"
+            ))
+            .next(format!(
+                "then on both: twinadm adjust, twinadm up {name}; here: twinadm primary {name}, and this command again"
+            ))
+            .into());
+    }
+    let node = config.node(found.node);
+    let other = defined_with_export(node, name, &arguments.disk.domain)?;
+    check_no_other_guest(context, &found, name, other)?;
+    check_export_unused(&found, named)?;
+    check_resource(context, resource, named, &found, &path, yes_lose.as_deref())?;
+    if !order.decrypt.yes_decrypt {
+        let only = resource.volumes.first().map_or(0, |volume| volume.volume);
+        let replicas = replicas_of(hosts, name, named.number.unwrap_or(only), &[])?;
+        check_encryption(hosts, &found, replicas)?;
+    }
+    let backing = backing("raw");
+    let steps = steps(Destination::Unused, &found, &format!("into {export}"));
+    task.perform(&steps, |step| {
+        if *step == Step::Define {
+            found.define_copy(context, &backing)?;
+            return Ok(retire()?);
+        }
+        let is_volume = found.defined.top.source.as_ref().and_then(local_export).is_some();
+        old_disks::note(task, (!is_volume).then(|| (arguments.disk.target.clone(), found.path())))?;
+        context.tell(&format!("{}: copying it into {export}; the guest keeps running", found.name()));
+        let next = format!(
+            "the guest continues on its old disk; the copy in {export} is incomplete: never `bind` it, but run this \
+             command again"
+        );
+        let copy = Endpoint::nbd_for_pivot(&path, export).backing("raw", EXPORT_TUNING);
+        found.copy_to(&copy, next).map_err(|report| {
+            // A record with data would count as interrupted, although nothing is left to finish.
+            let now = Found::look(context, &config, &status.node, &arguments.disk);
+            if now.is_ok_and(|now| !now.is_export(export, &path)) {
+                old_disks::forget(task).ok();
+            }
+            report.into()
+        })
+    })?;
+    context.tell_result(&format!(
+        "{} is {export} now\n\
+         next: when it suits, shut the guest down and start it (a reboot from within is not enough): only then it \
+         waits while a daemon restarts, and can follow {name} to the other host (/usr/share/doc/twinblk/guests.md)",
+        found.name()
+    ));
+    Ok(exit::OK)
+}
+
+/// `guest migrate-out`.
+///
+/// # Errors
+/// If the place is not fit for it, or libvirt gives up. The guest then runs on from the resource.
+pub(crate) fn migrate_out(context: &Context, order: &CopyTo) -> Result<u8, Failure> {
+    let config = context.load_config()?.config;
+    let (disk, subject) = (&order.to.disk, subject(&order.to.disk));
+    let source = Found::here(context, &config, disk)?.defined.top.source;
+    let mut names = config.resources.iter().map(|it| it.name.clone());
+    let name = names.find(|name| source.as_ref().is_some_and(|it| is_export_of(it, name)));
+    // After the pivot only the record knows the resource. A disk that is on none stands for itself.
+    let recorded = || {
+        task::unfinished(context)
+            .ok()?
+            .into_iter()
+            .find(|it| it.subject == subject)
+    };
+    let name = name
+        .or_else(|| Some(recorded()?.resource))
+        .unwrap_or_else(|| subject.clone());
+    let intent = Intent::new(TaskKind::Release, &name).subject(&subject);
+    task::run(context, intent, |task| {
+        copy_out(context, task, &config, order)
+    })
+}
+
+fn copy_out(
+    context: &Context,
+    task: &Task,
+    config: &Config,
+    order: &CopyTo,
+) -> Result<u8, Failure> {
+    let arguments = &order.to;
+    let path = arguments.path.to_string_lossy();
+    let found = Found::here(context, config, &arguments.disk)?;
+    vhost_user::check_copy(&found)?;
+    let backing = |format: &str| backing_of_path(&arguments.path, driver(format, TUNING));
+    if task.previous().is_some() && found.path().is_some_and(|it| is_same(&it, &arguments.path)) {
+        return finish(context, task, &found, backing, &path);
+    }
+    let words = DomainWords::of(&found, &path);
+    found.must_run(&format!(
+        "or, without a copy, only if its newest data is there: {}",
+        words.unbind
+    ))?;
+    must_be_free(context, config, &found, &arguments.path)?;
+    check_path_unused(&found, &arguments.path)?;
+    if !order.decrypt.yes_decrypt {
+        let hosts = &Hosts::of(context, config.clone(), found.node);
+        check_encryption(hosts, &found, [Location::here(&arguments.path)])?;
+    }
+    let len = found.len()?;
+    let destination = look_at_place(config, &found, order, len)?;
+    let carry_out = |step| {
+        match step {
+        Step::CreateFile => {
+            let mut options = OpenOptions::new();
+            let file = options.write(true).create_new(true).mode(0o600).open(&arguments.path);
+            let made = file.and_then(|it| it.set_len(len)).and_then(|()| sync_parent(&arguments.path));
+            made.map_err(|error| path_failed(&arguments.path, &error))
+        }
+        Step::CopyAndPivot => make_private(&arguments.path).map_err(|error| path_failed(&arguments.path, &error)).and_then(|()| found.copy_to(
+            &backing("raw"),
+            format!(
+                "the guest continues on its old disk; the copy in {path} is incomplete: never `unbind` to it, but \
+                 run this command again with --yes-overwrite={}",
+                quoted(&path)
+            ),
+        )),
+        Step::Define => found.define_copy(context, &backing("raw")),
+    }
+    };
+    let steps = steps(destination, &found, &format!("to {path}"));
+    task.perform(&steps, |step| Ok(carry_out(*step)?))?;
+    context.tell_result(&format!("{} is {path} now", found.name()));
+    Ok(exit::OK)
+}
+
+/// The plan with its text. `place` has a preposition.
+fn steps(destination: Destination, found: &Found<'_>, place: &str) -> Vec<(Step, String)> {
+    let text = |step| match step {
+        Step::CopyAndPivot => format!("{}: copied {place} while it runs", found.name()),
+        Step::CreateFile | Step::Define => String::new(),
+    };
+    plan(destination)
+        .into_iter()
+        .map(|it| (it, text(it)))
+        .collect()
+}
+
+/// Does what a command leaves that is killed after the pivot.
+fn finish(
+    context: &Context,
+    task: &Task,
+    found: &Found<'_>,
+    backing: impl Fn(&str) -> Backing,
+    place: &str,
+) -> Result<u8, Failure> {
+    task.execute(&steps(Destination::InUse, found, place), |_| {
+        Ok(found.define(context, &backing(&found.defined.top.format))?)
+    })?;
+    context.tell_result(&format!("{} is {place} already", found.name()));
+    Ok(exit::OK)
+}
+
+/// Refuses to copy an encrypted disk of a running guest into clear text.
+fn check_encryption(
+    hosts: &Hosts<'_>,
+    found: &Found<'_>,
+    targets: impl IntoIterator<Item = Location>,
+) -> Result<(), ErrorReport> {
+    let live = found.running.as_deref().unwrap_or_default();
+    let cipher = cipher_of_disk(hosts, live, &found.disk.target)?;
+    check_stays_encrypted(hosts.context, &found.name(), cipher, targets)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_is_partial_from_its_first_step_until_one_succeeds() {
+        let mut tasks = Vec::new();
+        let mut is_partial_after = |state, step: Option<&str>| {
+            let mut task = TaskRecord::new(TaskKind::Protect, "web");
+            (task.subject, task.state, task.step) =
+                ("vda of web".to_owned(), state, step.map(str::to_owned));
+            tasks.push(task);
+            assert_eq!(partial_copy(&tasks, &TaskKind::Protect, "vdb of web"), None);
+            partial_copy(&tasks, &TaskKind::Protect, "vda of web").is_some()
+        };
+        assert!(!is_partial_after(TaskState::Failed, None));
+        assert!(is_partial_after(TaskState::Interrupted, Some("copy")));
+        assert!(is_partial_after(TaskState::Failed, None));
+        assert!(!is_partial_after(TaskState::Done, None));
+    }
+}

@@ -1,0 +1,266 @@
+//! `volume add --attach`: gives a managed guest a further disk.
+//!
+//! ```text
+//! the volume joins → the definition here → the definition on the peer → the running guest
+//! ```
+//! In this order the guest writes only to a disk that it also has after a failover. Each step may have been done before.
+
+use replicator::types::VolumeId;
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorReport, TaskKind};
+use twinblk_host::config::GuestConfig;
+use twinblk_host::libvirt::Scope;
+use twinblk_policy::guests::condition::Action;
+use twinblk_policy::guests::definition::queue::{
+    Queue, queue_obstacle, queue_of, safe_queue, with_queue,
+};
+use twinblk_policy::guests::definition::{
+    Source, VhostUse, WritableDisk, disk_with, shares_memory,
+};
+
+use super::domain::Domain;
+use super::refusal::ProtectRefusal;
+use super::survey;
+use crate::cli::{Transport, VolumeAddArgs};
+use crate::client::local;
+use crate::context::{Context, Failure};
+use crate::tasks::guest::disk::existing;
+use crate::tasks::guest::{
+    EXPORT_TUNING, Endpoint, libvirt_table, settle, target_after, with_storage,
+};
+use crate::tasks::hosts::Hosts;
+use crate::tasks::provision::{Addition, add_volume, lines_of, put_done, without_result};
+use crate::tasks::task::{self, Intent, Task};
+
+/// How many names are tried for the disk: `vda` to `vdaz`.
+const TARGETS_MAX: usize = 52;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    AddVolume,
+    Define,
+    SendState,
+    Plug,
+}
+
+fn plan(must_add: bool, is_defined: bool) -> Vec<Step> {
+    let steps = [
+        must_add.then_some(Step::AddVolume),
+        (!is_defined).then_some(Step::Define),
+        Some(Step::SendState),
+        Some(Step::Plug),
+    ];
+    steps.into_iter().flatten().collect()
+}
+
+/// # Errors
+/// A refusal, before anything is changed; or what has failed, with the command that continues.
+pub(crate) fn attach_volume(context: &Context, arguments: &VolumeAddArgs) -> Result<u8, Failure> {
+    let name = arguments.volume.resource.as_deref().unwrap_or_default();
+    if arguments.size.is_none() && arguments.volume.volume.is_none() {
+        return add_volume(context, arguments);
+    }
+    task::run(context, Intent::new(TaskKind::VolumeAdd, name), |task| {
+        run(context, task, name, arguments)
+    })
+}
+
+fn run(
+    context: &Context,
+    task: &Task,
+    name: &str,
+    arguments: &VolumeAddArgs,
+) -> Result<u8, Failure> {
+    let hosts = Hosts::find(context, "guest")?;
+    let table = libvirt_guest(&hosts, name)?;
+    let domain = &table.domain;
+    if !table.replicate_state {
+        let why = format!(
+            "its definition is not replicated, so it would lack the disk after a failover to {}",
+            hosts.peer
+        );
+        let refusal = no_further_disk(domain, why)
+            .next(format!(
+                "to replicate it: twinadm guest protect {}",
+                quoted(domain)
+            ))
+            .next("or run the command without --attach, and add the disk on both hosts yourself");
+        return Err(refusal.into());
+    }
+    settle(context, &hosts.libvirt, domain, Action::AttachVolume)?;
+    let facts = survey::facts(&hosts, domain)?;
+    let resource = facts.resource(name).filter(|it| it.is_primary);
+    let resource =
+        resource.ok_or_else(|| ProtectRefusal::NotPrimary(name.to_owned()).report(domain))?;
+    let sized = |size| Addition::of(context, task, arguments, size);
+    let new = arguments.size.map(sized).transpose()?;
+    let named = arguments.volume.volume.unwrap_or_default();
+    let number = new.as_ref().map_or(named, |new| new.volume.0);
+    let mut addition = arguments.clone();
+    addition.volume.volume = Some(number);
+    let volume = format!("{name}/{number}");
+    let target = target_for(&facts.domain, name, number)?;
+    let configured = local::resource(&hosts.config, name)?;
+    let endpoint = |transport| {
+        Endpoint::of(
+            context,
+            &hosts.config,
+            configured,
+            VolumeId(number),
+            transport,
+        )
+    };
+    let by_nbd = endpoint(Transport::Nbd)?;
+    let as_defined = match VhostUse::of(&facts.domain.definition).on(name).is_used() {
+        true => endpoint(Transport::VhostUser)?,
+        false => by_nbd.clone(),
+    };
+    let is_new = !resource.sizes.contains_key(&number);
+    let mut inventories = facts.domain.live.iter().chain([&facts.domain.defined]);
+    let changes = inventories.any(|it| it.disk(&target).is_none());
+    let mut steps = Vec::new();
+    let is_defined = facts.domain.defined.disk(&target).is_some();
+    for step in plan(is_new || addition.size.is_some(), is_defined) {
+        let text = match (step, &new) {
+            (Step::AddVolume, Some(new)) => lines_of(&new.plan(context)?).join("\n"),
+            (Step::AddVolume, None) => format!("{name}: add volume {number}"),
+            (Step::Plug, _) if changes => format!("{domain}: attach {volume} as {target}"),
+            _ => String::new(),
+        };
+        steps.push((step, text));
+    }
+    let inner = without_result(context);
+    task.perform(&steps, |step| {
+        let done = match step {
+            Step::AddVolume => return add_volume(&inner, &addition).map(drop),
+            Step::Define => {
+                let disk = as_defined.disk(&target);
+                let is_short = |other: &WritableDisk| {
+                    queue_of(&facts.domain.definition, &other.target)
+                        .is_some_and(Queue::is_shortened)
+                };
+                let whole = facts.domain.definition.clone() + &disk;
+                let shortens = facts.domain.defined.disks.iter().any(is_short)
+                    && queue_obstacle(&whole, &target, &[]).is_none();
+                let disk = with_queue(&disk, &target, safe_queue(&whole, &target))
+                    .filter(|_| shortens)
+                    .unwrap_or(disk);
+                hosts
+                    .libvirt
+                    .domain(facts.domain.uuid())
+                    .attach(Scope::Config, &target, &disk)
+                    .map_err(ErrorReport::from)
+            }
+            Step::SendState => hosts.send_state(name, domain),
+            Step::Plug => plug(&hosts, &facts.domain, &target, &by_nbd),
+        };
+        let next = format!("{volume} exists; to continue: twinadm volume add {volume} --attach");
+        Ok(done.map_err(|it| it.next(next))?)
+    })?;
+    put_done(
+        context,
+        name,
+        is_new || changes,
+        &format!("{volume} is {target} of {domain}"),
+    )
+}
+
+fn libvirt_guest<'a>(hosts: &'a Hosts<'_>, name: &str) -> Result<&'a GuestConfig, ErrorReport> {
+    let resource = local::resource(&hosts.config, name)?;
+    libvirt_table(resource).ok_or_else(|| {
+        let what = format!("{name} gets no further volume");
+        Code::NoSuchGuest
+            .error(what, "it manages no libvirt guest to attach it to")
+            .next("protect its guest first: twinadm guest protect DOMAIN")
+            .next("or run the command without --attach")
+    })
+}
+
+/// The name that the volume has in the guest, or the first free one.
+fn target_for(domain: &Domain, resource: &str, number: u16) -> Result<String, ErrorReport> {
+    let volume = format!("{resource}/{number}");
+    let is_it = |disk: &WritableDisk| matches!(&disk.source, Some(Source::Export { name, .. }) if *name == volume || number == 0 && name == resource);
+    let disks = || domain.disks().iter().chain(&domain.defined.disks);
+    if let Some(WritableDisk { target, .. }) = disks().find(|it| is_it(it)) {
+        return match disks().all(|it| (it.target == *target) == is_it(it)) {
+            true => Ok(target.clone()),
+            false => Err(ProtectRefusal::Edited(target.clone()).report(domain.name())),
+        };
+    }
+    // SATA and IDE disks cannot be plugged into a running guest.
+    let first = disks()
+        .next()
+        .and_then(|it| disk_with(&domain.live_definition, &it.target));
+    let first = match first.is_some_and(|it| it.contains(" bus='scsi'")) {
+        true if !VhostUse::of(&domain.definition).on(resource).is_used() => "sda",
+        _ => "vda",
+    };
+    let definitions = [&domain.definition, &domain.live_definition];
+    let mut targets = (0..TARGETS_MAX).map(|nr| target_after(first, nr));
+    let free = targets.find(|target| definitions.iter().all(|it| disk_with(it, target).is_none()));
+    free.ok_or_else(|| no_further_disk(domain.name(), format!("it has {TARGETS_MAX} or more")))
+}
+
+fn no_further_disk(domain: &str, why: String) -> ErrorReport {
+    let what = format!("{domain} gets no further disk");
+    Code::GuestUnfit.error(what, why)
+}
+
+fn plug(
+    hosts: &Hosts<'_>,
+    domain: &Domain,
+    target: &str,
+    by_nbd: &Endpoint,
+) -> Result<(), ErrorReport> {
+    let (libvirt, uuid) = (&hosts.libvirt, domain.uuid());
+    // A guest that is off has the disks of its definition.
+    let lacking = || {
+        settle(hosts.context, libvirt, domain.name(), Action::AttachVolume)?;
+        Domain::read(libvirt, uuid).map(|now| now.disk(target).is_none().then_some(now))
+    };
+    let Some(now) = lacking()? else {
+        return Ok(());
+    };
+    let mut disk = existing(disk_with(&now.definition, target))?.to_owned();
+    // The guest was switched since its start.
+    if VhostUse::of(&disk).is_used() && !shares_memory(&now.live_definition) {
+        disk = existing(with_storage(
+            &disk,
+            target,
+            &by_nbd.backing("raw", EXPORT_TUNING),
+        ))?;
+        hosts.context.tell_result(&format!(
+            "{}: {target} uses NBD until the next start, like its other disks",
+            domain.name()
+        ));
+    }
+    match libvirt.domain(uuid).attach(Scope::Live, target, &disk) {
+        // It has shut down by itself meanwhile.
+        Err(_) if matches!(lacking(), Ok(None)) => Ok(()),
+        plugged => plugged.map_err(|error| {
+            let next = format!("the guest gets {target} when it is shut down and started");
+            ErrorReport::from(error).next(next)
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tasks::task::crash::after_every_step;
+
+    #[test]
+    fn the_guest_gets_its_disk_last_wherever_the_command_is_killed() {
+        let apply = |[exists, here, there, live]: &mut [bool; 4], step: &Step| match step {
+            Step::AddVolume => *exists = true,
+            Step::Define => *here = true,
+            Step::SendState => *there = *here,
+            Step::Plug => *live = true,
+        };
+        let invariant = |it: &[bool; 4]| assert!(it.iter().rev().is_sorted(), "{it:?}");
+        assert_eq!(
+            after_every_step(&[false; 4], |it| plan(!it[0], it[1]), apply, invariant),
+            [true; 4]
+        );
+    }
+}

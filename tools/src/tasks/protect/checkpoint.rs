@@ -1,0 +1,114 @@
+//! What an interrupted `protect` or `release` needs to know and cannot see: that the resource or the files are its own,
+//! and that it has paused the guest. It is kept in the operation's record.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use twinblk_api::{ErrorReport, Undo, UndoAction};
+use twinblk_host::files;
+use twinblk_host::input_file::read_bytes;
+
+use crate::tasks::replica::create_md::failed;
+use crate::tasks::task::Task;
+
+/// Its key in the record.
+pub(super) const KEY: &str = "guest";
+
+const LEGACY_LEN_MAX: u64 = 1 << 20;
+
+/// A command that was begun.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Checkpoint {
+    pub(super) resource: String,
+    /// The disks that are copied, by their names in the guest. For `protect`, in the order of the volumes.
+    pub(super) disks: Vec<String>,
+    #[serde(alias = "task")]
+    pub(super) direction: Direction,
+    pub(super) hold: Option<Hold>,
+    /// The disks that are copied to further volumes of an existing resource.
+    #[serde(default)]
+    pub(super) added: Vec<AddedDisk>,
+}
+
+impl Checkpoint {
+    /// Stores it durably. While it has a hold, the daemon ends that if this process does not.
+    pub(super) fn save(&self, task: &Task) -> Result<(), ErrorReport> {
+        task.set_data(KEY, self)?;
+        task.set_undo(
+            self.hold
+                .map(|_| Undo::new(UndoAction::Recover, &self.resource))
+                .as_slice(),
+        )
+    }
+
+    /// Where a `release` puts the disks.
+    pub(super) fn directory(&self) -> Option<&PathBuf> {
+        match &self.direction {
+            Direction::Release { directory } => Some(directory),
+            Direction::Protect { .. } => None,
+        }
+    }
+
+    pub(super) fn copies(&self, target: &str) -> bool {
+        let added = self.added.iter().map(|it| &it.target);
+        self.disks.iter().chain(added).any(|it| it == target)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct AddedDisk {
+    pub(super) target: String,
+    pub(super) volume: u16,
+    /// The volume was made for this disk, and the guest has never been switched to it.
+    pub(super) is_scratch: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Direction {
+    Protect {
+        /// Node and place, as in `--pool`.
+        pools: Vec<(Option<String>, String)>,
+        /// The data generation of the resource once it is made: another one of the same name is not overwritten.
+        generation: Option<String>,
+    },
+    Release {
+        directory: PathBuf,
+    },
+}
+
+/// Why the guest may be paused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Hold {
+    /// It was off, and its QEMU was started only to copy.
+    Started,
+    /// It ran, and was paused for the switch.
+    Paused,
+}
+
+/// The file in which version 0.2.0 kept a checkpoint.
+pub(super) struct LegacyFile(PathBuf);
+
+impl LegacyFile {
+    pub(super) fn of(state_dir: &Path, uuid: &str) -> Self {
+        Self(state_dir.join(format!("protecting/{uuid}.json")))
+    }
+
+    pub(super) fn read(&self) -> Result<Option<Checkpoint>, ErrorReport> {
+        let bytes = read_bytes(&self.0, LEGACY_LEN_MAX).map_err(io::Error::from);
+        match bytes.and_then(|it| Ok(serde_json::from_slice(&it)?)) {
+            Ok(checkpoint) => Ok(Some(checkpoint)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(failed(&self.0, &error)),
+        }
+    }
+
+    pub(super) fn remove(&self) -> Result<(), ErrorReport> {
+        for path in [&self.0, &self.0.with_extension("lock")] {
+            files::remove(path).map_err(|error| failed(path, &error))?;
+        }
+        Ok(())
+    }
+}

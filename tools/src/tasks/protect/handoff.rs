@@ -1,0 +1,128 @@
+//! Gives the peer the definition of a managed guest whose disks were just pivoted, before the guest is resumed.
+//!
+//! With its old definition the peer would boot the old disks after a failover. So the guest stays paused if this fails.
+//! A guest that is off is handed to the daemons as a stopped one.
+
+use std::ffi::OsString;
+
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorReport, Job, PowerRequest, Verb, exit};
+use twinblk_host::rpc;
+use twinblk_host::wait::{Timeout, Wait};
+use twinblk_policy::guests::condition::Condition;
+
+use super::domain::Domain;
+use super::plan::{is_defined_on, is_on};
+use super::refusal::ProtectRefusal;
+use crate::client;
+use crate::client::orders::put_plan;
+use crate::context::{Context, Failure};
+use crate::tasks::hosts::Hosts;
+
+#[derive(Clone, Copy)]
+pub(super) struct Handoff<'a> {
+    pub(super) hosts: &'a Hosts<'a>,
+    pub(super) resource: &'a str,
+    pub(super) domain: &'a str,
+}
+
+impl Handoff<'_> {
+    pub(super) fn send(self) -> Result<(), ErrorReport> {
+        self.hosts.send_state(self.resource, self.domain)
+    }
+
+    /// Succeeds if the peer has the definition, or is outdated and so cannot take over.
+    pub(super) fn allow_resume(self) -> Result<(), ErrorReport> {
+        let (Hosts { here, peer, .. }, domain) = (self.hosts, self.domain);
+        self.send().or_else(|report| {
+            let status = self.hosts.status_on(here, self.resource);
+            if status.is_ok_and(|status| status.in_sync == [here.as_str()]) {
+                return Ok(());
+            }
+            let typed = quoted(domain);
+            Err(ErrorReport {
+                what: format!(
+                    "{domain} stays paused, since {peer} would start it on its old disks"
+                ),
+                next: vec![
+                    format!("fix that, then: twinadm guest protect {typed}"),
+                    format!("or risk its next writes in a failover: virsh resume {typed}"),
+                ],
+                ..report
+            })
+        })
+    }
+
+    /// The command line of [`run_handoff`]. The pivot runs it as a process, since it goes on if this one is killed.
+    pub(super) fn command(self) -> Vec<OsString> {
+        let Hosts { context, here, .. } = self.hosts;
+        let program = std::env::current_exe().unwrap_or_else(|_| "twinadm".into());
+        let paths = [
+            program,
+            "--config".into(),
+            context.config_dir.clone(),
+            "--run-dir".into(),
+            context.run_dir.clone(),
+        ];
+        let job = Job::Handoff {
+            resource: self.resource.to_owned(),
+            domain: self.domain.to_owned(),
+        };
+        let job = serde_json::json!(job).to_string();
+        let words = ["--node", here, "worker", &job];
+        paths
+            .map(OsString::from)
+            .into_iter()
+            .chain(words.map(OsString::from))
+            .collect()
+    }
+}
+
+/// Records a stop if the guest is off. To be called before its table is written, with which it would be booted.
+pub(super) fn keep_off_if_off(
+    hosts: &Hosts<'_>,
+    resource: &str,
+    domain: &str,
+) -> Result<(), ErrorReport> {
+    let condition = hosts.libvirt.domain(domain).condition()?;
+    if matches!(condition, Condition::Off | Condition::Exiting) {
+        let request = Verb::Power(PowerRequest::KeepOff {
+            resource: resource.to_owned(),
+        });
+        client::send(hosts.context, Some(&hosts.here), rpc::verb(request))?;
+        (hosts.context).tell_result(&format!(
+            "the guest stays off until: twinadm start {resource}"
+        ));
+    }
+    Ok(())
+}
+
+/// Carries out a [`Job::Handoff`].
+///
+/// # Errors
+/// If the guest must stay paused.
+pub(crate) fn run_handoff(context: &Context, resource: &str, domain: &str) -> Result<u8, Failure> {
+    let hosts = &Hosts::find(context, "guest")?;
+    if context.dry_run {
+        return put_plan(context, &[format!("{domain}: define it on {}", hosts.peer)]);
+    }
+    // libvirt only tries to follow a pivot in the definition.
+    let now = Domain::read(&hosts.libvirt, domain)?;
+    for disk in now.disks().iter().filter(|it| is_on(it, resource)) {
+        if !is_defined_on(&now, &disk.target, resource) {
+            return Err(ProtectRefusal::Edited(disk.target.clone())
+                .report(domain)
+                .into());
+        }
+    }
+    let handoff = Handoff {
+        hosts,
+        resource,
+        domain,
+    };
+    // The peer's libvirt may be restarting, or a dead peer may be about to leave the view.
+    Wait::new(Timeout::Thread)
+        .slow()
+        .retry(|_| true, || handoff.allow_resume())?;
+    Ok(exit::OK)
+}

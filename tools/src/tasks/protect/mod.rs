@@ -1,0 +1,298 @@
+//! `guest protect` and `guest release`: a libvirt guest as it is becomes one that fails over, and back.
+//!
+//! ```text
+//! survey ── facts ──▶ plan (pure) ── steps ──▶ steps ──▶ provision, apply, the daemons
+//!                       └─▶ refusal              └─▶ mover ◀── actions ── switchover (pure)
+//! ```
+//!
+//! A command that is run again finds its position in the state of guest and resource, and in its record. The disks
+//! that a guest leaves are only read, and then renamed.
+
+mod attach;
+mod checkpoint;
+mod delays;
+mod domain;
+mod handoff;
+mod image;
+mod intake;
+mod mover;
+mod operation;
+mod plan;
+mod preparation;
+mod refusal;
+mod rename;
+mod steps;
+mod survey;
+mod switchover;
+#[cfg(test)]
+mod tests;
+
+use replicator::types::Failover;
+use twinblk_api::text::quoted;
+use twinblk_api::{ErrorReport, TaskKind, exit};
+use twinblk_host::config::Config;
+use twinblk_host::libvirt::Xml;
+use twinblk_policy::guests::condition::Condition;
+use twinblk_policy::guests::definition::VhostUse;
+
+pub(crate) use self::attach::attach_volume;
+use self::domain::Domain;
+pub(crate) use self::handoff::run_handoff;
+pub(crate) use self::operation::{copied_disks, recover};
+use self::plan::{Facts, Plan, is_on};
+use self::preparation::Preparation;
+pub(crate) use self::rename::check_new_name;
+use self::steps::Executor;
+use self::survey::NoMigration;
+use crate::cli::{Protect, QueueChoice, Release};
+use crate::client::orders::put_plan;
+use crate::context::{Context, Failure};
+use crate::tasks::advice::amend;
+use crate::tasks::guest::queue::{QueuePolicy, removal_note};
+use crate::tasks::hosts::Hosts;
+use crate::tasks::provision::lines_of;
+use crate::tasks::task::Task;
+use crate::tasks::transport::like_other_disks;
+
+/// `guest protect`.
+///
+/// # Errors
+/// A refusal, before anything is changed; or what has failed, and then the command can be repeated.
+pub(crate) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Failure> {
+    let (name, named) = (&arguments.domain, arguments.resource.as_deref());
+    let work = |hosts: &Hosts<'_>, task: &Task, facts| run_protect(hosts, task, facts, arguments);
+    operation::run(context, TaskKind::Protect, name, named, work)
+}
+
+fn run_protect(
+    hosts: &Hosts<'_>,
+    task: &Task,
+    mut facts: Facts,
+    arguments: &Protect,
+) -> Result<u8, Failure> {
+    let (context, name) = (hosts.context, &arguments.domain);
+    survey::for_intake(hosts, &mut facts)?;
+    let mut preparation = Preparation::survey(hosts, name)?;
+    let (more, no_migration) = survey::for_protect(
+        hosts,
+        &mut facts,
+        arguments,
+        preparation.migration_blockers(),
+    )?;
+    let plan = plan::protect(&facts, &more).map_err(|it| it.report(name))?;
+    let mut executor = Executor::new(hosts, task, &facts, &plan);
+    let preview = executor.preview()?;
+    if !arguments.decrypt.yes_decrypt {
+        executor.check_encryption()?;
+    }
+    let resource = &plan.checkpoint.resource;
+    if let Some(why) = why_no_failover(&hosts.config, resource) {
+        context.tell_result(&format!(
+            "{name}: it will not fail over automatically: {why}"
+        ));
+    }
+    let policy = QueuePolicy::new(&hosts.config, QueueChoice::Auto);
+    let disks = facts.domain.all_disks().filter(|_| !plan.steps.is_empty());
+    let targets = Vec::from_iter(disks.map(|disk| disk.target.clone()));
+    if !facts.is_managed_by(resource) {
+        tell_of_other_tools(hosts, name, resource);
+    }
+    if context.dry_run {
+        let queues = policy.lines(&policy.fit("", &facts.domain.definition, &targets));
+        return put_plan(
+            context,
+            &[preparation.steps()?, lines_of(&preview), queues].concat(),
+        );
+    }
+    preparation.offer(&lines_of(&preview))?;
+    if plan.steps.is_empty() {
+        context.tell_result(&format!(
+            "{name} is protected already: twinadm status {resource}"
+        ));
+    } else {
+        let typed = quoted(name);
+        let mut ways_on = "run the command again to continue".to_owned();
+        if !facts.is_managed_by(resource) {
+            ways_on += &format!(", or take it back: twinadm guest release {typed}");
+        }
+        context.tell(&format!(
+            "{name}: protecting it as {resource}; after Ctrl-C, {ways_on}"
+        ));
+        executor
+            .run(&preview)
+            .map_err(|failure| amend(failure, |report| report.next(ways_on)))?;
+        tell_protected(hosts, &facts, &plan, preparation.local_storage());
+        if let Err(report) = fit_disks(hosts, &policy, &facts.domain, resource, &targets) {
+            let transport = match VhostUse::of(&facts.domain.definition)
+                .on(resource)
+                .is_used()
+            {
+                true => " vhost-user",
+                false => "",
+            };
+            context.tell_warning(&report.next(format!("{name} is protected; to fit its disks to the link: twinadm guest transport {typed}{transport} --queue auto")));
+        }
+    }
+    let table = facts.guest_of(resource);
+    if let Some(why) = no_migration.filter(|_| table.is_none_or(|it| it.migration.is_none())) {
+        context.tell_result(&without_migration(hosts, name, &why));
+    }
+    preparation.tell_problems();
+    Ok(exit::OK)
+}
+
+/// Comes last, since the guest is safe with any queue and transport. If it is interrupted, `doctor` notes a long queue.
+fn fit_disks(
+    hosts: &Hosts<'_>,
+    policy: &QueuePolicy,
+    domain: &Domain,
+    resource: &str,
+    targets: &[String],
+) -> Result<(), ErrorReport> {
+    if policy.slow_link.is_none() && !VhostUse::of(&domain.definition).is_used() {
+        return Ok(());
+    }
+    let defined = hosts.libvirt.domain(domain.uuid()).xml(Xml::Editable)?;
+    let copied = domain.all_disks().filter(|disk| !is_on(disk, resource));
+    let copied = Vec::from_iter(copied.map(|disk| disk.target.clone()));
+    let fitted = policy.fit(
+        "",
+        &like_other_disks(hosts, resource, &defined, &copied)?,
+        targets,
+    );
+    policy.tell(hosts.context, &fitted);
+    if fitted.xml != defined {
+        hosts.libvirt.define(&fitted.xml)?;
+        hosts.send_state(resource, domain.name())?;
+    }
+    Ok(())
+}
+
+/// `guest release`.
+///
+/// # Errors
+/// As [`protect`].
+pub(crate) fn release(context: &Context, arguments: &Release) -> Result<u8, Failure> {
+    let name = &arguments.domain;
+    let work = |hosts: &Hosts<'_>, task: &Task, facts| run_release(hosts, task, facts, arguments);
+    operation::run(context, TaskKind::Release, name, None, work)
+}
+
+fn run_release(
+    hosts: &Hosts<'_>,
+    task: &Task,
+    mut facts: Facts,
+    arguments: &Release,
+) -> Result<u8, Failure> {
+    let (context, name) = (hosts.context, &arguments.domain);
+    let more = survey::for_release(hosts, &mut facts, arguments)?;
+    let plan = plan::release(&facts, &more).map_err(|it| it.report(name))?;
+    let mut executor = Executor::new(hosts, task, &facts, &plan);
+    let preview = executor.preview()?;
+    if !arguments.decrypt.yes_decrypt {
+        executor.check_encryption()?;
+    }
+    let targets = plan.checkpoint.disks.iter();
+    for note in targets.filter_map(|target| removal_note(&facts.domain.definition, target)) {
+        context.tell_result(&note);
+    }
+    let repeat = |report: ErrorReport| report.next("run the command again to continue");
+    executor
+        .run(&preview)
+        .map_err(|failure| amend(failure, repeat))?;
+    context.tell_result(&format!(
+        "{name} is a plain guest of {} now; to start it at boot: virsh autostart {}",
+        hosts.here,
+        quoted(name)
+    ));
+    if matches!(
+        hosts.libvirt.domain(name).condition(),
+        Ok(Condition::IoError)
+    ) {
+        context.tell_result(&format!(
+            "{name} is paused on an I/O error, and twinblk no longer resumes it: virsh resume {}",
+            quoted(name)
+        ));
+    }
+    let resource = &plan.checkpoint.resource;
+    if hosts.config.resource(resource).is_some() {
+        context.tell_result(&format!(
+            "{resource} is kept, and is no longer used; to remove it: twinadm secondary {resource}; then: twinadm remove {resource} --yes"
+        ));
+    }
+    Ok(exit::OK)
+}
+
+/// What in the configuration leaves a failover to the administrator, for people.
+fn why_no_failover(config: &Config, resource: &str) -> Option<&'static str> {
+    let resource = config.resource(resource);
+    let guest = resource.and_then(|it| it.guest.as_ref());
+    if config.arbitrator().is_none() {
+        Some(
+            "the cluster has no arbitrator, so its disks also wait for you if the other host fails",
+        )
+    } else if resource.is_some_and(|it| it.failover == Failover::Manual) {
+        Some("its resource has failover = \"manual\"")
+    } else if guest.is_some_and(|it| !it.start_on_failover) {
+        Some("its table has on-failover = \"leave\"")
+    } else {
+        None
+    }
+}
+
+/// Comes before the first change, since a nightly job may go on reporting success without the disks.
+fn tell_of_other_tools(hosts: &Hosts<'_>, name: &str, resource: &str) {
+    let peer = &hosts.peer;
+    hosts.context.tell_result(&format!(
+        "{name}: these tools do not work on a protected guest; use these verbs instead:\n  \
+         virtnbdbackup, and any other backup of its image files: `backup {resource} --to DIR`\n  \
+         libvirt's snapshots, and virt-clone: `snapshot create {resource} NAME`, `snapshot clone`\n  \
+         resizing with libvirt or qemu-img: `resize {resource} --size SIZE --extend`\n  \
+         libvirt's migration and autostart: `move {resource} {peer}`, `stop`, `start`\n  \
+         deleting it in libvirt: `guest delete {}`",
+        quoted(name)
+    ));
+}
+
+fn tell_protected(hosts: &Hosts<'_>, before: &Facts, plan: &Plan, local_storage: &[String]) {
+    let (context, here, peer) = (hosts.context, &hosts.here, &hosts.peer);
+    let (name, resource) = (before.domain.name(), &plan.checkpoint.resource);
+    let promise = match why_no_failover(&hosts.config, resource) {
+        None => format!("if {here} fails, it starts on {peer}"),
+        Some(_) => format!("it can be started on {peer}, but not automatically"),
+    };
+    context.tell_result(&match local_storage {
+        [] => format!("{name} is protected: {promise}; to try it: twinadm move {resource} {peer}"),
+        places => format!(
+            "the disks of {name} are replicated, but it runs only on {here}, which has the data in {}; for the ways to \
+             change that: twinadm status {resource}",
+            places.join(", ")
+        ),
+    });
+}
+
+fn without_migration(hosts: &Hosts<'_>, name: &str, why: &NoMigration) -> String {
+    let Hosts { here, peer, .. } = hosts;
+    let remedy = match why {
+        NoMigration::Blocked(blockers) => {
+            let lines = blockers
+                .iter()
+                .map(|it| format!("\n  why    {}\n  next   {}", it.what, it.next.join("; ")));
+            return format!(
+                "{name}: live migration is off, so a move restarts it. To turn it on, fix this; then run this command again{}",
+                String::from_iter(lines)
+            );
+        }
+        NoMigration::NoTunnel => format!(
+            "run this version of twinblkd on both {here} and {peer}, as separate machines with TLS and libvirt's \
+             qemu:///system"
+        ),
+        NoMigration::OtherCpu => format!(
+            "give it a processor model that both hosts have, since theirs differ: virsh edit {}",
+            quoted(name)
+        ),
+    };
+    format!(
+        "{name}: live migration is off, so a move restarts it. To turn it on, {remedy}; then run this command again"
+    )
+}

@@ -1,0 +1,393 @@
+//! Carries out the actions of [`super::switchover`] through libvirt.
+
+use std::fs::{self, File, OpenOptions};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use replicator::types::BLOCK_LEN;
+use serde_json::json;
+use twinblk_api::{Code, ErrorReport};
+use twinblk_host::config::sparse_marker;
+use twinblk_host::files::{create_dir_all, make_private, sync_parent};
+use twinblk_host::libvirt::{self, Libvirt, Scope, Start};
+use twinblk_policy::guests::condition::{self, Condition};
+use twinblk_policy::guests::definition::{Backing, Source, disk_with, with_volume_path};
+
+use super::checkpoint::{Checkpoint, Direction, Hold};
+use super::domain::Domain;
+use super::handoff::Handoff;
+use super::image::Image;
+use super::plan::Facts;
+use super::switchover::{Action, Transfer, next_action};
+use crate::client::orders::missing;
+use crate::context::Context;
+use crate::context::progress::CopyProgress;
+use crate::tasks::guest::block_jobs::Mirrors;
+use crate::tasks::guest::defined::local_export;
+use crate::tasks::guest::disk::{existing, with_copy};
+use crate::tasks::guest::{EXPORT_TUNING, Endpoint, backing_of_path, block_jobs, driver, settle};
+use crate::tasks::hosts::Hosts;
+use crate::tasks::replica::create_md::{failed, is_device};
+use crate::tasks::task::Task;
+
+/// Moves the disks of one guest.
+pub(super) struct Mover<'a> {
+    context: &'a Context,
+    libvirt: &'a Libvirt,
+    uuid: &'a str,
+    nbd_socket: String,
+    task: &'a Task,
+    checkpoint: &'a mut Checkpoint,
+    /// For a guest that fails over meanwhile.
+    handoff: Option<Handoff<'a>>,
+    /// Of the mirrors, from the first wait until the pivot.
+    progress: Option<CopyProgress<'a>>,
+}
+
+impl<'a> Mover<'a> {
+    pub(super) fn new(
+        hosts: &'a Hosts<'a>,
+        task: &'a Task,
+        facts: &'a Facts,
+        checkpoint: &'a mut Checkpoint,
+    ) -> Self {
+        let fails_over = facts.is_managed_by(&checkpoint.resource)
+            && matches!(checkpoint.direction, Direction::Protect { .. });
+        let resource = facts.resource(&checkpoint.resource).filter(|_| fails_over);
+        Self {
+            context: hosts.context,
+            libvirt: &hosts.libvirt,
+            uuid: facts.domain.uuid(),
+            nbd_socket: facts.socket(&checkpoint.resource),
+            task,
+            checkpoint,
+            handoff: resource.map(|it| Handoff {
+                hosts,
+                resource: &it.name,
+                domain: facts.domain.name(),
+            }),
+            progress: None,
+        }
+    }
+
+    /// Ends the hold of an interrupted command. The definition is written first: once the guest runs, its administrator
+    /// may edit it, and libvirt cannot define on a condition.
+    pub(super) fn recover(&mut self, pivoted: &[Transfer]) -> Result<(), ErrorReport> {
+        let domain = Domain::read(self.libvirt, self.uuid)?;
+        // A failure must not keep the guest paused.
+        let is_defined = !pivoted.is_empty() && self.define(&domain, pivoted).is_ok();
+        self.run_from(pivoted, is_defined)
+    }
+
+    pub(super) fn run(&mut self, transfers: &[Transfer]) -> Result<(), ErrorReport> {
+        self.run_from(transfers, false)
+    }
+
+    /// Each action is tried once. One that fails is no error if the guest's state calls for another one afterwards: the
+    /// `virsh` of a command that was killed may have done it.
+    fn run_from(&mut self, transfers: &[Transfer], was_defined: bool) -> Result<(), ErrorReport> {
+        let define_all = Action::Define(transfers.to_vec());
+        let mut taken: Vec<(Action, Result<(), ErrorReport>)> = Vec::new();
+        loop {
+            let domain = Domain::read(self.libvirt, self.uuid)?;
+            let is_defined =
+                was_defined || taken.iter().any(|it| it.0 == define_all && it.1.is_ok());
+            let action = next_action(&domain, transfers, self.checkpoint.hold, is_defined);
+            let Some(action) = action.map_err(|it| it.report(domain.name()))? else {
+                return Ok(());
+            };
+            // Nobody can see that a guest is shutting down. Its copies begin anew, as for a guest that was off before.
+            if action == Action::StartPaused
+                && domain.has_shut_down
+                && self.checkpoint.hold.is_none()
+            {
+                taken.retain(|it| it.0 == Action::StartPaused);
+                self.progress = None;
+            }
+            let has_copied = || {
+                let mut actions = taken.iter().filter(|it| it.1.is_ok()).map(|it| &it.0);
+                actions.any(|it| matches!(it, Action::StartMirror(_) | Action::Wait(_)))
+            };
+            let earlier = taken.iter().rfind(|it| it.0 == action);
+            match (&action, earlier.map(|it| &it.1)) {
+                (_, Some(Err(report))) => return Err(report.clone()),
+                (Action::StartPaused, _) if has_copied() => {
+                    return Err(copy_ended(&domain, "the guest was stopped, or has crashed"));
+                }
+                // A hold that has ended in this run is a new one.
+                (Action::Wait(_) | Action::EndHold(_), _) | (_, None) => {}
+                (_, Some(Ok(()))) => {
+                    let why = "the guest was restarted, or QEMU could not read the disk or write the copy";
+                    return Err(copy_ended(&domain, why));
+                }
+            }
+            let result = self.carry_out(&domain, &action);
+            taken.push((action, result));
+        }
+    }
+
+    fn carry_out(&mut self, domain: &Domain, action: &Action) -> Result<(), ErrorReport> {
+        match action {
+            Action::ResolveVolume { target, path } => {
+                let is_device = is_device(Path::new(path));
+                let new = with_volume_path(&domain.definition, target, path, is_device);
+                Ok(self.libvirt.define(&existing(new)?)?)
+            }
+            Action::UseNbd { target, export } => {
+                let backing =
+                    Endpoint::nbd(self.nbd_socket.as_ref(), export).backing("raw", EXPORT_TUNING);
+                Ok(self
+                    .libvirt
+                    .define(&with_copy(&domain.definition, target, &backing)?)?)
+            }
+            Action::Persist(target) => {
+                let disk = existing(disk_with(&domain.live_definition, target))?;
+                Ok(self.guest().attach(Scope::Config, target, disk)?)
+            }
+            Action::CopyImage(transfer, image) => self.copy_image(domain, transfer, image),
+            Action::AwaitOff => settle(
+                self.context,
+                self.libvirt,
+                domain.name(),
+                condition::Action::Protect,
+            ),
+            Action::StartPaused => {
+                self.context.tell(&format!(
+                    "{}: it is off; starting its QEMU paused, only to copy",
+                    domain.name()
+                ));
+                self.note(Some(Hold::Started))?;
+                Ok(self.guest().start(Start::Paused)?)
+            }
+            Action::StartMirror(transfer) => self.start_mirror(domain, transfer),
+            Action::Wait(targets) => self.wait(targets),
+            Action::Pivot(targets) => self.pivot(domain, targets),
+            Action::Define(transfers) => self.define(domain, transfers),
+            Action::EndHold(hold) => {
+                match hold {
+                    _ if !matches!(domain.condition, Condition::Paused | Condition::IoError) => {}
+                    Hold::Paused => match self.mirrors_since(domain)? {
+                        Mirrors::Unchanged => {
+                            self.handoff.map_or(Ok(()), Handoff::allow_resume)?;
+                            self.guest().resume()?;
+                        }
+                        // This makes libvirt's own change durable. The hold stays until the next action has checked it.
+                        Mirrors::Changed => {
+                            return self.define(&Domain::read(self.libvirt, self.uuid)?, []);
+                        }
+                        Mirrors::Pivoting => return Err(pivot_pending(domain)),
+                    },
+                    Hold::Started if self.has_run()? => {}
+                    Hold::Started => self.guest().destroy()?,
+                }
+                self.note(None)
+            }
+        }
+    }
+
+    /// A pivot that has timed out may complete later. The guest would then write to a disk that the peer's definition
+    /// does not name.
+    fn mirrors_since(&self, domain: &Domain) -> Result<Mirrors, ErrorReport> {
+        let Some(disk) = domain.disks().iter().find(|disk| disk.mirror.is_some()) else {
+            return Ok(Mirrors::Unchanged);
+        };
+        // libvirt answers this only after QEMU has answered the request for the pivot.
+        self.guest().block_job(&disk.target)?;
+        let present = self.guest().xml(libvirt::Xml::Live)?;
+        Ok(Mirrors::between(&domain.live_definition, &present))
+    }
+
+    fn inform_peer(&self) -> Result<(), ErrorReport> {
+        self.handoff.map_or(Ok(()), Handoff::send)
+    }
+
+    fn pivot(&mut self, domain: &Domain, targets: &[String]) -> Result<(), ErrorReport> {
+        // The mirrors may have become ready without a wait.
+        let jobs = block_jobs::copied(&self.guest(), targets)?;
+        let total = jobs.iter().flatten().map(|(_, total)| total).sum();
+        self.show(total, total);
+        self.progress = None;
+        // The guest is not paused for a peer that takes no definition.
+        self.inform_peer()?;
+        if self.checkpoint.hold != Some(Hold::Started) {
+            super::delays::extend_for_pivot(&self.guest(), domain, &self.checkpoint.resource);
+        }
+        let pauses = domain.condition.runs();
+        if pauses {
+            self.checkpoint.hold = Some(Hold::Paused);
+        }
+        self.note_in_use(targets)?;
+        let before_resume = self.handoff.map(Handoff::command).unwrap_or_default();
+        let lock = self.task.lock_handle();
+        Ok(self.guest().pivot(targets, pauses, lock, &before_resume)?)
+    }
+
+    fn define<'t>(
+        &self,
+        domain: &Domain,
+        transfers: impl IntoIterator<Item = &'t Transfer>,
+    ) -> Result<(), ErrorReport> {
+        let mut definition = domain.definition.clone();
+        for Transfer { target, to } in transfers {
+            definition = with_copy(&definition, target, &backing(to)?).unwrap_or(definition);
+        }
+        Ok(self.libvirt.define(&definition)?)
+    }
+
+    fn copy_image(
+        &mut self,
+        before: &Domain,
+        transfer: &Transfer,
+        image: &Image,
+    ) -> Result<(), ErrorReport> {
+        let target = &transfer.target;
+        let (name, socket) = local_export(&transfer.to).ok_or_else(no_socket)?;
+        let (total, mut progress) = (image.capacity()?, CopyProgress::new(self.context));
+        let show = move |percent: u64| progress.show(total.saturating_mul(percent) / 100, total);
+        image.copy_to(socket, name, self.task.lock_handle(), show)?;
+        let is_unused = |now: &Domain| now.id == before.id && now.disk(target).is_none();
+        let changed = || copy_ended(before, "the guest was restarted, or its disks were changed");
+        let now = Domain::read(self.libvirt, self.uuid)?;
+        if !is_unused(&now) || Image::of(&now, target).as_ref() != Some(image) {
+            return Err(changed());
+        }
+        self.note_in_use(std::slice::from_ref(target))?;
+        self.define(&now, [transfer])?;
+        // libvirt cannot define on a condition, so the guest may just have opened the image.
+        if !transfer.is_done(&Domain::read(self.libvirt, self.uuid)?) {
+            self.libvirt.define(&now.definition)?;
+            return Err(changed());
+        }
+        self.inform_peer()
+    }
+
+    /// From here on the volumes of these disks may have the only copy of a write.
+    fn note_in_use(&mut self, targets: &[String]) -> Result<(), ErrorReport> {
+        for added in &mut self.checkpoint.added {
+            added.is_scratch &= !targets.contains(&added.target);
+        }
+        self.checkpoint.save(self.task)
+    }
+
+    fn note(&mut self, hold: Option<Hold>) -> Result<(), ErrorReport> {
+        self.checkpoint.hold = hold;
+        self.checkpoint.save(self.task)
+    }
+
+    /// Whether somebody has resumed the guest since it was started paused. Only QEMU knows.
+    fn has_run(&self) -> Result<bool, ErrorReport> {
+        let state = self.guest().monitor("query-status", &json!({}))?;
+        Ok(state["status"] != "prelaunch")
+    }
+
+    fn guest(&self) -> libvirt::Domain {
+        self.libvirt.domain(self.uuid)
+    }
+
+    fn start_mirror(&self, domain: &Domain, transfer: &Transfer) -> Result<(), ErrorReport> {
+        let Transfer { target, to } = transfer;
+        let len = domain.capacity(self.libvirt, target)?;
+        if let Source::Path(path) = to {
+            let path = Path::new(path);
+            create_dir_all(path.parent().unwrap_or(path), 0o777)
+                .map_err(|error| failed(path, &error))?;
+            let mut options = OpenOptions::new();
+            let file = options.write(true).create(true).mode(0o600).open(path);
+            let made = file.and_then(|it| it.set_len(len).and_then(|()| it.sync_all()));
+            let made = made
+                .and_then(|()| make_private(path))
+                .and_then(|()| sync_parent(path));
+            made.map_err(|error| failed(path, &error))?;
+        }
+        let Backing {
+            kind,
+            driver,
+            mut source,
+        } = backing(to)?;
+        let mut markers = Vec::new();
+        if let Some((_, socket)) = local_export(to) {
+            // QEMU mirrors only to an image of the same length. The guest sees the rest from its next start on.
+            if !len.is_multiple_of(BLOCK_LEN) {
+                let end = format!(
+                    "<slices><slice type='storage' offset='0' size='{len}'/></slices></source>"
+                );
+                source = source.replace("</source>", &end);
+            }
+            if !is_preallocated(domain, target, len) {
+                markers.extend(
+                    domain
+                        .processes()
+                        .into_iter()
+                        .map(|pid| sparse_marker(socket, pid)),
+                );
+            }
+        }
+        for marker in &markers {
+            File::create(marker).map_err(|error| failed(marker.as_ref(), &error))?;
+        }
+        let disk = format!("<disk type='{kind}'>{driver}{source}</disk>");
+        let started = self.guest().begin_mirror(target, &disk);
+        for marker in &markers {
+            fs::remove_file(marker).ok();
+        }
+        Ok(started?)
+    }
+
+    /// Returns when all mirrors are ready, or one is gone.
+    fn wait(&mut self, targets: &[String]) -> Result<(), ErrorReport> {
+        block_jobs::follow(&self.guest(), targets, |done, total| {
+            if done < total {
+                self.show(done, total);
+            }
+            done < total || self.has_unready_mirror(targets)
+        })
+    }
+
+    /// A mirror can have all data and still never become ready, or never finish its pivot.
+    fn has_unready_mirror(&self, targets: &[String]) -> bool {
+        Domain::read(self.libvirt, self.uuid).is_ok_and(|now| {
+            let mirror = |target: &String| now.disk(target)?.mirror.as_ref();
+            targets.iter().filter_map(mirror).any(|job| !job.is_ready)
+        })
+    }
+
+    fn show(&mut self, done: u64, total: u64) {
+        self.progress
+            .get_or_insert_with(|| CopyProgress::new(self.context))
+            .show(done, total);
+    }
+}
+
+/// Whether the disk is a file that has space for all its `len` bytes.
+fn is_preallocated(domain: &Domain, target: &str, len: u64) -> bool {
+    let Some(Source::Path(path)) = domain.disk(target).and_then(|it| it.source.as_ref()) else {
+        return false;
+    };
+    fs::metadata(path).is_ok_and(|it| it.blocks().saturating_mul(512) >= len)
+}
+
+/// An I/O error of a volume pauses the guest instead of reaching it, and the guest goes on once it is served again.
+fn backing(place: &Source) -> Result<Backing, ErrorReport> {
+    if let Source::Path(path) = place {
+        return Ok(backing_of_path(Path::new(path), driver("raw", "")));
+    }
+    let (name, socket) = local_export(place).ok_or_else(no_socket)?;
+    Ok(Endpoint::nbd_for_pivot(socket.as_ref(), name).backing("raw", " error_policy='stop'"))
+}
+
+fn no_socket() -> ErrorReport {
+    missing("the socket of the volume")
+}
+
+fn pivot_pending(domain: &Domain) -> ErrorReport {
+    let what = format!("{} stays paused", domain.name());
+    let why = "QEMU has not finished the switch to its new disks";
+    Code::TimedOut
+        .error(what, why)
+        .next("check the old and the new disks")
+}
+
+fn copy_ended(domain: &Domain, why: &str) -> ErrorReport {
+    let what = format!("the copy of the disks of {} has ended early", domain.name());
+    Code::LibvirtFailed.error(what, why)
+}

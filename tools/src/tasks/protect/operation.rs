@@ -1,0 +1,128 @@
+//! Finds the operation of a guest, and recovers one that has left its guest paused.
+
+use std::path::Path;
+
+use twinblk_api::{Code, ErrorReport, TaskKind, TaskRecord, exit};
+use twinblk_host::rpc;
+use twinblk_policy::guests::condition::Action;
+
+use super::checkpoint::{Checkpoint, KEY, LegacyFile};
+use super::mover::Mover;
+use super::plan::{Facts, transfers_of};
+use super::refusal::ProtectRefusal;
+use super::steps::retire_old_disks;
+use super::{rename, survey};
+use crate::client;
+use crate::context::{Context, Failure};
+use crate::tasks::guest::disk::check_name;
+use crate::tasks::guest::settle;
+use crate::tasks::hosts::Hosts;
+use crate::tasks::task::{self, Intent, Task};
+
+/// Between the guest's UUID and the host in the subject. Paths and a hold are those of one host, so only it resumes.
+const SUBJECT_SEPARATOR: char = '@';
+
+/// Runs `work` as an operation on the guest's resource. `protect` calls a new one as `named` says.
+pub(super) fn run(
+    context: &Context,
+    kind: TaskKind,
+    domain: &str,
+    named: Option<&str>,
+    work: impl FnOnce(&Hosts<'_>, &Task, Facts) -> Result<u8, Failure>,
+) -> Result<u8, Failure> {
+    let hosts = Hosts::find(context, "guest")?;
+    check_name(domain)?;
+    let host = client::query(context, rpc::host())?;
+    let action = match kind {
+        TaskKind::Release => Action::Release,
+        _ => Action::Protect,
+    };
+    // libvirt does not answer about a guest whose QEMU is slow to exit.
+    settle(context, &hosts.libvirt, domain, action)?;
+    let mut early = survey::facts(&hosts, domain)?;
+    let legacy = LegacyFile::of(Path::new(&host.state_dir), early.domain.uuid());
+    let subject = format!("{}{SUBJECT_SEPARATOR}{}", early.domain.uuid(), hosts.here);
+    early.checkpoint = legacy.read()?;
+    for it in begun(context, &subject)? {
+        early.checkpoint = task::data_of(&it, KEY)?.or(early.checkpoint);
+    }
+    let resource_of = |facts: &Facts| match (action, facts.own_name()) {
+        (Action::Release, None) => Err(ProtectRefusal::NotProtected.report(domain)),
+        _ => Ok(facts.resource_name(named)),
+    };
+    let resource = resource_of(&early)?;
+    let intent = Intent::new(kind, &resource).subject(&subject);
+    task::run(context, intent, |task| {
+        if let Some(checkpoint) = legacy.read()? {
+            checkpoint.save(task)?;
+            if !context.dry_run {
+                legacy.remove()?;
+            }
+        }
+        rename::follow(&hosts, task, &early, &resource, action)?;
+        // This may have waited for an operation that has changed the files or the guest.
+        let hosts = Hosts::find(context, "guest")?;
+        settle(context, &hosts.libvirt, domain, action)?;
+        let facts = Facts {
+            checkpoint: task.data(KEY)?,
+            ..survey::facts(&hosts, domain)?
+        };
+        // The exclusion covers one resource, and another command may have chosen a different one for this guest.
+        let has_rival = begun(context, &subject)?
+            .iter()
+            .any(|it| it.resource != resource);
+        if has_rival || resource_of(&facts)? != resource {
+            let what = format!("{domain} is left to another command");
+            let report = Code::Busy.error(what, "that one has chosen another resource for it");
+            return Err(report
+                .next("twinadm tasks")
+                .next("then run the command again")
+                .into());
+        }
+        work(&hosts, task, facts)
+    })
+}
+
+/// The operations on this subject that run, or have something to resume.
+fn begun(context: &Context, subject: &str) -> Result<Vec<TaskRecord>, ErrorReport> {
+    let mut all = task::unfinished(context)?;
+    all.retain(|it| it.subject == subject && (!it.is_interrupted() || it.data.contains_key(KEY)));
+    Ok(all)
+}
+
+/// Resumes the guest that an interrupted operation has paused, or stops the QEMU that it has started only to copy.
+///
+/// # Errors
+/// If the guest has to stay paused for now.
+pub(crate) fn recover(context: &Context, operation: &TaskRecord) -> Result<u8, Failure> {
+    task::run(context, Intent::recovery(operation), |task| {
+        let Some(mut checkpoint) = task.data::<Checkpoint>(KEY)? else {
+            task.set_undo(&[])?;
+            return Ok(exit::OK);
+        };
+        let hosts = Hosts::find(context, "guest")?;
+        let uuid = operation
+            .subject
+            .split(SUBJECT_SEPARATOR)
+            .next()
+            .unwrap_or_default();
+        match survey::facts(&hosts, uuid) {
+            Ok(facts) => {
+                let mut pivoted = transfers_of(&facts, &checkpoint);
+                pivoted.retain(|it| it.is_done(&facts.domain));
+                Mover::new(&hosts, task, &facts, &mut checkpoint).recover(&pivoted)?;
+                // The guest runs again, and the command that resumes this one reports a failure.
+                retire_old_disks(&hosts, task, uuid, &checkpoint.resource).ok();
+            }
+            Err(report) if report.id == Code::NoSuchGuest => checkpoint.hold = None,
+            Err(report) => return Err(report.into()),
+        }
+        checkpoint.save(task)?;
+        Ok(exit::OK)
+    })
+}
+
+/// The names, in the guest, of the disks that an interrupted operation was copying.
+pub(crate) fn copied_disks(operation: &TaskRecord) -> Result<Vec<String>, ErrorReport> {
+    Ok(task::data_of::<Checkpoint>(operation, KEY)?.map_or_else(Vec::new, |begun| begun.disks))
+}

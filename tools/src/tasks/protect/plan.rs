@@ -1,0 +1,538 @@
+//! The steps of `protect` and `release`, from facts alone. Pure.
+//!
+//! Invariant: the guest has a `[guest]` table, and so fails over, only while all its disks, its definition and its state
+//! are on the peer. A new table is the last step of `protect`, and its removal the first one of `release`. A guest that
+//! has its table already writes to a further volume only once the peer's definition names that.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use replicator::types::BLOCK_LEN;
+use twinblk_api::UnmetRequirement;
+use twinblk_host::config::{GuestConfig, MigrationConfig};
+use twinblk_policy::guests::Fault;
+use twinblk_policy::guests::definition::{
+    Source, WritableDisk, allows_snapshots, check_disk, sources, state_files,
+};
+
+use super::checkpoint::{Checkpoint, Direction};
+use super::domain::Domain;
+use super::intake::{added_disks, further_disks};
+use super::refusal::ProtectRefusal;
+use super::switchover::{Transfer, next_action};
+use crate::tasks::guest::defined::{is_export_of, local_export};
+use crate::tasks::provision::NewVolume;
+
+/// Longest part of a domain's name in that of its resource. The path of the socket has to fit into 107 bytes.
+const NAME_LEN_MAX: usize = 48;
+
+/// A configured resource, as this host has it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Resource {
+    pub(super) name: String,
+    pub(super) guest: Option<GuestConfig>,
+    pub(super) is_primary: bool,
+    pub(super) generation: String,
+    /// Bytes of its volumes, by their numbers.
+    pub(super) sizes: BTreeMap<u16, u64>,
+    /// The number of its next volume. Known only if the guest needs one.
+    pub(super) next_volume: u16,
+    /// Those of the checkpoint's added volumes that were found to hold only zeroes.
+    pub(super) blank_volumes: Vec<u16>,
+    /// Another domain of this host that is defined with it. Known only for the guest's own resource.
+    pub(super) other_user: Option<String>,
+}
+
+/// What both commands decide by.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Facts {
+    pub(super) domain: Domain,
+    pub(super) checkpoint: Option<Checkpoint>,
+    pub(super) resources: Vec<Resource>,
+    /// Directory of the NBD sockets.
+    pub(super) socket_dir: PathBuf,
+    /// Bytes of the disks that have to be copied, by their names in the guest.
+    pub(super) capacities: BTreeMap<String, u64>,
+    /// How many of those bytes hold data, where that is known.
+    pub(super) data_bytes: BTreeMap<String, u64>,
+    pub(super) has_snapshots: bool,
+    pub(super) has_checkpoints: bool,
+}
+
+/// What only `protect` decides by.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ProtectFacts {
+    /// `--resource`.
+    pub(super) name: Option<String>,
+    /// As in the checkpoint; `--pool` replaces those.
+    pub(super) pools: Vec<(Option<String>, String)>,
+    /// Where the guest's first disk is, in the form of `--pool`.
+    pub(super) default_pool: Option<String>,
+    /// The hosts talk in clear text, so the daemons do not exchange the guest's state.
+    pub(super) is_insecure: bool,
+    /// A disk by its name in the guest, and another domain that uses it.
+    pub(super) shared: Option<(String, String)>,
+    pub(super) peer: String,
+    pub(super) unmet: Vec<UnmetRequirement>,
+    /// How it can be migrated live.
+    pub(super) migration: Option<MigrationConfig>,
+}
+
+/// What only `release` decides by.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ReleaseFacts {
+    pub(super) directory: PathBuf,
+    pub(super) files: Vec<PathBuf>,
+    pub(super) free_bytes: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    CreateResource(Vec<NewVolume>),
+    AddVolumes(Vec<NewVolume>),
+    /// Put `snapshot='no'` on these disks, which are volumes already.
+    ForbidSnapshots(Vec<String>),
+    /// Also ends a hold of the guest, so it may have no transfers.
+    Switch(Vec<Transfer>),
+    WaitForSync,
+    DisableAutostart,
+    SendState,
+    /// Write the table, with `migrate-to` if that is given.
+    Manage(Option<MigrationConfig>),
+    Unmanage,
+    /// End the mirror of this disk, which `protect` has begun.
+    CancelCopy(String),
+    ForgetOnPeer,
+}
+
+/// The checkpoint is saved before the first step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Plan {
+    pub(super) checkpoint: Checkpoint,
+    /// Empty if there is nothing to do.
+    pub(super) steps: Vec<Step>,
+}
+
+impl Facts {
+    /// Name of the resource that the guest has, or is getting.
+    pub(super) fn own_name(&self) -> Option<&str> {
+        let manages = |it: &&Resource| self.table_in(it).is_some();
+        let has_disk = |it: &&Resource| self.domain.all_disks().any(|disk| is_on(disk, &it.name));
+        let all = || self.resources.iter();
+        let found = all().find(manages).or_else(|| all().find(has_disk));
+        let begun = self.checkpoint.as_ref().map(|it| it.resource.as_str());
+        begun.or(found.map(|it| it.name.as_str()))
+    }
+
+    /// Name of the resource that `protect` works on. `named`: `--resource`.
+    pub(super) fn resource_name(&self, named: Option<&str>) -> String {
+        let name = self.own_name().or(named).map(str::to_owned);
+        name.unwrap_or_else(|| format!("vm-{}", plain(self.domain.name())))
+    }
+
+    pub(super) fn resource(&self, name: &str) -> Option<&Resource> {
+        self.resources.iter().find(|it| it.name == name)
+    }
+
+    pub(super) fn guest_of(&self, resource: &str) -> Option<&GuestConfig> {
+        self.resource(resource)?.guest.as_ref()
+    }
+
+    fn table_in<'a>(&self, resource: &'a Resource) -> Option<&'a GuestConfig> {
+        let table = resource.guest.as_ref();
+        table.filter(|it| it.domain == self.domain.name() && it.qemu.is_none())
+    }
+
+    /// Whether the guest fails over with this resource.
+    pub(super) fn is_managed_by(&self, resource: &str) -> bool {
+        self.resource(resource)
+            .is_some_and(|it| self.table_in(it).is_some())
+    }
+
+    pub(super) fn socket(&self, resource: &str) -> String {
+        self.socket_dir
+            .join(format!("{resource}.sock"))
+            .display()
+            .to_string()
+    }
+
+    pub(super) fn transfer(&self, resource: &str, volume: u16, target: &str) -> Transfer {
+        Transfer {
+            target: target.to_owned(),
+            to: Source::Export {
+                name: match volume {
+                    0 => resource.to_owned(),
+                    _ => format!("{resource}/{volume}"),
+                },
+                socket: Some(self.socket(resource)),
+            },
+        }
+    }
+
+    /// Bytes of the volume for a disk: whole blocks.
+    pub(super) fn volume_size(&self, target: &str) -> u64 {
+        let bytes = self.capacities.get(target).copied().unwrap_or(0);
+        bytes.div_ceil(BLOCK_LEN).saturating_mul(BLOCK_LEN)
+    }
+
+    /// Refuses now what the switch would refuse later, and what a copy would lose.
+    fn check_copy(&self, transfers: &[Transfer]) -> Result<(), ProtectRefusal> {
+        if transfers.iter().all(|it| it.is_done(&self.domain)) {
+            return Ok(());
+        }
+        refuse_if(self.has_snapshots, || ProtectRefusal::Snapshots)?;
+        refuse_if(self.has_checkpoints, || ProtectRefusal::Checkpoints)?;
+        next_action(&self.domain, transfers, None, true).map(drop)
+    }
+}
+
+/// Whether the disk is a volume of the resource.
+pub(super) fn is_on(disk: &WritableDisk, resource: &str) -> bool {
+    is_local_export(disk.source.as_ref(), resource)
+}
+
+/// Whether the disk is a volume of the resource from the next start on.
+pub(super) fn is_defined_on(domain: &Domain, target: &str, resource: &str) -> bool {
+    let disk = domain.defined.disk(target);
+    disk.is_some_and(|disk| is_on(disk, resource))
+}
+
+fn is_local_export(source: Option<&Source>, resource: &str) -> bool {
+    source.is_some_and(|source| local_export(source).is_some() && is_export_of(source, resource))
+}
+
+pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, ProtectRefusal> {
+    let domain = &facts.domain;
+    let mut checkpoint = protect_checkpoint(facts, more)?;
+    let Direction::Protect { pools, generation } = &mut checkpoint.direction else {
+        return Err(ProtectRefusal::ReleaseUnderWay);
+    };
+    if !more.pools.is_empty() {
+        pools.clone_from(&more.pools);
+    }
+    let generation = generation.clone();
+    let name = checkpoint.resource.clone();
+    let resource = facts.resource(&name);
+    let table = resource.and_then(|it| facts.table_in(it));
+    let is_primary = resource.is_some_and(|it| it.is_primary);
+    let is_complete = facts.checkpoint.is_none() && table.is_some_and(|it| it.replicate_state);
+    let migration = more.migration.clone();
+    let migration = migration.filter(|_| table.is_none_or(|it| it.migration.is_none()));
+    if is_complete && !is_primary && further_disks(facts, &name, &[]).next().is_none() {
+        let steps = Vec::new();
+        return Ok(Plan { checkpoint, steps });
+    }
+    refuse_if(more.is_insecure, || ProtectRefusal::Insecure)?;
+    let must_create = generation.is_none() && !checkpoint.disks.is_empty();
+    if must_create {
+        let further = further_disks(facts, &name, &checkpoint.disks).map(|it| it.target.clone());
+        let further: Vec<_> = further.collect();
+        checkpoint.disks.extend(further);
+    } else if let Some(resource) = resource {
+        checkpoint.added = added_disks(facts, &checkpoint, resource);
+    }
+    if let Err(Fault::PastMirror { target, .. }) =
+        check_disk(&domain.live_definition, &facts.socket(&name))
+    {
+        return Err(ProtectRefusal::Overlay(target));
+    }
+    check_guest(domain, &checkpoint)?;
+    if !must_create {
+        let is_same = |made: &String| resource.is_some_and(|it| it.generation == *made);
+        let is_away = resource.is_some() && !is_primary;
+        refuse_if(is_away, || ProtectRefusal::NotPrimary(name.clone()))?;
+        refuse_if(!generation.as_ref().is_none_or(is_same), || {
+            ProtectRefusal::Replaced(name.clone())
+        })?;
+    }
+    let named = facts.guest_of(&name).filter(|_| table.is_none());
+    let other = named
+        .map(|it| &it.domain)
+        .or(resource.and_then(|it| it.other_user.as_ref()));
+    if let Some(other) = other.cloned() {
+        return Err(ProtectRefusal::OtherGuest {
+            resource: name,
+            other,
+        });
+    }
+    let transfers = transfers_of(facts, &checkpoint);
+    facts.check_copy(&transfers)?;
+    let volumes = new_volumes(facts, &checkpoint, resource.filter(|_| !must_create))?;
+    if let Some((target, other)) = more.shared.clone() {
+        return Err(ProtectRefusal::Shared { target, other });
+    }
+    refuse_if(!more.unmet.is_empty(), || ProtectRefusal::PeerLacks {
+        peer: more.peer.clone(),
+        unmet: more.unmet.clone(),
+    })?;
+    let unmarked = domain
+        .defined
+        .disks
+        .iter()
+        .filter(|it| is_on(it, &name) && allows_snapshots(&domain.definition, &it.target));
+    let unmarked: Vec<_> = unmarked.map(|it| it.target.clone()).collect();
+    let must_switch = !transfers.is_empty() || checkpoint.hold.is_some();
+    let is_needed = !is_complete
+        || must_switch
+        || !unmarked.is_empty()
+        || migration.is_some()
+        || domain.autostarts;
+    let must_manage = !is_complete || migration.is_some();
+    let manage = must_manage.then_some(Step::Manage(migration));
+    // The peer takes no state against a table that it has without `replicate-state`.
+    let (first, last) = match table {
+        Some(_) => (manage, None),
+        None => (None, manage),
+    };
+    let provision = match must_create {
+        true => Some(Step::CreateResource(volumes)),
+        false => (!volumes.is_empty()).then_some(Step::AddVolumes(volumes)),
+    };
+    let steps = [
+        provision,
+        first,
+        must_switch.then_some(Step::Switch(transfers)),
+        (!unmarked.is_empty()).then_some(Step::ForbidSnapshots(unmarked)),
+        Some(Step::WaitForSync),
+        domain.autostarts.then_some(Step::DisableAutostart),
+        Some(Step::SendState),
+        last,
+    ];
+    let steps = steps.into_iter().flatten().filter(|_| is_needed).collect();
+    Ok(Plan { checkpoint, steps })
+}
+
+/// That of the interrupted command, or a new one. A guest that has a resource keeps it, and that decides on the pool.
+fn protect_checkpoint(facts: &Facts, more: &ProtectFacts) -> Result<Checkpoint, ProtectRefusal> {
+    let own = facts.own_name();
+    if let Some(own) = own.filter(|own| more.name.as_ref().is_some_and(|it| it != own)) {
+        return Err(ProtectRefusal::OtherResource(own.to_owned()));
+    }
+    if let Some(checkpoint) = &facts.checkpoint {
+        return Ok(checkpoint.clone());
+    }
+    let resource = facts.resource_name(more.name.as_deref());
+    let is_taken = own.is_none() && facts.resource(&resource).is_some();
+    refuse_if(is_taken, || ProtectRefusal::NameTaken(resource.clone()))?;
+    let disks = facts.domain.all_disks().filter(|_| own.is_none());
+    Ok(Checkpoint {
+        resource,
+        disks: disks.map(|it| it.target.clone()).collect(),
+        direction: Direction::Protect {
+            pools: more
+                .default_pool
+                .iter()
+                .filter(|_| own.is_none())
+                .map(|it| (None, it.clone()))
+                .collect(),
+            generation: None,
+        },
+        hold: None,
+        added: Vec::new(),
+    })
+}
+
+/// Refuses a guest of which a part would stay behind in a failover.
+pub(super) fn check_guest(domain: &Domain, checkpoint: &Checkpoint) -> Result<(), ProtectRefusal> {
+    refuse_if(!domain.is_persistent, || ProtectRefusal::Transient)?;
+    refuse_if(domain.has_saved_state, || ProtectRefusal::SavedState)?;
+    let inventories = || domain.live.iter().chain([&domain.defined]);
+    if let Some(device) = inventories().flat_map(|it| &it.local_devices).next() {
+        return Err(ProtectRefusal::LocalDevice(device.clone()));
+    }
+    state_files(&domain.definition).map_err(ProtectRefusal::State)?;
+    refuse_if(domain.all_disks().next().is_none(), || {
+        ProtectRefusal::NoDisk
+    })?;
+    for disk in domain.all_disks() {
+        let target = &disk.target;
+        let is_renamed = disk.source.is_some()
+            && domain
+                .all_disks()
+                .any(|it| it.source == disk.source && it.target != *target);
+        refuse_if(is_renamed, || ProtectRefusal::Edited(target.clone()))?;
+        if checkpoint.copies(target) {
+            continue;
+        }
+        refuse_if(!is_on(disk, &checkpoint.resource), || {
+            ProtectRefusal::AddedMeanwhile(target.clone())
+        })?;
+        let stays = is_defined_on(domain, target, &checkpoint.resource);
+        refuse_if(!stays, || ProtectRefusal::Edited(target.clone()))?;
+    }
+    Ok(())
+}
+
+/// The disks that `protect` copies, with the numbers of their volumes.
+pub(super) fn numbered_disks(checkpoint: &Checkpoint) -> impl Iterator<Item = (u16, &String)> {
+    let added = checkpoint.added.iter().map(|it| (it.volume, &it.target));
+    (0..).zip(&checkpoint.disks).chain(added)
+}
+
+/// The volumes that are still to be made. `made`: the resource, if it has those of its first disks.
+fn new_volumes(
+    facts: &Facts,
+    checkpoint: &Checkpoint,
+    made: Option<&Resource>,
+) -> Result<Vec<NewVolume>, ProtectRefusal> {
+    let mut volumes = Vec::new();
+    for (number, target) in numbered_disks(checkpoint) {
+        if facts
+            .transfer(&checkpoint.resource, number, target)
+            .is_done(&facts.domain)
+        {
+            continue;
+        }
+        let size_bytes = facts.volume_size(target);
+        let is_unfinished = checkpoint
+            .added
+            .iter()
+            .any(|it| it.volume == number && !it.is_scratch);
+        match made.filter(|_| !is_unfinished) {
+            Some(resource) => refuse_if(resource.sizes.get(&number) != Some(&size_bytes), || {
+                ProtectRefusal::Resized {
+                    target: target.clone(),
+                    volume: format!("{}/{number}", resource.name),
+                }
+            })?,
+            None => volumes.push(NewVolume {
+                number,
+                size_bytes,
+                data_bytes: facts
+                    .data_bytes
+                    .get(target)
+                    .map_or(size_bytes, |it| size_bytes.min(*it)),
+            }),
+        }
+    }
+    Ok(volumes)
+}
+
+/// Also takes back a `protect` that was interrupted.
+pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, ProtectRefusal> {
+    let domain = &facts.domain;
+    let name = facts
+        .own_name()
+        .ok_or(ProtectRefusal::NotProtected)?
+        .to_owned();
+    let resource = facts.resource(&name);
+    let begun = facts.checkpoint.as_ref();
+    let begun = begun.and_then(|begun| Some((begun.directory()?, &begun.disks)));
+    let directory = &more.directory;
+    let mut disks = begun.map(|it| it.1.clone()).unwrap_or_default();
+    disks.retain(|it| domain.disk(it).is_some());
+    // The files of an earlier attempt in another directory, such as one that ran out of space.
+    let mut abandoned = Vec::new();
+    if let Some((earlier, _)) = begun.filter(|it| it.0 != directory) {
+        let has_left = |it: &String| domain.disk(it).is_some_and(|disk| !is_on(disk, &name));
+        refuse_if(disks.iter().any(has_left), || {
+            ProtectRefusal::OtherDirectory(earlier.clone())
+        })?;
+        let place = |it: String| Source::Path(file_of(earlier, &name, &it).display().to_string());
+        abandoned.extend(disks.drain(..).map(place));
+    }
+    let mut needed = 0;
+    let volumes: Vec<_> = domain
+        .disks()
+        .iter()
+        .filter(|it| is_on(it, &name))
+        .collect();
+    for WritableDisk { target, .. } in &volumes {
+        if !disks.contains(target) {
+            let file = file_of(directory, &name, target);
+            refuse_if(more.files.contains(&file), || {
+                ProtectRefusal::FileExists(file.clone())
+            })?;
+            needed += facts.capacities.get(target).copied().unwrap_or(0);
+            disks.push(target.clone());
+        }
+    }
+    let copied = disks.iter().filter_map(|it| domain.defined.disk(it));
+    let copied: Vec<_> = copied.filter_map(|it| it.source.as_ref()).collect();
+    let defined = sources(&domain.definition).unwrap_or_default();
+    let stays = |it: &Source| is_local_export(Some(it), &name) && !copied.contains(&it);
+    refuse_if(defined.iter().any(stays), || {
+        ProtectRefusal::VolumeStays(name.clone())
+    })?;
+    let is_managed = facts.is_managed_by(&name);
+    let is_primary = resource.is_some_and(|it| it.is_primary);
+    let must_be_primary = is_managed || !volumes.is_empty();
+    refuse_if(must_be_primary && !is_primary, || {
+        ProtectRefusal::NotPrimary(name.clone())
+    })?;
+    refuse_if(needed > more.free_bytes, || ProtectRefusal::NoRoom {
+        directory: directory.clone(),
+        needed,
+        free: more.free_bytes,
+    })?;
+    let transfers = transfers_to(directory, &name, &disks);
+    let is_cancelled = |disk: &WritableDisk| {
+        let destination = disk.mirror.as_ref().and_then(|it| it.destination.as_ref());
+        is_local_export(destination, &name) || destination.is_some_and(|it| abandoned.contains(it))
+    };
+    let mut after = facts.clone();
+    let mut cancels = Vec::new();
+    for disk in after.domain.live.iter_mut().flat_map(|it| &mut it.disks) {
+        if is_cancelled(disk) {
+            disk.mirror = None;
+            cancels.push(Step::CancelCopy(disk.target.clone()));
+        }
+    }
+    after.check_copy(&transfers)?;
+    // A table may be out of the file here, and still in force.
+    let may_have_table =
+        is_managed || !volumes.is_empty() && resource.is_some_and(|it| it.guest.is_none());
+    let mut steps = Vec::from_iter(may_have_table.then_some(Step::Unmanage));
+    steps.extend(cancels);
+    steps.push(Step::Switch(transfers));
+    steps.extend(is_primary.then_some(Step::ForgetOnPeer));
+    let checkpoint = Checkpoint {
+        direction: Direction::Release {
+            directory: directory.clone(),
+        },
+        hold: facts.checkpoint.as_ref().and_then(|it| it.hold),
+        resource: name,
+        disks,
+        added: Vec::new(),
+    };
+    Ok(Plan { checkpoint, steps })
+}
+
+/// Where the operation moves each disk.
+pub(super) fn transfers_of(facts: &Facts, checkpoint: &Checkpoint) -> Vec<Transfer> {
+    let name = &checkpoint.resource;
+    match &checkpoint.direction {
+        Direction::Protect { .. } => numbered_disks(checkpoint)
+            .map(|(number, target)| facts.transfer(name, number, target))
+            .collect(),
+        Direction::Release { directory } => transfers_to(directory, name, &checkpoint.disks),
+    }
+}
+
+fn transfers_to(directory: &Path, resource: &str, targets: &[String]) -> Vec<Transfer> {
+    let transfer = |target: &String| Transfer {
+        target: target.clone(),
+        to: Source::Path(file_of(directory, resource, target).display().to_string()),
+    };
+    targets.iter().map(transfer).collect()
+}
+
+fn file_of(directory: &Path, resource: &str, target: &str) -> PathBuf {
+    directory.join(format!("{resource}-{}.raw", plain(target)))
+}
+
+/// A name of libvirt as a part of that of a resource or a file.
+fn plain(name: &str) -> String {
+    let kept = |it: char| match it.is_ascii_alphanumeric() || it == '_' {
+        true => it,
+        false => '-',
+    };
+    name.chars().map(kept).take(NAME_LEN_MAX).collect()
+}
+
+fn refuse_if(holds: bool, refusal: impl FnOnce() -> ProtectRefusal) -> Result<(), ProtectRefusal> {
+    match holds {
+        true => Err(refusal()),
+        false => Ok(()),
+    }
+}

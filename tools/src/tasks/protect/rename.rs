@@ -1,0 +1,167 @@
+//! The first step of `guest protect` after `virsh domrename`: writes the new name into the files of both hosts.
+//!
+//! The peer's daemon then renames the domain that has the guest's UUID. Until the daemon here has the new table, it
+//! reports the old name, so an interrupted command needs no record.
+
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorReport, GuestPart, PartReport};
+use twinblk_host::libvirt::defined::reported;
+use twinblk_host::libvirt::{Libvirt, Xml};
+use twinblk_policy::guests::condition::{Action, Condition};
+use twinblk_policy::guests::definition::{Inventory, state_files};
+
+use super::plan::{Facts, is_on};
+use super::refusal::ProtectRefusal;
+use crate::client::local;
+use crate::context::{Context, Failure};
+use crate::tasks::config::apply::{apply_resource, check_resource};
+use crate::tasks::config::edit::{ConfigFile, Table, first_error};
+use crate::tasks::config::guest_rules;
+use crate::tasks::guest::defined::defined_with_export;
+use crate::tasks::hosts::Hosts;
+use crate::tasks::provision::part_report;
+use crate::tasks::resource::is_primary;
+use crate::tasks::task::Task;
+
+/// Follows a rename of the guest of `resource`, if there was one. Refuses a new guest that has its old name.
+pub(super) fn follow(
+    hosts: &Hosts<'_>,
+    task: &Task,
+    facts: &Facts,
+    resource: &str,
+    action: Action,
+) -> Result<(), Failure> {
+    let (context, new) = (hosts.context, facts.domain.name());
+    if facts
+        .guest_of(resource)
+        .is_none_or(|table| table.qemu.is_some() || table.service.is_some())
+    {
+        return Ok(());
+    }
+    let status = hosts.status_on(&hosts.here, resource)?;
+    let old = status.guest.as_ref().map_or(new, |guest| &guest.domain);
+    let has_volume = facts.domain.all_disks().any(|disk| is_on(disk, resource));
+    if has_volume == (old == new) {
+        return Ok(());
+    }
+    let renamed = |to: &str| {
+        ProtectRefusal::Renamed {
+            from: old.to_owned(),
+            to: to.to_owned(),
+        }
+        .report(new)
+        .into()
+    };
+    match (
+        has_volume,
+        defined_with_export(hosts.config.node(hosts.node), resource, new)?,
+    ) {
+        (false, Some(other)) => return Err(renamed(&other)),
+        (false, None) | (true, Some(_)) => return Ok(()),
+        (true, None) if action != Action::Protect => return Err(renamed(new)),
+        (true, None) if !is_primary(&status) => {
+            return Err(ProtectRefusal::NotPrimary(resource.to_owned())
+                .report(new)
+                .into());
+        }
+        (true, None) => {}
+    }
+    let part = GuestPart::CheckName {
+        uuid: facts.domain.uuid().to_owned(),
+        name: new.to_owned(),
+    };
+    let undo = format!(
+        "or undo the rename, on {}: virsh domrename {} {}",
+        hosts.here,
+        quoted(new),
+        quoted(old)
+    );
+    hosts
+        .guest_part(&hosts.peer, resource, part)
+        .map_err(|report| report.next(&undo))?;
+    // The peer learns the UUID from the guest's state, so that must be able to travel.
+    let obstacle = match state_files(&facts.domain.definition) {
+        Err(error) => Some(ProtectRefusal::State(error)),
+        Ok(_) if hosts.config.is_insecure() => Some(ProtectRefusal::Insecure),
+        Ok(_) => (new != resource && facts.resource(new).is_some())
+            .then_some(ProtectRefusal::NameOfResource),
+    };
+    if let Some(obstacle) = obstacle {
+        return Err(obstacle.report(new).next(undo).into());
+    }
+    let others = guest_rules::naming(&hosts.config, &[old, new]);
+    let files = || {
+        others
+            .iter()
+            .map(|other| other.name.as_str())
+            .chain([resource])
+    };
+    if task.previous().is_none() {
+        files().try_for_each(|name| check_resource(context, name))?;
+    }
+    let step = format!(
+        "{old}: rename it to {new} in the files, with `replicate-state`, and on {}",
+        hosts.peer
+    );
+    task.perform(&[((), step)], |()| {
+        let mut file = ConfigFile::of_resource(&context.config_dir, resource)?;
+        file.set(Table::Guest(resource), "domain", new)?;
+        file.set(Table::Guest(resource), "replicate-state", true)?;
+        file.save()?;
+        for other in &others {
+            guest_rules::replace(context, other, old, Some(new))?;
+        }
+        files().try_for_each(|name| apply_resource(context, name))?;
+        Ok(hosts.send_state(resource, new)?)
+    })?;
+    context.tell_result(&format!(
+        "{old} is renamed to {new} on both hosts; its resource is still {resource}"
+    ));
+    Ok(())
+}
+
+/// On the peer: refuses a name that its guest cannot get. With that name in the table, a failover would find no guest.
+pub(crate) fn check_new_name(
+    context: &Context,
+    resource: &str,
+    uuid: &str,
+    name: &str,
+) -> Result<PartReport, ErrorReport> {
+    let config = context
+        .load_usable()
+        .map_err(|found| first_error(&found))?
+        .checked
+        .config;
+    let libvirt = Libvirt::of(config.node(local::data_node(&config, &context.local_node())?));
+    let table = config.resource(resource).and_then(|own| own.guest.as_ref());
+    for defined in reported(&libvirt, &[Xml::Next])? {
+        let found = Inventory::of(&defined.xml).unwrap_or_default();
+        let (domain, word) = (libvirt.domain(&defined.domain), quoted(&defined.domain));
+        let is_guest = table.is_some_and(|table| table.domain == defined.domain)
+            && found.disks.iter().any(|disk| is_on(disk, resource));
+        let (why, next) = match (found.uuid == uuid, defined.domain == name) {
+            (false, true) => (
+                "another domain has that name",
+                format!(
+                    "virsh domrename {word} {}",
+                    quoted(&format!("{name}-other"))
+                ),
+            ),
+            (false, false) if is_guest => (
+                "it has another UUID, so this is no rename",
+                format!("virsh domuuid {word}"),
+            ),
+            (true, false) if domain.condition()? != Condition::Off => {
+                ("it runs", format!("virsh shutdown {word}"))
+            }
+            (true, false) if domain.has_snapshots()? => (
+                "libvirt has snapshots of it, which you have to delete",
+                format!("virsh snapshot-list {word}"),
+            ),
+            _ => continue,
+        };
+        let what = format!("the guest of {resource} cannot be renamed to {name}");
+        return Err(Code::GuestUnfit.error(what, why).next(next));
+    }
+    Ok(part_report(0, Vec::new()))
+}

@@ -1,0 +1,279 @@
+//! Collects the facts for [`super::plan`] from libvirt, the files and both daemons. Changes nothing.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use twinblk_api::{ErrorReport, GuestCheckReport, HostRequirement, Problem, VolumeStatus};
+use twinblk_host::config::MigrationConfig;
+use twinblk_host::files::free_bytes;
+use twinblk_host::libvirt::defined::defined_with;
+use twinblk_host::lvm::{self, Volume};
+use twinblk_host::rpc;
+use twinblk_policy::guests::definition::{Source, WritableDisk};
+
+use super::checkpoint::Checkpoint;
+use super::domain::Domain;
+use super::image::Image;
+use super::intake::further_disks;
+use super::plan::{Facts, ProtectFacts, ReleaseFacts, Resource, is_on};
+use crate::cli::{Protect, Release};
+use crate::client;
+use crate::client::orders::snapshot;
+use crate::context::Failure;
+use crate::tasks::guest::defined::defined_with_export;
+use crate::tasks::guest::{is_blank, socket_of};
+use crate::tasks::hosts::Hosts;
+use crate::tasks::provision::next_volume;
+use crate::tasks::replica::create_md::failed;
+use crate::tasks::resource::{find, is_primary, status_of};
+
+/// Where disks go if nothing names a better place.
+const IMAGES: &str = "/var/lib/libvirt/images";
+
+/// Why a guest is not migrated live.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum NoMigration {
+    /// A daemon offers no tunnel.
+    NoTunnel,
+    /// The daemons have found these reasons.
+    Blocked(Vec<Problem>),
+    /// The daemons do not tell; but it sees the host's processor, and the two hosts name different ones.
+    OtherCpu,
+}
+
+/// The facts, but for the checkpoint and what depends on the disks that are copied.
+pub(super) fn facts(hosts: &Hosts<'_>, name: &str) -> Result<Facts, ErrorReport> {
+    let status = snapshot(hosts.context, None)?;
+    let resources = hosts.config.resources.iter().map(|configured| {
+        let known = find(&status, &configured.name);
+        let volumes = known.iter().flat_map(|it| &it.volumes);
+        Resource {
+            name: configured.name.clone(),
+            guest: configured.guest.clone(),
+            is_primary: known.is_some_and(is_primary),
+            generation: known
+                .and_then(|it| it.data_generation.clone())
+                .unwrap_or_default(),
+            sizes: sizes_of(volumes),
+            ..Resource::default()
+        }
+    });
+    let mut socket_dir = socket_of(hosts.context, &hosts.config, "any")?;
+    socket_dir.pop();
+    let domain = Domain::read(&hosts.libvirt, name)?;
+    Ok(Facts {
+        domain,
+        resources: resources.collect(),
+        socket_dir,
+        has_snapshots: hosts.libvirt.domain(name).has_snapshots()?,
+        has_checkpoints: hosts.libvirt.domain(name).has_checkpoints()?,
+        ..Facts::default()
+    })
+}
+
+/// Adds the capacities of the disks that are (`are_volumes`) or are not volumes of the guest's resource, and returns
+/// those disks.
+fn measure(
+    hosts: &Hosts<'_>,
+    facts: &mut Facts,
+    are_volumes: bool,
+) -> Result<Vec<WritableDisk>, ErrorReport> {
+    let own = facts.own_name();
+    // The plan refuses to copy on this host, which need not even have the disks.
+    let is_away = own
+        .and_then(|it| facts.resource(it))
+        .is_some_and(|it| it.guest.is_some() && !it.is_primary);
+    let disks = facts.domain.all_disks().filter(|_| !is_away);
+    let disks = disks.filter(|disk| own.is_some_and(|it| is_on(disk, it)) == are_volumes);
+    let disks: Vec<_> = disks.cloned().collect();
+    for disk in disks.iter().filter(|it| are_volumes || !it.is_vhost_user) {
+        let bytes = match &disk.source {
+            // libvirt cannot measure the export of a guest that is off.
+            Some(Source::Export { name, .. }) if are_volumes => size_of_export(hosts, name)?,
+            _ => facts.domain.capacity(&hosts.libvirt, &disk.target)?,
+        };
+        facts.capacities.insert(disk.target.clone(), bytes);
+        if let Some(Ok(bytes)) = Image::of(&facts.domain, &disk.target).map(|it| it.data_bytes()) {
+            facts.data_bytes.insert(disk.target.clone(), bytes);
+        }
+    }
+    Ok(disks)
+}
+
+fn size_of_export(hosts: &Hosts<'_>, export: &str) -> Result<u64, ErrorReport> {
+    let (resource, number) = export.split_once('/').unwrap_or((export, ""));
+    let mut volumes = status_of(hosts.context, resource)?.volumes.into_iter();
+    let volume = volumes.find(|it| number.is_empty() || it.volume.to_string() == number);
+    Ok(volume.and_then(|it| it.size_bytes).unwrap_or(0))
+}
+
+/// Adds what decides on further volumes, if the guest needs any.
+pub(super) fn for_intake(hosts: &Hosts<'_>, facts: &mut Facts) -> Result<(), Failure> {
+    let Some(nr) = own_index(facts).filter(|nr| facts.resources[*nr].is_primary) else {
+        return Ok(());
+    };
+    let (name, checkpoint) = (&facts.resources[nr].name, facts.checkpoint.as_ref());
+    let further: Vec<_> =
+        further_disks(facts, name, checkpoint.map_or(&[], |it| &it.disks)).collect();
+    if further.is_empty() {
+        return Ok(());
+    }
+    let next = next_volume(hosts.context, name)?;
+    let is_waiting = |target: &str| {
+        further
+            .iter()
+            .any(|it| it.target == target && it.mirror.is_none())
+    };
+    let socket = PathBuf::from(facts.socket(name));
+    let is_blank = |volume: &u16| is_blank(&socket, &format!("{name}/{volume}")).unwrap_or(false);
+    let added = checkpoint.iter().flat_map(|it| &it.added);
+    let doubtful = added.filter(|it| !it.is_scratch && it.volume < next && is_waiting(&it.target));
+    let blank = doubtful.map(|it| it.volume).filter(is_blank).collect();
+    let status = status_of(hosts.context, name)?;
+    let resource = &mut facts.resources[nr];
+    // The volume of an interrupted command may have joined only now.
+    resource.sizes = sizes_of(status.volumes.iter());
+    (resource.next_volume, resource.blank_volumes) = (next, blank);
+    Ok(())
+}
+
+pub(super) fn for_protect(
+    hosts: &Hosts<'_>,
+    facts: &mut Facts,
+    arguments: &Protect,
+    blockers: Option<&[Problem]>,
+) -> Result<(ProtectFacts, Option<NoMigration>), ErrorReport> {
+    let node = hosts.config.node(hosts.node);
+    let copied = measure(hosts, facts, false)?;
+    let domain = arguments.domain.as_str();
+    if let Some(own) = own_index(facts).map(|nr| &mut facts.resources[nr]) {
+        own.other_user = defined_with_export(node, &own.name, domain)?;
+    }
+    let shared = copied.iter().find_map(|disk| {
+        let other = defined_with(node, path_of(disk)?, Some(domain)).transpose()?;
+        Some(other.map(|other| (disk.target.clone(), other)))
+    });
+    let shared = shared.transpose()?;
+    let (name, uuid) = (
+        facts.domain.defined.name.clone(),
+        facts.domain.defined.uuid.clone(),
+    );
+    let there = check(
+        hosts,
+        &hosts.peer,
+        vec![HostRequirement::Identity { name, uuid }],
+    )?;
+    let here = check(hosts, &hosts.here, Vec::new())?;
+    let migration = migration(&facts.domain, blockers, &here, &there);
+    let pools = arguments.pools.iter();
+    let more = ProtectFacts {
+        name: arguments.resource.clone(),
+        pools: pools
+            .map(|it| (it.node.clone(), it.place.clone()))
+            .collect(),
+        default_pool: copied
+            .first()
+            .map(|it| path_of(it).and_then(pool_of).unwrap_or_else(usual_pool)),
+        is_insecure: hosts.config.is_insecure(),
+        shared,
+        peer: hosts.peer.clone(),
+        unmet: there.unmet,
+        migration: migration.clone().ok(),
+    };
+    Ok((more, migration.err()))
+}
+
+fn check(
+    hosts: &Hosts<'_>,
+    node: &str,
+    requirements: Vec<HostRequirement>,
+) -> Result<GuestCheckReport, ErrorReport> {
+    Ok(client::send(
+        hosts.context,
+        Some(node),
+        rpc::guest_check(requirements),
+    )?)
+}
+
+pub(super) fn for_release(
+    hosts: &Hosts<'_>,
+    facts: &mut Facts,
+    arguments: &Release,
+) -> Result<ReleaseFacts, ErrorReport> {
+    let begun = facts.checkpoint.as_ref().and_then(Checkpoint::directory);
+    let directory = match &arguments.directory {
+        Some(named) => std::path::absolute(named).unwrap_or_default(),
+        None => begun.cloned().unwrap_or_else(|| IMAGES.into()),
+    };
+    let mut more = ReleaseFacts::default();
+    let unusable = |error| failed(&directory, &error);
+    if !measure(hosts, facts, true)?.is_empty() {
+        if directory.try_exists().map_err(unusable)? {
+            for entry in fs::read_dir(&directory).map_err(unusable)? {
+                more.files.push(entry.map_err(unusable)?.path());
+            }
+        }
+        more.free_bytes = free_bytes(&directory).map_err(unusable)?;
+    }
+    Ok(ReleaseFacts { directory, ..more })
+}
+
+fn own_index(facts: &Facts) -> Option<usize> {
+    let name = facts.own_name()?;
+    facts.resources.iter().position(|own| own.name == name)
+}
+
+fn sizes_of<'a>(volumes: impl Iterator<Item = &'a VolumeStatus>) -> BTreeMap<u16, u64> {
+    volumes
+        .filter_map(|it| Some((it.volume, it.size_bytes?)))
+        .collect()
+}
+
+pub(super) fn path_of(disk: &WritableDisk) -> Option<&Path> {
+    match &disk.source {
+        Some(Source::Path(path)) => Some(Path::new(path)),
+        _ => None,
+    }
+}
+
+/// The thin pool, volume group or directory that has this disk.
+fn pool_of(disk: &Path) -> Option<String> {
+    if !disk.starts_with("/dev") {
+        return Some(disk.parent()?.to_str()?.to_owned());
+    }
+    let volume = Volume::of(disk)?;
+    Some(match volume.thin_pool().ok()? {
+        Some(pool) => format!("{}/{pool}", volume.group),
+        None => volume.group,
+    })
+}
+
+/// The place for a guest on a partition or a server.
+fn usual_pool() -> String {
+    match lvm::groups().as_deref() {
+        Ok([only]) => only.clone(),
+        _ => IMAGES.to_owned(),
+    }
+}
+
+/// Both hosts get the same `migrate-to`, so it has to work in both directions.
+fn migration(
+    domain: &Domain,
+    blockers: Option<&[Problem]>,
+    here: &GuestCheckReport,
+    there: &GuestCheckReport,
+) -> Result<MigrationConfig, NoMigration> {
+    match blockers {
+        Some(blockers @ [_, ..]) => return Err(NoMigration::Blocked(blockers.to_vec())),
+        None if domain.defined.passes_host_cpu && here.cpu_model != there.cpu_model => {
+            return Err(NoMigration::OtherCpu);
+        }
+        _ => {}
+    }
+    let (to, options) = (MigrationConfig::PEER.to_owned(), Vec::new());
+    if !here.migration_uris.contains(&to) || !there.migration_uris.contains(&to) {
+        return Err(NoMigration::NoTunnel);
+    }
+    Ok(MigrationConfig { to, options })
+}

@@ -1,0 +1,166 @@
+//! Decides the next action in moving the disks of a guest to other storage, from the guest's state alone. Pure.
+//!
+//! QEMU mirrors all disks while the guest writes. When every mirror is ready, the guest is paused and all are pivoted.
+//! A guest that is off is started paused for this, so that nobody can start it on a disk that is being left. One
+//! that is paused, asleep or crashed stays so.
+//!
+//! Invariants: the definition names a new place only once the guest has been pivoted to it, and then at once, since
+//! libvirt rewrites it with the pivot. A mirror ends with its QEMU, so no copy that has missed writes is ever used.
+
+use twinblk_policy::guests::condition::{self, Treatment, treatment};
+use twinblk_policy::guests::definition::{Source, WritableDisk, disk_of};
+
+use super::checkpoint::Hold;
+use super::domain::Domain;
+use super::image::Image;
+use super::refusal::ProtectRefusal;
+use crate::tasks::guest::defined::local_export;
+
+/// One disk, and where it goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Transfer {
+    pub(super) target: String,
+    pub(super) to: Source,
+}
+
+impl Transfer {
+    pub(super) fn is_done(&self, domain: &Domain) -> bool {
+        domain.any_disk(&self.target).is_some_and(|it| self.has(it))
+    }
+
+    fn has(&self, disk: &WritableDisk) -> bool {
+        disk.source.as_ref() == Some(&self.to)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Name a pool volume by its path: libvirt 9.0 leaves it in the definition after a pivot.
+    ResolveVolume {
+        target: String,
+        path: String,
+    },
+    /// Define a vhost-user disk with the NBD export of the same volume, which QEMU can copy.
+    UseNbd {
+        target: String,
+        export: String,
+    },
+    /// Add this disk of the running guest to its definition. That comes last: until the pivot, the peer cannot start it.
+    Persist(String),
+    /// Copy a disk that the running guest gets only at its next start, and put the copy into the definition.
+    CopyImage(Transfer, Image),
+    /// Wait until the QEMU of a guest that has powered off is gone.
+    AwaitOff,
+    StartPaused,
+    StartMirror(Transfer),
+    /// Wait until the mirrors of these disks are ready.
+    Wait(Vec<String>),
+    Pivot(Vec<String>),
+    /// Write the new places of these disks into the definition, with the settings that they need.
+    Define(Vec<Transfer>),
+    /// End the checkpoint's [`Hold`].
+    EndHold(Hold),
+}
+
+/// `None` when the guest is on the new places, and as it was otherwise. `is_defined`: [`Action::Define`] was done for
+/// all transfers.
+pub(super) fn next_action(
+    domain: &Domain,
+    transfers: &[Transfer],
+    hold: Option<Hold>,
+    is_defined: bool,
+) -> Result<Option<Action>, ProtectRefusal> {
+    let (done, pending): (Vec<_>, Vec<_>) = transfers.iter().partition(|it| it.is_done(domain));
+    let is_stale = |it: &&Transfer| {
+        let defined = domain.defined.disk(&it.target);
+        defined.is_some_and(|disk| !it.has(disk))
+    };
+    let define = || Action::Define(done.iter().copied().cloned().collect());
+    Ok(if done.iter().any(is_stale) {
+        Some(define())
+    } else if hold == Some(Hold::Paused) {
+        Some(Action::EndHold(Hold::Paused))
+    } else if !pending.is_empty() {
+        Some(next_to_copy(domain, &pending)?)
+    } else if !is_defined && !done.is_empty() {
+        Some(define())
+    } else {
+        hold.map(Action::EndHold)
+    })
+}
+
+fn export_of(disk: &WritableDisk) -> Option<&str> {
+    Some(local_export(disk.source.as_ref()?)?.0)
+}
+
+fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, ProtectRefusal> {
+    let (mut disks, mut preparation) = (Vec::new(), None);
+    for transfer in pending {
+        let target = &transfer.target;
+        let (disk, defined) = match (domain.disk(target), domain.defined.disk(target)) {
+            (Some(disk), defined) => (disk, defined),
+            (None, Some(_)) => {
+                // `qemu-img` would follow the backing chain in the image, which the definition may override.
+                let has_chain =
+                    disk_of(&domain.definition, target).is_some_and(|it| !it.beneath.is_empty());
+                let is_taken = disk_of(&domain.live_definition, target).is_some();
+                let image = Image::of(domain, target).filter(|_| !has_chain && !is_taken);
+                let image = image.ok_or_else(|| ProtectRefusal::Edited(target.clone()))?;
+                preparation.get_or_insert(Action::CopyImage((*transfer).clone(), image));
+                continue;
+            }
+            (None, None) => return Err(ProtectRefusal::DiskGone(target.clone())),
+        };
+        let leaving = export_of(disk).filter(|_| matches!(transfer.to, Source::Path(_)));
+        if leaving.is_some() && disk.is_vhost_user && domain.live.is_some() {
+            return Err(ProtectRefusal::RunsWithVhostUser(target.clone()));
+        }
+        let needs_nbd =
+            defined.is_some_and(|next| next.is_vhost_user && export_of(next) == leaving);
+        if let Some(export) = leaving.filter(|_| needs_nbd && disk.mirror.is_none()) {
+            let (target, export) = (target.clone(), export.to_owned());
+            preparation.get_or_insert(Action::UseNbd { target, export });
+            continue;
+        }
+        match &disk.mirror {
+            _ if defined.is_some_and(|it| it.source != disk.source) => {
+                return Err(ProtectRefusal::Edited(target.clone()));
+            }
+            _ if disk.is_vhost_user => return Err(ProtectRefusal::VhostUser(target.clone())),
+            Some(job) if job.destination.as_ref() != Some(&transfer.to) => {
+                return Err(ProtectRefusal::BlockJob(target.clone()));
+            }
+            _ => disks.push((*transfer, disk, defined)),
+        }
+    }
+    if domain.has_saved_state {
+        return Err(ProtectRefusal::SavedState);
+    }
+    // The way back is the same switch.
+    let treatment = treatment(domain.condition, condition::Action::Protect);
+    for defined in disks
+        .iter()
+        .filter_map(|it| it.2)
+        .filter(|it| it.is_pool_volume)
+    {
+        let target = defined.target.clone();
+        let Some(Source::Path(path)) = defined.source.clone() else {
+            return Err(ProtectRefusal::VolumeWithoutPath(target));
+        };
+        preparation.get_or_insert(Action::ResolveVolume { target, path });
+    }
+    let unmirrored = disks.iter().find(|it| it.1.mirror.is_none());
+    let mut mirrors = disks.iter().filter_map(|it| it.1.mirror.as_ref());
+    let targets = pending.iter().map(|it| it.target.clone()).collect();
+    Ok(match (preparation, unmirrored) {
+        (Some(action), _) => action,
+        _ if treatment == Treatment::AwaitOff => Action::AwaitOff,
+        _ if treatment == Treatment::Offline => Action::StartPaused,
+        (_, Some((transfer, ..))) => Action::StartMirror((*transfer).clone()),
+        _ if mirrors.all(|it| it.is_ready) => match disks.iter().find(|it| it.2.is_none()) {
+            Some((transfer, ..)) => Action::Persist(transfer.target.clone()),
+            None => Action::Pivot(targets),
+        },
+        _ => Action::Wait(targets),
+    })
+}

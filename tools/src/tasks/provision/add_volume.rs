@@ -1,0 +1,210 @@
+//! `volume add`. With a size it also makes the disks, and writes the volume into the files.
+
+use std::path::Path;
+
+use replicator::types::{NodeId, VolumeId};
+use twinblk_api::{Code, DiskOrder, ErrorReport, NodePath, PartStep, TaskKind, Verb, exit};
+use twinblk_host::config::size_text;
+
+use super::mirrored::{Mirrored, VOLUME_KEY, put_done};
+use super::new_volumes::read;
+use super::pool::{self, Place};
+use super::volume_plan::{self, AddStep};
+use crate::cli;
+use crate::client::orders::give;
+use crate::context::{Context, Failure};
+use crate::tasks::config::apply;
+use crate::tasks::config::edit::{ConfigFile, Table, per_node};
+use crate::tasks::task::{self, Intent, Task, described};
+
+/// Adds a volume to a resource that is served.
+///
+/// # Errors
+/// What was refused or failed. What has been made stays, and the command can be repeated.
+pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAddArgs) -> Result<u8, Failure> {
+    let selector = &arguments.volume;
+    let name = selector.resource.as_deref().unwrap_or_default();
+    let intent = Intent::new(TaskKind::VolumeAdd, name);
+    let Some(size) = arguments.size else {
+        let volume = selector.volume.ok_or_else(|| {
+            let why = "it names neither a volume of the files nor a size";
+            Code::BadCommandLine
+                .error("the command is incomplete", why)
+                .next(format!("twinadm volume add {name} --size SIZE"))
+                .next(format!("twinadm volume add {name}/VOL"))
+        })?;
+        let force = arguments.force;
+        let add = |resource, _: &_| Verb::VolumeAdd {
+            resource,
+            volume,
+            force,
+        };
+        return task::run(context, intent, |_| {
+            match give(context, std::slice::from_ref(selector), add)? {
+                code @ (exit::OK | exit::PENDING) => Ok(code),
+                code => Err(Failure::Told(code)),
+            }
+        });
+    };
+    task::run(context, intent, |task| {
+        let addition = Addition::of(context, task, arguments, size)?;
+        task.perform(&addition.plan(context)?, |step| {
+            if *step == AddStep::WriteFiles {
+                task.set_data(VOLUME_KEY, &addition.volume.0)?;
+            }
+            Ok(addition.carry_out(*step)?)
+        })?;
+        let label = format!("{name}/{}", addition.volume.0);
+        let message = match addition.has_joined {
+            true => format!("{label} already belongs to {name}"),
+            false => format!("{label} was added: empty, in sync, and exported under this name"),
+        };
+        put_done(context, name, !addition.has_joined, &message)
+    })
+}
+
+/// A volume that is to be added with new disks, or was added before.
+pub(crate) struct Addition {
+    mirrored: Mirrored,
+    pub(crate) volume: VolumeId,
+    size: u64,
+    disks: [NodePath; 2],
+    orders: [DiskOrder; 2],
+    has_joined: bool,
+}
+
+impl Addition {
+    /// Continues with the volume of this `size` that an interrupted command was adding, instead of adding a second one.
+    pub(crate) fn of(
+        context: &Context,
+        task: &Task,
+        arguments: &cli::VolumeAddArgs,
+        size: u64,
+    ) -> Result<Self, Failure> {
+        let selector = &arguments.volume;
+        let mirrored = read(context, selector.resource.as_deref().unwrap_or_default())?;
+        let has_size = |number: &u16| mirrored.size_of(VolumeId(*number)) == size;
+        let number = selector.volume.or(task.data(VOLUME_KEY)?.filter(has_size));
+        let places = mirrored.places(&arguments.pools)?;
+        Ok(Self::new(mirrored, number, size, &places)?)
+    }
+
+    /// Without a `number` the volume gets the one after the last volume of the view, so that an interrupted command is
+    /// continued.
+    pub(super) fn new(
+        mirrored: Mirrored,
+        number: Option<u16>,
+        size: u64,
+        places: &[Place; 2],
+    ) -> Result<Self, ErrorReport> {
+        let name = mirrored.name();
+        let next = mirrored.next_volume();
+        let volume = VolumeId(number.unwrap_or(next));
+        let has_joined = mirrored.size_of(volume) > 0;
+        if !has_joined && volume.0 < next {
+            let why = format!("its next volume needs a number from {next} on");
+            let report = mirrored.refuse(Code::BadValue, why);
+            return Err(report.next("leave the number out"));
+        }
+        let disks = pool::disks(&mirrored.config, places, name, volume.0)?;
+        let total = match has_joined {
+            true => mirrored.total.bytes().0,
+            false => mirrored.total_with(size)?,
+        };
+        let orders = [0, 1].map(|node| places[node].order(name, &[(volume.0, size)], total));
+        let addition = Self {
+            mirrored,
+            volume,
+            size,
+            disks,
+            orders,
+            has_joined,
+        };
+        addition.check_not_another()?;
+        Ok(addition)
+    }
+
+    /// Refuses if the files have a volume of this number with other disks, or if it has joined with another size.
+    fn check_not_another(&self) -> Result<(), ErrorReport> {
+        let mut volumes = self.mirrored.resource.volumes.iter();
+        let Some(known) = volumes.find(|it| it.id == self.volume) else {
+            return Ok(());
+        };
+        let is_same =
+            |node: NodeId| known.replica(node).disk == Path::new(&self.disks[node.index()].path);
+        let has_size = !self.has_joined || self.mirrored.size_of(self.volume) == self.size;
+        if is_same(NodeId::A) && is_same(NodeId::B) && has_size {
+            return Ok(());
+        }
+        let name = self.mirrored.name();
+        let why = format!(
+            "it has a volume {} with other disks or another size",
+            self.volume.0
+        );
+        let report = self.mirrored.refuse(Code::ResourceExists, why);
+        Err(report.next(match self.has_joined {
+            true => format!("to see its volumes: twinadm status {name}"),
+            false => format!(
+                "to add that one: twinadm volume add {name}/{}",
+                self.volume.0
+            ),
+        }))
+    }
+
+    /// Lets both nodes check the steps that are left, and returns them with their text.
+    pub(crate) fn plan(&self, context: &Context) -> Result<Vec<(AddStep, String)>, ErrorReport> {
+        let (mirrored, name, volume) = (&self.mirrored, self.mirrored.name(), self.volume.0);
+        described(volume_plan::add(self.has_joined), |step| match step {
+            AddStep::CreateDisks => {
+                mirrored.check_none_waits(Some((self.volume, false)))?;
+                mirrored.order_disks(self.orders.clone(), PartStep::Look)
+            }
+            AddStep::WriteFiles => {
+                apply::check_resource(context, name)?;
+                let file = self.file()?;
+                file.check()?;
+                let path = file.path().display();
+                Ok(format!("write volume {volume} into {path} on both nodes"))
+            }
+            AddStep::Join => Ok(format!("{name}: add volume {volume}, zeroed on both nodes")),
+            AddStep::CommitDisks => Ok(String::new()),
+        })
+    }
+
+    fn file(&self) -> Result<ConfigFile, ErrorReport> {
+        let mut file = self.mirrored.file()?;
+        let table = Table::Volume(self.mirrored.name(), self.volume.0);
+        let disks = self
+            .disks
+            .each_ref()
+            .map(|it| (it.node.as_str(), it.path.as_str()));
+        file.set(table, "size", size_text(self.size))?;
+        file.set(table, "disk", per_node(disks))?;
+        Ok(file)
+    }
+
+    /// Carries out all steps, as one step of an operation that has checked them.
+    pub(super) fn make(&self) -> Result<(), ErrorReport> {
+        let mut steps = volume_plan::add(self.has_joined).into_iter();
+        steps.try_for_each(|it| self.carry_out(it))
+    }
+
+    fn carry_out(&self, step: AddStep) -> Result<(), ErrorReport> {
+        let mirrored = &self.mirrored;
+        let disks = |step| mirrored.order_disks(self.orders.clone(), step).map(drop);
+        match step {
+            AddStep::CreateDisks => disks(PartStep::Make),
+            AddStep::WriteFiles => mirrored.apply(self.file()?),
+            AddStep::Join => {
+                let add = Verb::VolumeAdd {
+                    resource: mirrored.name().to_owned(),
+                    volume: self.volume.0,
+                    // Both nodes have just found their disks new. A thick volume still holds what earlier ones left.
+                    force: true,
+                };
+                mirrored.order(add).map(drop)
+            }
+            AddStep::CommitDisks => disks(PartStep::Finish),
+        }
+    }
+}

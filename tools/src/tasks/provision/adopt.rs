@@ -1,0 +1,271 @@
+//! `adopt`: makes a resource of a disk that holds data, in place; the other node gets a copy.
+//!
+//! Invariant: the node with the data serves them before the other one has a disk, and that disk was empty. So
+//! whichever way is copied, nothing is lost.
+
+use std::path::{Path, PathBuf};
+
+use twinblk_api::{
+    Code, DiskOrigin, ErrorReport, NodePath, PartOrder, PartStep, ResourceStatus, TaskKind, Verb,
+    exit,
+};
+use twinblk_host::config::Config;
+use twinblk_host::lvm;
+
+use super::part::has_history;
+use super::parts::Parts;
+use super::plan::{self, COPY, Progress, Step};
+use super::{answering, ask_part, check_apart, is_soon, known};
+use crate::cli;
+use crate::client::local;
+use crate::client::wait::Goal;
+use crate::context::{Context, Failure};
+use crate::tasks::advice::amend;
+use crate::tasks::exposure::{Cipher, Location, check_stays_encrypted};
+use crate::tasks::replica::create_md::is_device;
+use crate::tasks::task::{self, Intent, Task, described};
+
+/// Serves the data where they are, and has them copied to the other node.
+///
+/// # Errors
+/// What was refused or failed. What has been made stays, and the command can be repeated.
+pub(crate) fn adopt(context: &Context, arguments: &cli::Adopt) -> Result<u8, Failure> {
+    let intent = Intent::new(TaskKind::Create, &arguments.resource);
+    task::run(context, intent, |task| run(context, task, arguments))
+}
+
+fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Failure> {
+    let config = context.load_config()?.config;
+    let source = match &arguments.source.node {
+        Some(node) => node.clone(),
+        None => answering(context)?,
+    };
+    let peer = config.node_name(local::data_node(&config, &source)?.peer());
+    let name = &arguments.resource;
+    let disks = disks(&config, arguments, [&source, peer])?;
+    // A node that serves it has the newest data, whatever this command says.
+    let found = [known(context, name, &source)?, known(context, name, peer)?];
+    let path = &arguments.source.path;
+    let progress = progress(found.each_ref().map(Option::as_ref), &source, path)?;
+    if !arguments.decrypt.yes_decrypt && !matches!(progress, Progress::Both(_)) {
+        let cipher = Cipher::if_seen(Location::on(&source, path).is_encrypted(context));
+        let copy = disks.iter().filter(|disk| disk.node == peer);
+        let copy = copy.map(|disk| Location::on(peer, &disk.path));
+        check_stays_encrypted(context, &path.to_string_lossy(), cipher, copy)?;
+    }
+    let mut data = PartOrder {
+        step: PartStep::Look,
+        resource: name.clone(),
+        prefer: None,
+        size: None,
+        disks,
+        origin: DiskOrigin::Data,
+        copy_of: None,
+        remembered: None,
+        thin_pool: None,
+    };
+    data.size = Some(match progress {
+        Progress::New => {
+            let order = Box::new(data.clone());
+            ask_part(context, &source, Verb::Part { order })?.size_bytes
+        }
+        Progress::Served(size) | Progress::Both(size) => size,
+    });
+    let copy = PartOrder {
+        origin: match arguments.peer_disk {
+            Some(_) => DiskOrigin::Named,
+            None => DiskOrigin::New,
+        },
+        copy_of: Some(source.clone()),
+        ..data.clone()
+    };
+    let parts = Parts {
+        context: context.clone(),
+        orders: [(source.clone(), data), (peer.to_owned(), copy)],
+        serving: source.clone(),
+    };
+    let steps = described(plan::adopt(progress), |step| parts.check(*step))?;
+    task.perform(&steps, |&step| match step {
+        Step::Serve => {
+            check_peer_is_not_up(context, name, peer)?;
+            let next =
+                format!("to start its guest on the old disk for now, first: twinadm down {name}");
+            let served = parts.carry_out(step);
+            served.map_err(|failure| amend(failure, |report| report.next(next)))
+        }
+        Step::Make(COPY) => {
+            context.tell_result(&format!(
+                "{name}: the data is served. Before you start its guest, give it this disk \
+                 instead of {}: twinadm guest bind DOMAIN DISK --into {name}",
+                path.display()
+            ));
+            parts.carry_out(step)
+        }
+        _ => parts.carry_out(step),
+    })?;
+    if let Progress::Both(_) = progress {
+        context.tell_result(&format!(
+            "{name}: both nodes have it already. Their data was not compared; to do that: twinadm verify {name}"
+        ));
+    } else if !is_soon(context, &source, name, Goal::InSync) {
+        context.tell_result(&format!(
+            "{name}: everything is being copied to {peer}, and there is only one copy until that ends: \
+             twinadm wait-sync {name}"
+        ));
+    }
+    Ok(exit::OK)
+}
+
+/// Refuses if the resource has come up on the peer since the first check: this command did not do that.
+fn check_peer_is_not_up(context: &Context, name: &str, peer: &str) -> Result<(), ErrorReport> {
+    if !known(context, name, peer)?.is_some_and(|it| it.up) {
+        return Ok(());
+    }
+    let what = format!("{name} is not served");
+    let why = format!("it came up on {peer} meanwhile, and its disk there would be overwritten");
+    Err(Code::ResourceExists.error(what, why).next(format!(
+        "on the node whose disk you do not want to serve: twinadm down {name}"
+    )))
+}
+
+/// How far an earlier order has come, by what both daemons say: the source's daemon counts first.
+fn progress(
+    [source, peer]: [Option<&ResourceStatus>; 2],
+    source_name: &str,
+    disk: &Path,
+) -> Result<Progress, ErrorReport> {
+    let seen = source.into_iter().chain(peer);
+    let Some((seen, view)) = seen.filter_map(|it| Some((it, it.view?))).next() else {
+        return match peer.filter(|it| it.up) {
+            None => Ok(Progress::New),
+            Some(peer) => {
+                let what = format!("{} is up on the other node", peer.name);
+                let why = "it is not known which data is good: no node has served it yet";
+                Err(Code::ResourceExists.error(what, why).next(format!(
+                    "if its disk there is not needed: twinadm down {} on that node",
+                    peer.name
+                )))
+            }
+        };
+    };
+    let name = &seen.name;
+    let volume = source.filter(|it| it.up).and_then(|it| it.volumes.first());
+    let is_it = volume.is_some_and(|it| it.disk_path.as_deref().map(Path::new) == Some(disk));
+    let has_data = seen.in_sync.iter().any(|node| node == source_name);
+    match (volume.and_then(|it| it.size_bytes), peer) {
+        (Some(size), Some(peer)) if is_it && has_data && peer.up => Ok(Progress::Both(size)),
+        (Some(size), _) if is_it && has_data => Ok(Progress::Served(size)),
+        _ if peer.is_some_and(|it| it.up) => {
+            let what = format!(
+                "{name} is up on the other node, and {} is not used",
+                disk.display()
+            );
+            let why = format!(
+                "the node that served it last, in view {view}, has data that this disk lacks"
+            );
+            Err(
+                Code::ResourceExists.error( what, why).next(format!(
+                    "if a guest wrote to this disk directly, decide which copy to keep: twinadm split-brain show {name}"
+                )),
+            )
+        }
+        _ => Err(has_history(name, view)),
+    }
+}
+
+/// The disks of both nodes, in the order of the nodes.
+fn disks(
+    config: &Config,
+    arguments: &cli::Adopt,
+    nodes: [&str; 2],
+) -> Result<[NodePath; 2], ErrorReport> {
+    let source = &arguments.source.path;
+    let peer = match &arguments.peer_disk {
+        Some(disk) => disk.clone(),
+        None => beside(source, &arguments.resource)?,
+    };
+    let disk = |node: &str, path: &Path| NodePath {
+        node: node.to_owned(),
+        path: path.display().to_string(),
+    };
+    let mut disks = [disk(nodes[0], source), disk(nodes[1], &peer)];
+    check_apart(config, &disks, |_, _| {
+        "name another disk for the copy: --peer-disk".to_owned()
+    })?;
+    // Both nodes write their files from this list, so its order must be the same.
+    disks.sort_by_key(|disk| config.node_id(&disk.node).map(|it| it.index()));
+    Ok(disks)
+}
+
+/// Where the other node's disk is made if `--peer-disk` is not given.
+fn beside(source: &Path, resource: &str) -> Result<PathBuf, ErrorReport> {
+    // Not named after the source: a guest's old definition on that node would find a disk.
+    if let Some((group, _)) = lvm::split_path(&source.display().to_string()) {
+        return Ok(Path::new("/dev").join(group).join(resource));
+    }
+    if !is_device(source) {
+        return Ok(source.with_file_name(format!("{resource}.img")));
+    }
+    let what = "it is not known where to put the other node's copy";
+    let why = format!(
+        "{} is not a logical volume, so no new one can be created beside it",
+        source.display()
+    );
+    Err(Code::MissingKey
+        .error(what, why)
+        .next("name a new one: --peer-disk /dev/vg0/vm-web, or --peer-disk /srv/images/vm-web.img"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::render::samples::{down, healthy};
+
+    const DISK: &str = "/dev/vg0/vm-web";
+
+    fn judge(
+        source: Option<&ResourceStatus>,
+        peer: Option<&ResourceStatus>,
+    ) -> Result<Progress, Code> {
+        progress([source, peer], "kvm-a", Path::new(DISK)).map_err(|report| report.id)
+    }
+
+    #[test]
+    fn a_disk_is_no_source_of_what_was_served_elsewhere() {
+        let mut served = healthy().resources.remove(1);
+        served.volumes[0].disk_path = Some(DISK.to_owned());
+        served.volumes[0].size_bytes = Some(1 << 30);
+        let refused = Err(Code::ResourceExists);
+        assert_eq!(judge(None, None), Ok(Progress::New));
+        assert_eq!(
+            judge(Some(&served), Some(&served)),
+            Ok(Progress::Both(1 << 30))
+        );
+        assert_eq!(judge(Some(&served), None), Ok(Progress::Served(1 << 30)));
+        // Served on the other node, on another disk, or not in sync since the guest went on without it.
+        assert_eq!(judge(None, Some(&served)), refused);
+        let mut other = served.clone();
+        other.volumes[0].disk_path = Some("/dev/vg1/vm-web".to_owned());
+        assert_eq!(judge(Some(&other), None), refused);
+        let mut stale = served.clone();
+        stale.in_sync = vec!["kvm-b".to_owned()];
+        assert_eq!(judge(Some(&stale), Some(&served)), refused);
+        let mut ended = down();
+        ended.view = Some(7);
+        assert_eq!(judge(Some(&ended), Some(&ended)), refused);
+        // Brought up by hand, but never served.
+        let mut unserved = served.clone();
+        unserved.view = None;
+        assert_eq!(judge(None, Some(&unserved)), refused);
+        assert_eq!(judge(Some(&unserved), None), Ok(Progress::New));
+    }
+
+    #[test]
+    fn a_copy_goes_where_something_new_can_be_made() {
+        let beside =
+            |source: &str| beside(Path::new(source), "vm").map(|it| it.display().to_string());
+        assert_eq!(beside("/dev/vg0/web").unwrap(), "/dev/vg0/vm");
+        assert_eq!(beside("/srv/old.raw").unwrap(), "/srv/vm.img");
+        assert_eq!(beside("/dev/sda3").unwrap_err().id, Code::MissingKey);
+    }
+}

@@ -1,0 +1,377 @@
+//! A served resource whose replicas are both in sync: what a command needs before it changes the volumes, and the
+//! steps that such commands share.
+//!
+//! Invariant: what is written into the files about existing volumes comes from the view. A file that puts a volume
+//! elsewhere keeps its replica from being attached.
+
+use replicator::types::{
+    BLOCK_LEN, BlockCount, BlockIndex, ConnectionState, DiskState, NodeId, Segment, VolumeId,
+    VolumeRow,
+};
+use twinblk_api::{
+    Code, DiskOrder, ErrorReport, PartStep, ResourceStatus, SizedDisk, Verb, VolumeUse,
+};
+use twinblk_host::config::{Config, ResourceConfig, layout_text, size_text};
+use twinblk_host::wait::{Timeout, Wait};
+use twinblk_host::{rpc, wait};
+
+use super::pool::{Place, places_beside};
+use super::{disk_order, request_disks};
+use crate::cli::Pool;
+use crate::cli::selector::Selector;
+use crate::client;
+use crate::client::orders::snapshot;
+use crate::context::{Context, Failure};
+use crate::tasks::config::apply;
+use crate::tasks::config::edit::{ConfigFile, Table};
+use crate::tasks::resource::{is_primary, status_of};
+
+/// In the record: the number of the volume, from the first change of the files on. A failure then leaves work to resume.
+pub(crate) const VOLUME_KEY: &str = "volume";
+
+/// The resource as its files and both daemons have it.
+pub(crate) struct Mirrored {
+    context: Context,
+    pub(crate) config: Config,
+    pub(crate) resource: ResourceConfig,
+    /// Name of the node that serves it.
+    pub(crate) primary: String,
+    /// Its size in the view.
+    pub(crate) total: BlockCount,
+    /// The refusal's first sentence.
+    what: String,
+}
+
+impl Mirrored {
+    /// Refuses with `what` unless both nodes answer, are in sync, and have the volumes that the files here define.
+    pub(crate) fn read(context: &Context, name: &str, what: &str) -> Result<Self, Failure> {
+        snapshot(context, Some(name))?;
+        let config = context.load_config_for(&[Selector::of(name)])?.config;
+        let resource = config.resource(name).cloned().ok_or_else(|| {
+            let why = format!("no file in {} defines it", context.config_dir.display());
+            Code::NoSuchResource.error(what, why)
+        })?;
+        let mut mirrored = Self {
+            primary: primary(context, &config, name, what)?,
+            context: context.clone(),
+            config,
+            resource,
+            total: BlockCount(0),
+            what: what.to_owned(),
+        };
+        let uses = mirrored.at_rest()?;
+        mirrored.total = BlockCount(uses[0].recorded_blocks.unwrap_or(0));
+        mirrored.check_files(&uses)?;
+        Ok(mirrored)
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.resource.name
+    }
+
+    pub(crate) fn nodes(&self) -> [&str; 2] {
+        [NodeId::A, NodeId::B].map(|node| self.config.node_name(node))
+    }
+
+    pub(super) fn places(&self, pools: &[Pool]) -> Result<[Place; 2], ErrorReport> {
+        places_beside(&self.config, pools, Some(&self.resource))
+    }
+
+    pub(crate) fn refuse(&self, id: Code, why: impl Into<String>) -> ErrorReport {
+        id.error(self.what.clone(), why.into())
+    }
+
+    /// Bytes of a volume in the view; 0 if it is not part of the resource.
+    pub(crate) fn size_of(&self, volume: VolumeId) -> u64 {
+        let row = self.resource.row();
+        row.place(volume)
+            .map_or(0, |place| row.size_of(place, self.total).bytes().0)
+    }
+
+    /// The number after that of the last volume in the view.
+    pub(crate) fn next_volume(&self) -> u16 {
+        let last = self.resource.row().up_to(self.total).ids().last();
+        last.map_or(0, |it| it.0.saturating_add(1))
+    }
+
+    /// Bytes of the resource with `more` bytes.
+    pub(crate) fn total_with(&self, more: u64) -> Result<u64, ErrorReport> {
+        const TOTAL_MAX: u64 = 64 << 40;
+        let total = self.total.bytes().0.saturating_add(more);
+        if more > 0 && more.is_multiple_of(BLOCK_LEN) && total <= TOTAL_MAX {
+            return Ok(total);
+        }
+        let why = "a size is a multiple of 4 KiB, and all volumes together have at most 64 TiB";
+        Err(self.refuse(Code::BadValue, why))
+    }
+
+    /// What `node` knows of a volume. With `may_leave` it also looks for its users.
+    pub(crate) fn use_of(
+        &self,
+        node: &str,
+        volume: VolumeId,
+        may_leave: bool,
+    ) -> Result<VolumeUse, ErrorReport> {
+        let request = rpc::volume_use(self.name(), volume.0, may_leave);
+        Ok(client::send(&self.context, Some(node), request)?)
+    }
+
+    /// Like [`Self::agreed`], once no growth is under way: that of an interrupted command goes on in the daemons.
+    fn at_rest(&self) -> Result<[VolumeUse; 2], ErrorReport> {
+        let mut wait = Wait::new(self.context.timeout.unwrap_or(wait::fixed::REQUEST_MAX));
+        let mut is_told = false;
+        loop {
+            let uses = self.agreed()?;
+            if uses.iter().all(|it| !it.is_resizing) {
+                return Ok(uses);
+            }
+            if wait.pause().is_err() {
+                return Err(self.under_way());
+            }
+            if !std::mem::replace(&mut is_told, true) {
+                let name = self.name();
+                self.context.tell(&format!(
+                    "waiting for the growth of {name} that is under way"
+                ));
+            }
+        }
+    }
+
+    fn under_way(&self) -> ErrorReport {
+        self.refuse(Code::OrderUnderWay, "another command changes its volumes")
+            .next("wait until that has ended, then run the command again")
+    }
+
+    /// What both nodes say once they know the same size.
+    fn agreed(&self) -> Result<[VolumeUse; 2], ErrorReport> {
+        let of = |node: &str| self.use_of(node, VolumeId(0), false);
+        let (mut wait, [a, b]) = (Wait::new(Timeout::Disk), self.nodes());
+        loop {
+            let uses = [of(a)?, of(b)?];
+            let [here, there] = uses.each_ref().map(|it| it.recorded_blocks);
+            if here.is_some() && here == there {
+                return Ok(uses);
+            }
+            if wait.pause().is_err() {
+                let why = "the nodes do not know the same size of it yet";
+                let report = self.refuse(Code::TimedOut, why);
+                return Err(report.next(format!("twinadm status {}", self.name())));
+            }
+        }
+    }
+
+    /// Refuses unless the files here have the volumes of both daemons, and perhaps further ones.
+    fn check_files(&self, uses: &[VolumeUse; 2]) -> Result<(), ErrorReport> {
+        let row = self.resource.row();
+        let least = row.up_to(self.total).segments().len();
+        for (known, node) in uses.iter().zip(self.nodes()) {
+            let mut rows = row.beginnings().filter(|it| it.segments().len() >= least);
+            if !rows.any(|it| it.check(self.resource.id()) == known.volumes) {
+                let why =
+                    format!("the files here give it other volumes or sizes than it has on {node}");
+                let next = format!(
+                    "to see the difference: twinadm adjust {} --dry-run",
+                    self.name()
+                );
+                return Err(self.refuse(Code::VolumesDiffer, why).next(next));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses if the files have a segment that waits to join, unless that is the command's `own`: its volume, and whether
+    /// it is a tombstone.
+    pub(crate) fn check_none_waits(
+        &self,
+        own: Option<(VolumeId, bool)>,
+    ) -> Result<(), ErrorReport> {
+        let row = self.resource.row();
+        let mut waiting = row.waiting(self.total);
+        let Some(other) = waiting.find(|it| Some((it.volume, it.is_tombstone)) != own) else {
+            return Ok(());
+        };
+        let label = format!("{}/{}", self.name(), other.volume.0);
+        let (change, finish, undo) = match other.is_tombstone {
+            true => (
+                "removal",
+                format!("volume del {label}"),
+                "the last word of `layout`",
+            ),
+            false if self.size_of(other.volume) == 0 => {
+                ("addition", format!("volume add {label}"), "the volume")
+            }
+            false => (
+                "growth",
+                format!("resize {label} --size SIZE --extend"),
+                "the last word of `layout`, and restore the volume's `size`",
+            ),
+        };
+        let why = format!("the {change} of {label} is in the files, but not finished");
+        Err(self
+            .refuse(Code::VolumeWaits, why)
+            .next(format!("to finish it: twinadm {finish}"))
+            .next(format!(
+                "to give it up: in the files delete {undo}; then: twinadm apply"
+            )))
+    }
+
+    /// Writes a `layout` that goes on, where the view ends, with a segment for `volume`.
+    pub(crate) fn append_segment(
+        &self,
+        file: &mut ConfigFile,
+        volume: VolumeId,
+        is_tombstone: bool,
+    ) -> Result<(), ErrorReport> {
+        let segment = Segment {
+            volume,
+            start: BlockIndex(self.total.0),
+            is_tombstone,
+        };
+        let row = self
+            .resource
+            .row()
+            .up_to(self.total)
+            .then(segment)
+            .ok_or_else(|| {
+                let why = format!(
+                    "its layout is full: inner volumes have grown or left {} times",
+                    VolumeRow::CHANGES_MAX
+                );
+                self.refuse(Code::NoRoom, why)
+                    .next("copy its volumes into a new resource")
+            })?;
+        file.set(Table::Resource(self.name()), "layout", layout_text(&row))
+    }
+
+    /// Has both nodes make room for `more` bytes, and for a larger volume.
+    pub(crate) fn extend(
+        &self,
+        volume: Option<(u16, u64)>,
+        more: u64,
+        step: PartStep,
+    ) -> Result<String, ErrorReport> {
+        let mut order = disk_order(self.name(), self.total_with(more)?);
+        order.extend = volume;
+        self.order_disks([order.clone(), order], step)
+    }
+
+    /// Lets both nodes carry out a step of their orders, and returns what they do or would do.
+    pub(crate) fn order_disks(
+        &self,
+        orders: [DiskOrder; 2],
+        step: PartStep,
+    ) -> Result<String, ErrorReport> {
+        let mut all = Vec::new();
+        for (node, order) in self.nodes().into_iter().zip(orders) {
+            let steps = request_disks(&self.context, node, DiskOrder { step, ..order }, |_| ())?;
+            for text in steps.iter().filter(|_| step == PartStep::Make) {
+                self.context.tell(text);
+            }
+            all.extend(steps);
+        }
+        Ok(all.join("\n"))
+    }
+
+    /// Takes the mark of new ones from the disks that are in use, so that no later command overwrites them.
+    pub(crate) fn commit_disks(&self) -> Result<(), ErrorReport> {
+        for node in [NodeId::A, NodeId::B] {
+            for volume in &self.resource.volumes {
+                let (replica, size) = (volume.replica(node), self.size_of(volume.id));
+                let meta = replica.meta.iter().filter(|_| volume.id.0 == 0);
+                for path in meta.chain([&replica.disk]).filter(|_| size > 0) {
+                    let mut order = disk_order(self.name(), self.total.bytes().0);
+                    let path = path.display().to_string();
+                    (order.step, order.create) = (PartStep::Finish, vec![SizedDisk { path, size }]);
+                    match request_disks(&self.context, self.config.node_name(node), order, |_| ()) {
+                        // Then no command of this host has created it either.
+                        Err(report) if report.id == Code::NotFromElsewhere => {}
+                        result => drop(result?),
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The resource's file, with the size that each volume has in the view.
+    pub(crate) fn file(&self) -> Result<ConfigFile, ErrorReport> {
+        let mut file = ConfigFile::of_resource(&self.context.config_dir, self.name())?;
+        for volume in &self.resource.volumes {
+            let size = self.size_of(volume.id);
+            if size > 0 && volume.size.map(|it| it.0) != Some(size) {
+                file.set(
+                    Table::Volume(self.name(), volume.id.0),
+                    "size",
+                    size_text(size),
+                )?;
+            }
+        }
+        Ok(file)
+    }
+
+    /// Saves the file, and puts it in force on both nodes.
+    pub(crate) fn apply(&self, file: ConfigFile) -> Result<(), ErrorReport> {
+        let edited = file.check()?;
+        if edited.resource(self.name()) != Some(&self.resource) {
+            // The file says where the resource ends, which a growth would make wrong.
+            let [a, b] = self.agreed()?;
+            if a.is_resizing || b.is_resizing || a.recorded_blocks != Some(self.total.0) {
+                return Err(self.under_way());
+            }
+        }
+        file.save()?;
+        apply::apply_resource(&self.context, self.name())
+    }
+
+    /// Gives an order to the Primary, prints its progress, and returns whether it has changed anything.
+    pub(crate) fn order(&self, verb: Verb) -> Result<bool, ErrorReport> {
+        let request = rpc::verb(verb).with_time(self.context.timeout);
+        let timeout = Some(request.time());
+        let request = request.with_callee_timeout(timeout);
+        Ok(client::send(&self.context, Some(&self.primary), request)?.changed)
+    }
+}
+
+/// The node that serves the resource, if both replicas are up to date.
+fn primary(
+    context: &Context,
+    config: &Config,
+    name: &str,
+    what: &str,
+) -> Result<String, ErrorReport> {
+    let [a, b] = [NodeId::A, NodeId::B].map(|node| config.node_name(node));
+    let ask = |node| status_of(&context.at(node), name).map(|status| (node, status));
+    let then = |verb| format!("twinadm {verb} {name}, then run the command again");
+    let both = [ask(a)?, ask(b)?];
+    let Some((node, status)) = both.into_iter().find(|(_, status)| is_primary(status)) else {
+        let report = Code::NoPrimary.error(what, "no node serves it");
+        return Err(report.next(then("primary")));
+    };
+    if !is_mirrored(&status) {
+        let why = "both replicas must be connected and up to date";
+        return Err(Code::NotUpToDate.error(what, why).next(then("wait-sync")));
+    }
+    Ok(node.to_owned())
+}
+
+/// The first volume stands for all: a further one may wait to join.
+fn is_mirrored(status: &ResourceStatus) -> bool {
+    let own = status.volumes.first().and_then(|it| it.disk);
+    let peer = status
+        .peers
+        .first()
+        .filter(|it| it.connection == ConnectionState::Connected);
+    let theirs = peer.and_then(|it| it.volumes.first()).map(|it| it.disk);
+    [own, theirs] == [Some(DiskState::UpToDate); 2]
+}
+
+/// Prints the result in the form that a daemon's answer gets.
+pub(crate) fn put_done(
+    context: &Context,
+    name: &str,
+    changed: bool,
+    message: &str,
+) -> Result<u8, Failure> {
+    let message = message.to_owned();
+    context.tell_done("resource", name, &rpc::Done { changed, message })
+}

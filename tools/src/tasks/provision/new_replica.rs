@@ -1,0 +1,238 @@
+//! Creates the disks and metadata of a further replica of a resource that has data.
+//!
+//! Invariant: existing metadata are kept, and an existing disk gets new ones only if it is blank, or its path was typed.
+
+use std::path::Path;
+
+use replicator::types::NodeId;
+use twinblk_api::{Code, ErrorReport, PartReport, ReplicaOrder, ResourceStatus};
+use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
+use twinblk_host::lvm::{self, Volume};
+
+use super::part::failure_report;
+use super::space::{Space, check_room};
+use super::target::{Target, TargetState};
+use crate::client::local;
+use crate::context::Context;
+use crate::tasks::advice::shell_path;
+use crate::tasks::config::edit::first_error;
+use crate::tasks::provision::part_report;
+use crate::tasks::replica::beside::metadata_len;
+use crate::tasks::replica::create_md::{self, Forget, Holds};
+use crate::tasks::replica::metadata::worth;
+
+/// The order for a replica of the volumes in `status`.
+pub(crate) fn order_like(status: &ResourceStatus) -> ReplicaOrder {
+    let mut order = ReplicaOrder::default();
+    order.resource.clone_from(&status.name);
+    order.sizes = status
+        .volumes
+        .iter()
+        .filter_map(|it| Some((it.volume, it.size_bytes?)))
+        .collect();
+    order
+}
+
+/// The places of one replica's volumes and metadata.
+pub(crate) struct ReplicaDisks {
+    all: Vec<Target>,
+    overcommits: bool,
+}
+
+impl ReplicaDisks {
+    pub(crate) fn of(
+        resource: &ResourceConfig,
+        node: NodeId,
+        order: &ReplicaOrder,
+    ) -> Result<Self, ErrorReport> {
+        check_sizes(resource, order)?;
+        let sizes = resource.volumes.iter().map(|it| size_of(it, order));
+        let sizes: Vec<u64> = sizes.collect::<Result<_, _>>()?;
+        let total = sizes
+            .iter()
+            .copied()
+            .fold(resource.row().hole_blocks().bytes().0, u64::saturating_add);
+        let options = resource
+            .volumes
+            .first()
+            .map(|it| it.options)
+            .unwrap_or_default();
+        let (meta, meta_len) = (resource.meta(node), metadata_len(Some(total), options));
+        let mut all = Vec::new();
+        for (volume, size) in resource.volumes.iter().zip(sizes) {
+            let path = &volume.replica(node).disk;
+            let target =
+                Target::disk(path, size).in_thin_pool(thin_pool_for(path, order).as_deref())?;
+            all.push(match *path == meta.path {
+                true => target.with_internal_meta(meta_len),
+                false => target,
+            });
+        }
+        all.extend((!meta.is_internal()).then(|| Target::meta(&meta.path, meta_len)));
+        let overcommits = order.overcommits;
+        Ok(Self { all, overcommits })
+    }
+
+    /// Leaves out all other paths.
+    pub(crate) fn only(mut self, keeps: impl Fn(&Path) -> bool) -> Self {
+        self.all.retain(|it| keeps(&it.path));
+        self
+    }
+
+    /// Whether nothing exists at any of the paths, not even an inactive logical volume.
+    pub(crate) fn are_free(&self) -> Result<bool, ErrorReport> {
+        for target in &self.all {
+            let found = Volume::of(&target.path)
+                .map(|it| it.lookup(target.size))
+                .transpose()?;
+            if target.path.symlink_metadata().is_ok()
+                || found.is_some_and(|it| it != lvm::Found::Nothing)
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Those that must be created. An existing disk must be blank unless it `may_hold_data`; `advice` says what else to do.
+    pub(crate) fn missing(
+        &self,
+        may_hold_data: impl Fn(&Path) -> bool,
+        advice: impl Fn(&Path) -> String,
+    ) -> Result<MissingDisks<'_>, ErrorReport> {
+        let mut missing: Vec<&Target> = Vec::new();
+        for target in &self.all {
+            if target.path.exists() && !target.is_empty_file() && may_hold_data(&target.path) {
+                continue;
+            }
+            let state = target.look(true).map_err(|mut report| {
+                if report.id == Code::DiskExists {
+                    report.next = vec![advice(&target.path)];
+                }
+                report
+            })?;
+            missing.extend((state == TargetState::Free).then_some(target));
+        }
+        let is_sparse =
+            |it: &Target| it.is_sparse_file() || matches!(it.need().0, Space::ThinPool { .. });
+        let (sparse, allocated): (Vec<_>, Vec<_>) = missing
+            .iter()
+            .copied()
+            .partition(|target| is_sparse(target));
+        check_room(allocated.into_iter().map(Target::need))?;
+        // Without a size, a thin pool is still checked for its settings.
+        let sparse = sparse.into_iter().map(Target::need);
+        check_room(sparse.map(|(space, bytes)| (space, if self.overcommits { 0 } else { bytes })))
+            .map_err(|report| match report.id == Code::NoRoom {
+                true => report.next("if the data will fit, overcommit: add --yes"),
+                false => report,
+            })?;
+        Ok(MissingDisks(missing))
+    }
+
+    /// Removes the marks of new logical volumes.
+    pub(crate) fn finish(&self) -> Result<(), ErrorReport> {
+        self.all.iter().try_for_each(Target::finish)
+    }
+}
+
+/// Disks for which there is room.
+pub(crate) struct MissingDisks<'a>(Vec<&'a Target>);
+
+impl MissingDisks<'_> {
+    pub(crate) fn commands(&self) -> Vec<String> {
+        self.0.iter().filter_map(|it| it.command()).collect()
+    }
+
+    pub(crate) fn create(&self) -> Result<(), ErrorReport> {
+        self.0.iter().try_for_each(|it| it.make())
+    }
+}
+
+fn served_size(volume: &VolumeConfig, order: &ReplicaOrder) -> Option<u64> {
+    order
+        .sizes
+        .iter()
+        .find(|it| it.0 == volume.id.0)
+        .map(|it| it.1)
+}
+
+fn size_of(volume: &VolumeConfig, order: &ReplicaOrder) -> Result<u64, ErrorReport> {
+    volume
+        .size
+        .map(|it| it.0)
+        .or(served_size(volume, order))
+        .ok_or_else(|| {
+            let (name, id) = (&order.resource, volume.id.0);
+            let what = format!("the size of {name}/{id} is not known");
+            Code::MissingKey
+                .error(what, "it is not served, and its file has no `size`")
+                .next(format!("twinadm set {name}.volume.{id}.size SIZE"))
+        })
+}
+
+/// Refuses if the file has a smaller `size` than the volume, as after a `resize`: the new metadata would get that
+/// size, and the replica would be too small for the peer's data.
+pub(crate) fn check_sizes(
+    resource: &ResourceConfig,
+    order: &ReplicaOrder,
+) -> Result<(), ErrorReport> {
+    for volume in &resource.volumes {
+        if let (Some(listed), Some(size)) = (volume.size, served_size(volume, order))
+            && size > listed.0
+        {
+            let (name, id) = (&resource.name, volume.id.0);
+            let (size, listed) = (size_text(size), size_text(listed.0));
+            let what = format!("the disk of {name} is not replaced");
+            let why = format!("{name} has {size}, but its file says size = \"{listed}\"");
+            return Err(Code::DeviceTooSmall
+                .error(what, why)
+                .next(format!("twinadm set {name}.volume.{id}.size {size}"))
+                .next("then run the command again"));
+        }
+    }
+    Ok(())
+}
+
+fn thin_pool_for(disk: &Path, order: &ReplicaOrder) -> Option<String> {
+    let group = Volume::of(disk)?.group;
+    if order.thin_pool.is_some() || !order.prefers_thin {
+        return order.thin_pool.clone();
+    }
+    let mut pools = lvm::thin_pools();
+    pools.retain(|it| it.group == group);
+    pools.pop().filter(|_| pools.is_empty()).map(|it| it.name)
+}
+
+pub(crate) fn run_replica_part(
+    context: &Context,
+    order: &ReplicaOrder,
+) -> Result<PartReport, ErrorReport> {
+    let usable = context.load_usable().map_err(|found| first_error(&found))?;
+    let (config, name) = (&usable.checked.config, &order.resource);
+    let resource = local::resource(config, name)?;
+    let node = local::data_node(config, &context.local_node())?;
+    let disks = ReplicaDisks::of(resource, node, order)?;
+    // They identify their disks, and the attach refuses any other one that has data.
+    let has_metadata = worth(config, resource, node).is_some();
+    let missing = disks.missing(
+        |disk| has_metadata || order.yes_overwrite.iter().any(|it| it == disk),
+        |disk| {
+            let (again, disk) = (&order.command, shell_path(disk));
+            format!("if nothing on it is needed: {again} --yes-overwrite={disk}")
+        },
+    )?;
+    let mut steps = missing.commands();
+    steps.extend((!has_metadata).then(|| format!("twinadm create-md {name}")));
+    if !order.dry_run {
+        missing.create()?;
+        if !has_metadata {
+            let typed = (order.command.as_str(), order.yes_overwrite.as_slice());
+            create_md::judge(context, config, (resource, node), Forget::Blank, &[], typed)?;
+            create_md::make(context, name, Forget::Blank, Holds::Unknown)
+                .map_err(failure_report)?;
+        }
+        disks.finish()?;
+    }
+    Ok(part_report(0, steps))
+}

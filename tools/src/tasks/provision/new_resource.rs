@@ -1,0 +1,144 @@
+//! A new resource with several volumes: `create`, and then `volume add` for each further one.
+
+use replicator::types::VolumeRow;
+use twinblk_api::{Code, ErrorReport};
+
+use super::add_volume::Addition;
+use super::create::Creation;
+use super::mirrored::Mirrored;
+use super::new_volumes::{NewVolume, look_at_place};
+use super::part::meta_len;
+use super::{known, lines_of, plan};
+use crate::cli::selector::Selector;
+use crate::cli::{self, Pool};
+use crate::client::wait::Goal;
+use crate::context::{Context, Failure};
+use crate::tasks::resource::await_goal;
+
+/// A resource to make on both nodes.
+#[derive(Clone, Debug)]
+pub(crate) struct NewResource {
+    pub(crate) name: String,
+    /// Bytes of volumes 0, 1 and so on.
+    pub(crate) sizes: Vec<u64>,
+    /// As for `create`; empty: the only volume group of this host.
+    pub(crate) pools: Vec<Pool>,
+    /// The preferred node, which also serves it at first; `None`: the node that answers serves it.
+    pub(crate) prefer: Option<String>,
+}
+
+/// Checks that the resource can be made or completed, and returns the steps that are left. Changes nothing.
+/// A copy fills only `data_bytes` of each volume.
+///
+/// # Errors
+/// If a node is away, the name or a path is taken, or a pool is too small.
+pub(crate) fn check_thin_resource(
+    context: &Context,
+    new: &NewResource,
+    data_bytes: &[u64],
+) -> Result<Vec<String>, Failure> {
+    look(context, new, data_bytes).map(|(_, steps)| steps)
+}
+
+/// Makes what is missing of the resource, and serves it. Writes nothing to stdout, and ignores `--dry-run`.
+///
+/// # Errors
+/// What was refused or failed. What has been made stays, and the same call continues.
+pub(crate) fn ensure_thin_resource(
+    context: &Context,
+    new: &NewResource,
+    data_bytes: &[u64],
+) -> Result<(), Failure> {
+    let context = &super::without_result(context);
+    // The check has printed the warnings.
+    let quiet = Context {
+        quiet: true,
+        ..context.clone()
+    };
+    let (mut creation, _) = look(&quiet, new, data_bytes)?;
+    creation.parts.context = context.clone();
+    for step in plan::create(creation.is_made) {
+        creation.carry_out(step)?;
+    }
+    let name = &new.name;
+    let mut first = Selector::of(name);
+    first.volume = Some(0);
+    for (number, size) in (0..).zip(&new.sizes).skip(1) {
+        // A volume joins only while both replicas are in sync, and each node hears of that by itself.
+        for place in &creation.places {
+            await_goal(&context.at(&place.node), first.clone(), Goal::InSync)?;
+        }
+        let mirrored = Mirrored::read(context, name, &format!("{name}/{number} is not added"))?;
+        Addition::new(mirrored, Some(number), *size, &creation.places)?.make()?;
+    }
+    Ok(())
+}
+
+fn look(
+    context: &Context,
+    new: &NewResource,
+    data_bytes: &[u64],
+) -> Result<(Creation, Vec<String>), Failure> {
+    let (name, count) = (&new.name, new.sizes.len());
+    if !(1..=VolumeRow::VOLUMES_MAX).contains(&count) {
+        let what = format!("{name} cannot have {count} volumes");
+        let why = format!("a resource has 1 to {}", VolumeRow::VOLUMES_MAX);
+        return Err(Code::BadValue.error(what, why).into());
+    }
+    let total = new.sizes.iter().copied().fold(0, u64::saturating_add);
+    for size in new.sizes.iter().chain([&total]) {
+        meta_len(*size)?;
+    }
+    let first = cli::Create {
+        resource: name.clone(),
+        size: new.sizes[0],
+        prefer: new.prefer.clone(),
+        pools: new.pools.clone(),
+    };
+    let creation = Creation::new(context, &first)?;
+    let (joined, mut steps) = match creation.is_made {
+        true => (joined(context, new, &creation)?, Vec::new()),
+        false => (0, lines_of(&creation.plan()?)),
+    };
+    if joined == count {
+        return Ok((creation, steps));
+    }
+    let volumes = (0..).zip(new.sizes.iter().zip(data_bytes));
+    let volumes = volumes.map(|(number, (&size_bytes, &data_bytes))| NewVolume {
+        number,
+        size_bytes,
+        data_bytes,
+    });
+    let missing: Vec<_> = volumes.skip(joined).collect();
+    for place in &creation.places {
+        let mut further = look_at_place(context, name, place, &missing, total)?;
+        further.retain(|step| !steps.contains(step));
+        steps.extend(further);
+    }
+    let further = joined.max(1)..count;
+    steps
+        .extend(further.map(|number| format!("{name}: add volume {number}, zeroed on both nodes")));
+    Ok((creation, steps))
+}
+
+/// How many volumes the existing resource has. Refuses if they are not the first ones of `new`.
+fn joined(context: &Context, new: &NewResource, creation: &Creation) -> Result<usize, ErrorReport> {
+    let (name, place) = (&new.name, &creation.places[0]);
+    let volumes = known(context, name, &place.node)?.map(|it| it.volumes);
+    let volumes = volumes.unwrap_or_default();
+    let is_meant = volumes.iter().enumerate().all(|(nr, volume)| {
+        let has_size = new
+            .sizes
+            .get(nr)
+            .is_some_and(|size| volume.size_bytes.is_none_or(|it| it == *size));
+        has_size
+            && usize::from(volume.volume) == nr
+            && volume.disk_path == Some(place.disk(name, volume.volume))
+    });
+    if !is_meant {
+        let what = format!("{name} exists already");
+        let report = Code::ResourceExists.error(what, "it has other volumes");
+        return Err(report.next("give the new resource another name"));
+    }
+    Ok(volumes.iter().filter(|it| it.size_bytes.is_some()).count())
+}

@@ -1,0 +1,124 @@
+//! Further volumes for data that another command is going to copy into them.
+
+use replicator::types::{VolumeId, VolumeRow};
+use twinblk_api::text::size;
+use twinblk_api::{Code, ErrorReport};
+
+use super::add_volume::Addition;
+use super::mirrored::Mirrored;
+use super::pool::Place;
+use super::request_disks;
+use crate::cli::Pool;
+use crate::context::{Context, Failure};
+use crate::tasks::config::apply;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct NewVolume {
+    pub(crate) number: u16,
+    pub(crate) size_bytes: u64,
+    /// How much of it the copy fills.
+    pub(crate) data_bytes: u64,
+}
+
+pub(super) fn read(context: &Context, name: &str) -> Result<Mirrored, Failure> {
+    Mirrored::read(context, name, &format!("{name} gets no further volume"))
+}
+
+/// The number of the resource's next volume.
+///
+/// # Errors
+/// Unless both replicas are in sync.
+pub(crate) fn next_volume(context: &Context, name: &str) -> Result<u16, Failure> {
+    Ok(read(context, name)?.next_volume())
+}
+
+/// Checks that all volumes can be added, and returns the steps that are left. Changes nothing.
+///
+/// # Errors
+/// If a node is away, a path is taken, or a pool is too small.
+pub(crate) fn check_volumes(
+    context: &Context,
+    name: &str,
+    pools: &[Pool],
+    volumes: &[NewVolume],
+) -> Result<Vec<String>, Failure> {
+    let mirrored = read(context, name)?;
+    let places = mirrored.places(pools)?;
+    let mut missing = volumes.to_vec();
+    missing.retain(|it| mirrored.size_of(VolumeId(it.number)) == 0);
+    let Some(first) = missing.first() else {
+        return Ok(Vec::new());
+    };
+    mirrored.check_none_waits(Some((VolumeId(first.number), false)))?;
+    let joined = mirrored
+        .resource
+        .volumes
+        .iter()
+        .filter(|it| it.id.0 < first.number);
+    if joined.count() + missing.len() > VolumeRow::VOLUMES_MAX {
+        let why = format!("a resource has at most {}", VolumeRow::VOLUMES_MAX);
+        return Err(mirrored.refuse(Code::BadValue, why).into());
+    }
+    apply::check_resource(context, name)?;
+    let total = mirrored.total_with(size_of_all(&missing))?;
+    let mut steps = Vec::new();
+    for place in &places {
+        steps.extend(look_at_place(context, name, place, &missing, total)?);
+    }
+    let added = missing
+        .iter()
+        .map(|it| format!("{name}: add volume {}, zeroed on both nodes", it.number));
+    Ok(steps.into_iter().chain(added).collect())
+}
+
+/// Makes what is missing of a volume that [`check_volumes`] has accepted.
+///
+/// # Errors
+/// What has failed. The same call continues.
+pub(crate) fn ensure_volume(
+    context: &Context,
+    name: &str,
+    pools: &[Pool],
+    volume: NewVolume,
+) -> Result<(), Failure> {
+    let mirrored = read(context, name)?;
+    let places = mirrored.places(pools)?;
+    Ok(Addition::new(mirrored, Some(volume.number), volume.size_bytes, &places)?.make()?)
+}
+
+/// What one node would do for the volumes of a resource of `total` bytes; prints its warnings. A directory needs room
+/// only for their data.
+pub(super) fn look_at_place(
+    context: &Context,
+    name: &str,
+    place: &Place,
+    volumes: &[NewVolume],
+    total: u64,
+) -> Result<Vec<String>, ErrorReport> {
+    let node = &place.node;
+    let warn = |message: &str| context.tell_result(&format!("{node}: {message}"));
+    let look = |bytes: fn(&NewVolume) -> u64| {
+        let sizes = Vec::from_iter(volumes.iter().map(|volume| (volume.number, bytes(volume))));
+        request_disks(context, node, place.order(name, &sizes, total), warn)
+    };
+    match look(|it| it.size_bytes) {
+        Err(report) if report.id == Code::NoRoom && place.is_directory() => {
+            look(|it| it.data_bytes)?;
+            warn(&format!(
+                "there is room for the present data, but not for the {} to which they may grow: watch the free space",
+                size(size_of_all(volumes))
+            ));
+            let step =
+                |it: &NewVolume| format!("{node}: overcommit {}", place.disk(name, it.number));
+            Ok(volumes.iter().map(step).collect())
+        }
+        looked => looked,
+    }
+}
+
+fn size_of_all(volumes: &[NewVolume]) -> u64 {
+    volumes
+        .iter()
+        .map(|it| it.size_bytes)
+        .fold(0, u64::saturating_add)
+}

@@ -1,0 +1,437 @@
+//! One node's part of `create` or `adopt`. Its daemon runs this with the order on standard input; the answer
+//! has the form of the control socket. Each step may have been done already, since the command is repeated
+//! after a failure.
+//!
+//! ```text
+//! look at everything → file → adjust → disk, metadata's place → create-md → up → look who else writes
+//! ```
+//!
+//! Invariant: nothing that existed before is written to unless it is empty, and the disk with the data not
+//! even then.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use replicator::meta::activity_log::SLOTS_ELASTIC;
+use replicator::meta::{Layout, MetaOptions};
+use replicator::types::{BlockCount, ByteLen, NodeId};
+use twinblk_api::{
+    Code, DiskOrigin, ErrorReport, PartOrder, PartReport, PartStep, Reply, ResourceStatus, Verb,
+    exit,
+};
+use twinblk_host::config::{Config, size_text};
+use twinblk_host::libvirt::Libvirt;
+
+use super::file::ResourceFile;
+use super::space::check_room;
+use super::target::{Target, TargetState};
+use super::{first_disk, known, metas};
+use crate::client::local;
+use crate::client::orders::give_one;
+use crate::context::{Context, Failure, Output};
+use crate::tasks::advice::shell_path;
+use crate::tasks::config::adjust::apply_files;
+use crate::tasks::guest::{check_no_snapshot, check_not_saved, image_format};
+use crate::tasks::replica::create_md::{
+    self, Forget, Holds, check_no_user, check_no_writer, data_len, is_same, open_locked,
+};
+
+/// Prints the result of `carry_out` as an answer of the control socket.
+pub(crate) fn answer(
+    context: &Context,
+    carry_out: impl FnOnce(&Context) -> Result<PartReport, ErrorReport>,
+) -> Result<u8, Failure> {
+    // Messages of the steps become part of the answer.
+    let context = Context {
+        quiet: true,
+        dry_run: false,
+        output: Output::Plain,
+        ..context.clone()
+    };
+    let answer = carry_out(&context).map_or_else(Reply::Error, Reply::Part);
+    context.put_json(&answer, true)?;
+    Ok(exit::OK)
+}
+
+pub(crate) fn part_report(size_bytes: u64, steps: Vec<String>) -> PartReport {
+    PartReport {
+        size_bytes,
+        steps,
+        may_be_newest: false,
+    }
+}
+
+/// Names the node in each sentence: on the other one, the same path may be the disk with the data.
+pub(crate) fn said_of(node: &str, report: ErrorReport) -> ErrorReport {
+    let next = report.next.iter().map(|step| format!("on {node}: {step}"));
+    ErrorReport {
+        what: format!("{node}: {}", report.what),
+        next: next.collect(),
+        ..report
+    }
+}
+
+/// The order as this node sees it.
+struct Part<'a> {
+    context: &'a Context,
+    order: &'a PartOrder,
+    disk: Target,
+    meta: Target,
+    file: ResourceFile,
+    /// This daemon's status of the resource, if it knows it.
+    known: Option<ResourceStatus>,
+}
+
+pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartReport, ErrorReport> {
+    let here = context.local_node();
+    let own = order.disks.iter().position(|disk| disk.node == here);
+    let own = own.ok_or_else(|| {
+        let what = format!("no disk of {here} is named");
+        Code::UnknownNode.error(what, "the request is for other nodes")
+    })?;
+    let path = Path::new(&order.disks[own].path);
+    let known = known(context, &order.resource, &here)?;
+    let is_up = known.as_ref().is_some_and(|it| it.up);
+    if order.origin == DiskOrigin::Data {
+        // Checked in every step, even if the resource is served already: a guest may have returned to its old
+        // disk.
+        let daemon = nix::unistd::getppid().as_raw();
+        let is_served = known.as_ref().is_some_and(|it| it.up && it.view.is_some());
+        check_no_user(path, Some(daemon).filter(|_| is_up)).map_err(|report| match is_served {
+            true => beneath(report, &order.resource, &order.disks[1 - own].node),
+            false => report,
+        })?;
+        if !is_up {
+            check_free(path)?;
+        }
+    }
+    let Some(size) = order.size else {
+        return Ok(part_report(size_of_data(path)?, Vec::new()));
+    };
+    let meta_len = meta_len(size)?;
+    let part = Part {
+        context,
+        order,
+        disk: Target::disk(path, size).in_thin_pool(order.thin_pool.as_deref())?,
+        meta: Target::meta(&metas(order, size)[own], meta_len),
+        file: ResourceFile::of(&context.config_dir, order, size),
+        known,
+    };
+    if order.step == PartStep::Finish {
+        part.disk.finish()?;
+        part.meta.finish()?;
+        return Ok(part_report(size, Vec::new()));
+    }
+    let missing = part.look(&here)?;
+    if order.step == PartStep::Claim {
+        if missing.file {
+            part.file.write()?;
+        }
+        return Ok(part_report(size, Vec::new()));
+    }
+    let steps = part.steps(&missing);
+    if order.step == PartStep::Make {
+        part.make(&missing)?;
+    }
+    Ok(part_report(size, steps))
+}
+
+/// Advice about a guest that has the disk of a resource which is served already. What it writes there reaches no other
+/// node and is marked nowhere, so the same command, run again after it has ended, would leave two copies that differ.
+fn beneath(mut report: ErrorReport, name: &str, peer: &str) -> ErrorReport {
+    report.next.clear();
+    report
+    .next("shut down the guest that uses it, at once")
+    // Before the guest can be started again, since it must not fail over to the older copy.
+    .next(format!(
+        "copy everything to the other node, which lacks what the guest wrote: twinadm invalidate-remote {name} --peer \
+         {peer}"
+    ))
+    .next(format!(
+        "give the guest the volume instead of this disk: twinadm guest bind DOMAIN DISK --into {name}"
+    ))
+}
+
+/// Which parts still have to be made.
+struct Missing<'a> {
+    file: bool,
+    disk: bool,
+    /// The disk, the place of the metadata, or both.
+    targets: Vec<&'a Target>,
+}
+
+impl Part<'_> {
+    fn is_up(&self) -> bool {
+        self.known.as_ref().is_some_and(|it| it.up)
+    }
+
+    /// Checks everything, and refuses what cannot be done, before anything is changed.
+    fn look(&self, here: &str) -> Result<Missing<'_>, ErrorReport> {
+        self.check_new()?;
+        self.check_same_disk()?;
+        let file = self.file.is_missing()?;
+        let config = self.file.check(file)?;
+        check_names(&config, self.order)?;
+        if self.order.origin == DiskOrigin::Data && !self.is_up() {
+            let libvirt = Libvirt::of(config.node(local::data_node(&config, here)?));
+            check_not_saved(&libvirt, &self.disk.path)?;
+            check_no_snapshot(&libvirt, &self.disk.path)?;
+        }
+        self.check_of_no_other(&config, here)?;
+        let was_begun = !file;
+        let disk = match self.order.origin {
+            DiskOrigin::Data => TargetState::Ready,
+            DiskOrigin::New => self.disk.look(was_begun)?,
+            DiskOrigin::Named => self.disk.look(true)?,
+        };
+        if disk == TargetState::Ready && !self.is_up() {
+            check_free(&self.disk.path)?;
+        }
+        let disk = disk == TargetState::Free;
+        let mut targets = Vec::from_iter(disk.then_some(&self.disk));
+        targets.extend((self.meta.look(was_begun)? == TargetState::Free).then_some(&self.meta));
+        // A sparse file may be larger than the free space.
+        let allocated = targets.iter().filter(|target| !target.is_sparse_file());
+        check_room(allocated.map(|target| target.need()))?;
+        Ok(Missing {
+            file,
+            disk,
+            targets,
+        })
+    }
+
+    /// Refuses a resource that was served before: what its nodes remember is about other disks. A copy is
+    /// only made if the data are on one node alone.
+    fn check_new(&self) -> Result<(), ErrorReport> {
+        let view = self.order.remembered.as_ref();
+        match (
+            view.map(|it| (it.number, it.in_sync.as_slice())),
+            &self.order.copy_of,
+        ) {
+            (None, _) => Ok(()),
+            (Some((_, [only])), Some(source)) if only == source => Ok(()),
+            (Some((number, _)), _) => Err(has_history(&self.order.resource, number)),
+        }
+    }
+
+    /// Refuses if the resource is up on another disk, or with another size. An earlier command may have done
+    /// that, and the daemon keeps it until `down`, whatever the files say now.
+    fn check_same_disk(&self) -> Result<(), ErrorReport> {
+        let Some(known) = self.known.as_ref().filter(|it| it.up) else {
+            return Ok(());
+        };
+        let (disk, size) = first_disk(known);
+        if disk.map(Path::new) == Some(&self.disk.path) && size == Some(self.disk.size) {
+            return Ok(());
+        }
+        let name = &self.order.resource;
+        let what = format!("{name} is up on another disk than this command names");
+        let why = format!(
+            "it has {} of {}",
+            disk.unwrap_or("none"),
+            size.map_or("no known size".to_owned(), size_text)
+        );
+        Err(Code::ResourceExists.error(what, why).next(format!(
+            "if you do not want that one: twinadm down {name}, on this node"
+        )))
+    }
+
+    /// Refuses a disk that belongs to another resource, under any name.
+    fn check_of_no_other(&self, config: &Config, here: &str) -> Result<(), ErrorReport> {
+        let node = config.node_id(here).unwrap_or(NodeId::A);
+        let others = config.resources.iter();
+        for other in others.filter(|it| it.name != self.order.resource) {
+            let replicas = other.volumes.iter().map(|it| it.replica(node));
+            let mut paths = replicas.flat_map(|it| it.all());
+            let own = [&self.disk.path, &self.meta.path];
+            if let Some(path) = paths.find(|theirs| own.iter().any(|own| is_same(own, theirs))) {
+                let what = format!("{} belongs to {}", path.display(), other.name);
+                let why = "a disk can belong to one resource only; otherwise the metadata of both would be wrong";
+                return Err(Code::DeviceTwice.error(what, why));
+            }
+        }
+        Ok(())
+    }
+
+    fn steps(&self, missing: &Missing<'_>) -> Vec<String> {
+        let mut steps = Vec::new();
+        if missing.file {
+            steps.push(format!("write {}", self.file.path.display()));
+        }
+        steps.extend(missing.targets.iter().filter_map(|target| target.command()));
+        if !self.is_up() {
+            let name = &self.order.resource;
+            steps.push(format!("twinadm create-md {name}"));
+            steps.push(format!("twinadm up {name}"));
+        }
+        steps
+    }
+
+    fn make(&self, missing: &Missing<'_>) -> Result<(), ErrorReport> {
+        let name = &self.order.resource;
+        let wrote = missing.file && self.file.write()?;
+        if let Err(report) = missing.targets.iter().try_for_each(|target| target.make()) {
+            // So that the command can be repeated with another size, or for other places.
+            if wrote {
+                self.file.remove();
+            }
+            return Err(report);
+        }
+        apply_files(self.context, Some(name.clone()), false)?;
+        match self.is_up() {
+            // Since it was brought up, a guest may have written to the disk, and the metadata know nothing of
+            // that.
+            true if self.order.origin == DiskOrigin::Data => self.down(false)?,
+            true => return self.check_alone(),
+            false => {}
+        }
+        // Only blank metadata are overwritten below: those that an interrupted command left. Others describe
+        // an earlier use of the disk.
+        let holds = match self.order.origin {
+            DiskOrigin::Data => Holds::Data,
+            // Only if this very command made the disk: one from an interrupted command may have been served
+            // since. And not for a copy: that is overwritten completely, whatever it holds.
+            DiskOrigin::New if missing.disk && self.order.copy_of.is_none() => Holds::LeftOvers,
+            DiskOrigin::New | DiskOrigin::Named => Holds::Unknown,
+        };
+        create_md::make(self.context, name, Forget::Blank, holds)
+            .map_err(|failure| self.as_told(failure_report(failure)))?;
+        self.give(Verb::Up {
+            resource: name.clone(),
+        })?;
+        self.check_alone()
+    }
+
+    fn down(&self, force: bool) -> Result<(), ErrorReport> {
+        let resource = self.order.resource.clone();
+        self.give(Verb::Down { resource, force }).map(drop)
+    }
+
+    fn give(&self, verb: Verb) -> Result<u8, ErrorReport> {
+        give_one(self.context, &self.order.resource, verb).map_err(failure_report)
+    }
+
+    /// Refuses if another program has the disk open. It may have opened it between the first check and the
+    /// daemon's lock, and would write beneath the volume.
+    fn check_alone(&self) -> Result<(), ErrorReport> {
+        let daemon = nix::unistd::getppid().as_raw();
+        check_no_writer(&self.disk.path, Some(daemon)).map_err(|report| {
+            let name = &self.order.resource;
+            match self.down(true) {
+                Ok(()) => report,
+                Err(_) => report.next(format!("and now: twinadm down {name} --force")),
+            }
+        })
+    }
+
+    /// Replaces the advice of `create-md` to keep existing metadata, which would be wrong here.
+    fn as_told(&self, report: ErrorReport) -> ErrorReport {
+        if report.id != Code::MetadataExists {
+            return report;
+        }
+        let path = self.meta.path.display();
+        let what = format!("{path} has metadata from an earlier use of the disk");
+        let why = "it is wrong if anything else has written to the disk since";
+        Code::DiskExists.error(what, why).next(format!(
+            "if {} has the newest data of all: twinadm wipe-md {}, then run the command again",
+            self.disk.path.display(),
+            self.order.resource
+        ))
+    }
+}
+
+/// Refuses a disk that is in use, before and after it is locked for a moment.
+fn check_free(path: &Path) -> Result<(), ErrorReport> {
+    check_no_writer(path, None)?;
+    let Some(_lock) = open_locked(path, false)? else {
+        let what = format!("{} does not exist", path.display());
+        let why = "it was named as the disk with the data";
+        return Err(Code::DeviceUnusable.error(what, why));
+    };
+    check_no_writer(path, None)
+}
+
+fn size_of_data(path: &Path) -> Result<u64, ErrorReport> {
+    check_raw(path)?;
+    let len = data_len(path)?.0;
+    if len > 0 && len.is_multiple_of(4096) {
+        return Ok(len);
+    }
+    let what = format!("{} has {len} bytes", path.display());
+    let why =
+        "a volume consists of blocks of 4 KiB, so a guest would lose what is after the last one";
+    let whole = len.next_multiple_of(4096).max(4096);
+    let longer = match create_md::is_device(path) {
+        true => format!("enlarge it to {whole} bytes or more, in steps of 4096"),
+        false => format!("enlarge it: truncate -s {whole} {}", shell_path(path)),
+    };
+    Err(Code::DeviceUnusable.error(what, why).next(longer))
+}
+
+/// Refuses a disk image: a guest sees what is in the image, but the volume would be the image file itself.
+fn check_raw(path: &Path) -> Result<(), ErrorReport> {
+    let mut begin = [0; 8];
+    let read = File::open(path).and_then(|file| file.read_exact_at(&mut begin, 0));
+    read.map_err(|error| create_md::failed(path, &error))?;
+    let Some(format) = image_format(&begin) else {
+        return Ok(());
+    };
+    let what = format!("{} is not a raw disk", path.display());
+    let why = format!(
+        "it is an image in the format {format}, and guests would see the image file instead of the \
+         disk in it"
+    );
+    Err(Code::DeviceUnusable.error( what, why)
+        .next("create a resource (twinadm create), then copy the guest's disk into it: twinadm guest migrate-in"))
+}
+
+/// Length in bytes of the metadata for a volume of `size` bytes.
+pub(super) fn meta_len(size: u64) -> Result<u64, ErrorReport> {
+    let blocks = BlockCount::whole_blocks_in(ByteLen(size));
+    let options = MetaOptions::with_slots(SLOTS_ELASTIC).for_new_area(blocks, ByteLen(u64::MAX));
+    let layout = Layout::for_volume(blocks, options);
+    match layout.filter(|_| blocks.bytes().0 == size && size > 0) {
+        Some(layout) => Ok(layout.total().0),
+        None => {
+            let what = format!("a volume cannot have {}", size_text(size));
+            let why = "a size is a multiple of 4 KiB, and at most 64 TiB";
+            Err(Code::BadValue.error(what, why))
+        }
+    }
+}
+
+/// Refuses an order that names other nodes than the configuration here: then both nodes would not write the
+/// same file.
+fn check_names(config: &Config, order: &PartOrder) -> Result<(), ErrorReport> {
+    let is_data = |name: &str| config.node_id(name).is_some_and(NodeId::is_data);
+    let [a, b] = &order.disks;
+    if a.node != b.node && is_data(&a.node) && is_data(&b.node) {
+        return Ok(());
+    }
+    let what = format!("{} and {} are not the two data nodes", a.node, b.node);
+    Err(Code::UnknownNode.error(what, "the files here name others"))
+}
+
+pub(super) fn has_history(name: &str, view: u64) -> ErrorReport {
+    let what = format!("{name} was served before, and is not created again");
+    let why =
+        format!("the nodes have a record of its view {view}, and of the disks that belong to it");
+    Code::ResourceExists.error( what, why)
+        .next(format!(
+            "if nothing has written to its disks since it went down: twinadm up {name}, on both nodes"
+        ))
+        .next(format!(
+            "if a guest has written to one of them: first, on the other node, twinadm create-md {name} --force"
+        ))
+        .next(format!("to use other disks, if nothing of it is needed: twinadm remove {name}"))
+}
+
+pub(super) fn failure_report(failure: Failure) -> ErrorReport {
+    let why = match failure {
+        Failure::Report(report) => return *report,
+        Failure::Told(code) => format!("a step ended with exit code {code}"),
+        Failure::ReaderGone => "the program that asked has ended".to_owned(),
+    };
+    Code::PartFailed.error("the resource is not up", why)
+}

@@ -1,0 +1,90 @@
+//! Has both nodes make their parts of a new resource. `create` and `adopt` differ only in their orders and plans.
+
+use twinblk_api::{ErrorReport, PartOrder, PartStep, TaskKind, TaskRequest, Verb};
+
+use super::plan::Step;
+use super::{ask_part, steps_of};
+use crate::client::orders::give_one;
+use crate::context::{Context, Failure};
+use crate::tasks::task::{self, Task};
+
+pub(super) struct Parts {
+    pub(super) context: Context,
+    /// Each data node with its order.
+    pub(super) orders: [(String, PartOrder); 2],
+    /// The node that serves the resource at first.
+    pub(super) serving: String,
+}
+
+impl Parts {
+    pub(super) fn name(&self) -> &str {
+        &self.orders[0].1.resource
+    }
+
+    /// Lets its node check a step, and returns the text of that.
+    pub(super) fn check(&self, step: Step) -> Result<String, ErrorReport> {
+        Ok(match step {
+            Step::Make(part) => self.ask(part, PartStep::Look)?.join("\n"),
+            Step::Serve => format!("{}: twinadm primary {}", self.serving, self.name()),
+            Step::AbandonRivals | Step::WriteFiles | Step::Commit(_) => String::new(),
+        })
+    }
+
+    pub(super) fn carry_out(&self, step: Step) -> Result<(), Failure> {
+        match step {
+            Step::AbandonRivals => abandon_rivals(&self.context, self.name())?,
+            // Always in the order of the nodes. If `adopt` runs at the same time for a disk of each node, only one
+            // command gets past the first node, and the other disk is not copied over.
+            Step::WriteFiles => {
+                let (first, order) = &self.orders[0];
+                for disk in &order.disks {
+                    self.ask(usize::from(disk.node != *first), PartStep::Claim)?;
+                }
+            }
+            Step::Make(part) => {
+                let done = self.ask(part, PartStep::Make)?;
+                done.iter().for_each(|line| self.context.tell(line));
+            }
+            Step::Serve => {
+                let primary = Verb::Primary {
+                    resource: self.name().to_owned(),
+                    force: false,
+                    yes_lose: None,
+                };
+                give_one(&self.context.at(&self.serving), self.name(), primary)?;
+            }
+            Step::Commit(part) => _ = self.ask(part, PartStep::Finish)?,
+        }
+        Ok(())
+    }
+
+    fn ask(&self, part: usize, step: PartStep) -> Result<Vec<String>, ErrorReport> {
+        let (node, order) = self.orders[part].clone();
+        let order = Box::new(PartOrder { step, ..order });
+        ask_part(&self.context, &node, Verb::Part { order }).map(|report| steps_of(&node, &report))
+    }
+}
+
+/// A name belongs to the operation that creates its resource. An interrupted clone or `guest protect` that was to create
+/// it, too, would take the resource for its own, and fill it.
+fn abandon_rivals(context: &Context, name: &str) -> Result<(), ErrorReport> {
+    let own = task::current(name);
+    let resumed = own.as_ref().and_then(Task::previous).map(|it| &it.id);
+    for it in task::unfinished(context)? {
+        let fills = matches!(it.kind, TaskKind::Restore | TaskKind::Protect);
+        let is_rival = fills && it.resource == name && Some(&it.id) != resumed;
+        if is_rival && it.is_interrupted() && !it.needs_recovery() {
+            let abandon = |node| {
+                let (id, dry_run) = (it.id.clone(), false);
+                task::request(context, node, TaskRequest::Abandon { id, dry_run })
+            };
+            // Its host may run an older version by now.
+            abandon(Some(&it.node)).or_else(|_| abandon(None))?;
+            let id = &it.id;
+            context.tell_result(&format!(
+                "task {id} is abandoned: it was to create {name}, too"
+            ));
+        }
+    }
+    Ok(())
+}

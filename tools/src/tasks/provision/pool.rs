@@ -1,0 +1,183 @@
+//! Where new disks are made, and what they are called. Pure.
+
+use std::path::{Path, PathBuf};
+
+use replicator::types::NodeId;
+use twinblk_api::{Allocation, Code, DiskOrder, ErrorReport, NodePath, SizedDisk};
+use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::lvm::Volume;
+
+use super::{check_apart, disk_order};
+use crate::cli::Pool;
+use crate::client::local;
+use crate::tasks::replica::create_md::is_device;
+
+/// Where one node makes new disks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Place {
+    pub(super) node: String,
+    store: Store,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Store {
+    Directory(PathBuf),
+    Group(String, Allocation),
+}
+
+impl Store {
+    /// `text` is `/DIR`, `VG` or `VG/THINPOOL`.
+    fn named(text: &str) -> Self {
+        match text.split_once('/') {
+            Some(("", _)) => Self::Directory(Path::new(text).components().collect()),
+            Some((group, pool)) => Self::Group(group.to_owned(), Allocation::Thin(pool.to_owned())),
+            None => Self::Group(text.to_owned(), Allocation::Thick),
+        }
+    }
+
+    /// The one that holds `disk`; `None` for a partition, for example.
+    fn holding(disk: &Path) -> Option<Self> {
+        match Volume::of(disk) {
+            Some(volume) => Some(Self::Group(volume.group, Allocation::LikeFirst)),
+            None if is_device(disk) => None,
+            None => disk.parent().map(|it| Self::Directory(it.to_owned())),
+        }
+    }
+}
+
+impl Place {
+    pub(super) fn named(node: &str, pool: &str) -> Self {
+        Self {
+            node: node.to_owned(),
+            store: Store::named(pool),
+        }
+    }
+
+    /// The order for the disks of `volumes`, each a number and a size, of a resource of `total` bytes.
+    pub(super) fn order(&self, resource: &str, volumes: &[(u16, u64)], total: u64) -> DiskOrder {
+        let mut order = disk_order(resource, total);
+        for &(number, size) in volumes {
+            let path = self.disk(resource, number);
+            order.create.push(SizedDisk { path, size });
+        }
+        if let Store::Group(_, allocation) = &self.store {
+            order.allocation = allocation.clone();
+        }
+        order
+    }
+
+    pub(super) fn is_directory(&self) -> bool {
+        matches!(self.store, Store::Directory(_))
+    }
+
+    pub(super) fn thin_pool(&self) -> Option<&str> {
+        match &self.store {
+            Store::Group(_, Allocation::Thin(pool)) => Some(pool),
+            _ => None,
+        }
+    }
+
+    /// The path of a volume's new disk.
+    pub(super) fn disk(&self, resource: &str, volume: u16) -> String {
+        let name = match volume {
+            0 => resource.to_owned(),
+            _ => format!("{resource}.{volume}"),
+        };
+        let path = match &self.store {
+            Store::Directory(directory) => directory.join(format!("{name}.img")),
+            Store::Group(group, _) => Path::new("/dev").join(group).join(name),
+        };
+        path.display().to_string()
+    }
+}
+
+/// The places of both data nodes. A pool for one node counts before one for both.
+pub(super) fn places(config: &Config, pools: &[Pool]) -> Result<[Place; 2], ErrorReport> {
+    places_beside(config, pools, None)
+}
+
+/// The path of the first disk of a new `resource` in `pool`.
+pub(crate) fn first_disk_in(pool: &str, resource: &str) -> String {
+    Place::named("", pool).disk(resource, 0)
+}
+
+/// The volume group or directory that holds the first disk of `resource` on `node`.
+pub(crate) fn pool_of(config: &Config, resource: &str, node: &str) -> Option<String> {
+    let volume = config.resource(resource)?.volumes.first()?;
+    let disk = &volume.replica(local::data_node(config, node).ok()?).disk;
+    Some(match Store::holding(disk)? {
+        Store::Group(group, _) => group,
+        Store::Directory(directory) => directory.display().to_string(),
+    })
+}
+
+/// Like [`places`], but a node without a pool uses the place of the first disk of `resource`.
+pub(super) fn places_beside(
+    config: &Config,
+    pools: &[Pool],
+    resource: Option<&ResourceConfig>,
+) -> Result<[Place; 2], ErrorReport> {
+    for node in pools.iter().filter_map(|it| it.node.as_deref()) {
+        local::data_node(config, node)?;
+    }
+    let place = |id: NodeId| -> Result<Place, ErrorReport> {
+        let node = config.node_name(id);
+        let own = pools.iter().find(|it| it.node.as_deref() == Some(node));
+        let pool = own.or_else(|| pools.iter().find(|it| it.node.is_none()));
+        let store = pool.map(|it| Store::named(&it.place));
+        let beside = || Store::holding(&resource?.volumes.first()?.replica(id).disk);
+        let store = store.or_else(beside).ok_or_else(|| {
+            let what = format!("it is not known where to create the disk of {node}");
+            let why = match pools.is_empty() {
+                true => "the first disk there is neither a logical volume nor a file",
+                false => "--pool names a place for the other node only",
+            };
+            Code::MissingKey
+                .error(what, why)
+                .next(format!("add --pool {node}:VG, or --pool {node}:/DIR"))
+        })?;
+        let node = node.to_owned();
+        Ok(Place { node, store })
+    };
+    Ok([place(NodeId::A)?, place(NodeId::B)?])
+}
+
+/// The disks that a volume has on both nodes, or would get in `pools`.
+pub(crate) fn disks_of_volume(
+    config: &Config,
+    pools: &[Pool],
+    resource: &str,
+    volume: u16,
+) -> Result<[NodePath; 2], ErrorReport> {
+    let configured = config.resource(resource);
+    let mut volumes = configured.iter().flat_map(|own| &own.volumes);
+    match volumes.find(|own| own.id.0 == volume) {
+        Some(own) => Ok([NodeId::A, NodeId::B].map(|node| NodePath {
+            node: config.node_name(node).to_owned(),
+            path: own.replica(node).disk.display().to_string(),
+        })),
+        None => disks(
+            config,
+            &places_beside(config, pools, configured)?,
+            resource,
+            volume,
+        ),
+    }
+}
+
+/// The new disks of a volume on both nodes.
+pub(super) fn disks(
+    config: &Config,
+    places: &[Place; 2],
+    resource: &str,
+    volume: u16,
+) -> Result<[NodePath; 2], ErrorReport> {
+    let disks = places.each_ref().map(|place| NodePath {
+        node: place.node.clone(),
+        path: place.disk(resource, volume),
+    });
+    check_apart(config, &disks, |a, b| {
+        format!("--pool {a}:PLACE --pool {b}:ANOTHER")
+    })?;
+    Ok(disks)
+}

@@ -1,0 +1,127 @@
+//! Runs a verb as a child process, and reads its JSON.
+
+use std::fs::File;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use twinblk_api::{Code, ErrorReport, exit};
+use twinblk_host::program::Program;
+use twinblk_host::wait::Timeout;
+
+use crate::context::clock::POLL;
+use crate::context::{Context, Failure, Output};
+use crate::tasks::task::background::own_command;
+
+/// How a verb has ended.
+#[derive(Clone, Debug)]
+pub(super) struct Printed {
+    pub(super) exit: u8,
+    pub(super) stdout: String,
+    pub(super) stderr: String,
+}
+
+/// Runs `twinadm --yes -o json WORDS` for `node`, and interrupts it when `check_in` fails. While it lives, it keeps
+/// `lock` open: the daemon then cleans up only after it, even if this process is killed.
+pub(super) fn run(
+    context: &Context,
+    node: &str,
+    words: &[&str],
+    lock: Option<File>,
+    check_in: impl Fn() -> Result<(), Failure>,
+) -> Result<Printed, Failure> {
+    let failed = |why: String| {
+        let what = format!("twinadm {} cannot be run", words.join(" "));
+        Code::SystemRefused.error(what, why)
+    };
+    let json = Context {
+        output: Output::Json,
+        ..context.clone()
+    };
+    let command = own_command(&json).map_err(|error| failed(error.to_string()))?;
+    let mut program = Program::from(command).args(["--yes", "--node", node]);
+    if let Some(lock) = lock {
+        program = program.stdin(lock);
+    }
+    let spawned = program.args(words).spawn();
+    let mut child = spawned.map_err(|error| failed(error.to_string()))?;
+    while !child.ends_within(POLL) {
+        if let Err(failure) = check_in() {
+            if let Ok(pid) = i32::try_from(child.id()) {
+                kill(Pid::from_raw(pid), Signal::SIGINT).ok();
+            }
+            child.finish(Timeout::Disk.get()).ok();
+            return Err(failure);
+        }
+    }
+    let ended = child.finish(Timeout::Disk.get());
+    let output = ended.map_err(|error| failed(error.to_string()))?;
+    let code = output.status.code().and_then(|it| u8::try_from(it).ok());
+    Ok(Printed {
+        exit: code.unwrap_or(exit::FAILED),
+        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+    })
+}
+
+impl Printed {
+    /// The last value on stdout; `null` if there is none.
+    pub(super) fn value<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
+        let values = serde_json::Deserializer::from_str(&self.stdout).into_iter::<Value>();
+        let values = values.collect::<Result<Vec<_>, _>>()?;
+        serde_json::from_value(values.into_iter().next_back().unwrap_or_default())
+    }
+
+    /// The error that has ended the verb.
+    pub(super) fn error(&self, words: &[&str]) -> ErrorReport {
+        #[derive(Deserialize)]
+        struct Line {
+            error: Error,
+        }
+        #[derive(Deserialize)]
+        struct Error {
+            id: Code,
+            what: String,
+            why: String,
+            next: Vec<String>,
+        }
+        let mut lines = self.stderr.lines().rev();
+        match lines.find_map(|line| serde_json::from_str::<Line>(line).ok()) {
+            Some(Line { error }) => ErrorReport {
+                id: error.id,
+                what: error.what,
+                why: error.why,
+                next: error.next,
+                exit: self.exit,
+                cause: None,
+            },
+            None => {
+                let what = format!("twinadm {} has failed", words.join(" "));
+                let why = format!("it ended with exit code {}", self.exit);
+                Code::PartFailed.error(what, why)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::render::message::{error_json, result_json};
+
+    #[test]
+    fn the_last_value_and_the_error_of_a_verb_are_read_back() {
+        let report = Code::NoQuorum.error("r is not moved", "no majority");
+        let printed = |stdout: &str| Printed {
+            exit: report.exit,
+            stdout: stdout.to_owned(),
+            stderr: error_json(&report) + &result_json("afterwards"),
+        };
+        assert_eq!(printed("").error(&["move"]), report);
+        assert_eq!(printed("").value::<Value>().unwrap(), Value::Null);
+        assert_eq!(printed("{}\n[\n1\n]\n").value::<Vec<u8>>().unwrap(), [1]);
+        assert!(printed("text").value::<Value>().is_err());
+    }
+}

@@ -1,0 +1,164 @@
+//! Creates the scratch resource on both hosts, and removes it again, wherever a run has stopped.
+//!
+//! ```text
+//! create:  undo in the record ─▶ a claim on each host ─▶ pools in the record ─▶ the resource
+//! remove:  guest and Primary ─▶ snapshots ─▶ the voters' last view ─▶ down ─▶ files ─▶ domain, disks, claims ─▶ undo
+//! ```
+//!
+//! Each step of the removal can be repeated. It needs both hosts, so the daemon repeats it until they are back.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use replicator::types::Role;
+use twinblk_api::{
+    ErrorReport, RemoveStep, ResourceStatus, TaskRecord, TaskRequest, Undo, UndoAction, Verb, exit,
+};
+use twinblk_host::wait::Wait;
+
+use super::hosts::Hosts;
+use super::probe::Probe;
+use super::scratch::{self, BYTES, NAME, Presence};
+use crate::cli::Pool;
+use crate::client::orders::give_one;
+use crate::context::{Context, Failure, liveness};
+use crate::tasks::provision::{NewResource, ask_part, ensure_thin_resource, known};
+use crate::tasks::snapshot;
+use crate::tasks::task::{self, Intent, Task};
+
+/// In the record: the pool of each host, once both have found their paths free.
+const POOLS: &str = "pools";
+
+/// The scratch resource in these pools of this host and of the other one.
+pub(super) fn scratch_resource(hosts: &Hosts, pools: &[String; 2]) -> NewResource {
+    let pool = |(node, place): (&str, &String)| Pool {
+        node: Some(node.to_owned()),
+        place: place.clone(),
+    };
+    NewResource {
+        name: NAME.to_owned(),
+        sizes: vec![BYTES],
+        pools: hosts.both().into_iter().zip(pools).map(pool).collect(),
+        prefer: None,
+    }
+}
+
+/// Has the daemon clean up if this process dies. It also keeps hooks and notifications from the scratch resource.
+pub(super) fn owe(task: &Task) -> Result<(), ErrorReport> {
+    task.set_undo(&[Undo::new(UndoAction::Recover, NAME)])
+}
+
+/// To be called after [`owe`].
+pub(super) fn create(hosts: &Hosts, task: &Task, pools: &[String; 2]) -> Result<(), Failure> {
+    // The peer learns from the record that it must call no hooks.
+    task::request(
+        &hosts.on(&hosts.node),
+        Some(&hosts.peer),
+        TaskRequest::Refresh,
+    )?;
+    for (node, pool) in hosts.both().into_iter().zip(pools.clone()) {
+        hosts.ask::<()>(node, Probe::Scratch(scratch::Probe::Claim { pool }))?;
+    }
+    let claimed = BTreeMap::from_iter(hosts.both().into_iter().zip(pools));
+    task.set_data(POOLS, &claimed)?;
+    let new = scratch_resource(hosts, pools);
+    ensure_thin_resource(&hosts.on(&hosts.node), &new, &[BYTES])
+}
+
+/// Removes everything, and tries again for `timeout`: a host may be cut off, or the guest on its way.
+pub(super) fn remove(hosts: &Hosts, task: &Task, timeout: Duration) -> Result<(), Failure> {
+    let wait = Wait::new(timeout).slow().reporting(liveness::heartbeat);
+    wait.retry(|_| true, || try_to_remove(hosts, task))?;
+    task.clear_data(POOLS)?;
+    Ok(task.set_undo(&[])?)
+}
+
+/// The daemon's attempt after a run that has not cleaned up.
+pub(crate) fn recover(context: &Context, interrupted: &TaskRecord) -> Result<u8, Failure> {
+    let hosts = Hosts::of(context)?;
+    task::run(context, Intent::recovery(interrupted), |task| {
+        remove(&hosts, task, Duration::ZERO).map(|()| exit::OK)
+    })
+}
+
+fn try_to_remove(hosts: &Hosts, task: &Task) -> Result<(), Failure> {
+    let pools: BTreeMap<String, String> = task.data(POOLS)?.unwrap_or_default();
+    let mut claimed = Vec::new();
+    // This host first: its guest stops even while the other one is away.
+    for node in hosts.both() {
+        if is_claimed(hosts, node, pools.get(node).map(String::as_str))? {
+            demote(hosts, node)?;
+            claimed.push(node);
+        }
+    }
+    end(hosts, &claimed)?;
+    for node in &claimed {
+        let (resource, step) = (NAME.to_owned(), RemoveStep::Forget);
+        ask_part(&hosts.on(node), node, Verb::RemovePart { resource, step })?;
+    }
+    // One host's trouble does not keep the other one from sweeping.
+    let sweep = |node: &&str| hosts.ask::<()>(node, Probe::Scratch(scratch::Probe::Sweep));
+    let swept = Vec::from_iter(claimed.iter().map(sweep));
+    swept.into_iter().collect()
+}
+
+/// `pool` is where the record says that `node` has made a claim.
+fn is_claimed(hosts: &Hosts, node: &str, pool: Option<&str>) -> Result<bool, Failure> {
+    let survey = || hosts.ask(node, Probe::Scratch(scratch::Probe::Survey));
+    let mut presence: Presence = survey()?;
+    if let (Presence::Nothing | Presence::Foreign, Some(pool)) = (presence, pool) {
+        let pool = pool.to_owned();
+        hosts.ask::<()>(node, Probe::Scratch(scratch::Probe::RestoreClaim { pool }))?;
+        presence = survey()?;
+    }
+    match presence {
+        Presence::Nothing => Ok(false),
+        Presence::Claimed => Ok(true),
+        Presence::Busy => Err(scratch::busy(node).into()),
+        Presence::Foreign => Err(scratch::name_taken(node).into()),
+    }
+}
+
+fn status(hosts: &Hosts, node: &str) -> Result<Option<ResourceStatus>, ErrorReport> {
+    known(&hosts.on(node), NAME, node)
+}
+
+fn give(hosts: &Hosts, node: &str, verb: impl FnOnce(String) -> Verb) -> Result<(), Failure> {
+    give_one(&hosts.on(node), NAME, verb(NAME.to_owned())).map(drop)
+}
+
+/// Kills the guest, if `node` serves it.
+fn demote(hosts: &Hosts, node: &str) -> Result<(), Failure> {
+    if status(hosts, node)?.is_some_and(|it| it.role == Some(Role::Primary)) {
+        let force = true;
+        give(hosts, node, |resource| Verb::Secondary { resource, force })?;
+    }
+    Ok(())
+}
+
+/// Ends the resource for the voters, and takes it down. Unlike `twinadm remove`, this refuses nothing to save data.
+fn end(hosts: &Hosts, claimed: &[&str]) -> Result<(), Failure> {
+    let mut found = Vec::new();
+    for node in claimed {
+        found.extend(status(hosts, node)?.map(|status| (*node, status)));
+    }
+    // A backup that was killed leaves its snapshot.
+    if found.iter().any(|(node, _)| *node == hosts.node) {
+        let here = hosts.on(&hosts.node);
+        for (node, copy) in snapshot::list(&here, NAME)?.copies {
+            snapshot::remove_on(&here, NAME, &copy.name, &node)?;
+        }
+    }
+    // Only the last Primary can prove that no node serves.
+    let last = (found.iter()).find(|(node, it)| it.view_primary.as_deref() == Some(*node));
+    if let Some((node, _)) = last.or(found.first()) {
+        give(hosts, node, |resource| Verb::End { resource })?;
+    }
+    for (node, _) in &found {
+        if status(hosts, node)?.is_some_and(|it| it.up) {
+            let force = true;
+            give(hosts, node, |resource| Verb::Down { resource, force })?;
+        }
+    }
+    Ok(())
+}

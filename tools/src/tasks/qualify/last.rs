@@ -1,0 +1,61 @@
+//! The result of the last run, with the open findings of earlier ones. Each host keeps those of its own runs, and
+//! `--last` asks both.
+
+use std::{fs, io};
+
+use twinblk_api::Code;
+
+use super::hosts::Hosts;
+use super::outcome::Qualification;
+use super::probe::Probe;
+use super::run::describe;
+use super::{earlier, scratch};
+use crate::context::{Context, Failure};
+
+const FILE: &str = "last.json";
+
+pub(super) fn store(context: &Context, result: &Qualification) -> Result<(), Failure> {
+    // A damaged file must not keep every later result from being stored.
+    let known = stored_here(context).ok().flatten().into_iter();
+    let all = known.map(Qualification::judged);
+    scratch::store(
+        context,
+        FILE,
+        &all.fold(result.clone(), earlier::with_older),
+    )
+}
+
+pub(super) fn stored_here(context: &Context) -> Result<Option<Qualification>, Failure> {
+    let path = scratch::home(context)?.join(FILE);
+    let read = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    match read {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map_err(|error| scratch::unusable(&path, &error)),
+    }
+}
+
+pub(super) fn newest(context: &Context, hosts: &Hosts) -> Result<Qualification, Failure> {
+    let own = stored_here(context)?;
+    let (theirs, why) = match hosts.ask::<Option<Qualification>>(&hosts.peer, Probe::LastResult) {
+        Ok(theirs) => (
+            theirs,
+            "it has not run to its end on either host".to_owned(),
+        ),
+        Err(failure) => {
+            let why = format!(
+                "{} may have a newer one: {}",
+                hosts.peer,
+                describe(&failure)
+            );
+            if own.is_some() {
+                context.tell(&why);
+            }
+            (None, why)
+        }
+    };
+    let both = own.into_iter().chain(theirs).map(Qualification::judged);
+    let what = "there is no result of qualify";
+    both.reduce(earlier::merged)
+        .map(earlier::with_open_findings)
+        .ok_or_else(|| Code::NoQualification.error(what, why).into())
+}

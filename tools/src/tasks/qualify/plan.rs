@@ -1,0 +1,219 @@
+//! What a run will do, and the refusals that are known before it begins. Changes nothing.
+
+use twinblk_api::Code;
+use twinblk_api::text::{quoted, size};
+
+use super::cleanup::scratch_resource;
+use super::hosts::{Hosts, has_id, is_outage};
+use super::outcome::{Check, StageName};
+use super::probe::Probe;
+use super::scratch::{self, BYTES, NAME, Presence};
+use super::{failures, guest, obstacles, power_cut};
+use crate::cli::{self, Pool, QualifyStage};
+use crate::client::local::data_node;
+use crate::context::{Context, Failure};
+use crate::tasks::provision::check_thin_resource;
+
+/// How the advice of a check begins another run.
+pub(super) const COMMAND: &str = "twinadm qualify";
+
+pub(super) struct Plan {
+    /// Without the cleanup.
+    pub(super) stages: Vec<StageName>,
+    /// The stages that cannot run, each with the reasons.
+    skipped: Vec<(StageName, Vec<Check>)>,
+    /// [`COMMAND`] with the pools that were named.
+    pub(super) command: String,
+    pub(super) may_disturb: bool,
+    pub(super) power_cut: Option<String>,
+    pub(super) site: Site,
+    /// What is announced, and printed for `-n`.
+    pub(super) steps: Vec<String>,
+}
+
+/// Where the scratch resource goes.
+pub(super) enum Site {
+    Unneeded,
+    Found {
+        /// Of this host and of the other one.
+        pools: [String; 2],
+        /// An earlier run has left something.
+        has_remains: bool,
+    },
+    /// A host does not answer. The run still says what it can about that.
+    Unreachable(Failure),
+}
+
+impl Plan {
+    pub(super) fn new(
+        context: &Context,
+        hosts: &Hosts,
+        arguments: &cli::Qualify,
+    ) -> Result<Self, Failure> {
+        if let Some(host) = &arguments.power_cut {
+            power_cut::check(hosts, host)?;
+        }
+        let mut plan = Self {
+            stages: stages(arguments),
+            skipped: Vec::new(),
+            command: command_with(&arguments.pools),
+            may_disturb: arguments.disturb,
+            power_cut: arguments.power_cut.clone(),
+            site: Site::Unneeded,
+            steps: Vec::new(),
+        };
+        match plan.survey(hosts, &arguments.pools) {
+            Err(failure) if is_outage(&failure) && !context.dry_run => {
+                plan.site = Site::Unreachable(failure);
+                plan.steps = vec!["check the nodes that answer, and skip the rest".to_owned()];
+            }
+            surveyed => surveyed?,
+        }
+        Ok(plan)
+    }
+
+    fn survey(&mut self, hosts: &Hosts, pools: &[Pool]) -> Result<(), Failure> {
+        if self.needs_scratch() {
+            let statuses = hosts.statuses()?;
+            for &stage in &self.stages {
+                let found = obstacles::of(stage, hosts, &statuses, self.may_disturb);
+                self.skipped
+                    .extend((!found.is_empty()).then_some((stage, found)));
+            }
+        }
+        // No stage may be left.
+        if self.needs_scratch() {
+            self.site = find_site(hosts, pools)?;
+        }
+        self.steps = self.announcement(hosts)?;
+        Ok(())
+    }
+
+    pub(super) fn obstacles_of(&self, stage: StageName) -> Option<&[Check]> {
+        let found = self.skipped.iter().find(|(name, _)| *name == stage);
+        found.map(|(_, checks)| checks.as_slice())
+    }
+
+    pub(super) fn runs(&self, stage: StageName) -> bool {
+        self.stages.contains(&stage) && self.obstacles_of(stage).is_none()
+    }
+
+    pub(super) fn needs_scratch(&self) -> bool {
+        self.stages
+            .iter()
+            .any(|&stage| stage != StageName::Readiness && self.runs(stage))
+    }
+
+    fn announcement(&self, hosts: &Hosts) -> Result<Vec<String>, Failure> {
+        let [node, peer] = hosts.both();
+        let mut steps = Vec::new();
+        if let Site::Found { pools, has_remains } = &self.site {
+            steps.extend(has_remains.then(|| "remove what an earlier run has left".to_owned()));
+            let ([own, theirs], size) = (pools, size(BYTES));
+            steps.push(format!(
+                "create the scratch resource {NAME} of {size}, in {own} on {node} and {theirs} on {peer}"
+            ));
+        }
+        for stage in &self.stages {
+            if let Some(checks) = self.obstacles_of(*stage) {
+                let why =
+                    Vec::from_iter(checks.iter().map(|check| check.message.as_str())).join("; ");
+                steps.push(format!(
+                    "skip the stage {}, and so end as incomplete: {why}",
+                    stage.word()
+                ));
+                continue;
+            }
+            let load = match (stage, &self.power_cut) {
+                (StageName::PowerCut, Some(host)) => power_cut::announcement(node, host),
+                (StageName::Speed, _) => {
+                    "load the network and the disks fully for about a minute; other guests' I/O is slower meanwhile"
+                        .to_owned()
+                }
+                (StageName::Guest, _) => guest::announcement(hosts, self.may_disturb)?,
+                (StageName::Failures, _) => failures::announcement(hosts, self.may_disturb)?,
+                _ => "run doctor on both hosts".to_owned(),
+            };
+            steps.push(format!("{}: {load}", stage.word()));
+        }
+        let removal = || "remove the scratch resource, its disks and its guest".to_owned();
+        steps.extend(self.needs_scratch().then(removal));
+        Ok(steps)
+    }
+}
+
+fn command_with(pools: &[Pool]) -> String {
+    pools
+        .iter()
+        .fold(COMMAND.to_owned(), |command, Pool { node, place }| {
+            let pool = node
+                .as_ref()
+                .map_or_else(|| place.clone(), |node| format!("{node}:{place}"));
+            format!("{command} --pool {}", quoted(&pool))
+        })
+}
+
+/// In their fixed order, whatever that of `--only` is.
+fn stages(arguments: &cli::Qualify) -> Vec<StageName> {
+    if arguments.power_cut.is_some() {
+        return vec![StageName::Readiness, StageName::PowerCut];
+    }
+    let all = [
+        (QualifyStage::Readiness, StageName::Readiness),
+        (QualifyStage::Speed, StageName::Speed),
+        (QualifyStage::Guest, StageName::Guest),
+        (QualifyStage::Failures, StageName::Failures),
+    ];
+    let is_wanted = |flag| arguments.only.is_empty() || arguments.only.contains(&flag);
+    let wanted = all.into_iter().filter(|(flag, _)| is_wanted(*flag));
+    wanted.map(|(_, stage)| stage).collect()
+}
+
+fn find_site(hosts: &Hosts, named: &[Pool]) -> Result<Site, Failure> {
+    let here = hosts.on(&hosts.node);
+    let config = here.load_config()?.config;
+    for node in named.iter().filter_map(|it| it.node.as_deref()) {
+        data_node(&config, node)?;
+    }
+    let mut has_remains = false;
+    for node in hosts.both() {
+        match hosts.ask(node, Probe::Scratch(scratch::Probe::Survey))? {
+            Presence::Nothing => {}
+            Presence::Claimed | Presence::Busy => has_remains = true,
+            Presence::Foreign => return Err(scratch::name_taken(node).into()),
+        }
+    }
+    let [own, theirs] = hosts.both().map(|node| pool_on(hosts, node, named));
+    let pools = [own?, theirs?];
+    if !has_remains {
+        let checked = check_thin_resource(&here, &scratch_resource(hosts, &pools), &[BYTES]);
+        checked.map_err(with_other_pool)?;
+    }
+    Ok(Site::Found { pools, has_remains })
+}
+
+fn pool_on(hosts: &Hosts, node: &str, named: &[Pool]) -> Result<String, Failure> {
+    let own = named.iter().find(|it| it.node.as_deref() == Some(node));
+    if let Some(pool) = own.or_else(|| named.iter().find(|it| it.node.is_none())) {
+        return Ok(pool.place.clone());
+    }
+    let pool: Option<String> = hosts.ask(node, Probe::Scratch(scratch::Probe::DefaultPool))?;
+    pool.ok_or_else(|| {
+        let what = format!("it is not known where to create the scratch resource on {node}");
+        let why = "it has no resource in a pool yet, and not exactly one volume group";
+        let next = "name the place of your guests' disks: --pool vg0, or --pool /srv/images";
+        let report = Code::MissingKey.error(what, why);
+        report.next(next).into()
+    })
+}
+
+/// The advice of `create` is about its own arguments.
+fn with_other_pool(mut failure: Failure) -> Failure {
+    if has_id(&failure, &[Code::NoRoom, Code::DiskExists])
+        && let Failure::Report(report) = &mut failure
+    {
+        let next = format!("make room for {NAME} there, or name another place with --pool");
+        report.next = vec![next];
+    }
+    failure
+}

@@ -1,0 +1,134 @@
+//! The probes that run on the host whose plug is pulled. They read its own disks, not what its daemon says of them.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use replicator::types::{NodeId, ResourceId};
+use serde::{Deserialize, Serialize};
+use twinblk_api::Code;
+use twinblk_host::bad_sectors;
+use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::voter_store::VoterStore;
+
+use super::super::probe::to_value;
+use super::super::scratch::{self, NAME};
+use super::records::Records;
+use crate::client::local::data_node;
+use crate::context::{Context, Failure};
+use crate::tasks::provision::answering;
+use crate::tasks::replica::metadata::area::{Area, boot_id};
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(in super::super) enum Probe {
+    /// Answered by [`Store`].
+    Store,
+    /// Answered by [`Replica`].
+    Replica(Records),
+}
+
+/// What a host's voter store holds of the scratch resource. Here and below, an error is a text for people.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Store {
+    /// Half of the random id of the host's boot.
+    pub(super) boot: u64,
+    /// The store's disk has acknowledged a sync since it got this vote.
+    pub(super) vote: Result<Option<Vote>, String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Vote {
+    /// The round of the newest promise.
+    pub(super) round: u32,
+    /// The number of the view that was accepted last.
+    pub(super) view: u64,
+    /// Whether that view lists the voter's own replica.
+    pub(super) is_in_sync: bool,
+}
+
+/// What a host's disks hold of the scratch resource.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Replica {
+    pub(super) missing_records: Result<u64, String>,
+    /// The error names the metadata's disk, which may be another one.
+    pub(super) closing: Result<Closing, String>,
+}
+
+/// How the earlier boot left the replica. Its superblock keeps that until a resync has made up for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Closing {
+    LeftOpen,
+    Closed,
+}
+
+pub(in super::super) fn answer(
+    context: &Context,
+    probe: Probe,
+) -> Result<serde_json::Value, Failure> {
+    let config = context.load_config()?.config;
+    let node = data_node(&config, &answering(context)?)?;
+    let boot = boot_id().ok_or_else(|| {
+        let why = "/proc/sys/kernel/random/boot_id cannot be read";
+        Code::SystemRefused.error("a boot cannot be recognised", why)
+    })?;
+    match probe {
+        Probe::Store => to_value(&Store {
+            boot: u64::try_from(boot >> 64).unwrap_or_default(),
+            vote: durable_vote(scratch::state_directory(context)?, &config, node),
+        }),
+        Probe::Replica(records) => {
+            let resource = config
+                .resource(NAME)
+                .ok_or_else(|| format!("its file in {} is gone", context.config_dir.display()));
+            to_value(&Replica {
+                missing_records: resource.clone().and_then(|it| {
+                    missing_records(it, node, &records).map_err(|it| it.to_string())
+                }),
+                closing: resource.and_then(|it| closing(it, node, boot)),
+            })
+        }
+    }
+}
+
+fn durable_vote(state_dir: &Path, config: &Config, node: NodeId) -> Result<Option<Vote>, String> {
+    let owner = (config.cluster.as_str(), config.node_name(node));
+    let record = VoterStore::look(state_dir, owner, ResourceId::of_name(NAME));
+    let Some(record) = record.map_err(|error| error.to_string())? else {
+        return Ok(None);
+    };
+    // The daemon may not have synced this record yet, and then has not acknowledged it either.
+    File::open(state_dir.join("voter-store"))
+        .and_then(|file| file.sync_data())
+        .map_err(|error| error.to_string())?;
+    Ok(record.acceptor.accepted.map(|(_, view)| Vote {
+        round: record.acceptor.promised.round,
+        view: view.number.0,
+        is_in_sync: view.in_sync.contains(node),
+    }))
+}
+
+fn missing_records(resource: &ResourceConfig, node: NodeId, records: &Records) -> io::Result<u64> {
+    let volume = resource.volumes.first().ok_or(io::ErrorKind::NotFound)?;
+    // After a boot even the page cache has nothing but what it has read from the disk.
+    let disk = scratch::open_direct(&volume.replica(node).disk)?;
+    // An unreadable sector costs only its own record.
+    records.count_missing(|buffer, offset| bad_sectors::read(&disk, buffer, offset))
+}
+
+fn closing(resource: &ResourceConfig, node: NodeId, boot: u128) -> Result<Closing, String> {
+    let place = resource.meta(node);
+    let seen = Area::open(&place).and_then(|area| area.look());
+    let contents = seen.map_err(|report| report.what)?.inspection.contents;
+    let superblock = contents
+        .ok_or_else(|| format!("{place} has no intact superblock"))?
+        .superblock;
+    if superblock.put_back {
+        return Err(format!("{place} has gone back to an earlier state"));
+    }
+    Ok(match superblock.open && superblock.boot_id != boot {
+        true => Closing::LeftOpen,
+        false => Closing::Closed,
+    })
+}

@@ -1,0 +1,172 @@
+//! The stage `readiness`: `doctor`, on both hosts, since each sees its own libvirt, LVM and security module.
+
+use serde::{Deserialize, Serialize};
+use twinblk_api::{Code, Severity};
+use twinblk_host::wait::{Deadline, Timeout};
+
+use super::child;
+use super::outcome::Check;
+use super::probe::Probe;
+use super::run::{Run, failed};
+use crate::context::{Context, Failure};
+use crate::tasks::provision::answering;
+
+/// The checks of `doctor` whose warnings mean that a failover would not work, or could lose writes.
+const DECISIVE: [&str; 5] = ["nodes", "caches", "syncs", "votes", "MTU"];
+
+/// What the drained host and its peer report.
+const OF_A_DRAIN: [Code; 2] = [Code::Standby, Code::NoFailover];
+
+/// The JSON of `doctor`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Diagnosis {
+    checks: Vec<Examined>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Examined {
+    check: String,
+    found: Vec<DoctorLine>,
+    /// What is well, if nothing was found.
+    words: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct DoctorLine {
+    id: String,
+    what: String,
+    why: String,
+    next: Vec<String>,
+    severity: Severity,
+}
+
+/// `needs_drain`: the run requires a drained host, so that is no warning.
+pub(super) fn run(run: &Run, is_peer_usable: bool, needs_drain: bool) -> Result<(), Failure> {
+    let mut all = Vec::new();
+    for node in run.both() {
+        if node == run.peer && !is_peer_usable {
+            run.record(Check::skipped("doctor", "it cannot be reached reliably").about(node));
+            continue;
+        }
+        run.step(&format!("running doctor on {node}"));
+        match run.probe::<Diagnosis>(node, Probe::Doctor) {
+            Ok(diagnosis) => all.extend(diagnosis.checks),
+            Err(failure) => {
+                run.check_in()?;
+                run.record(failed("doctor", &failure).about(node));
+            }
+        }
+    }
+    run.record_all(judge(&all, needs_drain));
+    Ok(())
+}
+
+pub(super) fn doctor_here(context: &Context) -> Result<Diagnosis, Failure> {
+    let (words, deadline) = (["doctor"], Deadline::after(2 * Timeout::Change.get()));
+    let check_in = || match deadline.is_over() {
+        true => {
+            let why = "LVM or libvirt may hang";
+            Err(Code::TimedOut.error("doctor has not ended", why).into())
+        }
+        false => Ok(()),
+    };
+    let node = answering(context)?;
+    let printed = child::run(context, &node, &words, None, check_in)?;
+    // Its exit code says how bad the findings are.
+    printed.value().map_err(|_| printed.error(&words).into())
+}
+
+/// One check for each finding, and one for each subject without any. What both hosts report is listed once. Pure.
+fn judge(all: &[Examined], needs_drain: bool) -> Vec<Check> {
+    let mut checks: Vec<Check> = Vec::new();
+    for examined in all {
+        let name = examined.check.as_str();
+        let id = format!("doctor-{}", name.to_lowercase().replace(' ', "-"));
+        if checks.iter().any(|it| it.id == id) {
+            continue;
+        }
+        let same = all.iter().filter(|it| it.check == name);
+        let mut found: Vec<&DoctorLine> = Vec::new();
+        for finding in same.flat_map(|it| &it.found) {
+            if found.iter().all(|it| it.what != finding.what) {
+                found.push(finding);
+            }
+        }
+        if found.is_empty() {
+            checks.push(Check::passed(&id, examined.words.as_deref().unwrap_or("")));
+        }
+        checks.extend(found.into_iter().map(|finding| {
+            let message = format!("{}: {}", finding.what, finding.why);
+            let check = match finding.severity {
+                _ if needs_drain && OF_A_DRAIN.iter().any(|it| it.code() == finding.id) => {
+                    return Check::passed(
+                        &id,
+                        format!("as the power cut requires, {}", finding.what),
+                    );
+                }
+                Severity::Note => Check::warning(&id, message),
+                Severity::Warning if !DECISIVE.contains(&name) => Check::warning(&id, message),
+                Severity::Warning | Severity::Critical => Check::failed(&id, message),
+            };
+            check.next(finding.next.join("; "))
+        }));
+    }
+    checks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::outcome::Verdict;
+    use super::*;
+
+    fn examined(check: &str, found: &[(&str, Severity)]) -> Examined {
+        let finding = |(what, severity): &(&str, Severity)| DoctorLine {
+            id: (*what).to_owned(),
+            what: (*what).to_owned(),
+            why: "why".to_owned(),
+            next: vec!["next".to_owned()],
+            severity: *severity,
+        };
+        Examined {
+            check: check.to_owned(),
+            found: found.iter().map(finding).collect(),
+            words: found.is_empty().then(|| "well".to_owned()),
+        }
+    }
+
+    #[test]
+    fn findings_of_both_hosts_are_listed_once_and_only_dangerous_ones_fail() {
+        let checks = judge(
+            &[
+                examined("thin pools", &[]),
+                examined("LVM", &[]),
+                examined("caches", &[("sda", Severity::Warning)]),
+                examined("syncs", &[("overlay", Severity::Note)]),
+                examined("resources", &[("web", Severity::Critical)]),
+                examined("thin pools", &[]),
+                examined("LVM", &[("kvm-b scans", Severity::Warning)]),
+                examined("caches", &[("sda", Severity::Warning)]),
+            ],
+            false,
+        );
+        let seen = Vec::from_iter(checks.iter().map(|it| (it.id.as_str(), it.verdict)));
+        let expected = [
+            ("doctor-thin-pools", Verdict::Passed),
+            ("doctor-lvm", Verdict::Warning),
+            ("doctor-caches", Verdict::Failed),
+            ("doctor-syncs", Verdict::Warning),
+            ("doctor-resources", Verdict::Failed),
+        ];
+        assert_eq!(seen, expected);
+    }
+
+    #[test]
+    fn the_drain_that_a_power_cut_requires_is_no_warning() {
+        for id in [Code::Standby, Code::NoFailover] {
+            let drained = [examined("cluster", &[(id.code(), Severity::Warning)])];
+            let verdicts = [true, false].map(|needs_drain| judge(&drained, needs_drain)[0].verdict);
+            assert_eq!(verdicts, [Verdict::Passed, Verdict::Warning]);
+            assert_eq!(judge(&drained, true)[0].next, None);
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The stage `speed`: measures the backplane and the disks with the loads of `bench`, and suggests settings.
+//!
+//! [`check_nodes`] comes before the scratch resource exists, because the faults that it names keep a resource from being
+//! created or synced. [`run`] then measures each part alone, and the volume that they make together. Slow hardware fails
+//! nothing here, except a voter that is too slow for the configured timing.
+
+mod bottleneck;
+mod disk;
+mod links;
+mod loads;
+mod paths;
+mod suggest;
+mod volume;
+mod voters;
+
+use std::time::Duration;
+
+use replicator::types::Role;
+use serde::{Deserialize, Serialize};
+use twinblk_api::{Code, exit};
+use twinblk_host::libvirt::Libvirt;
+
+use self::bottleneck::Parts;
+pub(super) use self::disk::measure_here;
+use self::loads::Loads;
+use self::suggest::{Change, Workload};
+use self::volume::Volume;
+use super::hosts::has_id;
+use super::outcome::Check;
+use super::run::{Run, describe};
+use crate::client::bench::is_compression_on;
+use crate::context::Failure;
+use crate::tasks::guest::vhost_user;
+
+/// What one step takes on a slow host.
+const STEP_TIME: Duration = Duration::from_secs(10);
+
+/// How many guests are tried for vhost-user. Each costs some calls of libvirt.
+const GUESTS_MAX: usize = 3;
+
+/// What is measured on a host itself.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Probe {
+    /// The disk of its replica.
+    Disk(Loads),
+}
+
+/// Checks the paths and the voter stores. Returns whether the hosts can replicate.
+pub(super) fn check_nodes(run: &Run) -> Result<bool, Failure> {
+    let can_replicate = paths::check(run)?;
+    let votes = voters::check(run)?;
+    let hosts = run.both().into_iter().filter(|_| can_replicate);
+    let leases = hosts.filter_map(|host| run.status(host).ok()?.cluster.leases);
+    let leases = Vec::from_iter(leases.filter_map(|it| it.suggested));
+    if let Some(change) = suggest::timing(&votes, &leases) {
+        run.suggest(change.suggestion());
+    }
+    Ok(can_replicate)
+}
+
+pub(super) fn run(run: &Run) -> Result<(), Failure> {
+    let link = links::check(run)?;
+    if !has_time(run, volume::ID)? {
+        return Ok(());
+    }
+    let volume = Volume::fill(run, link.map(|it| it.throughput))?;
+    let disks = [
+        disk::check(run, &run.node, &run.peer, volume.loads)?,
+        disk::check(run, &run.peer, &run.node, volume.loads)?,
+    ];
+    let Some((replicated, commit_beside_stream)) = volume.check_replicated()? else {
+        return Ok(());
+    };
+    let parts = Parts { link, disks };
+    run.record(parts.check(replicated, run.both()));
+    volume.check_alone()?;
+    let workload = Workload {
+        stream_limit: parts.stream_limit(replicated),
+        throughput: replicated.throughput,
+        commit_beside_stream,
+        is_compression_on: is_compression_on(run.context),
+        nbd_guests: nbd_guests(run)?,
+    };
+    for change in suggest::tuning(&workload) {
+        run.check_in()?;
+        if is_possible(run, &change) {
+            run.suggest(change.suggestion());
+        }
+    }
+    Ok(())
+}
+
+/// The guests of this host that are defined with NBD. A guest is switched on its own host.
+fn nbd_guests(run: &Run) -> Result<Vec<String>, Failure> {
+    let resources = run.status(&run.node)?.resources.into_iter();
+    let config = run.context.load_config()?.config;
+    let libvirt = Libvirt::of(config.node_id(&run.node).and_then(|node| config.node(node)));
+    let uses_nbd = |resource| matches!(vhost_user::is_defined(&libvirt, resource), Ok(false));
+    let on_nbd = resources
+        .filter(|it| it.role == Some(Role::Primary))
+        .filter(|it| config.resource(&it.name).is_some_and(uses_nbd));
+    let guests = on_nbd.filter_map(|it| it.guest).filter(|it| !it.service);
+    Ok(guests.map(|it| it.domain).take(GUESTS_MAX).collect())
+}
+
+/// Not every guest can use vhost-user, and the verb's dry run knows which.
+fn is_possible(run: &Run, change: &Change) -> bool {
+    let Change::VhostUser { .. } = change else {
+        return true;
+    };
+    let words = [vec!["--dry-run"], change.words()].concat();
+    let is_pending = || {
+        let printed = run.twinadm_output(&words);
+        printed.is_ok_and(|it| it.exit == exit::PENDING)
+    };
+    run.time_left() >= STEP_TIME && is_pending()
+}
+
+/// Whether another step fits into the stage. If not, the check `id` is recorded as skipped.
+fn has_time(run: &Run, id: &str) -> Result<bool, Failure> {
+    run.check_in()?;
+    let fits = run.time_left() >= STEP_TIME;
+    if !fits {
+        run.record(run.out_of_time(id));
+    }
+    Ok(fits)
+}
+
+/// The check for a measurement of `node` that ended with `failure`. One that could not begin says nothing about the
+/// hardware, and a node that is away has failed the check of its paths.
+fn unmeasured(id: &str, node: &str, failure: &Failure) -> Check {
+    if has_id(failure, &[Code::BadRequest]) {
+        Check::skipped(
+            id,
+            format!("{node} runs a version that cannot measure this"),
+        )
+        .next(format!("install this version of twinblk on {node}"))
+    } else if has_id(failure, &[Code::Busy, Code::NodeUnreachable]) {
+        Check::skipped(id, describe(failure))
+    } else {
+        Check::failed(id, describe(failure))
+    }
+}

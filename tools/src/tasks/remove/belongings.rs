@@ -1,0 +1,388 @@
+//! One host's part of `guest delete`: finds what is provably the guest's, and deletes that.
+//!
+//! A name proves nothing: the peer may have an unrelated domain with it, and a path may lead to another disk by now. So
+//! a domain must have the resource's volumes, and the resource's metadata must know the identity of a disk.
+//!
+//! Invariant: the metadata are deleted last, so a repeated command has the same proof.
+
+use std::fmt::Display;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use replicator::types::NodeId;
+use serde::{Deserialize, Serialize};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorReport, PartReport};
+use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
+use twinblk_host::libvirt::defined::{Defined, definitions, uses};
+use twinblk_host::libvirt::{Libvirt, Xml};
+use twinblk_host::wait::{Timeout, Wait};
+use twinblk_host::{disk_identity, files, lvm, overlay};
+use twinblk_policy::guests::definition::{Inventory, Source, WritableDisk, sources, state_files};
+
+use crate::client::local;
+use crate::context::Context;
+use crate::tasks::config::edit::first_error;
+use crate::tasks::guest::defined::{is_export_of, local_export};
+use crate::tasks::provision::part_report;
+use crate::tasks::replica::create_md::{check_no_user, failed, is_device, is_same};
+
+/// Something of the guest on one host. The steps of this part's report are these, as JSON.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Item {
+    pub(super) what: String,
+    /// Why it is not deleted.
+    pub(super) kept: Option<String>,
+}
+
+impl Item {
+    fn new(what: impl Display, kept: Option<Kept>) -> Self {
+        Self {
+            what: what.to_string(),
+            kept: kept.map(|why| why.to_string()),
+        }
+    }
+
+    pub(super) fn line(&self, node: &str) -> String {
+        match &self.kept {
+            Some(why) => format!("{node}: keep {}: {why}", self.what),
+            None => format!("{node}: delete {}", self.what),
+        }
+    }
+}
+
+/// Why an item is not deleted.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Kept {
+    #[error("it does not belong to the resource")]
+    Foreign,
+    #[error("no metadata prove that it is the guest's")]
+    Unproven,
+    #[error("{0} uses it, too")]
+    Shared(String),
+    #[error("it is neither a plain file nor a logical volume")]
+    NotDeletable,
+    #[error("LVM would delete its other snapshots with it")]
+    HasSnapshots,
+}
+
+/// Why nothing is deleted. Each has the name of a domain.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum DeletionBlocker<'a> {
+    #[error("{0} runs")]
+    Runs(&'a str),
+    #[error("{0} is defined with its volumes")]
+    OtherUser(&'a str),
+}
+
+struct Host<'a> {
+    config: &'a Config,
+    resource: &'a ResourceConfig,
+    node: NodeId,
+    libvirt: Libvirt,
+    /// The domains that stay.
+    others: Vec<&'a Defined>,
+    dry_run: bool,
+}
+
+/// Deletes, or only lists, the [`Item`]s of the guest `domain` and its resource `name`.
+pub(crate) fn delete_part(
+    context: &Context,
+    name: &str,
+    domain: &str,
+    dry_run: bool,
+) -> Result<PartReport, ErrorReport> {
+    let config = &context
+        .load_usable()
+        .map_err(|found| first_error(&found))?
+        .checked
+        .config;
+    let node = local::data_node(config, &context.local_node())?;
+    let mut items = Vec::new();
+    let Some(resource) = config.resource(name) else {
+        return Ok(part_report(0, Vec::new()));
+    };
+    let libvirt = Libvirt::of(config.node(node));
+    let all = definitions(&libvirt, &[Xml::Next, Xml::Live])?;
+    let own =
+        guest_among(&all, name, domain).map_err(|obstacle| obstacle.report(domain, resource))?;
+    let others = Vec::from_iter(
+        all.iter()
+            .filter(|other| own.is_none_or(|own| own.domain != other.domain)),
+    );
+    for other in &others {
+        if lies_on_export(&libvirt, other, name)? {
+            return Err(DeletionBlocker::OtherUser(&other.domain).report(domain, resource));
+        }
+    }
+    if others.iter().any(|other| other.domain == domain) {
+        items.push(Item::new(
+            format!("the domain {domain}"),
+            Some(Kept::Foreign),
+        ));
+    }
+    let host = Host {
+        config,
+        resource,
+        node,
+        libvirt,
+        others,
+        dry_run,
+    };
+    if let Some(own) = own {
+        items.extend(host.undefine(own)?);
+    }
+    for (path, is_proven) in host.disks() {
+        if path.try_exists().map_err(|error| failed(&path, &error))? {
+            items.push(host.delete(&path, is_proven)?);
+        }
+    }
+    Ok(part_report(
+        0,
+        items
+            .iter()
+            .map(|item| serde_json::json!(item).to_string())
+            .collect(),
+    ))
+}
+
+/// Whether the guest writes to this disk through a socket of `resource`. Another server may have an export of that name.
+pub(super) fn writes_to(disk: &WritableDisk, resource: &str) -> bool {
+    let export = disk
+        .source
+        .as_ref()
+        .filter(|source| is_export_of(source, resource))
+        .and_then(local_export);
+    export.is_some_and(|(name, socket)| {
+        !name.ends_with("/ro") && socket.contains(&format!("/{resource}."))
+    })
+}
+
+/// Whether an overlay of the guest has a volume of `resource` as its backing file. Only the image says so while it is off.
+fn lies_on_export(libvirt: &Libvirt, guest: &Defined, resource: &str) -> Result<bool, ErrorReport> {
+    let images = libvirt.images_of(&sources(&guest.xml).unwrap_or_default())?;
+    let mut names = images
+        .iter()
+        .filter_map(|image| overlay::backing_name(image));
+    Ok(names.any(|name| name.contains(&format!("/{resource}.sock"))))
+}
+
+/// The only domain that has volumes of `resource`. It must be off, write to them, and have this `name`.
+fn guest_among<'a>(
+    all: &'a [Defined],
+    resource: &str,
+    name: &str,
+) -> Result<Option<&'a Defined>, DeletionBlocker<'a>> {
+    let mut own = None;
+    for defined in all {
+        let has_volume = sources(&defined.xml)
+            .map(|sources| sources.iter().any(|source| is_export_of(source, resource)));
+        let is_own = own.is_some_and(|own: &Defined| own.domain == defined.domain);
+        let writes = || {
+            Inventory::of(&defined.xml)
+                .is_ok_and(|all| all.disks.iter().any(|disk| writes_to(disk, resource)))
+        };
+        match has_volume {
+            _ if is_own && defined.kind == Xml::Live => {
+                return Err(DeletionBlocker::Runs(&defined.domain));
+            }
+            Ok(false) => {}
+            Err(_) if !defined.xml.contains(resource) => {}
+            Ok(true) if defined.kind == Xml::Next && defined.domain == name && writes() => {
+                own = Some(defined)
+            }
+            Ok(true) | Err(_) => return Err(DeletionBlocker::OtherUser(&defined.domain)),
+        }
+    }
+    Ok(own)
+}
+
+impl DeletionBlocker<'_> {
+    fn report(&self, domain: &str, resource: &ResourceConfig) -> ErrorReport {
+        let report = Code::StillServed.error(format!("{domain} is not deleted"), self.to_string());
+        report.next(match self {
+            Self::Runs(name) if resource.guest.iter().any(|table| table.domain == *name) => format!("twinadm stop {}", resource.name),
+            Self::Runs(name) => format!("virsh shutdown {}", quoted(name)),
+            Self::OtherUser(name) => format!("if the guest was renamed, follow the advice of `status` first; otherwise take them out: virsh edit {}", quoted(name)),
+        })
+    }
+}
+
+impl Host<'_> {
+    fn undefine(&self, own: &Defined) -> Result<Vec<Item>, ErrorReport> {
+        let Inventory { uuid, disks, .. } = Inventory::of(&own.xml).unwrap_or_default();
+        let mut items = vec![Item::new(
+            format!(
+                "the domain {} ({uuid}), with any TPM state and saved memory",
+                own.domain
+            ),
+            None,
+        )];
+        let nvram_of = |defined: &Defined| state_files(&defined.xml).ok()?.nvram;
+        let mut keeps_nvram = true;
+        if let Some(nvram) = nvram_of(own) {
+            let shares = |other: &&&Defined| {
+                other.xml.contains(&nvram) || nvram_of(other).as_ref() == Some(&nvram)
+            };
+            let kept = self
+                .others
+                .iter()
+                .find(shares)
+                .map(|other| Kept::Shared(other.domain.clone()));
+            keeps_nvram = kept.is_some();
+            items.push(Item::new(&nvram, kept));
+        }
+        for source in disks.iter().filter_map(|disk| disk.source.as_ref()) {
+            let (Source::Path(place)
+            | Source::Export { name: place, .. }
+            | Source::Volume { volume: place, .. }) = source;
+            if !is_export_of(source, &self.resource.name) {
+                items.push(Item::new(place, Some(Kept::Foreign)));
+            }
+        }
+        if !self.dry_run {
+            self.libvirt
+                .domain(&uuid)
+                .delete(keeps_nvram, own.xml.contains("persistent_state='yes'"))?;
+        }
+        Ok(items)
+    }
+
+    /// The disks, each with whether it is provably the resource's. The one with the metadata is the last.
+    fn disks(&self) -> Vec<(PathBuf, bool)> {
+        let meta = self.resource.meta(self.node);
+        let ids = replica_ids_in(self.resource, &meta);
+        let own = superblock_in(&meta)
+            .filter(|found| found.node == self.node && ids.contains(&found.resource));
+        let mut disks = Vec::from_iter(self.resource.volumes.iter().rev().map(|volume| {
+            let disk = volume.replica(self.node).disk.clone();
+            let identity = disk_identity::at(&disk);
+            (
+                disk,
+                identity.is_known() && own.iter().any(|own| own.devices.contains(&identity)),
+            )
+        }));
+        disks.extend((!meta.is_internal()).then_some((meta.path, own.is_some())));
+        disks
+    }
+
+    fn why_kept(&self, path: &Path, is_proven: bool) -> Result<Option<Kept>, ErrorReport> {
+        for other in &self.others {
+            if uses(&self.libvirt, &other.xml, path)? {
+                return Ok(Some(Kept::Shared(other.domain.clone())));
+            }
+        }
+        let has_it = |other: &&ResourceConfig| {
+            let mut paths = other
+                .volumes
+                .iter()
+                .flat_map(|volume| volume.replica(self.node).all());
+            other.name != self.resource.name && paths.any(|other| is_same(other, path))
+        };
+        let device = std::fs::metadata(path)
+            .map_err(|error| failed(path, &error))?
+            .rdev();
+        Ok(
+            match (
+                self.config.resources.iter().find(has_it),
+                lvm::Volume::of(path),
+            ) {
+                (Some(other), _) => Some(Kept::Shared(other.name.clone())),
+                _ if !is_proven => Some(Kept::Unproven),
+                (None, None) if is_device(path) || path.is_symlink() => Some(Kept::NotDeletable),
+                // During a dry run, twinblk's own snapshots still exist.
+                (None, Some(_))
+                    if !self.dry_run
+                        && disk_identity::has_snapshot(&disk_identity::sysfs(device)) =>
+                {
+                    Some(Kept::HasSnapshots)
+                }
+                (None, _) => None,
+            },
+        )
+    }
+
+    fn delete(&self, path: &Path, is_proven: bool) -> Result<Item, ErrorReport> {
+        let kept = self.why_kept(path, is_proven)?;
+        if kept.is_none() && !self.dry_run {
+            // udev examines a device when the daemon has closed it.
+            Wait::new(Timeout::Thread).retry(|_| is_device(path), || check_no_user(path, None))?;
+            match lvm::Volume::of(path) {
+                Some(volume) => volume.remove()?,
+                None => files::remove(path).map_err(|error| failed(path, &error))?,
+            }
+        }
+        Ok(Item::new(path.display(), kept))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use DeletionBlocker::{OtherUser, Runs};
+    use Xml::{Live, Next};
+
+    const VOLUME: &str = "<source path='/run/vhost/vm-web.1.sock'/>";
+    const READ_ONLY: &str =
+        "<source protocol='nbd' name='vm-web/ro'><host socket='/run/vm-web.sock'/></source>";
+    const REMOTE: &str = "<source protocol='nbd' name='vm-web'><host name='nas'/></source>";
+    const FILE: &str = "<source file='/srv/vm-web.img'/>";
+
+    fn defined((domain, kind, source): (&str, Xml, &str)) -> Defined {
+        let xml =
+            format!("<domain><devices><disk>{source}<target dev='vda'/></disk></devices></domain>");
+        Defined {
+            domain: domain.to_owned(),
+            kind,
+            xml,
+        }
+    }
+
+    #[test]
+    fn a_domain_is_deleted_only_as_the_sole_user_with_the_right_name() {
+        for (domains, expected) in [
+            ([("web", Next, VOLUME), ("db", Live, FILE)], Ok(true)),
+            ([("web", Next, FILE), ("web", Live, FILE)], Ok(false)),
+            (
+                [("web", Next, VOLUME), ("web", Live, FILE)],
+                Err(Runs("web")),
+            ),
+            (
+                [("web", Next, FILE), ("db", Next, VOLUME)],
+                Err(OtherUser("db")),
+            ),
+            (
+                [("web", Next, VOLUME), ("db", Next, READ_ONLY)],
+                Err(OtherUser("db")),
+            ),
+            (
+                [("web", Next, READ_ONLY), ("db", Next, FILE)],
+                Err(OtherUser("web")),
+            ),
+            (
+                [("web", Next, REMOTE), ("db", Next, FILE)],
+                Err(OtherUser("web")),
+            ),
+        ] {
+            let all = domains.map(defined);
+            assert_eq!(
+                guest_among(&all, "vm-web", "web").map(|own| own.is_some()),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn unknown_never_permits_deleting_a_guest() {
+        test_common::assert_unknown_never_permits(|[has_volume, is_other_apart]| {
+            let source =
+                |has: Option<bool>| has.map_or("<vm-web", |has| if has { VOLUME } else { FILE });
+            let all = [
+                ("web", Next, source(has_volume)),
+                ("db", Next, source(is_other_apart.map(|apart| !apart))),
+            ];
+            matches!(guest_among(&all.map(defined), "vm-web", "web"), Ok(Some(_)))
+        });
+    }
+}

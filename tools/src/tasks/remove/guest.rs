@@ -1,0 +1,382 @@
+//! `guest delete`: `remove`, with the guest and its disks.
+//!
+//! Invariant: no domain or disk is deleted before the voters have recorded the resource's end, and the resource leaves
+//! the files last. So nothing can start a half-deleted guest, and a repeated command finds what is left.
+
+use std::collections::BTreeSet;
+
+use replicator::types::ResourceId;
+use serde::{Deserialize, Serialize};
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorReport, GuestPart, RemoveStep, TaskKind, Verb};
+use twinblk_host::config::ResourceConfig;
+use twinblk_host::libvirt::Xml;
+use twinblk_policy::guests::definition::Inventory;
+
+use super::belongings::{Item, writes_to};
+use super::{Survey, There, end, newest, not_taken_over, statuses};
+use crate::cli::{GuestDelete, SnapshotName};
+use crate::client::orders::{give_one, missing, put_plan};
+use crate::context::{Context, Failure};
+use crate::tasks::advice::amend;
+use crate::tasks::config::apply::{apply_resource, check_resource};
+use crate::tasks::config::guest_rules;
+use crate::tasks::guest::disk::check_name;
+use crate::tasks::hosts::Hosts;
+use crate::tasks::provision::{ask_part, known, lines_of, without_result};
+use crate::tasks::resource::is_primary;
+use crate::tasks::task::{self, Intent, Task};
+use crate::tasks::{disk_guard, snapshot};
+
+/// The key of [`Consent`] in the record.
+const CONSENT: &str = "consent";
+
+/// The confirmation of an interrupted deletion. A guest that was served again since needs a new confirmation.
+#[derive(Debug, Serialize, Deserialize)]
+struct Consent {
+    /// The view after the command's own demotion.
+    view: u64,
+    /// Hashes of the items and snapshots that may be deleted.
+    losses: BTreeSet<u64>,
+}
+
+/// How far the resource is from its end.
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    Served,
+    /// With its view.
+    Unserved(u64),
+    Ended,
+}
+
+impl Consent {
+    fn covers(&self, stage: Stage, losses: &BTreeSet<u64>) -> bool {
+        let is_unused = match stage {
+            Stage::Served => false,
+            Stage::Unserved(view) => view == self.view,
+            Stage::Ended => true,
+        };
+        is_unused && losses.is_subset(&self.losses)
+    }
+}
+
+fn losses(steps: &[(Step<'_>, String)]) -> BTreeSet<u64> {
+    let names = steps.iter().flat_map(|(step, _)| match step {
+        Step::RemoveSnapshot(snapshot) => vec![snapshot.name.clone()],
+        Step::Delete(node, items) => items
+            .iter()
+            .filter(|item| item.kept.is_none())
+            .map(|item| item.line(node))
+            .collect(),
+        _ => Vec::new(),
+    });
+    names.map(|name| ResourceId::of_name(&name).0).collect()
+}
+
+enum Step<'a> {
+    Demote(&'a str),
+    RemoveSnapshot(SnapshotName),
+    /// Take this guest out of the rules of another resource.
+    EditRules(&'a ResourceConfig, &'a str),
+    End,
+    Delete(&'a str, Vec<Item>),
+    Remove(&'a str, RemoveStep),
+}
+
+struct Deletion<'a> {
+    hosts: &'a Hosts<'a>,
+    domain: &'a str,
+    name: &'a str,
+    found: &'a Survey<'a>,
+}
+
+/// Deletes the guest.
+///
+/// # Errors
+/// A refusal, before anything is changed; or what has failed, and then the command can be repeated.
+pub(crate) fn delete_guest(context: &Context, arguments: &GuestDelete) -> Result<u8, Failure> {
+    let domain = &arguments.domain;
+    check_name(domain)?;
+    let name = &resource_of(&Hosts::find(context, "guest delete")?, domain)?;
+    let intent = Intent::new(TaskKind::Remove, name).subject(domain);
+    task::run(context, intent, |task| {
+        let hosts = &Hosts::find(context, "guest delete")?;
+        let mut found = Vec::new();
+        for node in [&hosts.peer, &hosts.here] {
+            let status = known(context, name, node)?;
+            found.extend(status.map(|status| (node.as_str(), There::Known(Box::new(status)))));
+        }
+        if found.is_empty() && hosts.config.resource(name).is_some() {
+            return Err(not_taken_over(name, &hosts.here).into());
+        }
+        let deletion = Deletion {
+            hosts,
+            domain,
+            name,
+            found: &found,
+        };
+        let steps = deletion.plan()?;
+        if !context.dry_run {
+            deletion.confirm(task, &steps, arguments.yes_lose.as_deref())?;
+        }
+        let mut kept = Vec::new();
+        task.perform(&steps, |step| deletion.carry_out(step, &mut kept))
+            .map_err(|failure| {
+                amend(failure, |report| {
+                    report.next("run the command again to continue")
+                })
+            })?;
+        let rest = if kept.is_empty() {
+            "and their names are free"
+        } else {
+            "except for what is listed as kept"
+        };
+        let message =
+            format!("{domain} and {name} are deleted on both hosts, {rest}; backups stay");
+        let record = serde_json::json!({ "resource": name, "changed": true, "message": message, "kept": kept });
+        context.tell_as(&record, &message)
+    })
+}
+
+/// The resource whose table names the guest, or that an interrupted command was deleting, or that has all its disks.
+fn resource_of(hosts: &Hosts<'_>, domain: &str) -> Result<String, ErrorReport> {
+    let all = || hosts.config.resources.iter();
+    let is_named = |resource: &&ResourceConfig| {
+        resource
+            .guest
+            .iter()
+            .any(|table| table.domain == domain && table.service.is_none())
+    };
+    if let Some(resource) = all().find(is_named) {
+        return Ok(resource.name.clone());
+    }
+    let mut tasks = task::unfinished(hosts.context)?.into_iter();
+    if let Some(begun) = tasks.find(|task| task.kind == TaskKind::Remove && task.subject == domain)
+    {
+        return Ok(begun.resource);
+    }
+    let disks = Inventory::of(&hosts.libvirt.domain(domain).xml(Xml::Next)?)
+        .unwrap_or_default()
+        .disks;
+    let has_all = |resource: &&ResourceConfig| {
+        !disks.is_empty() && disks.iter().all(|disk| writes_to(disk, &resource.name))
+    };
+    let (why, next) = match all().find(has_all) {
+        Some(own) if own.guest.is_none() => return Ok(own.name.clone()),
+        Some(own) => (
+            format!("the table of {} has another name", own.name),
+            format!(
+                "if it was renamed, first: twinadm guest protect {}",
+                quoted(domain)
+            ),
+        ),
+        None => (
+            "it is not protected, and no resource has all its disks".to_owned(),
+            "delete it with libvirt's own tools".to_owned(),
+        ),
+    };
+    Err(Code::GuestUnfit
+        .error(format!("{domain} is not deleted"), why)
+        .next(next))
+}
+
+impl<'a> Deletion<'a> {
+    fn plan(&self) -> Result<Vec<(Step<'a>, String)>, ErrorReport> {
+        let Self {
+            hosts, name, found, ..
+        } = *self;
+        let (mut steps, mut deletions) = (Vec::new(), Vec::new());
+        for (node, status) in statuses(found) {
+            let items = self.delete_on(node, true)?;
+            let text = Vec::from_iter(items.iter().map(|item| item.line(node))).join("\n");
+            deletions.push((Step::Delete(node, items), text));
+            if status.volumes.iter().any(|volume| volume.nbd_clients > 0)
+                || !status.idle_clients.is_empty()
+            {
+                let (what, why) = (
+                    format!("{} is not deleted", self.domain),
+                    format!("{name} is in use on {node}"),
+                );
+                let next =
+                    format!("end its clients; to see them: twinadm status {name} -v --node {node}");
+                return Err(Code::StillServed.error(what, why).next(next));
+            }
+            if is_primary(status) {
+                steps.push((Step::Demote(node), format!("{node}: stop serving {name}")));
+            }
+        }
+        if found.len() == 2 {
+            if let Some(table) = hosts
+                .config
+                .resource(name)
+                .and_then(|own| own.guest.as_ref())
+            {
+                for other in guest_rules::naming(&hosts.config, &[&table.domain]) {
+                    check_resource(hosts.context, &other.name)?;
+                    let text = format!(
+                        "{}: take {} out of `after` and `apart-from`",
+                        other.name, table.domain
+                    );
+                    steps.push((Step::EditRules(other, &table.domain), text));
+                }
+            }
+            let copies = snapshot::list(hosts.context, name)?.copies;
+            disk_guard::check_snapshots(hosts.context, &copies)?;
+            for snapshot in BTreeSet::from_iter(copies.into_iter().map(|(_, copy)| copy.name)) {
+                let text = format!("{name}: delete the snapshot {snapshot}");
+                let snapshot = SnapshotName {
+                    resource: name.to_owned(),
+                    name: snapshot,
+                };
+                snapshot::check_none_unfinished(task::unfinished(hosts.context), &snapshot)?;
+                steps.push((Step::RemoveSnapshot(snapshot), text));
+            }
+        }
+        steps.extend(
+            found
+                .first()
+                .map(|_| (Step::End, super::Step::End.text(name))),
+        );
+        steps.extend(deletions);
+        for (node, _) in found {
+            // This matters only for metadata that are kept.
+            steps.push((Step::Remove(node, RemoveStep::Erase), String::new()));
+        }
+        for (node, _) in found {
+            steps.push((
+                Step::Remove(node, RemoveStep::Forget),
+                super::Step::OnNode(node, RemoveStep::Forget).text(name),
+            ));
+        }
+        Ok(steps)
+    }
+
+    fn view(&self) -> u64 {
+        newest(self.found).map_or(0, |(view, _)| view)
+    }
+
+    fn stage(&self) -> Stage {
+        if statuses(self.found)
+            .all(|(_, status)| status.view.is_none() && (status.removed || !status.up))
+        {
+            Stage::Ended
+        } else if statuses(self.found).any(|(_, status)| is_primary(status)) {
+            Stage::Served
+        } else {
+            Stage::Unserved(self.view())
+        }
+    }
+
+    fn confirm(
+        &self,
+        task: &Task,
+        plan: &[(Step<'_>, String)],
+        typed: Option<&str>,
+    ) -> Result<(), Failure> {
+        let (context, domain, view) = (self.hosts.context, self.domain, self.view());
+        if task
+            .data(CONSENT)?
+            .is_some_and(|earlier: Consent| earlier.covers(self.stage(), &losses(plan)))
+        {
+            return Ok(());
+        }
+        let word = format!("{}@{view}", self.name);
+        if typed != Some(&word) {
+            put_plan(context, &lines_of(plan))?;
+            let question =
+                format!("Only a backup can bring {domain} back. To delete it, type {word}: ");
+            // The guest may be started or changed while the question is open.
+            if context.prompt(&question).as_ref() != Some(&word)
+                || losses(&self.plan()?) != losses(plan)
+            {
+                let what = format!("{domain} is not deleted until you confirm it");
+                let why = "it is deleted on both hosts with its disks and snapshots, as listed; its backups stay";
+                let next = format!("twinadm guest delete {} --yes-lose={word}", quoted(domain));
+                return Err(Code::WouldLose.error(what, why).next(next).into());
+            }
+        }
+        let view = view + u64::from(matches!(self.stage(), Stage::Served));
+        Ok(task.set_data(
+            CONSENT,
+            &Consent {
+                view,
+                losses: losses(plan),
+            },
+        )?)
+    }
+
+    fn delete_on(&self, node: &str, dry_run: bool) -> Result<Vec<Item>, ErrorReport> {
+        let part = GuestPart::Delete {
+            domain: self.domain.to_owned(),
+            dry_run,
+        };
+        let lines = self.hosts.guest_part(node, self.name, part)?;
+        lines
+            .iter()
+            .map(|line| serde_json::from_str(line).map_err(|_| missing("the list of its files")))
+            .collect()
+    }
+
+    fn carry_out(&self, step: &Step<'_>, kept: &mut Vec<String>) -> Result<(), Failure> {
+        let quiet = &Context {
+            quiet: true,
+            ..without_result(self.hosts.context)
+        };
+        let (name, resource, force) = (self.name, self.name.to_owned(), false);
+        match *step {
+            Step::Demote(node) => {
+                _ = give_one(&quiet.at(node), name, Verb::Secondary { resource, force })?
+            }
+            Step::RemoveSnapshot(ref named) => {
+                snapshot::check_none_unfinished(task::unfinished(quiet), named)?;
+                // `snapshot remove` would spare the newer of two with this name.
+                for (node, copy) in snapshot::list(quiet, name)?.copies {
+                    if copy.name == named.name {
+                        snapshot::remove_on(quiet, name, &copy.name, &node)?;
+                    }
+                }
+            }
+            Step::EditRules(other, guest) => {
+                guest_rules::replace(quiet, other, guest, None)?;
+                apply_resource(quiet, &other.name)?;
+            }
+            Step::End => {
+                for (node, _) in self.found {
+                    snapshot::check_none(quiet, node, name)?;
+                }
+                end(quiet, name, self.found)?;
+            }
+            Step::Delete(node, _) => {
+                give_one(&quiet.at(node), name, Verb::Down { resource, force })?;
+                for item in self.delete_on(node, false)? {
+                    self.hosts.context.tell(&item.line(node));
+                    kept.extend(item.kept.map(|_| format!("{node}: {}", item.what)));
+                }
+            }
+            Step::Remove(node, step) => {
+                _ = ask_part(quiet, node, Verb::RemovePart { resource, step })?
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_confirmation_lasts_until_the_guest_is_served_again_or_more_would_go() {
+        use Stage::{Ended, Served, Unserved};
+        let consent = Consent {
+            view: 7,
+            losses: [1, 2].into(),
+        };
+        let covered = |loss| {
+            [Unserved(7), Ended, Served, Unserved(8)]
+                .map(|stage| consent.covers(stage, &[loss].into()))
+        };
+        assert_eq!(covered(2), [true, true, false, false]);
+        assert_eq!(covered(3), [false; 4]);
+    }
+}

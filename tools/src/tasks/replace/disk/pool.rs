@@ -1,0 +1,130 @@
+//! `replace-disk --pool`: creates the new disks, and replaces the old ones with them. Those are not deleted.
+
+use std::path::Path;
+
+use replicator::types::DiskState;
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorReport, TaskKind};
+
+use super::plan::plan;
+use super::{Old, Replacement, check_is_meant};
+use crate::cli::selector::VolumeName;
+use crate::cli::{self, NodeDisk};
+use crate::client::local;
+use crate::client::orders::put_plan;
+use crate::context::{Context, Failure};
+use crate::tasks::config::apply::check_resource;
+use crate::tasks::hosts::Hosts;
+use crate::tasks::provision::new_replica::{ReplicaDisks, order_like};
+use crate::tasks::provision::relocation::{NodePool, file_with_paths, first_free};
+use crate::tasks::replica::create_md::Forget;
+use crate::tasks::resource::{is_primary, status_of};
+use crate::tasks::task::{self, Intent, Task};
+
+pub(crate) fn replace_disk_in_pool(
+    context: &Context,
+    arguments: &cli::ReplaceDiskArgs,
+    target: &cli::Pool,
+) -> Result<u8, Failure> {
+    let named = VolumeName::parse(&arguments.resource)?;
+    let here = local::node_name(context, "replace-disk")?;
+    let intent = Intent::new(TaskKind::ReplaceDisk, named.resource).subject(&here);
+    task::run(context, intent, |task| {
+        replace(&context.at(&here), task, arguments, target)
+    })
+}
+
+fn replace(
+    context: &Context,
+    task: &Task,
+    arguments: &cli::ReplaceDiskArgs,
+    target: &cli::Pool,
+) -> Result<u8, Failure> {
+    let place = quoted(&target.place);
+    let again = format!("twinadm replace-disk {} --pool {place}", arguments.resource);
+    let survey = || Replacement::survey(context, arguments, &again);
+    let replacement = survey()?;
+    let (hosts, resource, number) = (&replacement.hosts, &replacement.listed, replacement.number);
+    let (name, node) = (&resource.name, hosts.node);
+    let pool = NodePool::new(&hosts.config, node, target)?;
+    if replacement.check_given_up()? == Forget::Blank {
+        check_without_view(hosts, name, &replacement.old)?;
+    }
+    check_resource(context, name)?;
+    let known = status_of(context, name)?;
+    let mut order = order_like(&known);
+    (order.thin_pool, order.overcommits) = (pool.thin_pool(), context.yes);
+    let candidate = |attempt| {
+        let new = pool.relocated(resource, number, attempt);
+        let paths = pool.paths(&new, number);
+        let disks =
+            ReplicaDisks::of(&new, node, &order)?.only(|path| paths.iter().any(|it| it == path));
+        Ok::<_, ErrorReport>((new, paths, disks))
+    };
+    // Once the disks exist, their names look taken.
+    let attempt = match task.data(&again)? {
+        Some(attempt) => attempt,
+        None => first_free(name, |attempt| candidate(attempt)?.2.are_free())?,
+    };
+    let (new, paths, disks) = candidate(attempt)?;
+    replacement.check_encryption(&known, &new)?;
+    let file = file_with_paths(context, &hosts.config, resource, &new)?;
+    let advice = |disk: &Path| {
+        let disk = disk.display();
+        format!("if nothing on {disk} is needed, remove it; then: {again}")
+    };
+    // Disks that the files name may have got data already; `run` checks them.
+    let missing = disks.missing(|_| new == *resource, advice)?;
+    let on_node = |path: &Path| NodeDisk {
+        node: hosts.here.clone(),
+        path: path.to_owned(),
+    };
+    let (old_paths, disk) = (pool.paths(resource, number), on_node(&paths[0]));
+    if context.dry_run {
+        let [release, metadata, take] = plan(is_primary(&known)).map(|step| step.text(name, &disk));
+        let write = format!(
+            "{name}: write the new paths into {}, and apply it",
+            file.path().display()
+        );
+        return put_plan(
+            context,
+            &[missing.commands(), vec![release, write, metadata, take]].concat(),
+        );
+    }
+    check_is_meant(hosts, &known, &on_node(&old_paths[0]))?;
+    task.set_data(&again, &attempt)?;
+    task.execute(&[missing.commands().join("\n")], |text| {
+        text.lines().for_each(|line| context.tell(line));
+        Ok(missing.create()?)
+    })?;
+    // The question may have taken long.
+    let code = survey()?.run(task, &disk, &new, Some(&disks))?;
+    for path in old_paths.iter().filter(|it| !paths.contains(it)) {
+        context.tell(&format!(
+            "{name}: {} is no longer used; remove it once the copy has ended",
+            path.display()
+        ));
+    }
+    Ok(code)
+}
+
+/// Lets only a blank replica go, or an unreadable one whose peer serves. `create-md` sees only the new paths.
+fn check_without_view(hosts: &Hosts<'_>, name: &str, old: &Old) -> Result<(), ErrorReport> {
+    let peer = &hosts.peer;
+    let may_go = match &old.replica {
+        Some(replica) => replica.data_generation.is_none(),
+        None => {
+            let theirs = hosts.status_on(peer, name)?;
+            is_primary(&theirs) && theirs.disk(0) == Some(DiskState::UpToDate)
+        }
+    };
+    if may_go {
+        return Ok(());
+    }
+    let what = format!("the disk of {name} is not given up");
+    let why = format!("it may be the only copy: this node does not know whether {peer} is in sync");
+    Err(Code::LastGoodCopy
+        .error(what, why)
+        .next(format!("on both hosts: twinadm up {name}"))
+        .next(format!("once it is served: {}", old.again)))
+}

@@ -1,0 +1,209 @@
+//! Lets the new machine join. If the CA key was lost with the old one, this host becomes the authority of new keys.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+use twinblk_api::{Code, ErrorReport, ReplaceStep};
+use twinblk_host::config::Tls;
+use twinblk_host::identity::authority::fingerprint;
+use twinblk_host::identity::files::NodeKeys;
+use twinblk_host::identity::tokens::{self, TOKEN_LIFE};
+use twinblk_host::rpc;
+use twinblk_host::wait::{Timeout, Wait};
+
+use super::nodes::Nodes;
+use crate::client::keys::{keys_report, new_keys};
+use crate::context::clock::unix_millis;
+use crate::context::{Failure, Output};
+use crate::tasks::task::Task;
+
+/// Key of the task's data: the fingerprint of the authority that it has created.
+const AUTHORITY: &str = "authority";
+
+/// Where the new machine gets its keys.
+pub(super) enum Invitation {
+    /// It needs none, or runs this command.
+    Needless,
+    /// The CA key is in this state directory.
+    FromHere(PathBuf),
+    /// The same, once it was created.
+    FromNewAuthority(PathBuf),
+    FromNode(String),
+}
+
+impl Invitation {
+    pub(super) fn survey(nodes: &Nodes<'_>) -> Result<Self, ErrorReport> {
+        let Nodes { here, new, .. } = nodes;
+        if nodes.config.net.tls == Tls::Off || here == new {
+            return Ok(Self::Needless);
+        }
+        let host = nodes.ask(nodes.here, rpc::host())?;
+        let state_dir = PathBuf::from(host.state_dir);
+        if newest_keys(&state_dir)?
+            .authority(&state_dir)
+            .map_err(|it| keys_report(&it))?
+            .is_some()
+        {
+            return Ok(Self::FromHere(state_dir));
+        }
+        if let Some(third) = nodes.third {
+            match nodes.call(third, ReplaceStep::FindAuthority) {
+                Ok(()) => return Ok(Self::FromNode(third.to_owned())),
+                Err(report) if report.id == Code::NotTheAuthority => {}
+                Err(report) => {
+                    let (what, cause) = (format!("{new} cannot get a token"), report.why);
+                    let why = format!(
+                        "{here} lacks the CA key, and {third} cannot be asked for it: {cause}"
+                    );
+                    return Err(Code::NotTheAuthority
+                        .error(what, why)
+                        .next(format!(
+                            "start {third}, or upgrade it; then run the command again"
+                        ))
+                        .next("if it is lost, too, first: twinadm identity rotate"));
+                }
+            }
+        }
+        if NodeKeys::open_next(&state_dir)
+            .map_err(|it| keys_report(&it))?
+            .is_some()
+        {
+            let what = format!("{} was lost in the middle of its key rotation", nodes.new);
+            return Err(Code::KeysExist.error(
+                what,
+                "the other nodes may have different keys")
+            .next(
+                "on each node, delete keys.next in the state directory; then run the command again",
+            ));
+        }
+        Ok(Self::FromNewAuthority(state_dir))
+    }
+
+    pub(super) fn describe(&self, nodes: &Nodes<'_>) -> String {
+        let Nodes { here, new, .. } = nodes;
+        match self {
+            Self::Needless => format!(
+                "{new}: wait until its daemon runs, with the twinblk.toml of {}",
+                nodes.remaining
+            ),
+            Self::FromHere(_) => format!("{new}: wait until it has joined with a new token"),
+            Self::FromNewAuthority(_) => {
+                format!(
+                    "{new}: replace all keys from {here}, since the CA key is lost; wait until it has joined"
+                )
+            }
+            Self::FromNode(issuer) => {
+                format!(
+                    "{new}: wait until it has joined; for its token, on {issuer}: twinadm init --token {new}"
+                )
+            }
+        }
+    }
+
+    /// Returns once the new node answers.
+    pub(super) fn carry_out(&self, nodes: &Nodes<'_>, task: &Task) -> Result<(), Failure> {
+        if let Self::FromNewAuthority(state_dir) = self {
+            check_is_lost(nodes)?;
+            let old = newest_keys(state_dir)?;
+            let (keys, authority) = new_keys(&old.cluster, old.cluster_id, nodes.here)?;
+            task.set_data(AUTHORITY, &fingerprint(&keys.authority))?;
+            keys.write_next(state_dir, Some(&authority))
+                .map_err(|it| keys_report(&it))?;
+        }
+        if let Self::FromHere(state_dir) | Self::FromNewAuthority(state_dir) = self {
+            renew_third(nodes, task, state_dir)?;
+            put_token(nodes, &token_for(nodes, state_dir, nodes.new)?)?;
+        }
+        let Nodes { new, remaining, .. } = nodes;
+        let wait = Wait::new(nodes.context.timeout.unwrap_or(TOKEN_LIFE)).slow();
+        let joined = wait.poll(|| nodes.survey().map(|(_, new)| new).transpose());
+        if joined.known().transpose()?.is_some() {
+            return Ok(());
+        }
+        let why = format!("its daemon does not answer {remaining} by both UDP and TCP");
+        let report = Code::TimedOut.error(format!("{new} has not joined yet"), why);
+        let start =
+            format!("if `join` has succeeded, start the daemon on {new}, and check its firewall");
+        Err(report.next(start).next("then run the command again").into())
+    }
+}
+
+/// A rotation cannot be cancelled, and only the operator can tell a lost machine from one that reboots.
+fn check_is_lost(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
+    let new = nodes.new;
+    let question = format!(
+        "{new} has the CA key, and does not answer; lock it out for good, and replace all keys"
+    );
+    if !nodes.context.agrees(&question) {
+        let what = format!("{new} is not replaced");
+        let why = "it has the CA key, so all keys would be replaced, which cannot be cancelled";
+        return Err(Code::NeedsYes
+            .error(what, why)
+            .next(format!("if {new} is only away: start it"))
+            .next("if it is lost: repeat the command with --yes"));
+    }
+    // A machine that has just died still counts as heard.
+    let mut wait = Wait::new(Timeout::Cluster).slow();
+    for witness in [nodes.here].into_iter().chain(nodes.third) {
+        let check = |lost| nodes.call(witness, ReplaceStep::CheckGone { lost });
+        while let Err(report) = check(new.to_owned()) {
+            if report.id != Code::JoinRefused {
+                return Err(report);
+            }
+            if wait.pause().is_err() {
+                return Err(report.next(format!(
+                    "repair the network to {new}, or turn it off; then run the command again"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn newest_keys(state_dir: &Path) -> Result<NodeKeys, ErrorReport> {
+    NodeKeys::open_newest(state_dir).map_err(|it| keys_report(&it))
+}
+
+/// Only for the rotation of this task. An operator's may follow a theft, so its tokens never travel under the old keys.
+fn renew_third(nodes: &Nodes<'_>, task: &Task, state_dir: &Path) -> Result<(), ErrorReport> {
+    let is_own = task.data(AUTHORITY)? == Some(fingerprint(&newest_keys(state_dir)?.authority));
+    let Some(third) = nodes.third.filter(|_| is_own) else {
+        return Ok(());
+    };
+    let token = token_for(nodes, state_dir, third)?;
+    let renewed = nodes.call(third, ReplaceStep::RenewKeys { token });
+    renewed.map_err(|mut report| {
+        report.next.clear();
+        report
+            .next(format!("if {third} is away, start it; otherwise: twinadm init --token {third}, and there: twinadm join TOKEN"))
+            .next("then run the command again")
+    })
+}
+
+fn token_for(nodes: &Nodes<'_>, state_dir: &Path, node: &str) -> Result<String, ErrorReport> {
+    let own = nodes.config.nodes.iter().find(|it| it.name == nodes.here);
+    let addresses = own.map(|it| it.addresses.as_slice()).unwrap_or_default();
+    let token = tokens::add(
+        state_dir,
+        &newest_keys(state_dir)?,
+        node,
+        addresses,
+        unix_millis() / 1000,
+    );
+    token.map(|it| it.encode()).map_err(|it| keys_report(&it))
+}
+
+fn put_token(nodes: &Nodes<'_>, token: &str) -> Result<(), Failure> {
+    let (context, new, seconds) = (nodes.context, nodes.new, TOKEN_LIFE.as_secs());
+    context.tell(&format!(
+        "keep the old {new} off; on the new one, install the packages, and run within {} minutes:",
+        seconds / 60
+    ));
+    match context.output {
+        Output::Plain => context.put(&format!("twinadm join {token}\n")),
+        Output::Json => context.put_json(
+            &json!({ "node": new, "token": token, "valid_seconds": seconds }),
+            true,
+        ),
+    }
+}

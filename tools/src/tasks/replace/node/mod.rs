@@ -1,0 +1,242 @@
+//! `node replace`: makes a new machine a full member in the place of a lost host or arbitrator.
+//!
+//! A resource that fails a step is reported and left out, so that all others get their second copy.
+//!
+//! Invariant: a replica is brought up only while the remaining host serves the resource from its own disk.
+
+mod invitation;
+mod nodes;
+mod plan;
+mod readiness;
+mod replicas;
+
+use serde_json::json;
+use twinblk_api::{Code, ErrorReport, Problem, TaskKind, Verb, exit};
+
+use self::invitation::Invitation;
+use self::nodes::Nodes;
+use self::plan::{Facts, Stage, Step, plan};
+use crate::cli;
+use crate::client::local;
+use crate::context::{Context, Failure, Output};
+use crate::tasks::provision::answering;
+use crate::tasks::provision::relocation::NodePool;
+use crate::tasks::resource::find;
+use crate::tasks::task::moves::between_moves;
+use crate::tasks::task::{self, Executed, Intent, Task, described};
+use twinblk_host::rpc;
+
+pub(crate) fn replace_node(context: &Context, arguments: &cli::NodeReplace) -> Result<u8, Failure> {
+    let (here, config) = (answering(context)?, context.load_config()?.config);
+    let nodes = Nodes::new(context, &config, &here, &arguments.which)?;
+    let pool = arguments
+        .pool
+        .as_ref()
+        .map(|it| NodePool::new(&config, nodes.new_id, it))
+        .transpose()?;
+    let intent = Intent::new(TaskKind::ReplaceNode, "").subject(nodes.new);
+    task::run(context, intent, |task| {
+        Replacement {
+            nodes,
+            task,
+            pool,
+            arguments,
+        }
+        .run()
+    })
+}
+
+struct Replacement<'a> {
+    nodes: Nodes<'a>,
+    task: &'a Task,
+    pool: Option<NodePool>,
+    arguments: &'a cli::NodeReplace,
+}
+
+impl Replacement<'_> {
+    fn facts(&self) -> Result<Facts, ErrorReport> {
+        let (remaining, new) = between_moves(self.nodes.context, "", || self.nodes.survey())?;
+        let facts = Facts::of(self.nodes.new, &remaining, new.as_ref());
+        if let Some(new) = new.filter(|it| it.resources.len() > remaining.resources.len()) {
+            let what = format!("{} is not replaced", new.node);
+            let why = format!("it has resources that {} lacks", remaining.node);
+            return Err(Code::LastGoodCopy.error( what, why)
+                .next(format!("name the new machine: twinadm node replace {}", remaining.node))
+                .next(format!("or, if those resources were removed, delete their files on {0}; then, on {0}: twinadm adjust", new.node)));
+        }
+        if plan(&facts).contains(&Step::SendFiles) {
+            replicas::check_files(&self.nodes)?;
+        }
+        Ok(facts)
+    }
+
+    fn run(&self) -> Result<u8, Failure> {
+        let context = self.nodes.context;
+        let mut facts = self.facts()?;
+        if !facts.has_joined && !context.dry_run {
+            // What else there is to do depends on what the machine brings along.
+            self.execute(&facts, vec![Step::Join], &mut Vec::new())?;
+            facts = self.facts()?;
+        }
+        let mut failed = Vec::new();
+        for replica in facts.replicas.iter().filter(|it| it.is_left_out()) {
+            context.tell_error(&self.without_source(&replica.name));
+            failed.push(replica.name.clone());
+        }
+        match self.execute(&facts, plan(&facts), &mut failed)? {
+            Executed::DryRun(code) if failed.is_empty() => Ok(code),
+            Executed::DryRun(_) => Ok(exit::REFUSED),
+            Executed::Done => between_moves(context, "", || self.conclude(&failed)),
+        }
+    }
+
+    fn execute(
+        &self,
+        facts: &Facts,
+        steps: Vec<Step>,
+        failed: &mut Vec<String>,
+    ) -> Result<Executed, Failure> {
+        let context = self.nodes.context;
+        let steps = described(steps, |step| self.describe(facts, step))?;
+        self.task.execute(&steps, |(step, text)| {
+            let resource = match step {
+                Step::CreateReplica(name) | Step::PrepareGuest(name) => Some(name),
+                _ => None,
+            };
+            if resource.is_some_and(|it| failed.contains(it)) {
+                return Ok(());
+            }
+            text.lines().for_each(|it| context.tell(it));
+            let result = match step {
+                // It waits for the operator, and concerns no resource.
+                Step::Join => self.carry_out(step),
+                _ => between_moves(context, resource.map_or("", String::as_str), || {
+                    self.carry_out(step)
+                }),
+            };
+            match (result, resource) {
+                (Err(Failure::Report(report)), Some(name)) if report.exit != exit::UNREACHABLE => {
+                    context.tell_error(&report);
+                    failed.push(name.clone());
+                    Ok(())
+                }
+                (result, _) => result,
+            }
+        })
+    }
+
+    fn describe(&self, facts: &Facts, step: &Step) -> Result<String, Failure> {
+        let Nodes { new, remaining, .. } = self.nodes;
+        Ok(match step {
+            Step::Join => Invitation::survey(&self.nodes)?.describe(&self.nodes),
+            Step::SendFiles => format!("{new}: take the configuration files of {remaining}"),
+            Step::CreateReplica(name) => {
+                let mut lines = vec![format!("{name}: set up its replica on {new}")];
+                if let Some(pool) = &self.arguments.pool {
+                    lines[0] += &format!(" in {}, with new paths in its file", pool.place);
+                }
+                let replica = facts.replicas.iter().find(|replica| replica.name == *name);
+                if self.nodes.context.dry_run && replica.is_some_and(|own| own.stage == Stage::Down)
+                {
+                    lines.extend(self.provide(name)?);
+                }
+                lines.join("\n")
+            }
+            Step::Readmit if facts.has_vote => String::new(),
+            Step::Readmit => format!("{new}: get the vote of the old machine"),
+            Step::PrepareGuest(name) => {
+                format!("{name}: give {new} its guest's definition, networks and read-only files")
+            }
+            Step::Resync => format!("{new}: copy the data from {remaining}"),
+        })
+    }
+
+    fn carry_out(&self, step: &Step) -> Result<(), Failure> {
+        let nodes = &self.nodes;
+        match step {
+            Step::Join => Invitation::survey(nodes)?.carry_out(nodes, self.task)?,
+            Step::SendFiles => _ = nodes.ask(nodes.remaining, rpc::apply(None, false, false))?,
+            Step::CreateReplica(name) => {
+                self.provide(name)?
+                    .iter()
+                    .for_each(|it| nodes.context.tell(it));
+                let resource = name.clone();
+                nodes.ask(nodes.new, rpc::verb(Verb::Up { resource }))?;
+            }
+            Step::Readmit => {
+                // Each host decides for the resources that it serves.
+                let other_host = nodes.third.filter(|_| !nodes.new_id.is_data());
+                for host in [nodes.remaining].into_iter().chain(other_host) {
+                    let voter = nodes.new.to_owned();
+                    match nodes.ask(host, rpc::verb(Verb::VoterReadmit { voter })) {
+                        // It has the vote on all resources that are served.
+                        Err(report) if report.id == Code::NobodyServes => {
+                            nodes.context.tell_error(&report)
+                        }
+                        readmitted => drop(readmitted?),
+                    }
+                }
+            }
+            Step::PrepareGuest(name) => readiness::prepare_guest(nodes, name)?,
+            Step::Resync => replicas::wait_for_resync(nodes)?,
+        }
+        Ok(())
+    }
+
+    fn provide(&self, name: &str) -> Result<Vec<String>, Failure> {
+        // Earlier steps may have taken long.
+        let remaining = self.nodes.status(self.nodes.remaining)?;
+        let source = find(&remaining, name).ok_or_else(|| local::no_such_resource(name))?;
+        if !plan::is_source(&remaining.node, source) {
+            return Err(self.without_source(name).into());
+        }
+        replicas::provide(&self.nodes, source, self.pool.as_ref(), self.arguments)
+    }
+
+    fn without_source(&self, name: &str) -> ErrorReport {
+        let Nodes { new, remaining, .. } = self.nodes;
+        let why = format!(
+            "{remaining} does not serve it from an up-to-date disk, so {new} may have its newest data"
+        );
+        Code::LastGoodCopy.error( format!("{name} is left out"), why)
+            .next(format!("on {remaining}: twinadm up {name} && twinadm primary {name}"))
+            .next(format!("if that is refused, and the disks of {new} have survived, on {new}: twinadm up {name} && twinadm why {name}"))
+    }
+
+    fn conclude(&self, failed: &[String]) -> Result<u8, Failure> {
+        let Nodes { context, new, .. } = self.nodes;
+        let mut gaps = readiness::gaps(&self.nodes, failed)?;
+        if !failed.is_empty() {
+            let what = format!("it is not set up for {}", failed.join(", "));
+            gaps.push(Problem::new(Code::NotProtected, what).steps(["follow the errors above"]));
+        }
+        if !gaps.is_empty() {
+            let why: Vec<_> = gaps.iter().map(|it| it.what.as_str()).collect();
+            let report = Code::NotProtected.error(
+                format!("{new} has joined, but not everything can fail over"),
+                why.join("; "),
+            );
+            return Err(report
+                .steps(gaps.iter().filter_map(|gap| gap.next.first()))
+                .next(format!("then: {}", self.arguments.command_line()))
+                .into());
+        }
+        // Secrets and a mail server do not come with the files, and nobody is notified of their absence.
+        let problems = self.nodes.status(new)?.problems();
+        for it in problems.iter().filter(|it| it.is(Code::NotificationFailed)) {
+            context.tell(&format!("warning: {}; {}", it.what, it.next.join("; ")));
+        }
+        match context.output {
+            Output::Plain if self.nodes.new_id.is_data() => {
+                context.tell(&format!("{new} votes, is in sync, and can take over"))
+            }
+            Output::Plain => context.tell(&format!("{new} votes")),
+            Output::Json => {
+                let resources = self.nodes.status(self.nodes.remaining)?.resources;
+                let names = Vec::from_iter(resources.iter().map(|own| &own.name));
+                context.put_json(&json!({ "node": new, "protected": names }), true)?;
+            }
+        }
+        Ok(exit::OK)
+    }
+}

@@ -1,0 +1,210 @@
+//! Gives the new host the files and a replica of each resource, and waits for the data.
+
+use std::path::Path;
+
+use replicator::types::DiskState;
+use twinblk_api::{Code, ErrorReport, ReplaceStep, ReplicaOrder, ResourceStatus, ResyncStatus};
+use twinblk_host::lvm::Volume;
+use twinblk_host::rpc;
+use twinblk_host::wait::{Deadline, FOREVER, Timeout, Wait};
+
+use super::nodes::Nodes;
+use super::plan::is_mirrored;
+use crate::cli;
+use crate::client::local;
+use crate::context::Failure;
+use crate::context::liveness::Waiting;
+use crate::context::progress::CopyProgress;
+use crate::tasks::clear_text::cipher_of_replica;
+use crate::tasks::config::apply::is_immediate;
+use crate::tasks::exposure::{Location, check_stays_encrypted};
+use crate::tasks::provision::new_replica::order_like;
+use crate::tasks::provision::relocation::{NodePool, apply_paths, first_free};
+use crate::tasks::provision::steps_of;
+use crate::tasks::resource::find;
+
+/// Refuses edits that would take effect on the remaining host merely because its files are sent.
+pub(super) fn check_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
+    let remaining = nodes.remaining;
+    let changes = nodes.ask(remaining, rpc::adjust(None, true))?;
+    let Some(change) = changes.into_iter().find(is_immediate) else {
+        return Ok(());
+    };
+    let what = format!("the files of {remaining} have edits that are not applied");
+    Err(Code::FilesConflict
+        .error(what, change.to_string())
+        .next(format!("undo them, or, on {remaining}: twinadm apply"))
+        .next("then run the command again"))
+}
+
+/// Has the new host create disks and metadata like those of `source`. Returns its steps.
+pub(super) fn provide(
+    nodes: &Nodes<'_>,
+    source: &ResourceStatus,
+    pool: Option<&NodePool>,
+    arguments: &cli::NodeReplace,
+) -> Result<Vec<String>, Failure> {
+    let context = nodes.context;
+    // In a dry run, the new host may not have joined yet.
+    if !arguments.decrypt.yes_decrypt && !context.dry_run {
+        check_encryption(nodes, &source.name, pool)?;
+    }
+    let mut order = order_like(source);
+    (order.overcommits, order.dry_run) = (context.yes, context.dry_run);
+    (order.command, order.yes_overwrite) =
+        (arguments.command_line(), arguments.yes_overwrite.clone());
+    match pool {
+        Some(_) if context.dry_run => Ok(Vec::new()),
+        Some(pool) => {
+            order.thin_pool = pool.thin_pool();
+            create_in_pool(nodes, pool, &order)
+        }
+        None => {
+            order.prefers_thin = nodes.here != nodes.remaining || !is_thick(source);
+            create(nodes, order)
+        }
+    }
+}
+
+/// A host that was installed anew may lack its LUKS, or the mount of that.
+fn check_encryption(nodes: &Nodes<'_>, name: &str, pool: Option<&NodePool>) -> Result<(), Failure> {
+    let context = nodes.context;
+    let Some(cipher) = cipher_of_replica(context, nodes.remaining, name) else {
+        return Ok(());
+    };
+    let config = context.load_config()?.config;
+    let listed = local::resource(&config, name)?;
+    let wanted = pool.map_or_else(|| listed.clone(), |pool| pool.gathered(listed, 1));
+    let disks = (wanted.volumes.iter())
+        .map(|volume| Location::on(nodes.new, &volume.replica(nodes.new_id).disk));
+    Ok(check_stays_encrypted(context, name, Some(cipher), disks)?)
+}
+
+/// Avoids names that are taken on the new host, as by a disk that `replace-disk` has retired.
+fn create_in_pool(
+    nodes: &Nodes<'_>,
+    pool: &NodePool,
+    order: &ReplicaOrder,
+) -> Result<Vec<String>, Failure> {
+    let (context, name) = (nodes.context, &order.resource);
+    let config = context.load_config()?.config;
+    let old = local::resource(&config, name)?;
+    let listed = pool.paths(old, None);
+    let is_free = |attempt| {
+        let mut paths = pool.paths(&pool.gathered(old, attempt), None);
+        paths.retain(|it| !listed.contains(it) && !order.yes_overwrite.contains(it));
+        match nodes.call(nodes.new, ReplaceStep::CheckFree { paths }) {
+            Err(report) if report.id == Code::DiskExists => Ok(false),
+            checked => checked.map(|()| true),
+        }
+    };
+    let attempt = first_free(name, is_free)?;
+    let new = pool.gathered(old, attempt);
+    apply_paths(context, &config, old, &new)?;
+    let created = create(nodes, order.clone());
+    // Once a disk exists, the files keep its path, so that the next run continues with it.
+    if created.is_err()
+        && new != *old
+        && matches!(is_free(attempt), Ok(true))
+        && let Err(report) = apply_paths(context, &config, &new, old)
+    {
+        context.tell_error(&report);
+    }
+    created
+}
+
+fn create(nodes: &Nodes<'_>, order: ReplicaOrder) -> Result<Vec<String>, Failure> {
+    let new = nodes.new;
+    let advice = format!("or use another place: twinadm node replace {new} --pool PLACE");
+    let created = nodes.ask(new, rpc::create_replica(order));
+    let report = created.map_err(|report| report.next(advice))?;
+    Ok(steps_of(new, &report))
+}
+
+/// Whether this host's first disk is a thick logical volume.
+fn is_thick(own: &ResourceStatus) -> bool {
+    let volume = own
+        .volumes
+        .first()
+        .and_then(|it| Volume::of(Path::new(it.disk_path.as_ref()?)));
+    volume.is_some_and(|it| matches!(it.thin_pool(), Ok(None)))
+}
+
+fn resyncs(status: &ResourceStatus) -> impl Iterator<Item = &ResyncStatus> {
+    status
+        .peers
+        .iter()
+        .flat_map(|it| &it.volumes)
+        .filter_map(|it| it.resync.as_ref())
+}
+
+/// Whether waiting does not help.
+fn is_stuck(status: &ResourceStatus) -> bool {
+    matches!(
+        status.disk(0),
+        None | Some(DiskState::Failed | DiskState::Diskless)
+    ) || status.peers.iter().any(|status| status.diverged)
+        || resyncs(status).any(|status| status.unreadable_byte().is_some())
+}
+
+/// Bytes that are copied, and all.
+fn progress_of(source: &ResourceStatus) -> (u64, u64) {
+    let size: u64 = source.volumes.iter().filter_map(|it| it.size_bytes).sum();
+    let left = resyncs(source)
+        .map(|it| it.total_bytes.saturating_sub(it.done_bytes))
+        .max();
+    let left = if is_mirrored(source) {
+        0
+    } else {
+        left.unwrap_or(size)
+    };
+    (size.saturating_sub(left), size)
+}
+
+/// Waits until each replica is in sync, or needs an operator.
+pub(super) fn wait_for_resync(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
+    let mut wait = Wait::new(nodes.context.timeout.unwrap_or(FOREVER)).slow();
+    // A replica may be outdated for this long while no resync runs.
+    let mut stall = Deadline::after(Timeout::Change);
+    // It may be paused or queued. One that hangs is a problem of its own.
+    let _waiting = Waiting::begin("the resync");
+    let (mut progress, mut shown, mut was_paused) = (CopyProgress::new(nodes.context), None, false);
+    loop {
+        let (remaining, new) = (nodes.status(nodes.remaining)?, nodes.status(nodes.new)?);
+        let pairs = remaining
+            .resources
+            .iter()
+            .filter_map(|it| Some([it, find(&new, &it.name)?]));
+        let pairs: Vec<_> = pairs
+            .filter(|pair| !pair.iter().any(|it| is_stuck(it)))
+            .collect();
+        let all = || pairs.iter().flatten().copied();
+        let bytes = pairs.iter().map(|[source, _]| progress_of(source));
+        let (done, total) = bytes.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+        // No resync is shown between its end and the new view.
+        let done = done.max(shown.unwrap_or(0)).min(total);
+        if total > 0 && shown.replace(done) != Some(total) {
+            progress.show(done, total);
+        }
+        if all().any(|it| {
+            resyncs(it).next().is_some() || it.peers.iter().any(|it| it.hold_off_seconds.is_some())
+        }) {
+            stall = Deadline::after(Timeout::Change);
+        }
+        if all().all(is_mirrored) || stall.is_over() {
+            return Ok(());
+        }
+        if !was_paused && all().any(|it| it.sync_paused) {
+            was_paused = true;
+            nodes.context.tell(
+                "a resync is paused; on the node that has paused it: twinadm resume-sync all",
+            );
+        }
+        if wait.pause().is_err() {
+            let what = format!("{} is not in sync yet", nodes.new);
+            return Err(Code::TimedOut
+                .error(what, "the resync continues")
+                .next("to wait for it, run the command again"));
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! What becomes of the data on a disk for which metadata are made. If the resource was served before, a new replica
+//! gets everything from the other node, and the data on the disk are lost.
+
+use std::path::{Path, PathBuf};
+
+use replicator::meta::Superblock;
+use replicator::meta::evidence::DiskTrust;
+use twinblk_api::{Code, ErrorReport};
+use twinblk_host::config::size_text;
+use twinblk_host::disk_evidence::{self, OfferedDisk};
+use twinblk_host::disk_identity;
+use twinblk_host::disk_owner::{Content, content_of, is_blank, superblock_in};
+
+use super::decide::Wanted;
+use super::probe::{Disk, failed};
+use super::{To, is_same};
+use crate::tasks::advice::shell_path;
+use crate::tasks::replica::whose::{Heir, Overwrite, check, check_owner, check_resources};
+
+/// What will become of the data on a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    /// They stay until somebody decides which node's data count: by the first `primary`, or by `repair-md`.
+    Kept,
+    /// The other node's data are copied over them as soon as the resource is up.
+    Overwritten,
+}
+
+/// Whether a disk was this replica's already.
+enum Ownership {
+    Own,
+    /// The system cannot identify the disk.
+    LikelyOwn,
+    Unknown,
+}
+
+/// Refuses disks that others may need, before metadata are made for them. A disk that the existing metadata name is
+/// accepted: it was this replica's. If the system cannot identify a disk that probably was, it is refused only if
+/// another owner is known.
+///
+/// `held`: for a command that may name a new disk, the disks that this node's daemon has open for the replica.
+pub(super) fn check_disks(
+    to: &To<'_>,
+    fate: Fate,
+    (again, yes_overwrite): (&str, &[PathBuf]),
+    held: Option<&[PathBuf]>,
+) -> Result<(), ErrorReport> {
+    let (config, wanted) = (to.config, &to.wanted);
+    let heir = Heir {
+        config,
+        node: wanted.node,
+        resource: Some(to.resource),
+    };
+    let order = Overwrite {
+        with: &format!("the data of {}", config.node_name(wanted.node.peer())),
+        again,
+        yes_overwrite,
+    };
+    let is_own = |it: &Superblock| it.node == wanted.node && wanted.names.contains(&it.resource);
+    let own = superblock_in(&wanted.place).filter(is_own);
+    for (place, disk) in wanted.disks() {
+        match (ownership(wanted, own.as_ref(), place, disk, held), fate) {
+            (Ownership::Own, _) => {}
+            (_, Fate::Kept) => check_resources(heir, disk)?,
+            (Ownership::LikelyOwn, Fate::Overwritten) => check_owner(heir, disk, order)?,
+            (Ownership::Unknown, Fate::Overwritten) => {
+                check(heir, disk, order).map_err(|report| {
+                    let is_asked = report.id == Code::DiskNotEmpty;
+                    match is_asked && own.is_none() && held.is_none() {
+                        true => report.next(its_own(&to.resource.name)),
+                        false => report,
+                    }
+                })?
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether `disk` was this replica's volume at `place`, as its existing metadata `own` and the `held` disks say.
+fn ownership(
+    wanted: &Wanted,
+    own: Option<&Superblock>,
+    place: usize,
+    disk: &Path,
+    held: Option<&[PathBuf]>,
+) -> Ownership {
+    // While they protect the disks, nobody has said yet that the data may be lost.
+    let Some(own) = own.filter(|it| !it.is_protected()) else {
+        return Ownership::Unknown;
+    };
+    let found = disk_identity::at(disk);
+    // The samples of a disk that the daemon has open may change while they are read.
+    let is_open = held.is_some_and(|held| held.iter().any(|open| is_same(open, disk)));
+    let offered = OfferedDisk::new(disk, disk.to_owned(), found.clone());
+    let verdict =
+        || disk_evidence::recorded(own, &wanted.place).examine(own, &wanted.row, place, &offered);
+    if !is_open && verdict() == DiskTrust::Foreign {
+        return Ownership::Unknown;
+    }
+    let known = own.devices.get(place);
+    if found.is_known() && known == Some(&found) {
+        return Ownership::Own;
+    }
+    let may_be = known.is_none_or(|known| !found.is_other_than(known));
+    match may_be && (held.is_none() || is_open) {
+        true => Ownership::LikelyOwn,
+        false => Ownership::Unknown,
+    }
+}
+
+/// Whether the disks of a new replica hold data that somebody may need, apart from those that the user named in
+/// `yes_overwrite` together with `--force`.
+///
+/// Refuses data that reach beyond the volume's `size`: guests would miss their end, and a later `resize` would
+/// overwrite it with zeroes. Only the user knows whether they are part of the data, or for example old metadata of
+/// DRBD, so a disk in `yes_overwrite` is accepted.
+pub(super) fn holds_data(
+    wanted: &Wanted,
+    disks: &[Disk],
+    (yes_overwrite, force): (&[PathBuf], bool),
+) -> Result<bool, ErrorReport> {
+    let mut holds = false;
+    for (volume, disk) in wanted.volumes.iter().zip(disks) {
+        let failed = |error| failed(&volume.disk, &error);
+        let is_named = yes_overwrite.contains(&volume.disk);
+        let content = match content_of(&volume.disk).map_err(failed)? {
+            Content::Known(content) => content,
+            _ if is_blank(&volume.disk, disk.facts().len).map_err(failed)? => continue,
+            // Plain dm-crypt and raw databases have no signature.
+            Content::Nothing | Content::Unknown => "data",
+        };
+        holds |= !(is_named && force);
+        // Behind the device of DRBD are its metadata.
+        let is_known = is_named || disk.facts().drbd.is_some();
+        let Some(size) = volume.size.filter(|_| !is_known) else {
+            continue;
+        };
+        if let Some(at) = disk.first_byte_behind(size).map_err(failed)? {
+            let (path, len) = (volume.disk.display(), size_text(disk.facts().len.0));
+            let disk = shell_path(&volume.disk);
+            let then = match force {
+                true => "after which the first `primary` of the other node may overwrite the disk",
+                false => "which writes nothing to the disk",
+            };
+            let what = format!("the end of {path} would not be part of {}", wanted.label);
+            let why = format!(
+                "{content} is on it, and there is data behind the configured `size` of {}: byte {at} is not zero",
+                size_text(size.0)
+            );
+            let report = Code::DiskNotEmpty.error( what, why)
+                .next(format!(
+                    "if that is part of the data: size = \"{len}\" in the file of {}, on both nodes",
+                    wanted.label
+                ))
+                .next(format!(
+                    "if it is not, such as old metadata of DRBD: run the same command with --yes-overwrite={disk}, \
+                     {then}"
+                ));
+            return Err(match force {
+                true => report,
+                false => report.next(format!(
+                    "if you need nothing on the disk: run the same command with --force --yes-overwrite={disk}"
+                )),
+            });
+        }
+    }
+    Ok(holds)
+}
+
+/// Refuses internal metadata on a disk that has data. They may reach to its end, even if that is all zeroes so far.
+pub(super) fn check_new_if_internal(wanted: &Wanted) -> Result<(), ErrorReport> {
+    let disk = &wanted.place.path;
+    let content = wanted
+        .place
+        .is_internal()
+        .then(|| content_of(disk))
+        .transpose();
+    let Some(Content::Known(content)) = content.map_err(|error| failed(disk, &error))? else {
+        return Ok(());
+    };
+    let path = disk.display();
+    let what = format!("{path} cannot have internal metadata");
+    let why = format!("{content} is on it, which may need the end of the disk");
+    Err(Code::DiskNotEmpty
+        .error(what, why)
+        .next("to keep the data: write the path of another device or file as `meta`")
+        .next(format!(
+            "if you need nothing on the disk: wipefs -a {}",
+            shell_path(disk)
+        )))
+}
+
+/// Advice for a disk whose metadata are lost: nothing distinguishes it from a stranger's, and it may be the last good
+/// copy.
+fn its_own(name: &str) -> String {
+    format!(
+        "if it is the disk of {name}, and only its metadata is lost: run the command above, then, before `up`: \
+         twinadm repair-md {name}"
+    )
+}

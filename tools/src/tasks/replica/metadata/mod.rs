@@ -1,0 +1,81 @@
+//! Reads, erases and repairs the metadata of a replica, with or without a running daemon.
+
+pub(crate) mod area;
+pub(crate) mod repair;
+pub(crate) mod report;
+pub(crate) mod same_data;
+mod undo;
+pub(crate) mod wipe;
+
+use std::io;
+
+use replicator::types::NodeId;
+use twinblk_api::ErrorReport;
+use twinblk_host::config::{Config, ResourceConfig};
+
+use self::area::Area;
+use self::report::Wanted;
+use crate::client::local::Replica;
+use crate::tasks::replica::create_md::{failed, lock_area};
+
+pub(crate) use self::area::read;
+pub(crate) use self::undo::{Undo, goes_back};
+pub(crate) use self::wipe::is_rest;
+
+/// Erases the metadata of a replica whose resource was removed, and returns a message about it. Does nothing if the
+/// area is gone, or holds something else by now.
+///
+/// # Errors
+/// If something uses the area, or it cannot be written.
+pub(crate) fn erase_replica(
+    config: &Config,
+    resource: &ResourceConfig,
+    node: NodeId,
+) -> Result<Option<String>, ErrorReport> {
+    let wanted = Wanted::of(config, resource, node);
+    let path = &wanted.place.path;
+    let failed = |error: io::Error| failed(path, &error);
+    let Some(lock) = lock_area(&wanted.place, true)? else {
+        return Ok(None);
+    };
+    let seen = area::inspect(&lock).map_err(failed)?;
+    let leftovers = wipe::has_leftovers(&lock, &seen).map_err(failed)?;
+    let shown = &wanted.place;
+    match wipe::plan(&wanted, &seen, leftovers) {
+        Ok(Some(plan)) => {
+            wipe::erase(&lock, seen.area.0, &plan).map_err(failed)?;
+            Ok(Some(format!("metadata erased from {shown}")))
+        }
+        Ok(None) => Ok(None),
+        Err(report) => Ok(Some(format!("{shown} is left as it is: {}", report.why))),
+    }
+}
+
+/// What a replica's own metadata say about its data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Worth {
+    /// Lineage of the data; `None` if it never held any, or gave them up.
+    pub(crate) data_generation: Option<String>,
+    /// Bytes that are marked: the other replica may lack up to this much.
+    pub(crate) marked_bytes: u64,
+}
+
+/// What the metadata of this node's replica say about its data; `None` if they cannot be read.
+pub(crate) fn worth(config: &Config, resource: &ResourceConfig, node: NodeId) -> Option<Worth> {
+    let wanted = Wanted::of(config, resource, node);
+    let seen = Area::open(&wanted.place).ok()?.look().ok()?;
+    let contents = seen.inspection.contents?;
+    let superblock = &contents.superblock;
+    wanted.fits(superblock).then(|| Worth {
+        data_generation: superblock.data_generation.map(|id| report::id_text(id.0)),
+        marked_bytes: contents.bitmap.marked.bytes().0,
+    })
+}
+
+pub(crate) fn wanted(config: &Config, replica: &Replica<'_>, node: NodeId) -> Wanted {
+    Wanted {
+        further: replica.further,
+        volume: replica.first.id,
+        ..Wanted::of(config, replica.resource, node)
+    }
+}

@@ -1,0 +1,375 @@
+//! `repair-md`: repairs damaged metadata, as far as that is safe. A lost superblock copy is written again from the
+//! other one, and every block that a damaged page or ring may have listed is marked. An attach does the same; this
+//! verb does it at once, and says what it did.
+
+use std::io;
+use std::os::unix::fs::{FileExt, FileTypeExt};
+use std::path::{Path, PathBuf};
+
+use replicator::meta::evidence::DiskTrust;
+use replicator::meta::inspect::{CopyContent, LogContent};
+use replicator::meta::layout::SUPERBLOCK_OFFSETS;
+use replicator::meta::{
+    Inspection, Loader, MetaError, MetaPage, PAGE_LEN, Recovered, ReplicaState, Superblock,
+    go_on_with_older_data,
+};
+use replicator::types::{DeviceIdentity, VolumeRow};
+use twinblk_api::{Code, ErrorReport};
+use twinblk_host::config::Config;
+use twinblk_host::disk_evidence::{self, OfferedDisk};
+use twinblk_host::disk_identity;
+use twinblk_host::meta_area::MetaArea;
+
+use super::area;
+use super::report::{self, Wanted};
+use super::wipe::check_copies;
+use crate::context::clock;
+use crate::tasks::replica::whose::{Heir, check_resources};
+use twinblk_api::text::size;
+
+/// The repairs that are needed, in words; empty if everything is whole.
+///
+/// # Errors
+/// If the metadata are not this replica's, or nothing safe can be said about what was lost.
+pub(crate) fn plan(wanted: &Wanted, seen: &Inspection) -> Result<Vec<String>, ErrorReport> {
+    if seen.refusal.is_some() && !is_begin_zeroed(seen) {
+        return Err(report::refusal(wanted, seen, "repaired"));
+    }
+    check_copies(wanted, seen, &format!("{} is not repaired", wanted.place))?;
+    let mut steps = steps(seen);
+    steps.extend(other_disk(wanted, seen).map(|other| {
+        let path = other.path.display();
+        if !other.found.is_other_than(&other.expected) {
+            return format!("accept {path}, although its content is not recognised");
+        }
+        format!(
+            "accept {path} ({}) in place of the disk that was used before ({})",
+            other.found, other.expected
+        )
+    }));
+    if is_put_back(seen) {
+        steps.push("continue with the older data; every block counts as out of sync".to_owned());
+    }
+    Ok(steps)
+}
+
+/// Refuses repairs that only people can decide on, until they say `yes`. A disk that belongs to another resource is
+/// refused in any case.
+pub(crate) fn check_confirmed(
+    config: &Config,
+    wanted: &Wanted,
+    seen: &Inspection,
+    yes: bool,
+) -> Result<(), ErrorReport> {
+    let (label, node) = (wanted.label(), &wanted.node_name);
+    if is_begin_zeroed(seen) && !yes {
+        let what = format!("{} is not repaired without --yes", wanted.place);
+        let why = "its beginning was zeroed, as lvcreate does: if its volumes were created again, the rest describes \
+                   disks that do not exist any more";
+        return Err(Code::NeedsYes.error(what, why));
+    }
+    if let Some(other) = other_disk(wanted, seen) {
+        let heir = Heir {
+            config,
+            node: wanted.node,
+            resource: config.resource(&wanted.resource_name),
+        };
+        check_resources(heir, &other.path)?;
+        if !yes {
+            let path = other.path.display();
+            let what = format!("{path} is not accepted as the disk of {label} without --yes");
+            let OtherDisk {
+                expected, found, ..
+            } = &other;
+            let cause = match found.is_other_than(expected) {
+                true => format!(
+                    "the metadata was used last with {expected}, but the disk is now {found}"
+                ),
+                false => {
+                    "its content does not show that it is the disk that was used last".to_owned()
+                }
+            };
+            let why = format!("{cause}: add --yes only if it holds the same data");
+            return Err(Code::NeedsYes.error(what, why));
+        }
+    }
+    if is_put_back(seen) && !yes {
+        let what = format!("{label} on {node} does not continue with older data without --yes");
+        let why = "disk and metadata were restored from a backup or a snapshot: if the other node has newer data, let \
+                   that node serve, and this replica is resynced automatically";
+        return Err(Code::NeedsYes.error(what, why));
+    }
+    Ok(())
+}
+
+/// Whether a daemon found the metadata to be older than those that were last used here. Only people know whether that
+/// is intended.
+fn is_put_back(seen: &Inspection) -> bool {
+    let contents = seen.contents.as_ref();
+    contents.is_some_and(|it| it.superblock.put_back)
+}
+
+/// Raises the sequence number to the time of day in milliseconds. The node remembers the highest number that it
+/// wrote, and it never writes 1000 times a second: so metadata that people have restored on purpose count as newer.
+pub(crate) fn count_on(superblock: &mut Superblock) {
+    superblock.sequence = superblock.sequence.max(clock::unix_millis());
+}
+
+/// Whether the beginning of the area was zeroed. Only somebody who knows the disks can then say whether the metadata
+/// describe them.
+fn is_begin_zeroed(seen: &Inspection) -> bool {
+    seen.refusal == Some(MetaError::BeginZeroed)
+}
+
+/// A disk that is not the one which the metadata name.
+struct OtherDisk {
+    path: PathBuf,
+    expected: DeviceIdentity,
+    found: DeviceIdentity,
+}
+
+/// The first disk that is not the one which the metadata name. Only people know whether it holds the same data: an
+/// attach assumes nothing.
+fn other_disk(wanted: &Wanted, seen: &Inspection) -> Option<OtherDisk> {
+    let superblock = &seen.contents.as_ref()?.superblock;
+    let row = superblock
+        .row
+        .clone()
+        .unwrap_or_else(|| VolumeRow::only(superblock.volume));
+    let mut evidence = disk_evidence::recorded(superblock, &wanted.place);
+    let mut disks = wanted.disks().filter(|(_, path)| is_disk(path));
+    disks.find_map(|(place, path)| {
+        let found = disk_identity::at(path);
+        let offered = OfferedDisk::new(path, path.clone(), found.clone());
+        (evidence.examine(superblock, &row, place, &offered) != DiskTrust::Trusted).then(|| {
+            OtherDisk {
+                path: path.clone(),
+                expected: superblock.devices.get(place).cloned().unwrap_or_default(),
+                found,
+            }
+        })
+    })
+}
+
+/// Nothing else is opened, since opening a FIFO blocks.
+fn is_disk(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|found| found.is_file() || found.file_type().is_block_device())
+}
+
+/// Accepts other disks, which people say hold the same data. If another node has the data, both are compared: that
+/// only costs reads if they are right, and does no harm if they are wrong.
+fn take_disks(superblock: &mut Superblock, is_only_copy: bool) {
+    // The next attach records the new disks.
+    superblock.devices.clear();
+    superblock.forget_content();
+    if is_only_copy {
+        // The other node may be Primary, and remember what its own disk lacks of the one before. This tells
+        // it not to rely on that.
+        superblock.bits_coarse = true;
+    } else if superblock.state != ReplicaState::Blank {
+        go_on_with_older_data(superblock, is_only_copy);
+    }
+}
+
+fn steps(seen: &Inspection) -> Vec<String> {
+    let mut steps = Vec::new();
+    let Some(contents) = &seen.contents else {
+        return steps;
+    };
+    if let LogContent::Lost(error) = contents.activity_log {
+        steps.push(format!(
+            "empty the activity log ({error}) and mark every block"
+        ));
+    }
+    if contents.lost_bitmap_pages() > 0 {
+        steps.push("mark every block: the disk lost bitmap pages".to_owned());
+    }
+    let damaged = contents.bitmap.damaged;
+    if damaged > 0 {
+        steps.push(format!(
+            "write {damaged} damaged bitmap pages again, with all their blocks marked"
+        ));
+    }
+    for (nth, copy) in ["first", "second"].iter().zip(&seen.copies) {
+        if !matches!(copy, CopyContent::Whole(_)) {
+            steps.push(format!(
+                "write the {nth} superblock copy again, from the other one"
+            ));
+        }
+    }
+    if !steps.is_empty() {
+        let marked = contents.bitmap.marked.bytes().0;
+        steps.push(format!("afterwards {} are marked", size(marked)));
+    }
+    steps
+}
+
+/// Repairs the area. Marks are durable before what they replace is overwritten, and a superblock copy is overwritten
+/// only while the other one is whole: a crash at any moment leaves metadata that can be opened, with the same marks.
+/// `is_only_copy`: the newest view counts on no other replica.
+pub(crate) fn repair(
+    file: &MetaArea,
+    wanted: &Wanted,
+    seen: &Inspection,
+    is_only_copy: bool,
+) -> io::Result<()> {
+    // What was read may only be in the disk's cache, if a process was killed before it flushed.
+    file.sync_all()?;
+    if is_begin_zeroed(seen) {
+        let [first, second] = SUPERBLOCK_OFFSETS;
+        let mut page = [0; PAGE_LEN];
+        file.read_exact_at(&mut page, second.0)?;
+        file.write_all_at(&page, first.0)?;
+        file.sync_all()?;
+    }
+    let mut opened = open(file, seen)?;
+    if let Some(page) = opened.expect_all_pages(|_| {}) {
+        write(file, &page)?;
+        file.sync_all()?;
+    }
+    let pages: Vec<_> = opened.bitmap.grown_pages().collect();
+    for page in pages {
+        write(file, &opened.bitmap.write_page(page))?;
+    }
+    file.sync_all()?;
+    for page in opened.activity_log_repair.iter().flatten() {
+        write(file, page)?;
+    }
+    file.sync_all()?;
+    // This is written over the copy that does not count, which is the lost one if any is.
+    let other = other_disk(wanted, seen).is_some();
+    let written = opened.bitmap.written_pages();
+    let page = opened.superblock.next_write(|superblock| {
+        superblock.bitmap_pages_written = written;
+        // What was lost may be newer than this, and may have said that a peer was to be added.
+        superblock.only_copy_in = None;
+        if is_begin_zeroed(seen) {
+            superblock.forget_checksums();
+        }
+        if other {
+            take_disks(superblock, is_only_copy);
+        }
+        if superblock.put_back {
+            go_on_with_older_data(superblock, is_only_copy);
+        }
+    });
+    write(file, &page)?;
+    file.sync_all()
+}
+
+pub(crate) fn open(file: &MetaArea, seen: &Inspection) -> io::Result<Recovered> {
+    let mut loader = Loader::new(seen.area);
+    let mut buffer = Vec::new();
+    while let Some(range) = loader.next_read() {
+        buffer.resize(usize::try_from(range.len().0).unwrap_or(0), 0);
+        area::read(file, &mut buffer, range.offset().0)?;
+        loader.feed(&buffer);
+    }
+    loader
+        .finish()
+        .map_err(|error: MetaError| io::Error::other(error))
+}
+
+pub(crate) fn write(file: &MetaArea, page: &MetaPage) -> io::Result<()> {
+    file.write_all_at(&page.bytes, page.offset.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+
+    use replicator::meta::MetaOptions;
+    use replicator::meta::{NewReplica, format};
+    use replicator::types::{BlockCount, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
+
+    use super::super::wipe::tests::wanted;
+    use super::*;
+    use test_common::TestDir;
+
+    fn superblock(state: ReplicaState) -> Superblock {
+        let mut superblock = Superblock::blank(NewReplica {
+            resource: ResourceId(1),
+            volume: VolumeId(0),
+            node: NodeId::A,
+            replica: ReplicaId(2),
+            size: BlockCount(100),
+            options: MetaOptions::with_slots(1024),
+            zero_proven: false,
+        });
+        superblock.state = state;
+        superblock.bitmap_base = Some(ReplicaId(3));
+        superblock
+    }
+
+    /// Story: an image was restored from last night's backup, and people say that it holds the same data.
+    #[test]
+    fn another_disk_is_believed_only_where_there_is_nothing_to_compare_it_with() {
+        let in_sync = ReplicaState::InSync {
+            since: ViewNumber(3),
+        };
+        for (state, is_only_copy, expected, is_compared) in [
+            (in_sync, true, in_sync, false),
+            (in_sync, false, ReplicaState::Outdated, true),
+            (ReplicaState::Blank, false, ReplicaState::Blank, false),
+        ] {
+            let mut superblock = superblock(state);
+            superblock.devices = vec![DeviceIdentity::new("LV", "3xgPqk-aaaa")];
+            take_disks(&mut superblock, is_only_copy);
+            assert_eq!(superblock.state, expected);
+            assert_eq!(superblock.full_sync_needed, is_compared);
+            assert_eq!(superblock.bitmap_base.is_none(), is_compared);
+            assert_eq!(superblock.bits_coarse, is_compared || is_only_copy);
+            assert!(superblock.devices.is_empty());
+        }
+    }
+
+    /// Story: a replica was restored from a backup, and people say that this is intended.
+    #[test]
+    fn older_data_serve_by_themselves_only_where_the_view_counts_on_no_others() {
+        let since = ViewNumber(3);
+        let in_sync = ReplicaState::InSync { since };
+        for (state, is_only_copy, expected) in [
+            (in_sync, true, in_sync),
+            (in_sync, false, ReplicaState::Outdated),
+            (ReplicaState::SyncTarget, false, ReplicaState::SyncTarget),
+            (ReplicaState::Failed, false, ReplicaState::Failed),
+        ] {
+            let mut superblock = superblock(state);
+            superblock.put_back = true;
+            go_on_with_older_data(&mut superblock, is_only_copy);
+            assert_eq!(superblock.state, expected);
+            assert_eq!(superblock.bitmap_base.is_some(), is_only_copy);
+            assert!(superblock.full_sync_needed && !superblock.put_back);
+        }
+    }
+
+    /// Story: the peer was added and has taken over, and all that is left here is from before that. These metadata must
+    /// not make two histories of it.
+    #[test]
+    fn repaired_metadata_do_not_claim_to_be_of_the_only_copy() {
+        let since = ViewNumber(3);
+        for put_back in [false, true] {
+            let mut old = superblock(ReplicaState::InSync { since });
+            old.only_copy_in = Some(since);
+            old.put_back = put_back;
+            let dir = TestDir::new("repair-only-copy");
+            let path = dir.join("meta");
+            File::create(&path).unwrap();
+            let file = File::options().read(true).write(true).open(&path).unwrap();
+            let plan = format(&old).unwrap();
+            file.set_len(plan.zero.len().0).unwrap();
+            let file = MetaArea::new(file, replicator::types::ByteOffset(0));
+            plan.pages.iter().for_each(|it| write(&file, it).unwrap());
+            if !put_back {
+                let [first, _] = SUPERBLOCK_OFFSETS;
+                file.write_all_at(&[0; PAGE_LEN], first.0).unwrap();
+            }
+            let seen = area::inspect(&file).unwrap();
+            assert_eq!(is_begin_zeroed(&seen), !put_back);
+            repair(&file, &wanted(), &seen, true).unwrap();
+            let repaired = area::inspect(&file).unwrap().contents.unwrap().superblock;
+            assert_eq!((repaired.state, repaired.only_copy_in), (old.state, None));
+        }
+    }
+}

@@ -1,0 +1,471 @@
+//! What `dump-md` prints: the schema `twinblk.metadata/1`, documented in docs/metadata.md. Pure.
+//!
+//! Within `/1` fields are only added. `null` means unknown or not applicable; ids are 32 hexadecimal
+//! digits, sizes bytes, places offsets in the area.
+
+use replicator::meta::inspect::{Choice, Contents, CopyContent, LogContent};
+use replicator::meta::layout::SUPERBLOCK_OFFSETS;
+use replicator::meta::superblock::{CopyIndex, FORMAT_VERSION, SuperblockError};
+use replicator::meta::{Features, Inspection, MetaError, ReplicaState, Superblock};
+use replicator::types::{BlockCount, EXTENT_LEN, ExtentNr, VolumeId};
+use serde::Serialize;
+use twinblk_api::{Code, ErrorReport};
+
+use crate::tasks::replica::create_md::after_begin_zeroed;
+pub(crate) use crate::tasks::replica::wanted::Wanted;
+
+/// Value of [`Metadata::schema`].
+const SCHEMA: &str = "twinblk.metadata/1";
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Metadata {
+    pub(crate) schema: &'static str,
+    pub(crate) volume: String,
+    pub(crate) node: String,
+    pub(crate) meta: String,
+    pub(crate) offset: u64,
+    pub(crate) area_bytes: u64,
+    pub(crate) in_use: bool,
+    pub(crate) superblocks: [CopyReport; 2],
+    pub(crate) choice: Option<&'static str>,
+    pub(crate) replica: Option<Replica>,
+    pub(crate) activity_log: Option<Log>,
+    pub(crate) bitmap: Option<Bitmap>,
+    pub(crate) problem: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct CopyReport {
+    pub(crate) copy: u8,
+    pub(crate) offset: u64,
+    /// `whole`, `empty`, `foreign`, `damaged`, `too-new`, `beyond-end`.
+    pub(crate) content: &'static str,
+    pub(crate) format: Option<u16>,
+    pub(crate) sequence: Option<u64>,
+    pub(crate) replica: Option<String>,
+    pub(crate) counts: bool,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Replica {
+    pub(crate) id: String,
+    pub(crate) ours: bool,
+    pub(crate) resource: String,
+    pub(crate) volume: u16,
+    pub(crate) node_index: u8,
+    pub(crate) state: &'static str,
+    pub(crate) in_sync_since: Option<u64>,
+    pub(crate) last_view: Option<u64>,
+    pub(crate) in_sync_from: Option<u64>,
+    pub(crate) data_generation: Option<String>,
+    pub(crate) bitmap_base: Option<String>,
+    pub(crate) boot_id: String,
+    pub(crate) size_bytes: u64,
+    pub(crate) needed_bytes: u64,
+    pub(crate) flags: Flags,
+    pub(crate) features: FeatureBits,
+    /// `off` or `crc32c`.
+    pub(crate) integrity: &'static str,
+    /// In the order of the volumes.
+    pub(crate) disks: Vec<Disk>,
+}
+
+/// The disk with which the metadata were last used.
+#[derive(Debug, Serialize)]
+pub(crate) struct Disk {
+    pub(crate) volume: u16,
+    pub(crate) identity: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Flags {
+    pub(crate) open: bool,
+    pub(crate) full_sync_needed: bool,
+    pub(crate) bits_coarse: bool,
+    pub(crate) zero_proven: bool,
+    pub(crate) unwritten_bits_set: bool,
+    pub(crate) may_be_ahead: bool,
+    pub(crate) may_be_behind: bool,
+    pub(crate) put_back: bool,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct FeatureBits {
+    pub(crate) compat: String,
+    pub(crate) ro_compat: String,
+    pub(crate) incompat: String,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Log {
+    /// `whole`, `none`, `lost`, `cut-off`.
+    pub(crate) content: &'static str,
+    pub(crate) why: Option<String>,
+    pub(crate) slots: u16,
+    pub(crate) slots_used: Option<u64>,
+    pub(crate) pages: u32,
+    pub(crate) newest: Option<u64>,
+    pub(crate) extent_bytes: u64,
+    /// Runs of consecutive extents, ascending.
+    pub(crate) extents: Vec<Run>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Run {
+    pub(crate) first: u32,
+    pub(crate) count: u32,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Bitmap {
+    pub(crate) pages: u32,
+    pub(crate) written: u32,
+    pub(crate) unwritten: u32,
+    pub(crate) damaged: u32,
+    pub(crate) missing: u32,
+    /// Numbers of the first damaged pages.
+    pub(crate) damaged_pages: Vec<u32>,
+    pub(crate) block_bytes: u64,
+    pub(crate) blocks_per_page: u64,
+    pub(crate) marked_on_disk_blocks: u64,
+    pub(crate) marked_on_disk_bytes: u64,
+    pub(crate) marked_blocks: u64,
+    pub(crate) marked_bytes: u64,
+    pub(crate) all_marked: bool,
+}
+
+impl Metadata {
+    pub(crate) fn new(wanted: &Wanted, seen: &Inspection, in_use: bool) -> Self {
+        let contents = seen.contents.as_ref();
+        let counting = contents.map(|it| counting(it.choice));
+        let copy = |at: usize| copy_report(at, &seen.copies[at], counting == Some(at));
+        Self {
+            schema: SCHEMA,
+            volume: wanted.label(),
+            node: wanted.node_name.clone(),
+            meta: wanted.place.path.display().to_string(),
+            offset: wanted.place.origin.0,
+            area_bytes: seen.area.0,
+            in_use,
+            superblocks: [copy(0), copy(1)],
+            choice: contents.map(|it| choice_words(it.choice)),
+            replica: contents.map(|it| Replica::new(wanted, it)),
+            activity_log: contents.map(Log::new),
+            bitmap: contents.map(Bitmap::new),
+            problem: problem(wanted, seen).map(|report| report.why),
+        }
+    }
+}
+
+/// Index of the superblock copy that counts.
+fn counting(choice: Choice) -> usize {
+    match choice {
+        Choice::Same | Choice::Newer(CopyIndex::First) | Choice::OnlyWhole(CopyIndex::First) => 0,
+        Choice::Newer(CopyIndex::Second) | Choice::OnlyWhole(CopyIndex::Second) => 1,
+    }
+}
+
+fn choice_words(choice: Choice) -> &'static str {
+    match choice {
+        Choice::Newer(_) => "newer",
+        Choice::Same => "both-same",
+        Choice::OnlyWhole(_) => "only-whole",
+    }
+}
+
+fn copy_report(at: usize, copy: &CopyContent, counts: bool) -> CopyReport {
+    let (content, format) = match copy {
+        CopyContent::Beyond => ("beyond-end", None),
+        CopyContent::Whole(_) => ("whole", Some(FORMAT_VERSION)),
+        CopyContent::Not(SuperblockError::Empty) => ("empty", None),
+        CopyContent::Not(SuperblockError::Foreign) => ("foreign", None),
+        CopyContent::Not(SuperblockError::TooNew { version, .. }) => ("too-new", Some(*version)),
+        CopyContent::Not(_) => ("damaged", None),
+    };
+    let whole = match copy {
+        CopyContent::Whole(superblock) => Some(superblock),
+        CopyContent::Beyond | CopyContent::Not(_) => None,
+    };
+    CopyReport {
+        copy: if at == 0 { 1 } else { 2 },
+        offset: SUPERBLOCK_OFFSETS[at].0,
+        content,
+        format,
+        sequence: whole.map(|it| it.sequence),
+        replica: whole.map(|it| id_text(it.replica.0)),
+        counts,
+    }
+}
+
+impl Replica {
+    pub(crate) fn new(wanted: &Wanted, contents: &Contents) -> Self {
+        let it = &contents.superblock;
+        let resource = if wanted.names.contains(&it.resource) {
+            wanted.resource_name.clone()
+        } else {
+            // The metadata have only the hash of the name.
+            format!("0x{:016x}", it.resource.0)
+        };
+        let in_sync_since = match it.state {
+            ReplicaState::InSync { since } => Some(since.0),
+            _ => None,
+        };
+        Self {
+            id: id_text(it.replica.0),
+            ours: wanted.fits(it),
+            resource,
+            volume: it.volume.0,
+            node_index: it.node.raw(),
+            state: state_word(it.state),
+            in_sync_since,
+            last_view: Some(it.last_view.0).filter(|view| *view > 0),
+            in_sync_from: it.in_sync_from.map(|view| view.0),
+            data_generation: it.data_generation.map(|id| id_text(id.0)),
+            bitmap_base: it.bitmap_base.map(|id| id_text(id.0)),
+            boot_id: id_text(it.boot_id),
+            size_bytes: it.size.bytes().0,
+            needed_bytes: contents.layout.total().0,
+            flags: Flags {
+                open: it.open,
+                full_sync_needed: it.full_sync_needed,
+                bits_coarse: it.bits_coarse,
+                zero_proven: it.zero_proven,
+                unwritten_bits_set: it.unwritten_bits_set,
+                may_be_ahead: it.may_be_ahead,
+                may_be_behind: it.may_be_behind,
+                put_back: it.put_back,
+            },
+            features: FeatureBits::new(it.all_features()),
+            integrity: if it.options.integrity {
+                "crc32c"
+            } else {
+                "off"
+            },
+            disks: Disk::all(it),
+        }
+    }
+}
+
+impl Disk {
+    fn all(superblock: &Superblock) -> Vec<Self> {
+        let volumes = match &superblock.row {
+            Some(row) => row.ids().collect(),
+            None => vec![superblock.volume],
+        };
+        let of = |(nr, volume): (usize, VolumeId)| {
+            let known = superblock.devices.get(nr).filter(|it| it.is_known());
+            Self {
+                volume: volume.0,
+                identity: known.map(ToString::to_string),
+            }
+        };
+        volumes.into_iter().enumerate().map(of).collect()
+    }
+}
+
+fn state_word(state: ReplicaState) -> &'static str {
+    match state {
+        ReplicaState::Blank => "Blank",
+        ReplicaState::InSync { .. } => "InSync",
+        ReplicaState::Outdated => "Outdated",
+        ReplicaState::SyncTarget => "SyncTarget",
+        ReplicaState::Failed => "Failed",
+    }
+}
+
+/// The state, with its view if it has one: `Outdated`, `InSync since view 3`.
+pub(crate) fn state_words(state: ReplicaState) -> String {
+    match state {
+        ReplicaState::InSync { since } => format!("InSync since view {since}"),
+        other => state_word(other).to_owned(),
+    }
+}
+
+impl FeatureBits {
+    fn new(features: Features) -> Self {
+        let bits = |word: u64| format!("0x{word:x}");
+        Self {
+            compat: bits(features.compat),
+            ro_compat: bits(features.ro_compat),
+            incompat: bits(features.incompat),
+        }
+    }
+}
+
+impl Log {
+    fn new(contents: &Contents) -> Self {
+        let (content, why, newest, listed) = match &contents.activity_log {
+            LogContent::Absent => ("none", None, None, &[][..]),
+            LogContent::Whole { newest, listed } => ("whole", None, Some(*newest), &listed[..]),
+            LogContent::Lost(error) => ("lost", Some(error.to_string()), None, &[][..]),
+            LogContent::CutOff => ("cut-off", None, None, &[][..]),
+        };
+        let used = u64::try_from(listed.len()).unwrap_or(u64::MAX);
+        Self {
+            content,
+            why,
+            slots: contents.superblock.options.al_slots,
+            slots_used: newest.map(|_| used),
+            pages: contents.layout.ring_pages(),
+            newest,
+            extent_bytes: EXTENT_LEN,
+            extents: runs(listed),
+        }
+    }
+}
+
+/// Joins consecutive extents into runs.
+fn runs(ascending: &[ExtentNr]) -> Vec<Run> {
+    let mut runs: Vec<Run> = Vec::new();
+    for extent in ascending {
+        match runs.last_mut() {
+            Some(run) if run.first + run.count == extent.0 => run.count += 1,
+            _ => runs.push(Run {
+                first: extent.0,
+                count: 1,
+            }),
+        }
+    }
+    runs
+}
+
+impl Bitmap {
+    fn new(contents: &Contents) -> Self {
+        let it = &contents.bitmap;
+        let bytes = |blocks: BlockCount| blocks.bytes().0;
+        Self {
+            pages: contents.layout.bitmap_pages(),
+            written: it.written,
+            unwritten: it.unwritten,
+            damaged: it.damaged,
+            missing: it.missing,
+            damaged_pages: it.damaged_pages.iter().map(|page| page.0).collect(),
+            block_bytes: contents.layout.options().granularity.bytes().0,
+            blocks_per_page: contents.layout.blocks_per_bitmap_page().0,
+            marked_on_disk_blocks: it.marked_on_disk.0,
+            marked_on_disk_bytes: bytes(it.marked_on_disk),
+            marked_blocks: it.marked.0,
+            marked_bytes: bytes(it.marked),
+            all_marked: contents.all_marked,
+        }
+    }
+}
+
+/// An id as 32 hexadecimal digits, as it is printed everywhere.
+pub(crate) fn id_text(id: u128) -> String {
+    format!("{id:032x}")
+}
+
+/// What is wrong with the metadata; `None` if they are whole and belong to this replica.
+pub(crate) fn problem(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport> {
+    let path = &wanted.place;
+    let report = |id: Code, what: String, why: String| Some(id.error(what, why));
+    match seen.refusal {
+        Some(MetaError::NoMetadata) => report(
+            Code::NoMetadata,
+            format!("{path} holds no metadata"),
+            "both superblock places are empty: create-md was never run, or did not finish"
+                .to_owned(),
+        ),
+        Some(MetaError::NotOurs) => report(
+            Code::ForeignSignature,
+            format!("{path} holds something else"),
+            "there is no superblock of twinblk in either place".to_owned(),
+        ),
+        Some(MetaError::TooNew { version, features }) => report(
+            Code::MetadataTooNew,
+            format!("{path} was made by a newer version"),
+            format!(
+                "it has format {version}, features ro-compat 0x{:x} incompat 0x{:x}; this program reads format {FORMAT_VERSION} without features",
+                features.ro_compat, features.incompat
+            ),
+        ),
+        Some(refusal) => {
+            let what = format!("the metadata in {path} is damaged and cannot be used");
+            let why = refusal_words(seen, refusal);
+            let report = Code::MetadataDamaged.error(what, why);
+            let next = match refusal {
+                MetaError::BeginZeroed => after_begin_zeroed(&wanted.resource_name).to_vec(),
+                _ => Vec::new(),
+            };
+            Some(report.steps(next))
+        }
+        None if seen.is_damaged() => report(
+            Code::MetadataDamaged,
+            format!("the metadata in {path} is damaged"),
+            damage_words(seen),
+        )
+        .map(|it| {
+            it.next(format!(
+                "it can still be used, and this repairs it: twinadm up {}",
+                wanted.resource_name
+            ))
+        }),
+        None => belonging(wanted, seen),
+    }
+}
+
+/// Why an area that cannot be opened is not `treated`, such as "erased".
+pub(super) fn refusal(wanted: &Wanted, seen: &Inspection, treated: &str) -> ErrorReport {
+    let what = format!("{} is not {treated}", wanted.place);
+    match problem(wanted, seen) {
+        Some(problem) => ErrorReport { what, ..problem },
+        None => Code::MetadataDamaged.error(what, "it cannot be opened"),
+    }
+}
+
+fn belonging(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport> {
+    let superblock = &seen.contents.as_ref()?.superblock;
+    if wanted.fits(superblock) {
+        return None;
+    }
+    let resource = "resource (or to other volumes of this one)";
+    let mut differs = Vec::new();
+    differs.extend((!wanted.names.contains(&superblock.resource)).then_some(resource));
+    differs.extend((superblock.volume != wanted.volume).then_some("volume"));
+    differs.extend((superblock.node != wanted.node).then_some("node"));
+    let what = format!("{} holds the metadata of another replica", wanted.place);
+    let why = format!("it belongs to another {}", differs.join(" and "));
+    Some(Code::MetadataForeign.error(what, why))
+}
+
+fn refusal_words(seen: &Inspection, refusal: MetaError) -> String {
+    match (refusal, &seen.copies) {
+        (MetaError::Damaged, [CopyContent::Whole(a), CopyContent::Whole(b)])
+            if a.replica != b.replica =>
+        {
+            "its two superblock copies belong to different replicas".to_owned()
+        }
+        (MetaError::Damaged, [CopyContent::Whole(_), CopyContent::Whole(_)]) => {
+            "its two superblock copies have the same sequence but different contents".to_owned()
+        }
+        (refusal, _) => refusal.to_string(),
+    }
+}
+
+/// Everything that is lost, the most important part first.
+fn damage_words(seen: &Inspection) -> String {
+    let mut lost = Vec::new();
+    for (at, copy) in seen.copies.iter().enumerate() {
+        if !matches!(copy, CopyContent::Whole(_)) {
+            let nth = if at == 0 { "first" } else { "second" };
+            lost.push(format!("the {nth} superblock copy is damaged"));
+        }
+    }
+    if let Some(contents) = &seen.contents {
+        if let LogContent::Lost(error) = contents.activity_log {
+            lost.push(format!("{error}: every block counts as out of sync"));
+        }
+        match contents.bitmap.damaged {
+            0 => {}
+            1 => lost.push("1 bitmap page is damaged: its blocks count as out of sync".to_owned()),
+            many => lost.push(format!(
+                "{many} bitmap pages are damaged: their blocks count as out of sync"
+            )),
+        }
+        if contents.lost_bitmap_pages() > 0 {
+            lost.push("the disk lost bitmap pages: every block counts as out of sync".to_owned());
+        }
+    }
+    lost.join("; ")
+}

@@ -1,0 +1,198 @@
+//! `repair-md` for new metadata on an old disk, whose own metadata were lost or erased by mistake. The voters
+//! remember the lost replica, and refuse a blank one in its place. This restores the lost one.
+//!
+//! For what its metadata knew and the view does not, the worst is assumed: every block may differ from the other
+//! node's, and writes may be missing as after a power cut (R17). Only people can say that it is the old disk.
+
+use std::io;
+
+use replicator::meta::{Inspection, NewReplica, ReplicaState, Superblock, format};
+use replicator::types::BLOCK_LEN;
+use twinblk_api::{Code, ErrorReport, text};
+use twinblk_host::meta_area::MetaArea;
+
+use super::repair::count_on;
+use super::report::Wanted;
+use crate::client::standing::Standing;
+use crate::tasks::replica::create_md::write_over;
+
+/// The lost replica, if the view counts on one of this node whose metadata are gone, and a new one has taken its
+/// place.
+pub(crate) fn lost<'s>(
+    wanted: &Wanted,
+    standing: Option<&'s Standing>,
+    seen: &Inspection,
+) -> Result<Option<&'s Standing>, ErrorReport> {
+    let (Some(contents), Some(now)) = (&seen.contents, standing) else {
+        return Ok(None);
+    };
+    let own = &contents.superblock;
+    let is_new = wanted.fits(own) && own.is_new();
+    let is_lost = is_new && now.counts && now.replica != own.replica;
+    let returns = is_lost && !own.zero_proven;
+    if (returns || !is_new && own.put_back) && now.size_blocks > Some(own.size.0) {
+        return Err(too_short(wanted, now, own.size.0));
+    }
+    if is_lost && own.zero_proven && now.alone {
+        let (label, node) = (wanted.label(), &wanted.node_name);
+        let what = format!(
+            "the disk of {label} on {node} is not the one that belongs to view {}",
+            now.view
+        );
+        let why = "every byte of it was zero when its metadata was created";
+        let name = &wanted.resource_name;
+        return Err(Code::NoDataHere
+            .error(what, why)
+            .next("write the old disk as `disk` into the file again, and check that disk")
+            .next(format!(
+                "if the old disk is lost permanently, see on the other node what force \
+                 would lose: twinadm primary {name} --force"
+            )));
+    }
+    Ok(returns.then_some(now))
+}
+
+/// The volume grew after `size` was written into the file: beyond that size the other node's old data would be
+/// served.
+fn too_short(wanted: &Wanted, lost: &Standing, blocks: u64) -> ErrorReport {
+    let (label, name) = (wanted.label(), &wanted.resource_name);
+    let what =
+        format!("the metadata of {label} is for a smaller volume than the one that was here");
+    let now = lost.size_blocks.unwrap_or_default() * BLOCK_LEN;
+    let why = format!(
+        "view {} has {}, and the metadata {}: the `size` in the file is from before a resize",
+        lost.view,
+        text::size(now),
+        text::size(blocks * BLOCK_LEN)
+    );
+    Code::DeviceTooSmall
+        .error(what, why)
+        .next(format!(
+            "write the volume's present size into the file: {now} bytes in all"
+        ))
+        .next(format!(
+            "then: twinadm create-md {name} --force, and run this command again"
+        ))
+}
+
+/// What would be done, in words.
+pub(crate) fn step(wanted: &Wanted, lost: &Standing) -> String {
+    format!(
+        "accept {} as the data of the replica in view {}; every block counts as out of sync",
+        disks(wanted),
+        lost.view
+    )
+}
+
+/// The error that asks to confirm that the disk is the old one.
+pub(crate) fn ask(wanted: &Wanted, lost: &Standing) -> ErrorReport {
+    let (name, node) = (&wanted.resource_name, &wanted.node_name);
+    let what = format!(
+        "{} is not accepted as the data of {name} until you confirm it",
+        disks(wanted)
+    );
+    let whose = match lost.alone {
+        true => "and no other is, so no other node has the latest writes",
+        false => {
+            "and so is the other node's: if that node is available, `up` copies everything from it"
+        }
+    };
+    let why = format!(
+        "the metadata on {node} is new; in view {} the replica that was here before is in sync, {whose}",
+        lost.view
+    );
+    let word = lost.word(name);
+    Code::NeedsYes
+        .error(what, why)
+        .next(format!(
+            "if it is the same disk, and nothing has written to it since: twinadm repair-md {name} \
+             --yes-same-data={word}"
+        ))
+        .next(format!(
+            "then: twinadm up {name}, and twinadm primary {name}"
+        ))
+}
+
+/// Writes metadata that make this the replica which `lost` describes. A crash leaves no replica at all, or this one.
+pub(crate) fn take_back(file: &MetaArea, new: &Superblock, lost: &Standing) -> io::Result<()> {
+    let mut again = again(new, lost);
+    count_on(&mut again);
+    let plan = format(&again).map_err(io::Error::other)?;
+    write_over(file, &plan)
+}
+
+fn again(new: &Superblock, lost: &Standing) -> Superblock {
+    let mut superblock = Superblock {
+        data_generation: Some(lost.data_generation),
+        state: ReplicaState::InSync { since: lost.view },
+        last_view: lost.view,
+        // Left open without a boot id: unflushed writes count as lost.
+        open: true,
+        boot_id: 0,
+        bits_coarse: true,
+        row: new.row.clone(),
+        devices: new.devices.clone(),
+        ..Superblock::blank(NewReplica {
+            resource: new.resource,
+            volume: new.volume,
+            node: new.node,
+            replica: lost.replica,
+            size: new.size,
+            options: new.options,
+            zero_proven: false,
+        })
+    };
+    // The operator vouches for the content, even if a volume is blank.
+    superblock.forget_content();
+    superblock
+}
+
+fn disks(wanted: &Wanted) -> String {
+    Vec::from_iter(wanted.disks().map(|(_, disk)| disk.to_string_lossy())).join(" and ")
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::meta::MetaOptions;
+    use replicator::types::{
+        BlockCount, DataGeneration, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId,
+    };
+
+    use super::super::wipe::tests::{seen, wanted};
+    use super::*;
+
+    /// Beyond the old end, the other node would show what it held before the backup was restored.
+    #[test]
+    fn a_replica_put_back_to_before_a_resize_does_not_go_on_with_its_old_size() {
+        let mut superblock = Superblock::blank(NewReplica {
+            resource: ResourceId::of_name("vm-web"),
+            volume: VolumeId(0),
+            node: NodeId::A,
+            replica: ReplicaId(2),
+            size: BlockCount(100),
+            options: MetaOptions::with_slots(1024),
+            zero_proven: false,
+        });
+        superblock.state = ReplicaState::InSync {
+            since: ViewNumber(3),
+        };
+        let standing = |size| Standing {
+            view: ViewNumber(4),
+            replica: ReplicaId(2),
+            data_generation: DataGeneration(5),
+            size_blocks: Some(size),
+            counts: true,
+            alone: true,
+        };
+        for (put_back, size, refused) in
+            [(true, 200, true), (true, 100, false), (false, 200, false)]
+        {
+            superblock.put_back = put_back;
+            let found = seen(superblock.encode());
+            assert!(found.contents.is_some());
+            let verdict = lost(&wanted(), Some(&standing(size)), &found).map(|it| it.is_some());
+            let short = verdict.is_err_and(|it| it.id == Code::DeviceTooSmall);
+            assert_eq!(short, refused, "{put_back} {size}");
+        }
+    }
+}

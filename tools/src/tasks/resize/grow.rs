@@ -1,0 +1,184 @@
+//! `resize`. With `--extend` it also extends the disks, changes the files, and tells the guest.
+//!
+//! An inner volume goes on in a new segment, which waits in the files like a further volume until a view includes it.
+
+use replicator::types::VolumeId;
+use twinblk_api::{Code, ErrorReport, PartStep, TaskKind, Verb};
+use twinblk_host::config::size_text;
+
+use crate::cli;
+use crate::client::orders::give;
+use crate::context::{Context, Failure};
+use crate::tasks::config::apply;
+use crate::tasks::config::edit::{ConfigFile, Table};
+use crate::tasks::provision::mirrored::{Mirrored, VOLUME_KEY, put_done};
+use crate::tasks::provision::volume_plan::{self, GrowStep};
+use crate::tasks::task::{self, Intent, described};
+
+/// Enlarges a volume of a resource that is served.
+///
+/// # Errors
+/// What was refused or failed. What has been done stays, and the command can be repeated.
+pub(crate) fn resize(context: &Context, arguments: &cli::Resize) -> Result<u8, Failure> {
+    let selector = &arguments.resource;
+    let order = |resource, volume| Verb::Resize {
+        resource,
+        volume,
+        size: arguments.size,
+    };
+    let Some(size) = arguments.size.filter(|_| arguments.extend) else {
+        let selectors = std::slice::from_ref(selector);
+        return give(context, selectors, |resource, at| {
+            order(resource, at.volume)
+        });
+    };
+    let name = selector.resource.as_deref().unwrap_or_default();
+    let label = selector
+        .volume
+        .map_or(name.to_owned(), |it| format!("{name}/{it}"));
+    let intent = Intent::new(TaskKind::Resize, name).subject(selector.volume.unwrap_or(0));
+    task::run(context, intent, |task| {
+        let mirrored = Mirrored::read(context, name, &format!("{label} is not enlarged"))?;
+        let growth = Growth::new(&mirrored, selector.volume, size)?;
+        let mut is_told = false;
+        task.perform(&growth.plan(context)?, |step| {
+            let (resource, volume) = (name.to_owned(), growth.volume.0);
+            match step {
+                GrowStep::ExtendDisks => _ = growth.extend(PartStep::Make)?,
+                GrowStep::WriteFiles => {
+                    task.set_data(VOLUME_KEY, &volume)?;
+                    mirrored.apply(growth.file()?)?;
+                }
+                GrowStep::Grow => _ = mirrored.order(order(resource, Some(volume)))?,
+                GrowStep::RefreshGuest => {
+                    is_told = mirrored.order(Verb::RefreshGuest { resource, volume })?
+                }
+            }
+            Ok(())
+        })?;
+        let now = if growth.is_left() { "now" } else { "already" };
+        let seen = match &mirrored.resource.guest {
+            Some(guest) if is_told => format!(", and {} sees that", guest.domain),
+            _ if growth.is_left() => "; NBD clients see this when they connect again".to_owned(),
+            _ => String::new(),
+        };
+        let message = format!("{label} is {} {now}{seen}", size_text(size));
+        put_done(context, name, growth.is_left() || is_told, &message)
+    })
+}
+
+/// A volume that is to be enlarged, or was enlarged before.
+struct Growth<'a> {
+    mirrored: &'a Mirrored,
+    volume: VolumeId,
+    /// Bytes that it has, and that it is to have.
+    from: u64,
+    to: u64,
+    steps: Vec<GrowStep>,
+}
+
+impl<'a> Growth<'a> {
+    fn new(mirrored: &'a Mirrored, number: Option<u16>, to: u64) -> Result<Self, ErrorReport> {
+        let (name, resource) = (mirrored.name(), &mirrored.resource);
+        if number.is_none() && resource.volumes.len() > 1 {
+            let report = mirrored.refuse(
+                Code::NotTheLast,
+                "it has several volumes, and the command names none",
+            );
+            return Err(report.next(format!(
+                "twinadm resize {name}/VOL --size {} --extend",
+                size_text(to)
+            )));
+        }
+        let volume = VolumeId(number.unwrap_or(0));
+        let from = mirrored.size_of(volume);
+        if from == 0 {
+            let report = mirrored.refuse(Code::NoSuchPart, format!("{name} has no such volume"));
+            return Err(report.next(format!("twinadm status {name}")));
+        }
+        let Some(steps) = volume_plan::grow(from, to) else {
+            let why = format!(
+                "it is {}: guests may have data beyond {}",
+                size_text(from),
+                size_text(to)
+            );
+            return Err(mirrored.refuse(Code::WouldShrink, why));
+        };
+        if to > from && volume.0 == 0 && resource.has_internal_meta() {
+            let report = mirrored.refuse(
+                Code::NotTheLast,
+                "its metadata is internal, and lies behind it",
+            );
+            return Err(report.next(
+                "make it external first: /usr/share/doc/twinblk/metadata.md, \"Internal metadata\"",
+            ));
+        }
+        Ok(Self {
+            mirrored,
+            volume,
+            from,
+            to,
+            steps,
+        })
+    }
+
+    fn is_left(&self) -> bool {
+        self.to > self.from
+    }
+
+    /// Lets both nodes carry out a step of the extension.
+    fn extend(&self, step: PartStep) -> Result<String, ErrorReport> {
+        let volume = Some((self.volume.0, self.to));
+        self.mirrored.extend(volume, self.to - self.from, step)
+    }
+
+    fn file(&self) -> Result<ConfigFile, ErrorReport> {
+        let mirrored = self.mirrored;
+        let mut file = mirrored.file()?;
+        let row = mirrored.resource.row().up_to(mirrored.total);
+        if self.is_left() {
+            file.set(
+                Table::Volume(mirrored.name(), self.volume.0),
+                "size",
+                size_text(self.to),
+            )?;
+            if row.growing() != row.place(self.volume) {
+                mirrored.append_segment(&mut file, self.volume, false)?;
+            }
+        }
+        Ok(file)
+    }
+
+    /// Lets both nodes check the steps, and returns them with their text.
+    fn plan(&self, context: &Context) -> Result<Vec<(GrowStep, String)>, ErrorReport> {
+        let (name, resource) = (self.mirrored.name(), &self.mirrored.resource);
+        let (volume, size) = (self.volume.0, size_text(self.to));
+        self.mirrored
+            .check_none_waits(self.is_left().then_some((self.volume, false)))?;
+        described(self.steps.clone(), |step| {
+            Ok(match step {
+                GrowStep::ExtendDisks => self.extend(PartStep::Look)?,
+                GrowStep::WriteFiles => {
+                    apply::check_resource(context, name)?;
+                    let file = self.file()?;
+                    match file.check()?.resource(name) == Some(resource) {
+                        true => String::new(),
+                        false => format!(
+                            "write the size {size} into {} on both nodes",
+                            file.path().display()
+                        ),
+                    }
+                }
+                GrowStep::Grow => format!(
+                    "{name}: enlarge volume {volume} to {size}, and zero the new part on both nodes"
+                ),
+                GrowStep::RefreshGuest => match &resource.guest {
+                    Some(it) if self.is_left() => {
+                        format!("{name}: tell {} the new size", it.domain)
+                    }
+                    _ => String::new(),
+                },
+            })
+        })
+    }
+}

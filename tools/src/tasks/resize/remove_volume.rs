@@ -1,0 +1,162 @@
+//! `volume del`. The last volume of a resource without a `layout` leaves by a shorter view, which the daemon arranges
+//! alone, and which earlier versions understand. Any other one gets a tombstone.
+
+use replicator::types::{VolumeId, VolumeRow};
+use twinblk_api::{Code, ErrorReport, PartStep, TaskKind, TaskRecord, Verb, exit};
+use twinblk_host::config::ResourceConfig;
+
+use crate::cli;
+use crate::client::orders::give;
+use crate::context::{Context, Failure};
+use crate::tasks::config::apply;
+use crate::tasks::config::edit::{ConfigFile, Table};
+use crate::tasks::provision::mirrored::{Mirrored, VOLUME_KEY, put_done};
+use crate::tasks::provision::volume_plan::{self, DeleteStep};
+use crate::tasks::task::{self, Intent, Task};
+
+/// `volume del`: asks for confirmation first, since only people know which guests of other hosts have the volume.
+///
+/// # Errors
+/// As [`give`], or if this is not confirmed.
+pub(crate) fn volume_del(context: &Context, arguments: &cli::VolumeDel) -> Result<u8, Failure> {
+    let selector = &arguments.volume;
+    let name = selector.resource.as_deref().unwrap_or_default();
+    let label = format!("{name}/{}", selector.volume.unwrap_or_default());
+    let step = format!("remove {label}, which no guest of any host needs any more");
+    if !context.dry_run && !context.agrees(&step) {
+        let what = format!("{label} is not removed: this was not confirmed");
+        let why = "afterwards no client can open it, also none on other hosts";
+        let report = Code::NeedsYes.error(what, why);
+        return Err(report
+            .next(format!("twinadm volume del {label} --yes"))
+            .into());
+    }
+    let volume = VolumeId(selector.volume.unwrap_or_default());
+    let usable = context.load_usable().ok();
+    let resource = usable
+        .as_ref()
+        .and_then(|it| it.checked.config.resource(name));
+    let intent = Intent::new(TaskKind::VolumeDel, name).subject(volume.0);
+    if resource.is_some_and(|it| needs_tombstone(it, volume)) {
+        return task::run(context, intent, |task| {
+            remove_by_tombstone(context, task, name, volume)
+        });
+    }
+    let selectors = std::slice::from_ref(selector);
+    let order = || give(context, selectors, |resource, _| leave(resource, volume.0));
+    // The daemon keeps a task of its own for the order, which outlives this process but resumes none. The volume may
+    // have become the last one since an interrupted run.
+    let is_earlier_run = |it: &TaskRecord| {
+        let is_same = it.resource == name && it.subject == volume.0.to_string();
+        it.kind == TaskKind::VolumeDel && is_same && it.is_interrupted()
+    };
+    let unfinished = task::unfinished(context).unwrap_or_default();
+    if !unfinished.iter().any(is_earlier_run) {
+        return order();
+    }
+    task::run(context, intent, |_| match order()? {
+        code @ (exit::OK | exit::PENDING) => Ok(code),
+        code => Err(Failure::Told(code)),
+    })
+}
+
+fn remove_by_tombstone(
+    context: &Context,
+    task: &Task,
+    name: &str,
+    volume: VolumeId,
+) -> Result<u8, Failure> {
+    let label = format!("{name}/{}", volume.0);
+    let mirrored = Mirrored::read(context, name, &format!("{label} is not removed"))?;
+    let is_in = mirrored.size_of(volume) > 0;
+    let is_named = mirrored.resource.volumes.iter().any(|it| it.id == volume);
+    let row = mirrored.resource.row();
+    if !is_in && row.place(volume).and_then(|it| row.tombstone(it)).is_none() {
+        let report = mirrored.refuse(Code::VolumeWaits, "it has not been added yet");
+        return Err(report
+            .next("delete it from the files, then: twinadm apply")
+            .into());
+    }
+    let (mut steps, number) = (Vec::new(), volume.0);
+    for step in volume_plan::delete(is_in, is_named) {
+        let text = match step {
+            DeleteStep::ExtendMetadata => look(&mirrored, volume)?,
+            DeleteStep::WriteTombstone => {
+                format!("write a tombstone for volume {number} into the files of both nodes")
+            }
+            DeleteStep::Leave if is_in => {
+                format!("{name}: remove volume {number}; its disks keep their data")
+            }
+            DeleteStep::DeleteFromFiles if is_named => {
+                format!("delete volume {number} from the files of both nodes")
+            }
+            DeleteStep::Leave | DeleteStep::DeleteFromFiles => String::new(),
+        };
+        steps.push((step, text));
+    }
+    apply::check_resource(context, name)?;
+    task.perform(&steps, |step| {
+        match step {
+            DeleteStep::ExtendMetadata => {
+                _ = mirrored.extend(None, VolumeRow::TOMBSTONE.bytes().0, PartStep::Make)?
+            }
+            DeleteStep::WriteTombstone => {
+                task.set_data(VOLUME_KEY, &number)?;
+                mirrored.apply(with_tombstone(&mirrored, volume)?)?;
+            }
+            DeleteStep::Leave => _ = mirrored.order(leave(name.to_owned(), number))?,
+            DeleteStep::DeleteFromFiles => {
+                let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
+                file.remove_table(Table::Volume(name, number));
+                file.save()?;
+                apply::apply_resource(context, name)?;
+            }
+        }
+        Ok(())
+    })?;
+    for node in mirrored.nodes() {
+        // A node keeps the volumes of a resource while another command is at work on it.
+        if mirrored.use_of(node, volume, false)?.is_named {
+            let what = format!("{label} is gone, but {node} has not released its disk");
+            let report = Code::OrderUnderWay.error(what, "another command is under way");
+            return Err(report.next("run the command again").into());
+        }
+    }
+    let message =
+        format!("{label} is gone: both nodes have released its disks, which keep their data");
+    put_done(context, name, is_named, &message)
+}
+
+fn leave(resource: String, volume: u16) -> Verb {
+    Verb::VolumeDel { resource, volume }
+}
+
+fn needs_tombstone(resource: &ResourceConfig, volume: VolumeId) -> bool {
+    let row = resource.row();
+    let place = row.place(volume).filter(|it| *it > 0);
+    place.is_some_and(|place| resource.layout.is_some() || place < row.last_place())
+}
+
+/// Checks everything, and returns what the disks need.
+fn look(mirrored: &Mirrored, volume: VolumeId) -> Result<String, ErrorReport> {
+    mirrored.check_none_waits(Some((volume, true)))?;
+    let steps = mirrored.extend(None, VolumeRow::TOMBSTONE.bytes().0, PartStep::Look)?;
+    // The Primary asks again. A refusal now leaves nothing in the files.
+    for node in mirrored.nodes() {
+        let known = mirrored.use_of(node, volume, true)?;
+        if !known.users.is_empty() {
+            let why = format!("{node}: {}", known.users.join("; "));
+            return Err(mirrored.refuse(Code::StillServed, why).next(
+                "on each host that defines the guest: virsh detach-disk GUEST TARGET --persistent; then run the command again",
+            ));
+        }
+    }
+    with_tombstone(mirrored, volume)?.check()?;
+    Ok(steps)
+}
+
+fn with_tombstone(mirrored: &Mirrored, volume: VolumeId) -> Result<ConfigFile, ErrorReport> {
+    let mut file = mirrored.file()?;
+    mirrored.append_segment(&mut file, volume, true)?;
+    Ok(file)
+}

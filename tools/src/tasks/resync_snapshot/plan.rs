@@ -1,0 +1,82 @@
+//! The steps of `undo-resync`. Pure.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Down,
+    /// Locks the metadata, and deactivates the volumes.
+    Prepare,
+    MarkInconsistent,
+    /// All merges begin before one is awaited: no volume stays inactive, and no merge is postponed.
+    BeginMerges,
+    AwaitMerges,
+    MarkOutdated,
+    /// Removes the volumes' tags, and unlocks the metadata.
+    Release,
+    Up,
+}
+
+/// `is_restored`: an interrupted command has got past [`Step::MarkOutdated`].
+pub(super) fn plan(is_restored: bool) -> Vec<Step> {
+    let restore = [
+        Step::Down,
+        Step::Prepare,
+        Step::MarkInconsistent,
+        Step::BeginMerges,
+        Step::AwaitMerges,
+        Step::MarkOutdated,
+    ];
+    let restore = restore.into_iter().filter(|_| !is_restored);
+    restore.chain([Step::Release, Step::Up]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tasks::task::crash::after_every_step;
+
+    /// How far the disks are restored, or what the metadata say of that.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    enum Stage {
+        Untouched,
+        Changing,
+        Restored,
+    }
+
+    #[derive(Clone, Debug, PartialEq)]
+    struct Replica {
+        is_up: bool,
+        is_tagged: bool,
+        disks: Stage,
+        metadata: Stage,
+    }
+
+    #[test]
+    fn after_any_crash_the_metadata_never_vouch_for_changing_disks() {
+        let apply = |it: &mut Replica, step: &Step| match step {
+            Step::Down | Step::Up => it.is_up = *step == Step::Up,
+            Step::Prepare => assert!(it.disks == Stage::Untouched || it.is_tagged),
+            Step::MarkInconsistent => it.metadata = Stage::Changing,
+            Step::BeginMerges => (it.is_tagged, it.disks) = (true, it.disks.max(Stage::Changing)),
+            Step::AwaitMerges => it.disks = Stage::Restored,
+            Step::MarkOutdated => it.metadata = Stage::Restored,
+            Step::Release => it.is_tagged = false,
+        };
+        let invariant = |it: &Replica| match it.metadata {
+            Stage::Changing => assert!(!it.is_up),
+            stage => assert_eq!(it.disks, stage),
+        };
+        let at = |stage| Replica {
+            is_up: true,
+            is_tagged: false,
+            disks: stage,
+            metadata: stage,
+        };
+        let end = after_every_step(
+            &at(Stage::Untouched),
+            |it| plan(it.metadata == Stage::Restored),
+            apply,
+            invariant,
+        );
+        assert_eq!(end, at(Stage::Restored));
+    }
+}

@@ -1,0 +1,505 @@
+//! `snapshot clone`: a new resource with the options of its source and the content of a snapshot.
+
+use toml_edit::{DocumentMut, Item, Value};
+use twinblk_api::text::quoted;
+use twinblk_api::{
+    Code, ContentOrigin, ErrorReport, SnapshotInfo, TaskKind, TaskRecord, Verb, exit,
+};
+
+use super::compare::bytes;
+use super::guest::{self, ClonedGuest, Original};
+use super::replace::{self, Replacement, Target};
+use super::source::unreadable;
+use super::{Listing, Nodes, Reservation, Source, command, guest_state, list_on, scrub, show};
+use crate::cli::selector::Selector;
+use crate::cli::{self, Pool, SnapshotName};
+use crate::client::wait::{Goal, wait};
+use crate::context::{Context, Failure};
+use crate::tasks::config::apply::apply_resource;
+use crate::tasks::config::edit::{ConfigFile, Table};
+use crate::tasks::provision::{NewResource, check_thin_resource, ensure_thin_resource, pool_of};
+use crate::tasks::task::{self, Intent, Task};
+
+/// Key in the operation's record: the id of the snapshot for which the resource is being created.
+const CREATED_FOR: &str = "clone";
+
+/// Keys of a resource or volume that say where its data lie, or who uses them. `prefer` could move it during the copy.
+const NOT_INHERITED: [&str; 10] = [
+    "volume", "layout", "guest", "service", "backup", "prefer", "id", "size", "disk", "meta",
+];
+
+/// How far an earlier run has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    LacksVolumes,
+    Blank,
+    HalfWritten,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    Create,
+    Configure,
+    DefineGuest,
+    Copy,
+}
+
+/// The guest is defined before the copy, since a finished copy cannot be resumed.
+fn plan(stage: Stage, has_options: bool, has_guest: bool) -> Vec<Action> {
+    let create = (stage == Stage::LacksVolumes).then_some(Action::Create);
+    let configure = (stage <= Stage::Blank && has_options).then_some(Action::Configure);
+    create
+        .into_iter()
+        .chain(configure)
+        .chain(has_guest.then_some(Action::DefineGuest))
+        .chain([Action::Copy])
+        .collect()
+}
+
+struct Cloning<'a> {
+    context: &'a Context,
+    task: &'a Task,
+    resource: &'a str,
+    new: &'a str,
+    info: &'a SnapshotInfo,
+    nodes: &'a Nodes,
+    /// Without its flags.
+    command: String,
+}
+
+pub(super) fn clone(context: &Context, arguments: &cli::SnapshotClone) -> Result<u8, Failure> {
+    let (SnapshotName { resource, name }, new) = (&arguments.snapshot, &arguments.new);
+    task::run(
+        context,
+        Intent::new(TaskKind::Clone, resource).subject(name),
+        |_| {
+            let nodes = &Nodes::of(context, resource)?;
+            let listing = list_on(context, resource, nodes)?;
+            let info = listing.usable(resource, name)?;
+            if !arguments.decrypt.yes_decrypt {
+                crate::tasks::clear_text::check_clone(context, resource, new, &arguments.pools)?;
+            }
+            let command = format!("twinadm snapshot clone {resource} {name} {new}");
+            let pools = arguments.pools.iter().map(|it| match &it.node {
+                Some(node) => format!("--pool={node}:{}", it.place),
+                None => format!("--pool={}", it.place),
+            });
+            let decrypt = arguments
+                .decrypt
+                .yes_decrypt
+                .then(|| "--yes-decrypt".to_owned());
+            let words = command
+                .split(' ')
+                .skip(1)
+                .map(str::to_owned)
+                .chain(pools)
+                .chain(decrypt)
+                .chain(arguments.salvage.then(|| "--salvage".to_owned()))
+                .chain(
+                    arguments
+                        .guest
+                        .iter()
+                        .map(|domain| format!("--guest={domain}")),
+                );
+            task::run(
+                context,
+                Intent::new(TaskKind::Restore, new).command(words),
+                |task| {
+                    Cloning {
+                        context,
+                        task,
+                        resource,
+                        new,
+                        info,
+                        nodes,
+                        command,
+                    }
+                    .run(arguments, &listing)
+                },
+            )
+        },
+    )
+}
+
+/// Refuses to remove a snapshot from which a clone has begun to make its resource: nothing else could finish that.
+pub(crate) fn check_none_unfinished(
+    unfinished: Result<Vec<TaskRecord>, ErrorReport>,
+    snapshot: &SnapshotName,
+) -> Result<(), ErrorReport> {
+    let SnapshotName { resource, name } = snapshot;
+    let needs_it = |it: &TaskRecord| {
+        let has_begun = it.step.is_some() || !it.data.is_empty() || !it.incomplete.is_empty();
+        let source = ["snapshot", "clone", resource, name];
+        it.kind == TaskKind::Restore && has_begun && it.command.iter().take(4).eq(source)
+    };
+    let Some(clone) = unfinished?.into_iter().find(needs_it) else {
+        return Ok(());
+    };
+    let (id, node, new) = (&clone.id, &clone.node, &clone.resource);
+    let what = format!("the snapshot {name} is not removed");
+    let why = format!("its clone {new} is not finished (task {id})");
+    // A half-written resource cannot be left as it is.
+    let give_up = match clone.incomplete.is_empty() {
+        true => format!("or to give it up: twinadm tasks --abandon {id}"),
+        false => format!(
+            "or to give it up, on its Primary: twinadm secondary {new}; then: twinadm remove {new}"
+        ),
+    };
+    Err(Code::NotReplaced
+        .error(what, why)
+        .next(format!(
+            "to finish the clone, on {node}: twinadm tasks --resume {id}"
+        ))
+        .next(give_up))
+}
+
+impl Cloning<'_> {
+    fn run(&self, arguments: &cli::SnapshotClone, listing: &Listing) -> Result<u8, Failure> {
+        let (pools, domain) = (&arguments.pools[..], arguments.guest.as_deref());
+        let Self {
+            context,
+            task,
+            resource,
+            new,
+            info,
+            ..
+        } = *self;
+        let stage = self.stage()?;
+        let config = context.load_config()?.config;
+        let beside = self.nodes.names.iter().filter_map(|node| {
+            let copy = listing.named(&info.name).find(|it| it.0 == *node);
+            let of_copy = copy.and_then(|it| Some(it.1.volumes.first()?.pool.clone()));
+            // A replaced host has no copy.
+            let place = of_copy.or_else(|| pool_of(&config, resource, node))?;
+            let node = Some(node.clone());
+            Some(Pool { node, place })
+        });
+        let wanted = NewResource {
+            name: new.to_owned(),
+            sizes: info.volumes.iter().map(|it| it.size_bytes).collect(),
+            pools: if pools.is_empty() {
+                beside.collect()
+            } else {
+                pools.to_vec()
+            },
+            prefer: None,
+        };
+        let data = (0..info.volumes.len()).map(|index| info.extents(index).map(|it| bytes(&it)));
+        let data = data.collect::<Result<Vec<_>, _>>()?;
+        let mut options = self.options()?;
+        options.retain(|it| {
+            it.1 != "resync-snapshot" || !wanted.pools.iter().any(|it| it.place.starts_with('/'))
+        });
+        let derive = |domain| {
+            let original = Original {
+                node: &listing.here,
+                resource,
+                info,
+                state: guest_state(context, resource, &info.name)?,
+            };
+            ClonedGuest::derive(context, &config, original, (new, domain))
+        };
+        let guest = domain.map(derive).transpose()?;
+        let mut steps = Vec::new();
+        for action in plan(stage, !options.is_empty(), guest.is_some()) {
+            let text = match action {
+                Action::Create => check_thin_resource(context, &wanted, &data)?.join("\n"),
+                Action::Configure => {
+                    let keys: Vec<_> = options.iter().map(|it| it.1.as_str()).collect();
+                    format!("{new}: set {} as for {resource}", keys.join(", "))
+                }
+                Action::DefineGuest => format!(
+                    "{new}: define {} with the saved definition, UEFI variables and TPM state",
+                    domain.unwrap_or_default()
+                ),
+                Action::Copy => format!(
+                    "{new}: copy the snapshot {} of {resource} into it",
+                    info.name
+                ),
+            };
+            steps.push((action, text));
+        }
+        let has_guest =
+            info.has_guest_state || guest::domain(context, &self.nodes.status).is_some();
+        if has_guest && guest.is_none() {
+            let warning = match info.has_guest_state {
+                true => {
+                    guest::left_out(new, "a guest that you define on it starts with blank ones")
+                        .next("to take them along, clone with --guest DOMAIN")
+                }
+                false => {
+                    guest::left_out(new, format!("the snapshot on {} lacks them", listing.here))
+                }
+            };
+            context.tell_warning(&warning);
+        }
+        if !context.dry_run {
+            match scrub::check_before_use(
+                context,
+                resource,
+                info,
+                listing,
+                self.nodes.has_checksums(),
+            ) {
+                Err(doubt) if arguments.salvage => {
+                    let next =
+                        format!("check the filesystems and data in {new} before you rely on them");
+                    context.tell_warning(
+                        &Code::SnapshotAtRisk.error(doubt.what, doubt.why).next(next),
+                    );
+                }
+                checked => checked?,
+            }
+        }
+        task.perform(&steps, |action| match action {
+            Action::Create => {
+                task.set_data(CREATED_FOR, &info.id)?;
+                ensure_thin_resource(context, &wanted, &data)?;
+                self.wait(Goal::InSync)
+            }
+            Action::Configure => self.configure(&options),
+            Action::DefineGuest => Ok(guest
+                .iter()
+                .try_for_each(|guest| guest::define(context, new, &guest.domain, &guest.state))?),
+            Action::Copy => self.copy(),
+        })?;
+        let Some(ClonedGuest {
+            domain, omitted, ..
+        }) = guest
+        else {
+            context.tell(&format!(
+                "to print the disk for its guest: twinadm guest xml {new}"
+            ));
+            return Ok(exit::OK);
+        };
+        if !omitted.is_empty() {
+            let devices = omitted.join(", ");
+            context.tell_result(&format!(
+                "{domain} lacks these devices of the original: {devices}"
+            ));
+        }
+        context.tell(&format!(
+            "to have it fail over: twinadm guest protect {}",
+            quoted(&domain)
+        ));
+        Ok(exit::OK)
+    }
+
+    fn stage(&self) -> Result<Stage, ErrorReport> {
+        let Nodes {
+            status, primary, ..
+        } = match Nodes::of(self.context, self.new) {
+            Err(report) if report.id == Code::NoSuchResource => {
+                return Ok(Stage::LacksVolumes);
+            }
+            known => known?,
+        };
+        let is_own = self.task.data::<String>(CREATED_FOR)?.as_ref() == Some(&self.info.id);
+        let has_volumes =
+            status.volumes.len() == self.info.volumes.len() && status.waiting_volume().is_none();
+        let lock = show(self.context, self.new)?.replacement;
+        if is_own && lock.is_none() && primary.is_some() && !self.context.dry_run {
+            self.check_unused(&Reservation::take(self.context, self.new)?)?;
+        }
+        match lock.map(|it| it.origin) {
+            // Its pools may follow.
+            Some(ContentOrigin::External { command })
+                if command.split(' ').take(6).eq(self.command.split(' ')) =>
+            {
+                Ok(Stage::HalfWritten)
+            }
+            None if is_own && has_volumes && status.view_primary.is_some() => Ok(Stage::Blank),
+            None if is_own => Ok(Stage::LacksVolumes),
+            _ => Err(self.exists()),
+        }
+    }
+
+    /// The keys that the file of the source sets, each with its table in the clone.
+    fn options(&self) -> Result<Vec<(Table<'_>, String, Value)>, ErrorReport> {
+        let file = ConfigFile::of_resource(&self.context.config_dir, self.resource)?;
+        let document = std::fs::read_to_string(file.path())
+            .and_then(|it| it.parse::<DocumentMut>().map_err(std::io::Error::other))
+            .map_err(|it| unreadable(&file.path().to_string_lossy(), &it))?;
+        let own = document
+            .get("resource")
+            .and_then(|it| it.get(self.resource));
+        let mut volumes = (0_usize..).map_while(|nr| own?.get("volume")?.get(nr));
+        let first = volumes.find(|it| it.get("id").and_then(Item::as_integer).unwrap_or(0) == 0);
+        let mut options = Vec::new();
+        for (table, item) in [
+            (Table::Resource(self.new), own),
+            (Table::Volume(self.new, 0), first),
+        ] {
+            let keys = item
+                .and_then(Item::as_table_like)
+                .into_iter()
+                .flat_map(|it| it.iter());
+            for (key, item) in keys.filter(|it| !NOT_INHERITED.contains(&it.0)) {
+                options.extend(
+                    item.clone()
+                        .into_value()
+                        .map(|it| (table, key.to_owned(), it.decorated(" ", ""))),
+                );
+            }
+        }
+        Ok(options)
+    }
+
+    /// Some options take effect only when a resource comes up.
+    fn configure(&self, options: &[(Table<'_>, String, Value)]) -> Result<(), Failure> {
+        let (context, force, resource) = (self.context, false, || self.new.to_owned());
+        let mut file = ConfigFile::of_resource(&context.config_dir, self.new)?;
+        for (table, key, value) in options {
+            file.set(*table, key, value.clone())?;
+        }
+        file.check()?;
+        if let Some(primary) = Nodes::of(context, self.new)?.primary {
+            command(
+                context,
+                Some(&primary),
+                Verb::Secondary {
+                    resource: resource(),
+                    force,
+                },
+            )?;
+        }
+        let on_both = |verb: Verb| {
+            self.nodes
+                .names
+                .iter()
+                .try_for_each(|it| command(context, Some(it), verb.clone()))
+        };
+        on_both(Verb::Down {
+            resource: resource(),
+            force,
+        })?;
+        file.save()?;
+        apply_resource(context, self.new)?;
+        on_both(Verb::Up {
+            resource: resource(),
+        })?;
+        self.wait(Goal::Connected)?;
+        command(
+            context,
+            None,
+            Verb::Primary {
+                resource: resource(),
+                force,
+                yes_lose: None,
+            },
+        )?;
+        self.wait(Goal::InSync)
+    }
+
+    /// Unless it is half written, somebody may have used the resource since the interruption.
+    fn check_unused(&self, reservation: &Reservation) -> Result<(), ErrorReport> {
+        for (volume, _) in reservation
+            .volumes()
+            .iter()
+            .filter(|_| !reservation.is_half_written())
+        {
+            if !reservation
+                .open(*volume)?
+                .is_blank()
+                .map_err(|it| reservation.failed(it))?
+            {
+                self.task.clear_data(CREATED_FOR)?;
+                return Err(self.exists());
+            }
+        }
+        Ok(())
+    }
+
+    fn copy(&self) -> Result<(), Failure> {
+        let Self {
+            context,
+            task,
+            new,
+            info,
+            ..
+        } = *self;
+        let target = &Target::survey(context, task, new)?;
+        if task.previous().is_some() || !task.incomplete().is_empty() {
+            self.check_unused(target.reservation()?)?;
+        }
+        let mut facts = target.facts(info)?;
+        // The new resource has no gaps in its numbers.
+        facts.chosen = info.volumes.iter().map(|it| it.volume).zip(0..).collect();
+        let name = format!("the snapshot {}", info.name);
+        let plan = replace::plan(&facts)
+            .map_err(|it| it.report(Code::NotReplaced, &name, new, Some(target)))?;
+        let replacement = Replacement {
+            target,
+            plan,
+            source: info,
+            origin: ContentOrigin::External {
+                command: self.command.clone(),
+            },
+        };
+        replacement.run(
+            None,
+            "",
+            &format!("{new}: it has the content of {}", info.name),
+        )
+    }
+
+    fn wait(&self, goal: Goal) -> Result<(), Failure> {
+        let selector = Selector::of(self.new);
+        wait(self.context, &cli::Selected { selector }, goal).map(drop)
+    }
+
+    fn exists(&self) -> ErrorReport {
+        Code::ResourceExists
+            .error(
+                format!("{} exists already", self.new),
+                "a clone overwrites nothing",
+            )
+            .next("give the new resource another name")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tasks::task::crash::after_every_step;
+
+    /// `nbd-allow` is such an option.
+    #[test]
+    fn a_clone_has_its_options_before_it_has_data_wherever_it_is_interrupted() {
+        let apply = |(stage, is_configured): &mut (Stage, bool), action: &Action| match action {
+            Action::Create => *stage = Stage::Blank,
+            Action::Configure => *is_configured = *stage == Stage::Blank,
+            Action::DefineGuest => assert_ne!(*stage, Stage::LacksVolumes),
+            Action::Copy => *stage = Stage::HalfWritten,
+        };
+        let invariant = |it: &(Stage, bool)| assert_ne!(*it, (Stage::HalfWritten, false));
+        let end = after_every_step(
+            &(Stage::LacksVolumes, false),
+            |it| plan(it.0, true, true),
+            apply,
+            invariant,
+        );
+        assert_eq!(end, (Stage::HalfWritten, true));
+    }
+
+    #[test]
+    fn unknown_never_permits_removing_a_snapshot() {
+        let snapshot = SnapshotName {
+            resource: "web".to_owned(),
+            name: "monday".to_owned(),
+        };
+        test_common::assert_unknown_never_permits(|[clones_another]| {
+            let tasks = clones_another.map(|clones_another| {
+                let source = if clones_another { "friday" } else { "monday" };
+                let mut clone = TaskRecord::new(TaskKind::Restore, "copy");
+                clone.command = ["snapshot", "clone", "web", source]
+                    .map(str::to_owned)
+                    .into();
+                clone.data.insert("stage".to_owned(), Default::default());
+                vec![clone]
+            });
+            let silence = Code::TimedOut.error("", "");
+            check_none_unfinished(tasks.ok_or(silence), &snapshot).is_ok()
+        });
+    }
+}

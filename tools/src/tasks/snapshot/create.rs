@@ -1,0 +1,147 @@
+//! Has the Primary take a snapshot that holds what the guest would have read.
+
+use twinblk_api::{Code, ErrorReport, NewSnapshot, SnapshotHosts, SnapshotStep};
+
+use super::scrub::{self, ScrubOutcome};
+use super::{Listing, Nodes, ask, is_away, list, remove, remove_on};
+use crate::context::Context;
+use crate::tasks::task::moves::between_moves;
+use twinblk_host::rpc;
+
+/// Takes a snapshot, and returns its copies.
+pub(crate) fn create(
+    context: &Context,
+    resource: &str,
+    new: NewSnapshot,
+) -> Result<Listing, ErrorReport> {
+    let nodes = Nodes::of(context, resource)?;
+    if !nodes.has_checksums() {
+        return take(context, resource, new);
+    }
+    // The second copy serves only to check the first.
+    let is_extra = matches!(new.hosts, SnapshotHosts::Only(_));
+    let both = NewSnapshot {
+        hosts: if is_extra {
+            SnapshotHosts::UpToDate
+        } else {
+            new.hosts.clone()
+        },
+        will_be_checked: true,
+        ..new.clone()
+    };
+    if let Some(node) = nodes.sole_replica() {
+        scrub::check_sole_replica(context, resource, &nodes, node)?;
+    }
+    for is_repaired in [false, true] {
+        if is_repaired {
+            scrub::repair_replicas(context, resource, &nodes)?;
+        }
+        let corrupt_blocks = Nodes::of(context, resource)?.corrupt_blocks();
+        let mut listing = take(context, resource, both.clone())?;
+        if is_extra && listing.local(&new.name).is_none() {
+            // The narrower request says why this host has no copy.
+            remove(context, resource, &new.name)?;
+            take(context, resource, new.clone())?;
+            remove(context, resource, &new.name)?;
+            continue;
+        }
+        let passed = check(context, resource, &mut listing, corrupt_blocks);
+        if matches!(passed, Ok(true)) {
+            for (node, _) in listing
+                .copies
+                .extract_if(.., |it| is_extra && it.0 != listing.here)
+            {
+                remove_on(context, resource, &new.name, &node)
+                    .unwrap_or_else(|it| context.tell_warning(&it));
+            }
+            return Ok(listing);
+        }
+        passed.and(listing.copies.iter().try_for_each(|(node, _)| {
+            match remove_on(context, resource, &new.name, node) {
+                Err(report) if is_away(&report) => Ok(()),
+                removed => removed,
+            }
+        }))?;
+    }
+    Err(scrub::not_repaired(resource))
+}
+
+/// Checks the new snapshot in `listing` against the checksums, and leaves only its copies there. Returns whether it has
+/// passed. `corrupt_blocks`: this host's count from before it was taken.
+fn check(
+    context: &Context,
+    resource: &str,
+    listing: &mut Listing,
+    corrupt_blocks: u64,
+) -> Result<bool, ErrorReport> {
+    let unchecked = || {
+        let what = format!("no snapshot of {resource} is taken");
+        let why = "a host or its copy was lost before that was checked against the checksums";
+        Code::SnapshotFailed
+            .error(what, why)
+            .next("run the command again")
+    };
+    let usable = listing
+        .copies
+        .iter()
+        .filter(|(_, copy)| copy.state.is_usable());
+    let Some(first) = usable
+        .max_by_key(|(node, _)| *node == listing.here)
+        .cloned()
+    else {
+        listing.copies.clear();
+        return Err(unchecked());
+    };
+    // A host that has returned meanwhile may have another snapshot of that name.
+    listing.copies.retain(|(_, copy)| copy.id == first.1.id);
+    let is_local = first.0 == listing.here;
+    let mut verdict = match is_local {
+        true => scrub::compare_copies(context, resource, &first.1, listing)?,
+        false => ScrubOutcome::Unknown,
+    };
+    if verdict == ScrubOutcome::Unknown {
+        // With two replicas, the check may repair a block, which is then still corrupt in the snapshot. This host
+        // counts only its own repairs.
+        if !is_local && Nodes::of(context, resource)?.is_mirrored() {
+            let what = format!("no snapshot of {resource} is taken");
+            let why = format!("only {} could take one", first.0);
+            let next = "check that this host's thin pool or filesystem is not nearly full";
+            return Err(Code::NoRoom.error(what, why).next(next));
+        }
+        verdict = scrub::check_single_copy(context, resource, &first)?;
+        if is_local && Nodes::of(context, resource)?.corrupt_blocks() != corrupt_blocks {
+            return Ok(false);
+        }
+    }
+    let digests = match verdict {
+        ScrubOutcome::Good(digests) => digests,
+        ScrubOutcome::Differs { .. } => return Ok(false),
+        ScrubOutcome::Unknown => return Err(unchecked()),
+    };
+    for copy in &mut listing.copies {
+        // The digests are those of the right content, so they also vouch for a copy that was not compared.
+        match scrub::record_check(context, resource, copy, &digests) {
+            Err(report) if copy.0 != first.0 => context.tell_warning(&report),
+            recorded => recorded?,
+        }
+    }
+    Ok(true)
+}
+
+fn take(context: &Context, resource: &str, new: NewSnapshot) -> Result<Listing, ErrorReport> {
+    let (name, step) = (new.name.clone(), SnapshotStep::Create(new));
+    let ask_primary = || {
+        let primary = Nodes::of(context, resource)?.primary;
+        ask(
+            context,
+            primary.as_deref(),
+            resource,
+            rpc::snapshot_step(resource, step.clone()),
+        )
+    };
+    let message = between_moves(context, resource, ask_primary)?.message;
+    context.tell(&format!("{resource}: {message}"));
+    let mut listing = list(context, resource)?;
+    listing.copies.retain(|(_, it)| it.name == name);
+    Ok(listing)
+}

@@ -1,0 +1,176 @@
+//! The definition, UEFI variables and TPM state in a snapshot or backup: whose they are, and how a clone gets them.
+
+use std::fs;
+
+use twinblk_api::text::quoted;
+use twinblk_api::{
+    Code, ErrorReport, GuestStateReport, GuestStateStep, ResourceStatus, SnapshotInfo,
+};
+use twinblk_host::config::Config;
+use twinblk_host::libvirt::{Libvirt, Xml, if_defined};
+use twinblk_host::rpc;
+use twinblk_policy::guests::definition::isolated::{Isolation, Network};
+use twinblk_policy::guests::definition::{Source, sources, with_backing, with_snapshots};
+
+use super::replace::with_state_file;
+use super::source::unreadable;
+use crate::client;
+use crate::context::Context;
+use crate::tasks::guest::defined::is_export_of;
+use crate::tasks::guest::{EXPORT_TUNING, Endpoint, socket_of};
+
+const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
+
+/// The resource's guest, if libvirt runs that.
+pub(crate) fn domain<'a>(context: &Context, resource: &'a ResourceStatus) -> Option<&'a str> {
+    let guest = resource.guest.as_ref().filter(|guest| !guest.service)?;
+    let usable = context.load_usable().ok();
+    let table = usable.as_ref().and_then(|usable| {
+        usable
+            .checked
+            .config
+            .resource(&resource.name)?
+            .guest
+            .as_ref()
+    });
+    table
+        .is_none_or(|table| table.qemu.is_none())
+        .then_some(&guest.domain)
+}
+
+/// The warning that `resource` has got the disks of a snapshot or backup, but nothing else of its guest.
+pub(crate) fn left_out(resource: &str, why: impl Into<String>) -> ErrorReport {
+    let what = format!(
+        "{resource} gets only the disks, without the guest's definition, UEFI variables and TPM state"
+    );
+    Code::GuestStateLeftOut.error(what, why)
+}
+
+/// See [`GuestStateStep::Define`].
+pub(crate) fn define(
+    context: &Context,
+    resource: &str,
+    domain: &str,
+    state: &GuestStateReport,
+) -> Result<(), ErrorReport> {
+    let path = context.run_dir.join(format!("{resource}.restored-guest"));
+    let define = |file| {
+        let domain = domain.to_owned();
+        let request = rpc::guest_state_step(resource, GuestStateStep::Define { domain, file });
+        client::send(context, None, request)
+    };
+    let done = with_state_file(&path, state, define).map_err(|error| {
+        twinblk_host::system_error::report(format!("cannot write {}", path.display()), &error)
+    })??;
+    context.tell_result(&done.message);
+    Ok(())
+}
+
+/// A new domain on the volumes of a clone, with the state in the snapshot.
+pub(super) struct ClonedGuest {
+    pub(super) domain: String,
+    pub(super) state: GuestStateReport,
+    /// The devices of the original that it lacks, since they refer to the host.
+    pub(super) omitted: Vec<String>,
+}
+
+/// What a [`ClonedGuest`] is derived from.
+pub(super) struct Original<'a> {
+    pub(super) node: &'a str,
+    pub(super) resource: &'a str,
+    pub(super) info: &'a SnapshotInfo,
+    pub(super) state: Option<GuestStateReport>,
+}
+
+impl ClonedGuest {
+    /// Changes nothing. `new` is the resource of the clone.
+    pub(super) fn derive(
+        context: &Context,
+        config: &Config,
+        original: Original<'_>,
+        (new, domain): (&str, &str),
+    ) -> Result<Self, ErrorReport> {
+        let Original {
+            node,
+            resource,
+            info,
+            state,
+        } = original;
+        let refused = |why: String| {
+            let what = format!("the guest {domain} is not defined");
+            Code::GuestStateRefused.error(what, why)
+        };
+        let unfit = |why: String| refused(why).next("to clone only the disks, leave out --guest");
+        let state = state.ok_or_else(|| unfit(format!("the snapshot on {node} has no guest")))?;
+        let libvirt = Libvirt::of(config.node_id(node).and_then(|id| config.node(id))).patient();
+        // An interrupted clone may have defined it.
+        if let Some(present) = if_defined(libvirt.domain(domain).xml(Xml::Next))?
+            && !sources(&present).is_ok_and(|all| all.iter().any(|disk| is_export_of(disk, new)))
+        {
+            let why = format!("another domain is called {}", quoted(domain));
+            return Err(refused(why).next("choose another name"));
+        }
+        let uuid =
+            fs::read_to_string(RANDOM_UUID).map_err(|error| unreadable(RANDOM_UUID, &error))?;
+        let mut isolation = Isolation::default();
+        (isolation.name, isolation.uuid) = (domain.to_owned(), uuid.trim().to_owned());
+        // By the UUID, since a renamed guest keeps the file that has its old name.
+        isolation.nvram = format!("/var/lib/libvirt/qemu/nvram/{}_VARS.fd", isolation.uuid);
+        (isolation.network, isolation.has_new_addresses) = (Network::Original, true);
+        isolation.capabilities = libvirt.capabilities()?;
+        let locate = |source: &Source| Some((new_number(source, resource, info)?, String::new()));
+        let copy = isolation.apply(&state.definition, &locate);
+        let copy =
+            copy.map_err(|error| unfit(format!("the saved definition is unreadable: {error}")))?;
+        if copy.has_encoded_disk || copy.disks.is_empty() {
+            return Err(unfit("its disks are no plain raw volumes".to_owned()));
+        }
+        let socket = socket_of(context, config, new)?;
+        let definition = copy
+            .disks
+            .iter()
+            .try_fold(copy.definition, |xml, (target, volume)| {
+                let export = match volume {
+                    0 => new.to_owned(),
+                    volume => format!("{new}/{volume}"),
+                };
+                let backing = Endpoint::nbd(&socket, &export).backing("raw", EXPORT_TUNING);
+                with_snapshots(&with_backing(&xml, target, &backing)?, target, false)
+            });
+        Ok(Self {
+            domain: domain.to_owned(),
+            state: GuestStateReport {
+                definition: definition
+                    .ok_or_else(|| unfit("its disks cannot be replaced".to_owned()))?,
+                // The definition has this host's sockets already.
+                nbd_socket: String::new(),
+                vhost_socket: String::new(),
+                ..state
+            },
+            omitted: copy.omitted,
+        })
+    }
+}
+
+/// The number that the volume behind `source` has in a clone, whose numbers have no gaps.
+fn new_number(source: &Source, resource: &str, info: &SnapshotInfo) -> Option<u16> {
+    let Source::Export {
+        name,
+        socket: Some(_),
+    } = source
+    else {
+        return None;
+    };
+    let number = name
+        .split('/')
+        .nth(1)
+        .map_or(Ok(0), str::parse::<u16>)
+        .ok()?;
+    let index = info
+        .volumes
+        .iter()
+        .position(|saved| saved.volume == number)?;
+    u16::try_from(index)
+        .ok()
+        .filter(|_| is_export_of(source, resource))
+}

@@ -1,0 +1,145 @@
+//! Refuses a replacement that would fill a filesystem or a thin pool: both disks would fail halfway.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use twinblk_api::text::size;
+use twinblk_api::{Code, ContentOrigin, ContentQuery, ErrorReport, PoolSpace, snapshot_order};
+
+use super::copy::VolumeCopy;
+use super::{Pair, Replacement};
+use crate::tasks::snapshot::compare::{NodeVolume, bytes};
+use crate::tasks::snapshot::{Reservation, query};
+
+/// A disk that takes its space from a pool.
+struct Disk<'a> {
+    pair: Pair,
+    replica: NodeVolume<'a>,
+    space: PoolSpace,
+    /// The snapshots that may share the blocks that are overwritten.
+    sharers: BTreeSet<&'a str>,
+    /// At most so many bytes are written where the disk has no space of its own.
+    new_bytes: u64,
+}
+
+/// The volumes are compared only if all of the source's data would not fit.
+pub(super) fn check(
+    replacement: &Replacement<'_>,
+    reservation: &Reservation,
+) -> Result<(), ErrorReport> {
+    let Replacement { target, plan, .. } = replacement;
+    let mut disks = survey(replacement)?;
+    for &pair in &plan.pairs {
+        if shortage(&disks).is_none() {
+            break;
+        }
+        target.context.tell(&format!(
+            "{}/{}: measuring the space that it needs",
+            target.name, pair.target
+        ));
+        let mut counted = Vec::new();
+        for disk in disks.iter_mut().filter(|it| it.pair == pair) {
+            let owned = disk.sharers.is_empty().then(|| disk.replica.extents().ok());
+            disk.new_bytes = 0;
+            counted.push((disk, owned.flatten().unwrap_or_default()));
+        }
+        VolumeCopy {
+            replacement,
+            reservation,
+            pair,
+        }
+        .rehearse(|range, is_data| {
+            for (disk, owned) in counted.iter_mut().filter(|_| is_data) {
+                disk.new_bytes += outside(&range, owned);
+            }
+        })?;
+    }
+    let Some((disk, needed)) = shortage(&disks) else {
+        return Ok(());
+    };
+    let (name, node, pool) = (target.name, disk.replica.node, &disk.space.pool);
+    let what = format!("the content of {name} is not replaced");
+    let why = format!(
+        "that may take {} in {pool} on {node}, where {} are free",
+        size(needed),
+        size(disk.space.free_bytes)
+    );
+    let report = Code::NoRoom.error(what, why).next(format!(
+        "on {node}: extend {pool}, or free some space there"
+    ));
+    let removals = disk
+        .sharers
+        .iter()
+        .map(|it| format!("or give up a snapshot: twinadm snapshot remove {name} {it}"));
+    Err(report.steps(removals))
+}
+
+fn survey<'a>(replacement: &'a Replacement<'_>) -> Result<Vec<Disk<'a>>, ErrorReport> {
+    let Replacement {
+        target,
+        plan,
+        source,
+        origin,
+    } = replacement;
+    let copies = || target.listing.iter().flat_map(|it| &it.copies);
+    // A block that has changed since a snapshot is shared with neither that nor an older one.
+    let since = match origin {
+        ContentOrigin::Snapshot { name } => copies()
+            .find(|it| it.1.name == *name)
+            .map(|it| snapshot_order(&it.1)),
+        ContentOrigin::External { .. } => None,
+    };
+    let mut disks = Vec::new();
+    for &pair in &plan.pairs {
+        let (volume, new_bytes) = (pair.target, bytes(&source.extents(pair.index)?));
+        for replica in target.replicas(volume) {
+            let answer = query(
+                target.context,
+                Some(replica.node),
+                target.name,
+                ContentQuery::Space { volume },
+            );
+            let sharers = copies()
+                .filter(|(node, it)| node == replica.node && Some(snapshot_order(it)) > since);
+            let sharers = sharers.map(|it| it.1.name.as_str()).collect();
+            disks.extend(answer.ok().and_then(|it| it.space).map(|space| Disk {
+                pair,
+                replica,
+                space,
+                sharers,
+                new_bytes,
+            }));
+        }
+    }
+    Ok(disks)
+}
+
+/// A disk whose pool is too small, and what all disks need of that.
+fn shortage<'a>(disks: &'a [Disk<'a>]) -> Option<(&'a Disk<'a>, u64)> {
+    let mut needs: BTreeMap<_, u64> = BTreeMap::new();
+    for disk in disks {
+        let data = match disk.sharers.is_empty() {
+            true => disk.new_bytes.min(disk.space.unallocated_bytes),
+            false => disk.new_bytes,
+        };
+        // The margin is for the pool's own metadata.
+        *needs
+            .entry((disk.replica.node, &disk.space.pool))
+            .or_default() += data + data / 32;
+    }
+    let mut needed = disks
+        .iter()
+        .map(|it| (it, needs[&(it.replica.node, &it.space.pool)]));
+    needed.find(|(disk, needed)| *needed > disk.space.free_bytes)
+}
+
+/// The bytes of `range` that none of the ascending `extents` has.
+fn outside(range: &Range<u64>, extents: &[Range<u64>]) -> u64 {
+    let near = extents[extents.partition_point(|it| it.end <= range.start)..].iter();
+    let inside = near.take_while(|it| it.start < range.end).map(|it| {
+        it.end
+            .min(range.end)
+            .saturating_sub(it.start.max(range.start))
+    });
+    inside.fold(range.end - range.start, u64::saturating_sub)
+}

@@ -1,0 +1,146 @@
+//! Extends the thick snapshots of a resource for the writes of a replacement, or refuses that: a snapshot that overflows
+//! is lost, and a restore writes faster than any guest.
+
+use twinblk_api::text::size;
+use twinblk_api::{
+    Code, ContentOrigin, ContentQuery, ErrorReport, SnapshotInfo, SnapshotKind, SnapshotRoom,
+    snapshot_order,
+};
+use twinblk_host::image::CHUNK_LEN;
+
+use super::Replacement;
+use super::copy::VolumeCopy;
+use crate::tasks::snapshot::storage::FULL_PERCENT;
+use crate::tasks::snapshot::{Reservation, query};
+
+pub(super) fn make_room(
+    replacement: &Replacement<'_>,
+    reservation: &Reservation,
+) -> Result<(), ErrorReport> {
+    let Replacement {
+        target,
+        plan,
+        source,
+        origin,
+    } = replacement;
+    let copies = || target.listing.iter().flat_map(|listing| &listing.copies);
+    let own_id = source
+        .snapshot_id()
+        .filter(|_| matches!(origin, ContentOrigin::Snapshot { .. }));
+    let own = copies()
+        .map(|(_, info)| info)
+        .find(|info| Some(&info.id) == own_id);
+    // Its first run has made room, and a half-written resource needs it finished.
+    let resumes = reservation.is_half_written() && reservation.origin() == Some(origin);
+    for &pair in &plan.pairs {
+        let mut differing = None;
+        for (node, info) in copies().filter(|(_, info)| info.state.is_usable()) {
+            let mut volumes = info.volumes.iter();
+            let Some(copy) =
+                volumes.find(|copy| (copy.volume, copy.kind) == (pair.target, SnapshotKind::Thick))
+            else {
+                continue;
+            };
+            let has_saved = has_saved_the_changes(info, own);
+            let written = match differing {
+                _ if has_saved => 0,
+                Some(bytes) => bytes,
+                None => {
+                    let mut bytes = 0;
+                    let volume = VolumeCopy {
+                        replacement,
+                        reservation,
+                        pair,
+                    };
+                    volume.rehearse(|range, _| bytes += range.end - range.start)?;
+                    *differing.insert(bytes)
+                }
+            };
+            // The margin is for the snapshot's own records, and for the marker.
+            let bytes = written + written / 128 + CHUNK_LEN as u64;
+            let request = ContentQuery::GrowSnapshot {
+                snapshot: info.name.clone(),
+                volume: pair.target,
+                bytes,
+            };
+            let room = match query(target.context, Some(node), target.name, request) {
+                Ok(mut report) => report.rooms.pop().unwrap_or(SnapshotRoom::Unlimited),
+                Err(report) => SnapshotRoom::Unknown(format!("{}: {}", report.what, report.why)),
+            };
+            let needs_little =
+                has_saved && copy.used_percent.is_some_and(|used| used < FULL_PERCENT);
+            if !resumes && !is_enough(&room, bytes, needs_little) {
+                return Err(refusal(
+                    target.name,
+                    node,
+                    &info.name,
+                    &copy.pool,
+                    &room,
+                    bytes,
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A rollback to `source` writes only blocks that have changed since, which that snapshot and all older ones have saved.
+/// Those of versions without numbers are in no certain order.
+fn has_saved_the_changes(info: &SnapshotInfo, source: Option<&SnapshotInfo>) -> bool {
+    source.is_some_and(|source| {
+        info.id == source.id || snapshot_order(info).0 < snapshot_order(source).0
+    })
+}
+
+/// A host of version 0.5.0 extends no snapshot, and reports only how full it is.
+fn is_enough(room: &SnapshotRoom, bytes: u64, needs_little: bool) -> bool {
+    match room {
+        SnapshotRoom::Unlimited => true,
+        SnapshotRoom::Limited { free_bytes } => *free_bytes >= bytes,
+        SnapshotRoom::Unknown(_) => needs_little,
+    }
+}
+
+fn refusal(
+    resource: &str,
+    node: &str,
+    name: &str,
+    group: &str,
+    room: &SnapshotRoom,
+    bytes: u64,
+) -> ErrorReport {
+    let what = format!("the content of {resource} is not replaced");
+    let danger = format!(
+        "writing {} could overflow the snapshot {name} on {node}",
+        size(bytes)
+    );
+    let (why, next) = match room {
+        SnapshotRoom::Unknown(why) => (
+            format!("{danger}, which cannot be extended: {why}"),
+            format!("check LVM on {node}, and that it has this version of twinblk"),
+        ),
+        _ => (
+            format!("{danger}, and {group} has no room to extend it"),
+            format!("on {node}: free some space in {group}, or extend that with vgextend"),
+        ),
+    };
+    Code::NoRoom.error(what, why).next(next).next(format!(
+        "or give up the snapshot: twinadm snapshot remove {resource} {name}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_never_permits_overflowing_a_snapshot() {
+        test_common::assert_unknown_never_permits(|[fits]| {
+            let room = fits.map_or(SnapshotRoom::Unknown(String::new()), |fits| {
+                let free_bytes = if fits { 10 } else { 9 };
+                SnapshotRoom::Limited { free_bytes }
+            });
+            is_enough(&room, 10, false)
+        });
+    }
+}

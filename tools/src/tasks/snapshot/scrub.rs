@@ -1,0 +1,431 @@
+//! Keeps corrupt blocks out of the snapshots of a resource with checksums.
+//!
+//! A snapshot is taken below the integrity map, which describes only the present data. So a new one is checked at once:
+//! its two copies vouch for each other, and a single copy is compared with what the Primary serves through the map. The
+//! digest of the checked content is recorded, and vouches for each copy from then on.
+
+use twinblk_api::{
+    Code, ContentCheck, ContentQuery, ErrorReport, LastVerify, SnapshotInfo, SnapshotVolume,
+    VERIFY_DONE, Verb,
+};
+use twinblk_host::image::{CHUNK_LEN, chunk_len, digest};
+use twinblk_host::rpc::{self};
+use twinblk_host::wait::{Timeout, Wait};
+
+use super::compare::{Chunks, NodeVolume, Remote, each_chunk};
+use super::source::{open_copy, unreadable};
+use super::{Listing, Nodes, ask, command};
+use crate::client::{self, orders};
+use crate::context::Context;
+use crate::context::progress::CopyProgress;
+
+/// The result of checking a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ScrubOutcome {
+    /// With the [`VolumeDigest`] of each volume.
+    Good(Vec<String>),
+    Differs {
+        volume: u16,
+        offset: u64,
+    },
+    /// There is nothing to compare it with.
+    Unknown,
+}
+
+/// The digest of a volume's content, whichever of its zeroes are holes.
+struct VolumeDigest {
+    /// The digests of a chunk of zeroes, and of such a last chunk.
+    zeroes: [String; 2],
+    sum: String,
+}
+
+impl VolumeDigest {
+    fn new(size: u64) -> Self {
+        let lens = [CHUNK_LEN, chunk_len(0, size % CHUNK_LEN as u64)];
+        Self {
+            zeroes: lens.map(|len| digest(&vec![0; len])),
+            sum: digest(&size.to_be_bytes()),
+        }
+    }
+
+    /// Offsets ascend.
+    fn add(&mut self, offset: u64, chunk_digest: &String) {
+        if !self.zeroes.contains(chunk_digest) {
+            self.sum = digest(format!("{} {offset} {chunk_digest}", self.sum).as_bytes());
+        }
+    }
+}
+
+pub(super) fn compare_copies(
+    context: &Context,
+    resource: &str,
+    info: &SnapshotInfo,
+    listing: &Listing,
+) -> Result<ScrubOutcome, ErrorReport> {
+    let Some((node, _)) = listing.twin(info) else {
+        return Ok(ScrubOutcome::Unknown);
+    };
+    context.tell(&format!(
+        "{resource}: comparing both copies of {}",
+        info.name
+    ));
+    let mut digests = Vec::new();
+    for own in &info.volumes {
+        let (volume, mut image) = (own.volume, open_copy(own)?);
+        let other = NodeVolume {
+            context,
+            node,
+            resource,
+            snapshot: Some(&info.name),
+            volume,
+        };
+        let Ok(theirs) = other.extents() else {
+            return Ok(ScrubOutcome::Unknown);
+        };
+        let chunks = Chunks::covering([image.extents(), theirs].concat(), own.size_bytes);
+        let (mut progress, mut done, total) = (CopyProgress::new(context), 0, chunks.bytes());
+        let mut whole = VolumeDigest::new(own.size_bytes);
+        let compared = each_chunk(&chunks, Some(other), |offset, theirs| {
+            done += chunk_len(offset, own.size_bytes) as u64;
+            progress.show(done, total);
+            match (image.read_chunk(offset), theirs) {
+                (_, Remote::Unknown) => Err(ScrubOutcome::Unknown),
+                (Ok(chunk), Remote::Digest(theirs)) if digest(chunk) == theirs => {
+                    whole.add(offset, &theirs);
+                    Ok(())
+                }
+                _ => Err(ScrubOutcome::Differs { volume, offset }),
+            }
+        });
+        if let Err(verdict) = compared {
+            return Ok(verdict);
+        }
+        digests.push(whole.sum);
+    }
+    Ok(ScrubOutcome::Good(digests))
+}
+
+/// Reads all of a resource through its checksums, before its only replica in sync, that of `node`, gets a snapshot. The
+/// later check sees neither a corrupt block that the guest has overwritten by then, nor one that has become a hole.
+pub(super) fn check_sole_replica(
+    context: &Context,
+    resource: &str,
+    nodes: &Nodes,
+    node: &str,
+) -> Result<(), ErrorReport> {
+    // Without a Primary, no snapshot is taken.
+    let Some(primary) = &nodes.primary else {
+        return Ok(());
+    };
+    let volumes = nodes.status.volumes.iter();
+    for (volume, size) in volumes.filter_map(|volume| Some((volume.volume, volume.size_bytes?))) {
+        context.tell(&format!(
+            "{resource}/{volume}: checking the only replica against its checksums"
+        ));
+        let replica = NodeVolume {
+            context,
+            node,
+            resource,
+            snapshot: None,
+            volume,
+        };
+        let (mut progress, batch_len) = (
+            CopyProgress::new(context),
+            ContentQuery::DIGESTS_MAX * CHUNK_LEN,
+        );
+        for start in (0..size).step_by(batch_len) {
+            let end = size.min(start + batch_len as u64);
+            served_digests(
+                replica,
+                primary,
+                &Vec::from_iter((start..end).step_by(CHUNK_LEN)),
+            )?;
+            progress.show(end, size);
+        }
+    }
+    Ok(())
+}
+
+/// Checks the only copy of a new snapshot, which `node` has. Refuses if the guest would get an error for any of its data.
+pub(super) fn check_single_copy(
+    context: &Context,
+    resource: &str,
+    (node, info): &(String, SnapshotInfo),
+) -> Result<ScrubOutcome, ErrorReport> {
+    let nodes = Nodes::of(context, resource)?;
+    let Some(primary) = &nodes.primary else {
+        return Ok(ScrubOutcome::Unknown);
+    };
+    // A Primary that has a disk reads nothing from the Secondary.
+    let is_verified = nodes.is_mirrored() && primary != node;
+    if is_verified {
+        repair_replicas(context, resource, &nodes)?;
+    }
+    let mut digests = Vec::new();
+    for own in &info.volumes {
+        let volume = own.volume;
+        context.tell(&format!(
+            "{resource}/{volume}: checking it against its checksums"
+        ));
+        let copy = NodeVolume {
+            context,
+            node,
+            resource,
+            snapshot: Some(&info.name),
+            volume,
+        };
+        let chunks = Chunks::covering(copy.extents()?, own.size_bytes);
+        let (mut progress, mut done, total) = (CopyProgress::new(context), 0, chunks.bytes());
+        let (mut offsets, mut whole) = (chunks.offsets(), VolumeDigest::new(own.size_bytes));
+        while let batch @ [_, ..] =
+            &Vec::from_iter(offsets.by_ref().take(ContentQuery::DIGESTS_MAX))[..]
+        {
+            let Some(saved) = copy.digests(batch.to_vec()) else {
+                return Ok(ScrubOutcome::Unknown);
+            };
+            let served = (!is_verified).then(|| served_digests(copy, primary, batch));
+            let served = served.transpose()?;
+            for (index, (&offset, saved)) in batch.iter().zip(saved).enumerate() {
+                let Some(saved) = saved else {
+                    return Ok(ScrubOutcome::Differs { volume, offset });
+                };
+                // The guest may have written the chunk since. If the replica still has it, though, a Primary that is
+                // being resynced has served its own, good copy.
+                let is_changed = served.as_ref().is_some_and(|served| served[index] != saved);
+                if is_changed && primary != node {
+                    let replica = NodeVolume {
+                        snapshot: None,
+                        ..copy
+                    };
+                    match replica.digests(vec![offset]).and_then(|mut all| all.pop()?) {
+                        Some(present) if present != saved => {}
+                        Some(_) => return Ok(ScrubOutcome::Differs { volume, offset }),
+                        None => return Ok(ScrubOutcome::Unknown),
+                    }
+                }
+                whole.add(offset, &saved);
+                done += chunk_len(offset, own.size_bytes) as u64;
+            }
+            progress.show(done, total);
+        }
+        digests.push(whole.sum);
+    }
+    Ok(ScrubOutcome::Good(digests))
+}
+
+/// One digest for each offset, as `primary` serves the volume. Refuses a chunk that it cannot read.
+fn served_digests(
+    copy: NodeVolume<'_>,
+    primary: &str,
+    offsets: &[u64],
+) -> Result<Vec<String>, ErrorReport> {
+    let NodeVolume {
+        context,
+        resource,
+        volume,
+        ..
+    } = copy;
+    let query = ContentQuery::ServedDigests {
+        volume,
+        offsets: offsets.to_vec(),
+    };
+    let request = rpc::content(resource, query);
+    let mut digests = ask(context, Some(primary), resource, request)?
+        .digests
+        .into_iter();
+    let corrupt = |offset| {
+        let what = format!("the MiB at byte {offset} of {resource}/{volume} cannot be read");
+        let why = "the only replica in sync has a corrupt or unreadable block there";
+        Code::SnapshotFailed.error(what, why).next(format!(
+            "bring the other replica back, then: twinadm verify {resource} --wait"
+        ))
+    };
+    let next = |offset| digests.next().flatten().ok_or_else(|| corrupt(offset));
+    offsets.iter().map(next).collect()
+}
+
+/// Has `node` record the digests of its copy. An older version compares the copies before each use instead.
+pub(super) fn record_check(
+    context: &Context,
+    resource: &str,
+    (node, info): &mut (String, SnapshotInfo),
+    digests: &[String],
+) -> Result<(), ErrorReport> {
+    let query = ContentQuery::RecordCheck {
+        snapshot: info.name.clone(),
+        id: info.id.clone(),
+        digests: digests.to_vec(),
+    };
+    match client::send(context, Some(node), rpc::content(resource, query)) {
+        Err(error) if error.is_unsupported() => return Ok(()),
+        answer => drop(answer?),
+    }
+    for (volume, digest) in info.volumes.iter_mut().zip(digests) {
+        volume.check = Some(ContentCheck::Passed(digest.clone()));
+    }
+    Ok(())
+}
+
+/// The recorded digest of each volume, if the copy has passed its check.
+pub(super) fn recorded_digests(info: &SnapshotInfo) -> Option<Vec<&String>> {
+    let digests = info.volumes.iter().map(|volume| match &volume.check {
+        Some(ContentCheck::Passed(digest)) => Some(digest),
+        Some(ContentCheck::Pending) | None => None,
+    });
+    digests.collect()
+}
+
+/// Refuses to use this host's copy of a snapshot if that is corrupt, or was never checked.
+pub(super) fn check_before_use(
+    context: &Context,
+    resource: &str,
+    info: &SnapshotInfo,
+    listing: &Listing,
+    has_checksums: bool,
+) -> Result<(), ErrorReport> {
+    let (name, here) = (&info.name, &listing.here);
+    let refused = |what: String, why: String| Code::SnapshotFailed.error(what, why);
+    let ways_out = [
+        "use another snapshot, or a backup".to_owned(),
+        format!(
+            "or, to get its data as they are: twinadm snapshot clone {resource} {name} NEW --salvage"
+        ),
+    ];
+    if let Some(digests) = recorded_digests(info) {
+        context.tell(&format!("{resource}: checking the snapshot {name}"));
+        for (own, recorded) in info.volumes.iter().zip(digests) {
+            if local_digest(context, own)? != *recorded {
+                let what = format!("the copy of the snapshot {name} on {here} is corrupt");
+                let why = format!("its volume {} has changed since it was taken", own.volume);
+                let of_twin = listing.twin(info).map(|(node, _)| {
+                    format!("or use the copy of {node}: run the command there, a rollback after `twinadm move {resource} {node}`")
+                });
+                return Err(refused(what, why).steps(ways_out).steps(of_twin));
+            }
+        }
+        return Ok(());
+    }
+    let is_pending = info.volumes.iter().any(|volume| volume.check.is_some());
+    if !has_checksums && !is_pending {
+        return Ok(());
+    }
+    match compare_copies(context, resource, info, listing)? {
+        ScrubOutcome::Differs { volume, offset } => {
+            let what = format!("a copy of the snapshot {name} is corrupt");
+            let why = format!("the hosts differ in the MiB at byte {offset} of volume {volume}");
+            Err(refused(what, why).steps(ways_out))
+        }
+        ScrubOutcome::Unknown if is_pending => {
+            let what = format!("the snapshot {name} may have corrupt blocks");
+            let why = "the command that took it ended before its check, and no second copy can vouch for it";
+            Err(refused(what, why.to_owned()).steps(ways_out))
+        }
+        ScrubOutcome::Good(_) | ScrubOutcome::Unknown => Ok(()),
+    }
+}
+
+fn local_digest(context: &Context, own: &SnapshotVolume) -> Result<String, ErrorReport> {
+    let mut image = open_copy(own)?;
+    let chunks = Chunks::covering(image.extents(), own.size_bytes);
+    let (mut progress, mut done, total) = (CopyProgress::new(context), 0, chunks.bytes());
+    let mut whole = VolumeDigest::new(own.size_bytes);
+    for offset in chunks.offsets() {
+        let chunk = image.read_chunk(offset);
+        let chunk = chunk.map_err(|error| unreadable(&own.path, &error))?;
+        whole.add(offset, &digest(chunk));
+        done += chunk.len() as u64;
+        progress.show(done, total);
+    }
+    Ok(whole.sum)
+}
+
+/// Has a verify rewrite each corrupt block from the other replica. Refuses if the replicas still differ.
+pub(super) fn repair_replicas(
+    context: &Context,
+    resource: &str,
+    nodes: &Nodes,
+) -> Result<(), ErrorReport> {
+    context.tell(&format!(
+        "{resource}: verifying both replicas against their checksums"
+    ));
+    start_verify(context, resource)?;
+    let primary = Context {
+        node: nodes.primary.clone(),
+        ..context.clone()
+    };
+    let mut progress = CopyProgress::new(context);
+    let mut wait = Wait::new(Timeout::Guest);
+    let ended = loop {
+        let resources = orders::snapshot(&primary, Some(resource))?
+            .resources
+            .into_iter();
+        // The first volume has the figures of all.
+        let first = resources
+            .flat_map(|it| it.peers)
+            .flat_map(|it| it.volumes)
+            .next();
+        match first.as_ref().and_then(|it| it.verify.as_ref()) {
+            Some(verify) => {
+                progress.show(verify.progress.done_bytes, verify.progress.total_bytes);
+                wait.progress(verify.progress.done_bytes);
+            }
+            None => break first.and_then(|it| it.last_verify),
+        }
+        wait.pause()
+            .map_err(|cause| cause.report(format!("{resource} is not verified yet")))?;
+    };
+    let is_clean =
+        |it: LastVerify| it.why.as_deref() == Some(VERIFY_DONE) && it.unrepaired_bytes() == 0;
+    match ended.is_some_and(is_clean) {
+        true => Ok(()),
+        false => Err(not_repaired(resource)),
+    }
+}
+
+pub(super) fn not_repaired(resource: &str) -> ErrorReport {
+    let what = format!("no snapshot of {resource} is taken");
+    Code::ReplicasDiffer
+        .error(
+            what,
+            "a replica may have corrupt blocks that are not repaired",
+        )
+        .next(format!("twinadm verify {resource} --wait"))
+}
+
+pub(super) fn start_verify(context: &Context, resource: &str) -> Result<(), ErrorReport> {
+    let resource = resource.to_owned();
+    command(
+        context,
+        None,
+        Verb::Verify {
+            resource,
+            repair: false,
+            stop: false,
+            keep: None,
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_digest_ignores_holes_but_not_the_place_of_data() {
+        const MIB: u64 = CHUNK_LEN as u64;
+        let sum = |chunks: &[(u64, u8)]| {
+            let mut whole = VolumeDigest::new(2 * MIB + 512);
+            for &(offset, byte) in chunks {
+                whole.add(
+                    offset,
+                    &digest(&vec![byte; chunk_len(offset, 2 * MIB + 512)]),
+                );
+            }
+            whole.sum
+        };
+        assert_eq!(sum(&[(MIB, 1)]), sum(&[(0, 0), (MIB, 1), (2 * MIB, 0)]));
+        for other in [&[(0, 1)][..], &[(MIB, 2)], &[]] {
+            assert_ne!(sum(&[(MIB, 1)]), sum(other));
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! The verbs of `snapshot`; `create`, `list` and `remove` are here.
+
+use serde_json::json;
+use twinblk_api::{Code, ErrorReport, NewSnapshot, SnapshotHosts, TaskKind, exit, rfc3339_seconds};
+
+use super::clone::{check_none_unfinished, clone};
+use super::rollback::rollback;
+use super::{Coverage, Listing, Nodes, list, list_own, remove_on};
+use crate::cli::{self, SnapshotName, SnapshotVerb};
+use crate::client::orders;
+use crate::context::{Context, Failure};
+use crate::render::tasks::table;
+use crate::tasks::task::{self, Intent, Task};
+
+/// Carries out a verb of `snapshot`.
+///
+/// # Errors
+/// What was refused or failed.
+pub(crate) fn snapshot(context: &Context, verb: &SnapshotVerb) -> Result<u8, Failure> {
+    match verb {
+        SnapshotVerb::Create(arguments) => create(context, arguments),
+        SnapshotVerb::List(it) => {
+            put_listing(context, &it.resource, &list_own(context, &it.resource)?)
+        }
+        SnapshotVerb::Remove(it) => {
+            let intent = Intent::new(TaskKind::SnapshotRemove, &it.resource).subject(&it.name);
+            task::run(context, intent, |task| remove(context, task, it))
+        }
+        SnapshotVerb::Rollback(arguments) => rollback(context, arguments),
+        SnapshotVerb::Clone(arguments) => clone(context, arguments),
+    }
+}
+
+fn create(context: &Context, arguments: &cli::SnapshotCreate) -> Result<u8, Failure> {
+    let SnapshotName { resource, name } = &arguments.snapshot;
+    task::run(
+        context,
+        Intent::new(TaskKind::Snapshot, resource).subject(name),
+        |task| {
+            let listing = list(context, resource)?;
+            if let Some((node, _)) = listing.named(name).next() {
+                let what = format!("{resource} has a snapshot {name} already");
+                let next =
+                    format!("choose another name, or: twinadm snapshot remove {resource} {name}");
+                return Err(Code::SnapshotExists
+                    .error(what, format!("it is on {node}"))
+                    .next(next)
+                    .into());
+            }
+            if let Some(node) = listing.away.first() {
+                check_not_left_on(context, node, &arguments.snapshot)?;
+            }
+            let nodes = Nodes::of(context, resource)?;
+            let (hosts, place) = match nodes.sole_replica() {
+                Some(node) => (SnapshotHosts::UpToDate, format!("{node} only")),
+                None => (SnapshotHosts::Both, "both hosts".to_owned()),
+            };
+            // It is one step, since the Primary's daemon completes or undoes it whatever happens to this process.
+            let step = format!("{resource}: take the snapshot {name} on {place}");
+            task.perform(&[(hosts, step)], |hosts| {
+                take(context, arguments, hosts.clone()).map(drop)
+            })?;
+            Ok(exit::OK)
+        },
+    )
+}
+
+/// Refuses a name whose removal `node` has missed.
+fn check_not_left_on(
+    context: &Context,
+    node: &str,
+    snapshot: &SnapshotName,
+) -> Result<(), ErrorReport> {
+    let SnapshotName { resource, name } = snapshot;
+    let missed = task::unfinished(context)?.into_iter().find(|task| {
+        task.kind == TaskKind::SnapshotRemove && (&task.resource, &task.subject) == (resource, name)
+    });
+    missed.map_or(Ok(()), |removal| {
+        let what = format!("{node} may still have a snapshot {name} of {resource}");
+        let report = Code::SnapshotExists.error(what, "it was away when that was removed");
+        let abandon = format!("or, if it has none: twinadm tasks --abandon {}", removal.id);
+        Err(report.next("choose another name").next(abandon))
+    })
+}
+
+fn take(
+    context: &Context,
+    arguments: &cli::SnapshotCreate,
+    hosts: SnapshotHosts,
+) -> Result<u8, Failure> {
+    let SnapshotName { resource, name } = &arguments.snapshot;
+    let may_be_single = hosts != SnapshotHosts::Both;
+    let new = NewSnapshot {
+        name: name.clone(),
+        hosts,
+        room: arguments.size,
+        freeze: !arguments.no_freeze,
+        will_be_checked: false,
+    };
+    let status = orders::snapshot(context, Some(resource))?;
+    let coverage = Coverage::ask(context, &status);
+    let listing = super::create(context, resource, new)?;
+    if may_be_single && let [(node, _)] = &listing.copies[..] {
+        let what = format!("the snapshot {name} is on {node} only");
+        let why = "the other host is away or not in sync, and a resync copies no snapshots";
+        let next = "for a snapshot on both hosts, take another one once they are in sync";
+        context.tell_warning(&Code::SnapshotAtRisk.error(what, why).next(next));
+    }
+    coverage.warn(context, &status, &format!("the snapshot {name}"));
+    for (node, _) in listing
+        .named(name)
+        .filter(|(_, it)| listing.lacks_guest_state(it))
+    {
+        context.tell_result(&format!(
+            "{resource}: the copy on {node} lacks the guest's UEFI variables and TPM state, since [net] tls is \"off\""
+        ));
+    }
+    put_listing(context, resource, &listing)
+}
+
+fn put_listing(context: &Context, resource: &str, listing: &Listing) -> Result<u8, Failure> {
+    let copies = listing.copies.iter().map(|(node, info)| {
+        let mut copy = json!(info);
+        copy["node"] = json!(node);
+        copy
+    });
+    let copies: Vec<_> = copies.collect();
+    let all = json!({"resource": resource, "snapshots": copies, "away": listing.away});
+    let head = ["NAME", "NODE", "TAKEN", "CONSISTENCY", "STATE", "USED"];
+    let rows = listing.copies.iter().map(|(node, info)| {
+        let used = info.volumes.iter().filter_map(|it| it.used_percent).max();
+        [
+            info.name.clone(),
+            node.clone(),
+            rfc3339_seconds(info.unix_millis),
+            info.consistency.word().to_owned(),
+            info.state.word().to_owned(),
+            used.map_or("-".to_owned(), |it| format!("{it}%")),
+        ]
+    });
+    context.put_as(&all, &table(head, rows.map(|row| (row, Vec::new()))))?;
+    for node in &listing.away {
+        context.tell(&format!(
+            "{node} is away or too old, so its snapshots are not listed"
+        ));
+    }
+    Ok(exit::OK)
+}
+
+fn remove(context: &Context, task: &Task, arguments: &cli::SnapshotRemove) -> Result<u8, Failure> {
+    let cli::SnapshotRemove { resource, name, on } = arguments;
+    let mut listing = list_own(context, resource)?;
+    if let Some(only) = on {
+        if !Nodes::of(context, resource)?.names.contains(only) {
+            let (what, why) = (
+                format!("{only} has no snapshots"),
+                "it is no data node of this cluster",
+            );
+            return Err(Code::NoSuchNode.error(what, why).into());
+        }
+        listing.copies.retain(|(node, _)| node == only);
+        listing.away.retain(|node| node == only);
+    }
+    listing.check_unambiguous(resource, name, format!("no snapshot {name} is removed"))?;
+    // The command may follow the advice to remove a snapshot that is invalid, and then does not mean the usable one.
+    let mut namesakes = listing.namesakes(name).into_iter().flatten();
+    let kept = namesakes
+        .find(|(_, copy)| copy.state.is_usable())
+        .map(|(node, _)| node);
+    crate::tasks::disk_guard::check_snapshots(context, listing.named(name))?;
+    let describe = |node| format!("{node}: remove the snapshot {name} of {resource}");
+    let copies = listing.named(name).filter(|(node, _)| Some(node) != kept);
+    let steps = Vec::from_iter(copies.map(|(node, _)| (node, describe(node))));
+    if steps.is_empty() {
+        let mut report = listing.missing(resource, name);
+        if let Some(only) = on {
+            report.why = format!("{only} has none of that name, or is away");
+        }
+        return Err(report.into());
+    }
+    let snapshot = SnapshotName {
+        resource: resource.clone(),
+        name: name.clone(),
+    };
+    check_none_unfinished(task::unfinished(context), &snapshot)?;
+    task.perform(&steps, |node| Ok(remove_on(context, resource, name, node)?))?;
+    if let Some(node) = kept {
+        let what = format!("only the unusable one of two snapshots called {name} is removed");
+        let why = format!("{node} has another one, taken while the other host was away");
+        let next = format!("to remove that too: twinadm snapshot remove {resource} {name}");
+        return Err(Code::SnapshotExists.error(what, why).next(next).into());
+    }
+    if let Some(node) = listing.away.first() {
+        let what = format!("the snapshot {name} is removed on {} only", listing.here);
+        let report = Code::NodeUnreachable.error(what, format!("{node} is away"));
+        return Err(report
+            .next(format!("run the command again when {node} is back"))
+            .into());
+    }
+    let place = on
+        .as_ref()
+        .map(|node| format!(" on {node}"))
+        .unwrap_or_default();
+    context.tell_result(&format!(
+        "{resource}: the snapshot {name} is removed{place}"
+    ));
+    Ok(exit::OK)
+}

@@ -1,0 +1,161 @@
+//! Commands that a daemon runs for a client: the client's requests, the worker's part, and that of the command itself.
+
+use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use serde_json::json;
+use twinblk_api::{
+    BackgroundRequest, Code, CommandOutput, ErrorReport, TASK_RESULT_VARIABLE, TaskRecord,
+    TaskRequest, TaskResult, TaskState, exit,
+};
+use twinblk_host::{files, rpc};
+
+use super::delegation::Delegation;
+use crate::client;
+use crate::client::orders::missing;
+use crate::context::clock::unix_millis;
+use crate::context::{Context, FIRST_ERROR, Failure, Output};
+
+/// Whether an operation has the id of this background task.
+static IS_ID_TAKEN: AtomicBool = AtomicBool::new(false);
+
+/// `tasks --start`. The output of a command that only reads is printed at once.
+pub(crate) fn start(context: &Context, words: &[String]) -> Result<u8, Failure> {
+    let mut words = words.to_vec();
+    if context.yes && !words.iter().any(|it| it == "-y" || it == "--yes") {
+        words.insert(0, "--yes".to_owned());
+    }
+    let delegation = Delegation::parse(&words).map_err(ErrorReport::from)?;
+    let node = context.node.as_deref();
+    if context.dry_run || delegation.only_reads {
+        if !delegation.only_reads {
+            words.insert(0, "--dry-run".to_owned());
+        }
+        let json = context.output == Output::Json;
+        let output = output(context, node, BackgroundRequest::Query { words, json })?;
+        io::stderr().write_all(output.stderr.as_bytes()).ok();
+        context.put(&output.stdout)?;
+        return Ok(output.result.map_or(exit::FAILED, |it| it.exit));
+    }
+    let wanted = BackgroundRequest::Start(Box::new(delegation.record));
+    let started = request(context, node, wanted)?.pop();
+    let TaskRecord { id, node, .. } =
+        started.ok_or_else(|| missing("the record of the new task"))?;
+    match context.output {
+        Output::Json => context.put_json(&json!({ "task": id, "node": node }), true)?,
+        Output::Plain => context.put(&format!("{id}\n"))?,
+    }
+    context.tell(&format!(
+        "it runs on {node}; for its output: twinadm tasks --log {id}"
+    ));
+    Ok(exit::OK)
+}
+
+/// Whether `--node` names another node than that of the daemon here.
+pub(crate) fn is_elsewhere(context: &Context) -> bool {
+    let here = context.here();
+    context.node.as_ref().is_some_and(|named| {
+        let answer = client::query_within(&here, Duration::ZERO, rpc::version());
+        matches!(answer, Ok(daemon) if daemon.node != *named)
+    })
+}
+
+/// Sends a request that tasks answer.
+pub(crate) fn request(
+    context: &Context,
+    node: Option<&str>,
+    request: BackgroundRequest,
+) -> Result<Vec<TaskRecord>, ErrorReport> {
+    let list = super::request(context, node, TaskRequest::Background(request));
+    Ok(list?.operations)
+}
+
+/// Sends a request that the output of a command answers.
+pub(crate) fn output(
+    context: &Context,
+    node: Option<&str>,
+    request: BackgroundRequest,
+) -> Result<CommandOutput, ErrorReport> {
+    let request = rpc::command_output(TaskRequest::Background(request));
+    client::send(context, node, request.with_time(context.timeout)).map_err(Into::into)
+}
+
+/// Adds background tasks to operations. A task and the operation that it has begun are one entry.
+pub(crate) fn merge(operations: &mut Vec<TaskRecord>, tasks: Vec<TaskRecord>) {
+    use TaskState::{Done, Failed};
+    for task in tasks {
+        match operations.iter_mut().find(|it| it.id == task.id) {
+            // The command may go on, or fail, after its operation.
+            Some(it) if matches!(it.state, Done | Failed) => {
+                it.ended_unix_millis = task.ended_unix_millis;
+                (it.state, it.error) = (task.state, task.error);
+            }
+            Some(_) => {}
+            None => operations.push(task),
+        }
+    }
+}
+
+/// In the worker: becomes the command. Returns only why that has not happened.
+pub(crate) fn exec(
+    context: &Context,
+    words: &[String],
+    is_query: bool,
+    is_from_arbitrator: bool,
+) -> ErrorReport {
+    let permitted = Delegation::parse(words).and_then(|it| it.permit(is_query, is_from_arbitrator));
+    if let Err(refusal) = permitted {
+        return refusal.into();
+    }
+    let error = own_command(context).map_or_else(
+        |error| error,
+        |mut it| it.args(words).stdin(Stdio::null()).exec(),
+    );
+    let what = "the command is not started";
+    Code::SystemRefused.error(what, error.to_string())
+}
+
+/// This program, with the directories and the form of output of `context`.
+pub(crate) fn own_command(context: &Context) -> io::Result<std::process::Command> {
+    let mut command = std::process::Command::new(std::env::current_exe()?);
+    for (flag, path) in [
+        ("--config", &context.config_dir),
+        ("--run-dir", &context.run_dir),
+    ] {
+        command.arg(flag).arg(std::path::absolute(path)?);
+    }
+    command.args((context.output == Output::Json).then_some("--output=json"));
+    Ok(command)
+}
+
+/// `None` unless this process is a background task. Its children inherit the variable, but do not lead its group.
+fn result_path() -> Option<PathBuf> {
+    let path = std::env::var_os(TASK_RESULT_VARIABLE)?;
+    (nix::unistd::getpgrp() == nix::unistd::getpid()).then(|| path.into())
+}
+
+/// The id of this background task, for the first operation that it begins.
+pub(super) fn take_id() -> Option<String> {
+    let path = result_path().filter(|_| !IS_ID_TAKEN.swap(true, Ordering::SeqCst))?;
+    Some(path.file_stem()?.to_str()?.to_owned())
+}
+
+/// Undoes [`take_id`] for an operation that has left no record.
+pub(super) fn give_back_id() {
+    IS_ID_TAKEN.store(false, Ordering::SeqCst);
+}
+
+/// Records how this process ends, if it is a background task.
+pub(crate) fn note_result(exit: u8, error: Option<ErrorReport>) {
+    let Some(path) = result_path() else { return };
+    // A verb for several resources prints each error itself, and goes on.
+    let error = error.or_else(|| FIRST_ERROR.get().filter(|_| exit != exit::OK).cloned());
+    let mut result = TaskResult::default();
+    (result.unix_millis, result.exit, result.error) = (unix_millis(), exit, error);
+    // Without the file, the task counts as killed.
+    files::replace_private(&path, json!(result).to_string()).ok();
+}

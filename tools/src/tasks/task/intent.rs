@@ -1,0 +1,98 @@
+//! What an operation is about, and the command that resumes it.
+
+use twinblk_api::{TaskKind, TaskRecord};
+
+use crate::cli::guest_names::RESOLVED_LINE;
+
+/// An operation that has not begun.
+#[derive(Clone, Debug)]
+pub(crate) struct Intent {
+    pub(super) operation: TaskRecord,
+    /// Id of the record that the daemon wants recovered.
+    pub(super) recovers: Option<String>,
+}
+
+impl Intent {
+    /// An operation that the command line of this process resumes.
+    pub(crate) fn new(kind: TaskKind, resource: &str) -> Self {
+        let mut operation = TaskRecord::new(kind, resource);
+        let arguments = RESOLVED_LINE.get().into_iter().flatten().skip(1);
+        operation.command = portable(arguments.map(|it| it.to_string_lossy().into_owned()));
+        operation.directory = std::env::current_dir()
+            .ok()
+            .map(|it| it.display().to_string());
+        Self {
+            operation,
+            recovers: None,
+        }
+    }
+
+    /// The worker's continuation of `interrupted`. It leaves no record unless it changes something.
+    pub(crate) fn recovery(interrupted: &TaskRecord) -> Self {
+        let mut operation = TaskRecord::new(interrupted.kind.clone(), &interrupted.resource);
+        operation.is_recovery = true;
+        operation.subject.clone_from(&interrupted.subject);
+        operation.command.clone_from(&interrupted.command);
+        operation.directory.clone_from(&interrupted.directory);
+        operation.started_unix_millis = interrupted.started_unix_millis;
+        Self {
+            operation,
+            recovers: Some(interrupted.id.clone()),
+        }
+    }
+
+    /// See [`TaskRecord::subject`].
+    pub(crate) fn subject(mut self, subject: impl ToString) -> Self {
+        self.operation.subject = subject.to_string();
+        self
+    }
+
+    /// Sets the arguments that resume it.
+    pub(crate) fn command(mut self, words: impl IntoIterator<Item = impl ToString>) -> Self {
+        self.operation.command = words.into_iter().map(|it| it.to_string()).collect();
+        self
+    }
+}
+
+/// The arguments without the directories of this host and the form of the output, and with `--node` in front.
+fn portable(mut arguments: impl Iterator<Item = String>) -> Vec<String> {
+    let (mut node, mut words) = (Vec::new(), Vec::new());
+    while let Some(word) = arguments.next() {
+        let (flag, value) = match word.split_at_checked(2) {
+            Some((flag @ ("-C" | "-o"), value)) if !value.is_empty() => (flag, Some(value)),
+            _ => word
+                .split_once('=')
+                .map_or((word.as_str(), None), |it| (it.0, Some(it.1))),
+        };
+        let mut value = || value.map(str::to_owned).or_else(|| arguments.next());
+        match flag {
+            "-C" | "--config" | "--run-dir" | "-o" | "--output" => drop(value()),
+            "--node" => node = [flag.to_owned()].into_iter().chain(value()).collect(),
+            "--" => words.extend([word].into_iter().chain(&mut arguments)),
+            _ => words.push(word),
+        }
+    }
+    [node, words].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_loses_only_the_options_of_its_host_and_terminal() {
+        for (typed, kept) in [
+            (
+                "-C /e --run-dir=/r restore d --into=r -ojson",
+                "restore d --into=r",
+            ),
+            ("resize r --node=b -o json -y", "--node b resize r -y"),
+            ("guest protect -- --config", "guest protect -- --config"),
+        ] {
+            assert_eq!(
+                portable(typed.split(' ').map(str::to_owned)).join(" "),
+                kept
+            );
+        }
+    }
+}

@@ -1,0 +1,395 @@
+//! Runs a long verb as an operation that the daemons know.
+//!
+//! ```text
+//! run: exclusion ─▶ survey ── facts ──▶ plan (pure) ── steps ──▶ execute, or print for -n
+//! ```
+//!
+//! Each step is idempotent, and the survey sees what earlier steps did. So the same command resumes an interrupted
+//! one. What a survey cannot see goes into the record before it happens: [`Task::set_data`], [`Task::set_undo`],
+//! [`Task::set_incomplete`].
+
+pub(crate) mod background;
+#[cfg(test)]
+pub(crate) mod crash;
+mod delegation;
+mod intent;
+pub(crate) mod moves;
+mod preamble;
+mod record;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use twinblk_api::{Code, ErrorReport, TaskChange, TaskProgress, TaskRecord, TaskState, Undo, exit};
+use twinblk_host::wait::Deadline;
+
+pub(crate) use self::intent::Intent;
+pub(crate) use self::preamble::with_preamble;
+use self::record::Record;
+pub(crate) use self::record::{of_both_hosts, request, unfinished};
+use crate::client::orders::put_plan;
+use crate::context::{Context, Failure, interrupt, progress};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Longest step or error in a record, in characters.
+const TEXT_LEN_MAX: usize = 400;
+
+/// The operations of this process, outermost first.
+static RUNNING: Mutex<Vec<Task>> = Mutex::new(Vec::new());
+
+/// A step of a plan.
+pub(crate) trait Step {
+    /// Its lines for `-n`; there may be none.
+    fn describe(&self) -> String;
+}
+
+impl Step for String {
+    fn describe(&self) -> String {
+        self.clone()
+    }
+}
+
+/// An action with its text.
+impl<A> Step for (A, String) {
+    fn describe(&self) -> String {
+        self.1.clone()
+    }
+}
+
+/// What has become of a plan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Executed {
+    /// It was printed, and this is the exit code.
+    DryRun(u8),
+    Done,
+}
+
+/// A running operation.
+#[derive(Clone)]
+pub(crate) struct Task {
+    /// A nested verb may have other options than its parent.
+    context: Context,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    resource: String,
+    record: Record,
+    previous: Option<TaskRecord>,
+    state: Mutex<State>,
+}
+
+struct State {
+    data: BTreeMap<String, String>,
+    incomplete: Vec<u16>,
+    /// Until then, `previous` stays the one to resume.
+    has_taken_over: bool,
+    next_progress: Deadline,
+    is_copy_complete: bool,
+}
+
+/// Runs `work` while no conflicting operation runs on either host. Within another operation on the same resource, it
+/// becomes part of that one.
+pub(crate) fn run<T>(
+    context: &Context,
+    intent: Intent,
+    work: impl FnOnce(&Task) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    if let Some(Task { shared, .. }) = current(&intent.operation.resource) {
+        let context = context.clone();
+        return work(&Task { context, shared });
+    }
+    preamble::end();
+    let task = Task::begin(context, &intent)?;
+    locked(&RUNNING).push(task.clone());
+    let result = work(&task);
+    locked(&RUNNING).retain(|it| !Arc::ptr_eq(&it.shared, &task.shared));
+    task.end(&intent, result.as_ref().err());
+    result.map_err(|failure| task.with_way_out(failure))
+}
+
+/// Whether what a command was to work on is gone, or has been made or enlarged in another way.
+fn is_overtaken(report: &ErrorReport) -> bool {
+    let ids = [Code::ResourceExists, Code::WouldShrink];
+    report.exit == exit::NOT_FOUND || ids.contains(&report.id)
+}
+
+/// Pairs each step of a plan with its text. `describe` may refuse a step.
+pub(crate) fn described<A, E>(
+    steps: impl IntoIterator<Item = A>,
+    describe: impl Fn(&A) -> Result<String, E>,
+) -> Result<Vec<(A, String)>, E> {
+    let with_text = |step| describe(&step).map(|text| (step, text));
+    steps.into_iter().map(with_text).collect()
+}
+
+/// The operation of this process on `resource`.
+pub(crate) fn current(resource: &str) -> Option<Task> {
+    locked(&RUNNING)
+        .iter()
+        .find(|it| it.shared.resource == resource)
+        .cloned()
+}
+
+/// What [`Task::set_data`] has stored in a record.
+pub(crate) fn data_of<T: DeserializeOwned>(
+    operation: &TaskRecord,
+    key: &str,
+) -> Result<Option<T>, ErrorReport> {
+    parse(operation.data.get(key))
+}
+
+impl Task {
+    fn begin(context: &Context, intent: &Intent) -> Result<Self, ErrorReport> {
+        let new = &intent.operation;
+        let (record, others) = Record::begin(context, new)?;
+        let previous = match &intent.recovers {
+            Some(id) => others.iter().find(|it| it.id == *id && it.needs_recovery()),
+            // One that was killed in its survey has not taken over.
+            None => (others
+                .iter()
+                .filter(|it| it.is_interrupted() && new.resumes(it)))
+            .max_by_key(|it| (it.needs_recovery(), !it.data.is_empty())),
+        };
+        if let (Some(id), None) = (&intent.recovers, previous) {
+            record.update(vec![TaskChange::Discard]).ok();
+            let what = format!("task {id} is not recovered");
+            return Err(Code::NoSuchTask.error(what, "it has ended meanwhile"));
+        }
+        interrupt::survive_hangup();
+        progress::OBSERVER.get_or_init(|| note_progress);
+        let incomplete: BTreeSet<_> = others
+            .iter()
+            .flat_map(|it| &it.incomplete)
+            .copied()
+            .collect();
+        // The daemon lists a finished operation only if this one repeats it.
+        let repeated = others.iter().find(|it| !it.is_unfinished());
+        let state = State {
+            data: previous
+                .or(repeated)
+                .map(|it| it.data.clone())
+                .unwrap_or_default(),
+            incomplete: incomplete.into_iter().collect(),
+            has_taken_over: false,
+            next_progress: Deadline::after(Duration::ZERO),
+            is_copy_complete: false,
+        };
+        let shared = Arc::new(Shared {
+            resource: new.resource.clone(),
+            record,
+            previous: previous.cloned(),
+            state: Mutex::new(state),
+        });
+        let context = context.clone();
+        Ok(Self { context, shared })
+    }
+
+    fn end(&self, intent: &Intent, failure: Option<&Failure>) {
+        use TaskChange::{Discard, End, TakeOver};
+        let error = failure.and_then(|failure| match failure {
+            Failure::Report(it) => Some(shortened(&format!("{}: {}", it.what, it.why))),
+            Failure::Told(exit::OK) => None,
+            Failure::Told(code) => Some(format!("it ended with exit code {code}")),
+            Failure::ReaderGone => Some("its output was closed".to_owned()),
+        });
+        let (state, is_recovery) = (self.state(), intent.recovers.is_some());
+        let report = failure.and_then(moves::StepError::report);
+        let is_cut_off = report.is_some_and(is_outage);
+        let can_resume = state.has_taken_over && (is_cut_off || !state.data.is_empty());
+        let changes = match error {
+            _ if is_recovery && !state.has_taken_over => vec![Discard],
+            _ if can_resume && (is_recovery || error.is_some()) => {
+                vec![End(TaskState::Interrupted, error)]
+            }
+            Some(_) => {
+                let state = report.map_or(TaskState::Failed, TaskState::after);
+                vec![End(state, error)]
+            }
+            None => {
+                // An inherited undo may need the data.
+                let inherits = !state.has_taken_over && !state.data.is_empty();
+                let data = inherits.then(|| TaskChange::Data(state.data.clone()));
+                data.into_iter()
+                    .chain([TakeOver, End(TaskState::Done, None)])
+                    .collect()
+            }
+        };
+        // A daemon that misses this finds the operation interrupted.
+        self.shared.record.update(changes).ok();
+        interrupt::defer_stop(false);
+    }
+
+    /// If another command has overtaken an interrupted operation, `status` would go on advising to resume it.
+    fn with_way_out(&self, failure: Failure) -> Failure {
+        let stays = self.previous().filter(|it| {
+            !self.state().has_taken_over && !it.needs_recovery() && it.incomplete.is_empty()
+        });
+        match (failure, stays) {
+            (Failure::Report(report), Some(it)) if is_overtaken(&report) => report
+                .next(format!(
+                    "if the interrupted task cannot be finished any more: twinadm tasks --abandon {}",
+                    it.id
+                ))
+                .into(),
+            (failure, _) => failure,
+        }
+    }
+
+    /// Carries out a plan, or prints it for `-n`.
+    pub(crate) fn execute<S: Step>(
+        &self,
+        steps: &[S],
+        mut carry_out: impl FnMut(&S) -> Result<(), Failure>,
+    ) -> Result<Executed, Failure> {
+        if self.context.dry_run {
+            let texts: Vec<_> = steps.iter().map(Step::describe).collect();
+            let lines = texts.iter().flat_map(|it| it.lines()).map(str::to_owned);
+            return put_plan(&self.context, &lines.collect::<Vec<_>>()).map(Executed::DryRun);
+        }
+        for step in steps {
+            let title = step.describe().lines().next().map(shortened);
+            match title.map(|title| self.change(TaskChange::Step(title))) {
+                Some(Err(report)) if report.id == Code::TaskRunning => {
+                    return Err(report.into());
+                }
+                // A step that needs the daemon reports its absence itself.
+                _ => carry_out(step)?,
+            }
+        }
+        Ok(Executed::Done)
+    }
+
+    /// Like [`Self::execute`], but a dry run ends the verb here, with the exit code of its plan.
+    pub(crate) fn perform<A>(
+        &self,
+        steps: &[(A, String)],
+        mut carry_out: impl FnMut(&A) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        match self.execute(steps, |(action, _)| carry_out(action))? {
+            Executed::DryRun(code) => Err(Failure::Told(code)),
+            Executed::Done => Ok(()),
+        }
+    }
+
+    /// The interrupted operation that this one resumes.
+    pub(crate) fn previous(&self) -> Option<&TaskRecord> {
+        self.shared.previous.as_ref()
+    }
+
+    /// What this operation, or the one that it resumes, has stored under `key`.
+    pub(crate) fn data<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, ErrorReport> {
+        parse(self.state().data.get(key))
+    }
+
+    /// Durably stores a few KiB for the command that resumes this one. Whoever may read the status can read them.
+    pub(crate) fn set_data<T: Serialize + ?Sized>(
+        &self,
+        key: &str,
+        value: &T,
+    ) -> Result<(), ErrorReport> {
+        let text = serde_json::to_string(value).map_err(|error| {
+            Code::BadValue.error("the operation cannot be recorded", error.to_string())
+        })?;
+        let mut data = self.state().data.clone();
+        data.insert(key.to_owned(), text);
+        self.change(TaskChange::Data(data))
+    }
+
+    pub(crate) fn clear_data(&self, key: &str) -> Result<(), ErrorReport> {
+        let mut data = self.state().data.clone();
+        data.remove(key);
+        self.change(TaskChange::Data(data))
+    }
+
+    /// The volumes of the resource that may be half written, by whichever operation.
+    pub(crate) fn incomplete(&self) -> Vec<u16> {
+        self.state().incomplete.clone()
+    }
+
+    /// On the Primary: replaces [`Self::incomplete`], durably on each host that could serve the resource.
+    pub(crate) fn set_incomplete(&self, volumes: &[u16]) -> Result<(), ErrorReport> {
+        self.change(TaskChange::Incomplete(volumes.to_vec()))
+    }
+
+    /// Durably records what the daemon undoes if this process ends. Ctrl-Z waits until that is nothing.
+    pub(crate) fn set_undo(&self, undo: &[Undo]) -> Result<(), ErrorReport> {
+        self.change(TaskChange::Undo(undo.to_vec()))?;
+        interrupt::defer_stop(!undo.is_empty());
+        Ok(())
+    }
+
+    /// If this process is killed, the operation runs on while a child has this file open.
+    pub(crate) fn lock_handle(&self) -> Option<File> {
+        self.shared.record.lock_handle()
+    }
+
+    fn change(&self, change: TaskChange) -> Result<(), ErrorReport> {
+        let (mut state, mut changes) = (self.state(), Vec::new());
+        if !state.has_taken_over {
+            changes.push(TaskChange::TakeOver);
+            if !state.data.is_empty() && !matches!(change, TaskChange::Data(_)) {
+                changes.push(TaskChange::Data(state.data.clone()));
+            }
+        }
+        changes.push(change.clone());
+        if !self.context.dry_run {
+            self.shared.record.update(changes)?;
+            state.has_taken_over = true;
+        }
+        match change {
+            TaskChange::Data(data) => state.data = data,
+            TaskChange::Incomplete(volumes) => state.incomplete = volumes,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        locked(&self.shared.state)
+    }
+}
+
+/// Whether a node has dropped out, so that the verb could neither finish its step nor take it back.
+fn is_outage(report: &ErrorReport) -> bool {
+    use Code::{DaemonUnreachable, NoQuorum, NodeUnreachable, TimedOut};
+    let outages = [DaemonUnreachable, NodeUnreachable, NoQuorum, TimedOut];
+    report.is_undecided() || outages.contains(&report.id)
+}
+
+fn note_progress(progress: TaskProgress) {
+    for task in locked(&RUNNING).iter() {
+        let mut state = task.state();
+        // The daemon must learn that a copy is complete: until then, only its bytes count as progress.
+        let is_complete = progress.done_bytes >= progress.total_bytes;
+        let was_complete = std::mem::replace(&mut state.is_copy_complete, is_complete);
+        if state.next_progress.is_over() || is_complete && !was_complete {
+            task.shared.record.note_progress(progress);
+            state.next_progress = Deadline::after(PROGRESS_INTERVAL);
+        }
+    }
+}
+
+fn parse<T: DeserializeOwned>(text: Option<&String>) -> Result<Option<T>, ErrorReport> {
+    text.map(|it| serde_json::from_str(it))
+        .transpose()
+        .map_err(|error| {
+            let what = "the record of an interrupted operation is not understood";
+            Code::BadValue
+                .error(what, error.to_string())
+                .next("finish it with the version that began it, or abandon it: twinadm tasks")
+        })
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(TEXT_LEN_MAX).collect()
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

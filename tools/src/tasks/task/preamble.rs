@@ -1,0 +1,64 @@
+//! Records a task that takes long to begin.
+//!
+//! A backup opens its directory before it knows whether there is anything to do, and so before it begins its operation.
+//! If the file server hangs, it hangs right there, and nobody could see or cancel it. So after a few seconds a thread
+//! records it, until its operation begins or the verb ends.
+
+use std::sync::Mutex;
+use std::sync::mpsc::{Sender, channel};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use twinblk_api::TaskChange;
+use twinblk_host::wait::{Timeout, Wait};
+
+use super::record::Record;
+use super::{Intent, background, locked};
+use crate::context::Context;
+
+/// A verb that has begun its operation by then, as nearly all do, leaves no trace of this.
+const DELAY: Duration = Duration::from_secs(10);
+
+/// The thread ends when the sender is dropped.
+static RECORDER: Mutex<Option<(Sender<()>, JoinHandle<()>)>> = Mutex::new(None);
+
+/// Runs `verb`, which may hang before it begins the operation of `intent`.
+pub(crate) fn with_preamble<T>(context: &Context, intent: Intent, verb: impl FnOnce() -> T) -> T {
+    if context.dry_run {
+        return verb();
+    }
+    let context = Context {
+        node: None,
+        quiet: true,
+        // The operation itself waits for conflicting ones.
+        timeout: Some(Timeout::Brief.get()),
+        ..context.clone()
+    };
+    let (sender, ended) = channel();
+    let record = move || {
+        while Wait::new(DELAY).recv(&ended).is_timeout() {
+            if let Ok((record, _)) = Record::begin(&context, &intent.operation) {
+                ended.recv().ok();
+                if record.update(vec![TaskChange::Discard]).is_err() {
+                    // The daemon keeps this record, so the operation needs another id.
+                    return;
+                }
+            }
+            background::give_back_id();
+        }
+    };
+    let thread = thread::Builder::new().name("preamble".to_owned());
+    *locked(&RECORDER) = thread.spawn(record).ok().map(|thread| (sender, thread));
+    let result = verb();
+    end();
+    result
+}
+
+/// Withdraws the record, if there is one.
+pub(super) fn end() {
+    let recorder = locked(&RECORDER).take();
+    if let Some((sender, thread)) = recorder {
+        drop(sender);
+        thread.join().ok();
+    }
+}

@@ -1,0 +1,361 @@
+//! `guest transport`: switches a guest's volumes between NBD and vhost-user, and sets their queue, for its next start.
+//!
+//! Invariant: at each step both hosts can run the old definition and the new one. So the key that gives QEMU's
+//! group access to the vhost-user sockets is set first, and stays.
+
+mod definition;
+
+use serde_json::json;
+use twinblk_api::text::quoted;
+use twinblk_api::{Code, ErrorReport, ResourceStatus, TaskKind, exit};
+use twinblk_host::config::{ResourceConfig, is_no_domain_name};
+use twinblk_host::libvirt::Xml;
+use twinblk_policy::guests::definition::{VhostUse, is_same_definition};
+
+use self::definition::{switched, volumes_in};
+use crate::cli::{GuestTransport, QueueChoice, Transport};
+use crate::client::local;
+use crate::client::orders::missing;
+use crate::context::{Context, Failure, Output};
+use crate::tasks::backup::can_snapshot;
+use crate::tasks::config::apply::{apply_resource, check_resource};
+use crate::tasks::config::edit::{ConfigFile, Table};
+use crate::tasks::guest::disk::unfit;
+use crate::tasks::guest::queue::QueuePolicy;
+use crate::tasks::guest::vhost_user::{Unfit, is_defined};
+use crate::tasks::guest::{Endpoint, QemuVersions};
+use crate::tasks::hosts::Hosts;
+use crate::tasks::resource::is_primary;
+use crate::tasks::task::{self, Executed, Intent};
+
+enum Action {
+    SetKey,
+    Define,
+}
+
+/// A guest of this host, and what it is switched to.
+struct Switch<'a> {
+    hosts: &'a Hosts<'a>,
+    domain: &'a str,
+    resource: &'a ResourceConfig,
+    /// `None` if only the queue changes.
+    transport: Option<Transport>,
+    queue: QueueChoice,
+}
+
+/// `guest transport`.
+pub(crate) fn transport(context: &Context, arguments: &GuestTransport) -> Result<u8, Failure> {
+    let hosts = &Hosts::find(context, "guest")?;
+    let (config, domain) = (&hosts.config, arguments.domain.as_str());
+    let refusal = |why| unfit(&format!("{domain} stays as it is"), why);
+    if is_no_domain_name(domain) {
+        return Err(refusal("that is an id or UUID, and no name").into());
+    }
+    let defined = hosts.libvirt.domain(domain).xml(Xml::Editable)?;
+    let used: Vec<_> = config
+        .resources
+        .iter()
+        .filter(|it| !volumes_in(&defined, it).is_empty())
+        .collect();
+    let resource = match used[..] {
+        [only] => only,
+        [] => {
+            return Err(refusal("none of its disks is a volume")
+                .next(format!("twinadm guest protect {}", quoted(domain)))
+                .into());
+        }
+        _ => {
+            return Err(refusal("it has volumes of several resources")
+                .next("switch each disk with twinadm guest bind")
+                .into());
+        }
+    };
+    let switch = Switch {
+        hosts,
+        domain,
+        resource,
+        transport: arguments.transport,
+        queue: arguments.queue.unwrap_or(QueueChoice::Auto),
+    };
+    switch.run()
+}
+
+fn is_closed(status: &ResourceStatus) -> bool {
+    status
+        .volumes
+        .iter()
+        .all(|volume| volume.export_vhost_user.is_none())
+}
+
+/// `definition` with vhost-user for the new volumes `targets`, if the guest's other disks use that. QEMU can copy a disk
+/// only to NBD.
+pub(super) fn like_other_disks(
+    hosts: &Hosts<'_>,
+    name: &str,
+    definition: &str,
+    targets: &[String],
+) -> Result<String, ErrorReport> {
+    let (context, mut new) = (hosts.context, definition.to_owned());
+    if !VhostUse::of(definition).on(name).is_used() {
+        return Ok(new);
+    }
+    // Only the files have the new volumes.
+    let config = context
+        .load_config()
+        .map_err(|_| missing("a valid configuration"))?
+        .config;
+    let resource = local::resource(&config, name)?;
+    for disk in volumes_in(definition, resource)
+        .iter()
+        .filter(|disk| targets.contains(&disk.target))
+    {
+        let volume = resource.volumes[disk.index].id;
+        let to = Endpoint::of(
+            context,
+            &hosts.config,
+            resource,
+            volume,
+            Transport::VhostUser,
+        )?;
+        match switched(&new, &disk.target, &to) {
+            Ok(xml) => {
+                new = xml;
+                context.tell_result(&format!(
+                    "{name}: {} uses NBD until the guest's next start, and then vhost-user",
+                    disk.target
+                ));
+            }
+            Err(why) => context.tell_result(&format!("{name}: a disk stays on NBD: {why}")),
+        }
+    }
+    Ok(new)
+}
+
+impl Switch<'_> {
+    fn switched(&self, definition: &str) -> Result<String, ErrorReport> {
+        let (mut new, disks) = (definition.to_owned(), volumes_in(definition, self.resource));
+        let Some(transport) = self.transport else {
+            return Ok(new);
+        };
+        let lacks_first = self.resource.guest.is_some() && disks.iter().all(|disk| disk.index > 0);
+        if transport == Transport::VhostUser && lacks_first {
+            return Err(Unfit::NoFirstVolume.report(self.domain));
+        }
+        let Hosts {
+            context, config, ..
+        } = self.hosts;
+        for disk in disks {
+            let volume = self.resource.volumes[disk.index].id;
+            let to = Endpoint::of(context, config, self.resource, volume, transport)?;
+            new = switched(&new, &disk.target, &to).map_err(|why| why.report(self.domain))?;
+        }
+        Ok(new)
+    }
+
+    fn run(&self) -> Result<u8, Failure> {
+        let (context, name) = (self.hosts.context, self.resource.name.as_str());
+        let policy = QueuePolicy::new(&self.hosts.config, self.queue);
+        let new_definition = || -> Result<_, ErrorReport> {
+            self.check_host()?;
+            let defined = self.hosts.libvirt.domain(self.domain).xml(Xml::Editable)?;
+            let new = self.switched(&defined)?;
+            let volumes = volumes_in(&new, self.resource).into_iter();
+            let targets = Vec::from_iter(volumes.map(|disk| disk.target));
+            let fitted = policy.fit(&defined, &new, &targets);
+            policy.check(&fitted, &targets)?;
+            Ok((
+                !is_same_definition(&new, &defined),
+                !is_same_definition(&fitted.xml, &defined),
+                fitted,
+            ))
+        };
+        let intent = Intent::new(TaskKind::Transport, name);
+        task::run(context, intent, |task| {
+            let (switches, changes, mut fitted) = new_definition()?;
+            let steps = self.plan(switches, changes)?;
+            let executed = task.execute(&steps, |(action, text)| {
+                context.tell(text);
+                match action {
+                    Action::SetKey => {
+                        let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
+                        file.set(Table::Resource(name), "vhost-user", true)?;
+                        file.save()?;
+                        apply_resource(context, name)?;
+                    }
+                    // Somebody may have edited the guest meanwhile.
+                    Action::Define => {
+                        (_, _, fitted) = new_definition()?;
+                        self.define(&fitted.xml)?;
+                    }
+                }
+                Ok(())
+            })?;
+            policy.tell(context, &fitted);
+            if let Executed::DryRun(code) = executed {
+                return Ok(code);
+            }
+            self.tell_result(changes);
+            if context.output == Output::Json {
+                let done = json!({
+                    "domain": self.domain, "resource": name, "transport": self.word(),
+                    "changed": !steps.is_empty(), "restarted": [],
+                });
+                context.put_json(&done, true)?;
+            }
+            Ok(exit::OK)
+        })
+    }
+
+    fn word(&self) -> Option<&'static str> {
+        self.transport.map(|transport| match transport {
+            Transport::Nbd => "nbd",
+            Transport::VhostUser => "vhost-user",
+        })
+    }
+
+    fn command(&self) -> String {
+        let queue = match self.queue {
+            QueueChoice::Auto => self.transport.is_none().then_some("--queue auto"),
+            QueueChoice::Short => Some("--queue short"),
+            QueueChoice::Long => Some("--queue long"),
+        };
+        let words = Vec::from_iter(self.word().into_iter().chain(queue)).join(" ");
+        format!("twinadm guest transport {} {words}", quoted(self.domain))
+    }
+
+    fn is_replicated(&self) -> bool {
+        self.resource
+            .guest
+            .iter()
+            .any(|it| it.domain == self.domain && it.replicate_state)
+    }
+
+    fn check_host(&self) -> Result<(), ErrorReport> {
+        let (here, name) = (&self.hosts.here, &self.resource.name);
+        if !self.is_replicated() || is_primary(&self.hosts.status_on(here, name)?) {
+            return Ok(());
+        }
+        let what = format!("{} stays as it is", self.domain);
+        let why = format!(
+            "{here} does not serve {name}, so the Primary's definition would replace the one here"
+        );
+        Err(unfit(&what, &why).next(format!("on the Primary: {}", self.command())))
+    }
+
+    /// Refuses now what a step would refuse.
+    fn plan(
+        &self,
+        switches: bool,
+        needs_definition: bool,
+    ) -> Result<Vec<(Action, String)>, Failure> {
+        let (name, mut steps) = (&self.resource.name, Vec::new());
+        if self.transport == Some(Transport::VhostUser) {
+            let nodes = [&self.hosts.here, &self.hosts.peer];
+            let status = |node: &str| self.hosts.status_on(node, name);
+            let statuses = [status(nodes[0])?, status(nodes[1])?];
+            if switches
+                && !is_defined(&self.hosts.libvirt, self.resource)?
+                && !can_snapshot(&statuses[0])
+            {
+                self.check_backups()?;
+            }
+            // A guest that has such disks already is only repaired.
+            let defined = self.hosts.libvirt.domain(self.domain).xml(Xml::Editable)?;
+            if !VhostUse::of(&defined).on(name).is_used() {
+                let versions = QemuVersions::ask(self.hosts.context, &self.hosts.config);
+                versions.refuse_old()?;
+                versions.refuse_unknown()?;
+            }
+            if !self.resource.vhost_user || statuses.iter().any(is_closed) {
+                check_resource(self.hosts.context, name)?;
+                steps.push((
+                    Action::SetKey,
+                    format!("{name}: set vhost-user = true on both hosts"),
+                ));
+            }
+        }
+        if needs_definition {
+            steps.push((
+                Action::Define,
+                match self.word().filter(|_| switches) {
+                    Some(word) => format!("{}: define it with {word} disks", self.domain),
+                    None => format!("{}: define it with another queue", self.domain),
+                },
+            ));
+        }
+        Ok(steps)
+    }
+
+    /// Without snapshots a backup reads through QEMU, which does not see vhost-user disks.
+    fn check_backups(&self) -> Result<(), Failure> {
+        let (context, name) = (self.hosts.context, self.resource.name.as_str());
+        let is_scheduled = context
+            .load_config()?
+            .config
+            .backup_of(name)
+            .plan(name)
+            .is_some();
+        let what = format!(
+            "with vhost-user, {} cannot be backed up while it runs",
+            self.domain
+        );
+        let report = unfit(
+            &what,
+            "its disks cannot have snapshots, and its data no longer pass through QEMU",
+        )
+        .next(
+            "to keep such backups, move its disks to LVM, XFS or Btrfs: twinadm help replace-disk",
+        );
+        if is_scheduled {
+            return Err(report
+                .next(format!(
+                    "or end its scheduled backups first: twinadm set {name}.backup.schedule="
+                ))
+                .into());
+        }
+        context.tell_warning(&report);
+        Ok(())
+    }
+
+    fn define(&self, definition: &str) -> Result<(), ErrorReport> {
+        self.hosts.libvirt.define(definition)?;
+        if self.is_replicated()
+            && let Err(error) = self.hosts.send_state(&self.resource.name, self.domain)
+        {
+            let what = format!(
+                "{} still has the old definition, which works, too",
+                self.hosts.peer
+            );
+            let warning = Code::GuestStateRefused.error(what, error.why);
+            self.hosts
+                .context
+                .tell_warning(&warning.next("none; the daemon keeps trying to send the new one"));
+        }
+        Ok(())
+    }
+
+    fn tell_result(&self, has_changed: bool) {
+        let (domain, word) = (self.domain, self.word().unwrap_or("the new queue"));
+        if self.transport.is_none() && !has_changed {
+            return self.hosts.context.tell(&format!(
+                "{domain} keeps the queues that it is defined with"
+            ));
+        }
+        self.hosts.context.tell(&format!(
+            "{domain} uses {word} from its next start on; a reboot from within is no new start"
+        ));
+        if self.resource.guest.iter().any(|it| it.domain == domain) {
+            self.hosts.context.tell(&format!(
+                "to start it anew now: twinadm restart {}",
+                self.resource.name
+            ));
+        }
+        if !self.is_replicated() {
+            self.hosts.context.tell(&format!(
+                "if {} defines it, too, run there: {}",
+                self.hosts.peer,
+                self.command()
+            ));
+        }
+    }
+}
