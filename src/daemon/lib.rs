@@ -24,7 +24,7 @@
 //! | `notifications` | mail and webhooks |
 //! | `migration` | the tunnel that carries a live migration |
 //! | `readiness` | whether this host could run a guest or service |
-//! | `operations` | records and exclusion of long changes; the worker process |
+//! | `tasks` | records and exclusion of long changes; the worker process |
 //! | `preflight` | what a start needs and checks |
 //! | `quorum` | the threads of the controller and of the voter store |
 //! | `mapping` | volumes as block devices of this host |

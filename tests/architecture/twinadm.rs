@@ -7,16 +7,7 @@ use crate::{assert_none, sources};
 
 /// From the bottom up.
 const LAYERS: &[&str] = &[
-    "drbd",
-    "render",
-    "cli",
-    "context",
-    "client",
-    "operations",
-    "commands",
-    "run",
-    "lib",
-    "bin",
+    "drbd", "render", "cli", "context", "client", "tasks", "commands", "run", "lib", "bin",
 ];
 
 /// For each entry of `dir`, which is `module`, the other entries that it uses.
@@ -53,8 +44,8 @@ fn each_layer_uses_only_those_below_it() {
 }
 
 #[test]
-fn operations_and_commands_have_no_cycle() {
-    for layer in ["operations", "commands"] {
+fn tasks_and_commands_have_no_cycle() {
+    for layer in ["tasks", "commands"] {
         let mut left = arrows(&format!("tools/src/{layer}/"), &format!("crate::{layer}"));
         for _ in 0..left.len() {
             let names: BTreeSet<String> = left.keys().cloned().collect();

@@ -29,9 +29,6 @@ const OWN_TIMES: &[&str] = &[
     "tools/src/commands/demo",
 ];
 
-/// Constants that earlier releases have exported.
-const RELEASED: [&str; 3] = ["NO_TIMEOUT", "AGENT_TIMEOUT", "CONNECT_PATIENCE"];
-
 /// Calls that sleep, or wait for a literal time.
 const PRIVATE_WAITS: [&str; 8] = [
     "recv_timeout(",
@@ -52,7 +49,7 @@ fn defines_timeout(line: &str) -> bool {
     let is_limit = ["TIMEOUT", "PATIENCE", "GRACE", "DEADLINE"]
         .iter()
         .any(|word| name.contains(word));
-    (is_limit || name.ends_with("WAIT")) && !RELEASED.contains(&name)
+    (is_limit || name.ends_with("WAIT")) && name != "NO_TIMEOUT"
 }
 
 #[test]

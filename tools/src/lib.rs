@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`run`] | from the command line to the exit code |
 //! | `commands` | short verbs, by subject |
-//! | `operations` | long verbs, each as survey, plan and steps |
+//! | `tasks` | long verbs, each as survey, plan and steps |
 //! | `client` | the control socket, NBD |
 //! | `context` | options, terminal, clock and signals of this process |
 //! | [`cli`] | words to values |

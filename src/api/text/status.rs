@@ -157,7 +157,7 @@ fn push_resource(resource: &ResourceStatus, detail: Detail, lines: &mut Vec<Stri
             .action
             .as_deref()
             .unwrap_or("none; it continues automatically.");
-        lines.extend(action_lines(&Advice::from(&action[..]), ""));
+        lines.extend(action_lines(&Advice::from(action), ""));
     }
 }
 

@@ -10,6 +10,9 @@ const fn seconds(count: u64) -> Duration {
 /// The longest request, so that its connection slot becomes free some day. It may read or zero a whole disk.
 pub const REQUEST_MAX: Duration = seconds(3600);
 
+/// `twinadm` retries while the control socket is missing or refuses. A daemon that restarts is back by then.
+pub const CONNECT: Duration = seconds(2);
+
 /// A snapshot holds a guest's writes. After 30 s, guests take their disk for broken.
 pub const WRITES_HELD: Duration = seconds(15);
 

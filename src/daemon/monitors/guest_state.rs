@@ -240,8 +240,10 @@ impl Watch {
     /// Says how old the state is with which the guest starts after a failover.
     fn report_failover(&mut self, transfer: &Transfer<'_>, history: &History) {
         let (daemon, resource) = (transfer.daemon, transfer.resource);
-        let activation =
-            (&transfer.daemon.board).read(|it| it.resources.get(&resource.id())?.guest.activation);
+        let activation = transfer
+            .daemon
+            .board
+            .read(|it| it.resources.get(&resource.id())?.guest.activation);
         let Some(activation) = activation else {
             return;
         };

@@ -237,8 +237,10 @@ impl OwnStorage<'_> {
     }
 
     fn has_failed_over(self) -> bool {
-        let activation =
-            (&self.daemon.board).read(|board| board.known(self.resource.id()).guest.activation);
+        let activation = self
+            .daemon
+            .board
+            .read(|board| board.known(self.resource.id()).guest.activation);
         activation.is_some_and(|activation| activation.change == PrimaryChange::Unplanned)
     }
 

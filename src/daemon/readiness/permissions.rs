@@ -152,8 +152,10 @@ pub(super) fn create_directories(
 ) -> io::Result<()> {
     let missing = Vec::from_iter(directory.ancestors().take_while(|path| !path.exists()));
     for path in missing.into_iter().rev() {
-        let mut passage = GuestFile::default();
-        passage.mode = PASSAGE_MODE;
+        let passage = GuestFile {
+            mode: PASSAGE_MODE,
+            ..GuestFile::default()
+        };
         let original = path.to_str().and_then(|path| originals.get(path));
         let is_output = holds_output && path == directory;
         let is_exposed = is_output && is_easier_to_reach(path, originals);

@@ -114,7 +114,7 @@ pub(crate) fn refusal_report(
     let code = match refusal {
         OrderRefusal::Undecided { .. } if id == Code::TimedOut => Code::Unconfirmed,
         OrderRefusal::Undecided { .. } => Code::Undecided,
-        _ => id.into(),
+        _ => id,
     };
     let mut report = code.error(explanation.what, explanation.why.join("; "));
     let steps = match (id, order) {

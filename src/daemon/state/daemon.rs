@@ -69,6 +69,7 @@ pub(crate) struct Daemon {
 }
 
 impl Daemon {
+    #[allow(clippy::too_many_arguments, reason = "one owner for each subject")]
     pub(crate) fn new(
         board: Board,
         invocation: Invocation,

@@ -52,8 +52,15 @@ impl Network {
     pub(super) fn publish(&self, handles: &Handles) {
         let condition = self.conditions[handles.daemon.node().index()];
         let has_hook = matches!(condition, Peer::VetoesPromotion);
-        if (&handles.daemon.board).read(|board| board.hooks.installed.pre_promote != has_hook) {
-            (&handles.daemon.board).update(|board| board.hooks.installed.pre_promote = has_hook);
+        if handles
+            .daemon
+            .board
+            .read(|board| board.hooks.installed.pre_promote != has_hook)
+        {
+            handles
+                .daemon
+                .board
+                .update(|board| board.hooks.installed.pre_promote = has_hook);
         }
     }
 }

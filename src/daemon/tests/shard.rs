@@ -58,7 +58,11 @@ impl Shard {
             let peer_role = network.has_beacons().then(|| role_of(node.peer()));
             let condition = self.state().conditions.get(&resource).copied();
             let new = snapshot(role_of(node), peer_role, condition);
-            if (&handles.daemon.board).read(|board| board.shard_state(resource) == new.as_ref()) {
+            if handles
+                .daemon
+                .board
+                .read(|board| board.shard_state(resource) == new.as_ref())
+            {
                 continue;
             }
             handles.daemon.board.update(|board| {

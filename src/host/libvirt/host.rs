@@ -150,9 +150,11 @@ impl Libvirt {
         }
         let verbs = [Xml::Live.verb(), "snapshot-list --name"];
         for (name, [definition, snapshots]) in self.query_all(domains, verbs)? {
-            let mut guest = PresentGuest::default();
-            guest.definition = definition;
-            guest.snapshots = snapshots.lines().count();
+            let guest = PresentGuest {
+                definition,
+                snapshots: snapshots.lines().count(),
+                ..PresentGuest::default()
+            };
             source.guests.insert(name, guest);
         }
         self.add_qemu_blockers(&mut source.guests);

@@ -28,8 +28,10 @@ fn nvram(boots: &[u32]) -> Vec<u8> {
 }
 
 fn unit() -> Unit {
-    let mut layout = StateLayout::default();
-    layout.uuid = "first".to_owned();
+    let mut layout = StateLayout {
+        uuid: "first".to_owned(),
+        ..StateLayout::default()
+    };
     [layout.nvram, layout.tpm, layout.template] =
         ["/vars", "/tpm2", "/2M"].map(|path| Some(path.to_owned()));
     Unit {

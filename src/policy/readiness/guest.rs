@@ -588,10 +588,9 @@ mod tests {
 
     #[test]
     fn a_local_clock_needs_the_same_offsets_all_year() {
-        let zone = |offsets: &[&str]| {
-            let mut host = HostProfile::default();
-            host.utc_offsets = offsets.iter().map(|&it| it.into()).collect();
-            host
+        let zone = |offsets: &[&str]| HostProfile {
+            utc_offsets: offsets.iter().map(|&it| it.into()).collect(),
+            ..HostProfile::default()
         };
         let (utc, london) = (zone(&["+00:00", "+00:00"]), zone(&["+00:00", "+01:00"]));
         let local = guest(&[Need::TimeZone], &[]).defined;

@@ -1,7 +1,7 @@
 //! The root of the clap tree, from which the parser, the help, the man pages and the completions are all made.
 //!
-//! Each verb is a variant of [`Command`] and an arm in `run.rs`. Its flags are in the file of its subject: those of
-//! `resize` are in `volumes.rs`, for example.
+//! Each verb is a variant of [`Command`], a name in [`GROUPS`] and an arm in `run.rs`. Its flags are in the file of its
+//! subject: those of `resize` are in `volumes.rs`, for example.
 
 use clap::{Parser, Subcommand};
 
@@ -365,3 +365,167 @@ pub(crate) enum Command {
     #[command(hide = true)]
     Worker(Worker),
 }
+
+/// Verbs that people need in the same situation.
+pub(super) struct Group {
+    pub(super) title: &'static str,
+    /// The verbs that the first help page names, as they are typed.
+    pub(super) common: &'static [&'static str],
+    pub(super) verbs: &'static [&'static str],
+}
+
+/// The sections of `twinadm help`. Each verb that is not hidden is in one.
+pub(super) const GROUPS: &[Group] = &[
+    Group {
+        title: "try it",
+        common: &["demo"],
+        verbs: &["demo"],
+    },
+    Group {
+        title: "look",
+        common: &["status", "top", "why", "history", "doctor"],
+        verbs: &[
+            "status",
+            "top",
+            "why",
+            "history",
+            "tasks",
+            "doctor",
+            "quorum",
+            "events2",
+            "role",
+            "cstate",
+            "dstate",
+            "support-bundle",
+        ],
+    },
+    Group {
+        title: "set up",
+        common: &[
+            "init",
+            "join",
+            "create",
+            "remove",
+            "adopt",
+            "import-drbd",
+            "guest",
+        ],
+        verbs: &[
+            "init",
+            "join",
+            "leave",
+            "identity",
+            "notify",
+            "create",
+            "adopt",
+            "import-drbd",
+            "wipe-drbd-md",
+            "remove",
+            "volume",
+            "guest",
+        ],
+    },
+    Group {
+        title: "operate",
+        common: &[
+            "start",
+            "stop",
+            "move",
+            "node drain",
+            "set",
+            "resize",
+            "snapshot",
+            "backup",
+        ],
+        verbs: &[
+            "start",
+            "stop",
+            "restart",
+            "move",
+            "node",
+            "cluster",
+            "resize",
+            "map",
+            "unmap",
+            "snapshot",
+            "verify",
+            "set",
+            "apply",
+            "backup",
+            "restore",
+            "adjust",
+            "resync",
+            "pause-sync",
+            "resume-sync",
+            "suspend-io",
+            "resume-io",
+            "wait-connect",
+            "wait-sync",
+            "maintenance",
+            "freeze-automation",
+            "reexec",
+        ],
+    },
+    Group {
+        title: "failures",
+        common: &[
+            "replace-disk",
+            "split-brain",
+            "primary --force",
+            "confirm-fenced",
+        ],
+        verbs: &[
+            "replace-disk",
+            "split-brain",
+            "confirm-fenced",
+            "undo-resync",
+            "invalidate",
+            "invalidate-remote",
+            "voter",
+        ],
+    },
+    Group {
+        title: "rehearse",
+        common: &["qualify", "what-if kill", "drill isolate", "bench"],
+        verbs: &["qualify", "what-if", "drill", "bench"],
+    },
+    Group {
+        title: "as in DRBD",
+        common: &["up", "down", "primary", "secondary", "create-md", "connect"],
+        verbs: &[
+            "up",
+            "down",
+            "primary",
+            "secondary",
+            "attach",
+            "detach",
+            "connect",
+            "disconnect",
+            "create-md",
+            "dump-md",
+            "show-gi",
+            "wipe-md",
+            "repair-md",
+            "sh-resources",
+            "sh-resource",
+            "sh-ll-dev",
+            "sh-md-dev",
+            "sh-md-idx",
+            "sh-ip",
+            "sh-nop",
+        ],
+    },
+    Group {
+        title: "files",
+        common: &["check", "dump"],
+        verbs: &[
+            "check",
+            "dump",
+            "schema",
+            "version",
+            "completions",
+            "man",
+            "help",
+        ],
+    },
+];

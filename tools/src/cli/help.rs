@@ -1,12 +1,13 @@
 //! The help of `twinadm`: all verbs in groups, and each verb with its own options. Pure.
 //!
-//! The texts are those of the verbs' types, which manual pages and completions use, too. Only the order is defined here.
+//! The texts are those of the verbs' types, which manual pages and completions use, too.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
 
 use clap::{Args, Command, CommandFactory, Parser};
 
+use super::command::GROUPS;
 use super::{CommandLine, EXIT_CODES, backup, from_drbd};
 
 /// `help`.
@@ -18,174 +19,11 @@ pub struct Help {
     pub topic: Vec<String>,
 }
 
-/// Verbs that people need in the same situation.
-struct Group {
-    title: &'static str,
-    /// The verbs that the first help page names, as they are typed.
-    common: &'static [&'static str],
-    verbs: &'static [&'static str],
-}
-
 /// The verbs of daily use, with which the list of all verbs begins.
 const DAILY: &[&str] = &[
     "status", "top", "why", "history", "tasks", "doctor", "guest", "start", "stop", "restart",
     "move", "node", "set", "apply", "create", "resize", "volume", "snapshot", "backup", "restore",
     "reexec",
-];
-
-const GROUPS: &[Group] = &[
-    Group {
-        title: "try it",
-        common: &["demo"],
-        verbs: &["demo"],
-    },
-    Group {
-        title: "look",
-        common: &["status", "top", "why", "history", "doctor"],
-        verbs: &[
-            "status",
-            "top",
-            "why",
-            "history",
-            "tasks",
-            "doctor",
-            "quorum",
-            "events2",
-            "role",
-            "cstate",
-            "dstate",
-            "support-bundle",
-        ],
-    },
-    Group {
-        title: "set up",
-        common: &[
-            "init",
-            "join",
-            "create",
-            "remove",
-            "adopt",
-            "import-drbd",
-            "guest",
-        ],
-        verbs: &[
-            "init",
-            "join",
-            "leave",
-            "identity",
-            "notify",
-            "create",
-            "adopt",
-            "import-drbd",
-            "wipe-drbd-md",
-            "remove",
-            "volume",
-            "guest",
-        ],
-    },
-    Group {
-        title: "operate",
-        common: &[
-            "start",
-            "stop",
-            "move",
-            "node drain",
-            "set",
-            "resize",
-            "snapshot",
-            "backup",
-        ],
-        verbs: &[
-            "start",
-            "stop",
-            "restart",
-            "move",
-            "node",
-            "cluster",
-            "resize",
-            "map",
-            "unmap",
-            "snapshot",
-            "verify",
-            "set",
-            "apply",
-            "backup",
-            "restore",
-            "adjust",
-            "resync",
-            "pause-sync",
-            "resume-sync",
-            "suspend-io",
-            "resume-io",
-            "wait-connect",
-            "wait-sync",
-            "maintenance",
-            "freeze-automation",
-            "reexec",
-        ],
-    },
-    Group {
-        title: "failures",
-        common: &[
-            "replace-disk",
-            "split-brain",
-            "primary --force",
-            "confirm-fenced",
-        ],
-        verbs: &[
-            "replace-disk",
-            "split-brain",
-            "confirm-fenced",
-            "undo-resync",
-            "invalidate",
-            "invalidate-remote",
-            "voter",
-        ],
-    },
-    Group {
-        title: "rehearse",
-        common: &["qualify", "what-if kill", "drill isolate", "bench"],
-        verbs: &["qualify", "what-if", "drill", "bench"],
-    },
-    Group {
-        title: "as in DRBD",
-        common: &["up", "down", "primary", "secondary", "create-md", "connect"],
-        verbs: &[
-            "up",
-            "down",
-            "primary",
-            "secondary",
-            "attach",
-            "detach",
-            "connect",
-            "disconnect",
-            "create-md",
-            "dump-md",
-            "show-gi",
-            "wipe-md",
-            "repair-md",
-            "sh-resources",
-            "sh-resource",
-            "sh-ll-dev",
-            "sh-md-dev",
-            "sh-md-idx",
-            "sh-ip",
-            "sh-nop",
-        ],
-    },
-    Group {
-        title: "files",
-        common: &["check", "dump"],
-        verbs: &[
-            "check",
-            "dump",
-            "schema",
-            "version",
-            "completions",
-            "man",
-            "help",
-        ],
-    },
 ];
 
 /// Width of help pages in columns, as in `status`.

@@ -26,9 +26,6 @@ use crate::context::{Context, liveness, slow_host_advice};
 use twinblk_host::rpc::{RpcError, Silence};
 use twinblk_host::wait::{Timeout, Wait};
 
-/// How long to retry while the socket is missing or refuses: a daemon that restarts is back by then.
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// A job may list all snapshots of a resource.
 const JOB_LEN_MAX: u64 = 16 << 20;
 

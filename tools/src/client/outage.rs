@@ -114,9 +114,11 @@ mod tests {
             ("a b", "running", false, None, None, Unknown),
             ("a b", "unknown", false, None, None, Unknown),
         ] {
-            let mut workload = WorkloadStatus::default();
-            workload.freeze_limit_seconds = limit;
-            workload.freeze_obstacle = obstacle.map(str::to_owned);
+            let workload = WorkloadStatus {
+                freeze_limit_seconds: limit,
+                freeze_obstacle: obstacle.map(str::to_owned),
+                ..WorkloadStatus::default()
+            };
             let mut host = Status {
                 node: "a".to_owned(),
                 schema: String::new(),

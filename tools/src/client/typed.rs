@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use twinblk_api::ErrorReport;
 use twinblk_host::rpc::{Rpc, RpcError};
+use twinblk_host::wait::fixed;
 
-use super::{CONNECT_TIMEOUT, Conversation};
+use super::Conversation;
 use crate::context::{Context, Failure};
 
 impl From<RpcError> for Failure {
@@ -58,7 +59,7 @@ pub(crate) fn begin<R>(
     node: Option<&str>,
     request: Rpc<R>,
 ) -> Result<Pending<R>, ErrorReport> {
-    Pending::open(context, CONNECT_TIMEOUT, node, request)
+    Pending::open(context, fixed::CONNECT, node, request)
 }
 
 /// Like [`begin`], but prints the progress, and returns the reply.
@@ -72,7 +73,7 @@ pub(crate) fn send<R>(
 
 /// Like [`send`], to the node of `--node`.
 pub(crate) fn query<R>(context: &Context, request: Rpc<R>) -> Result<R, RpcError> {
-    query_within(context, CONNECT_TIMEOUT, request)
+    query_within(context, fixed::CONNECT, request)
 }
 
 /// Like [`query`], but waits for a missing socket as long as `timeout` says.

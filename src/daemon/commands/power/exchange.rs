@@ -53,7 +53,10 @@ pub(super) fn report(power: Power<'_>) -> Reply {
 /// Succeeds only if the peer's intents are stored: that is the acknowledgement.
 pub(super) fn refresh(power: Power<'_>) -> Result<Reply, ErrorReport> {
     let error = match ask(power, PowerRequest::Report) {
-        Ok(()) => (&power.daemon.board).read(|board| board.power.unsaved.get(FILE).cloned()),
+        Ok(()) => power
+            .daemon
+            .board
+            .read(|board| board.power.unsaved.get(FILE).cloned()),
         Err(error) => Some(error.to_string()),
     };
     let Some(error) = error else {

@@ -109,10 +109,11 @@ pub(crate) fn answer(
             record(&resource, text);
         }
     };
-    let outcome = match *request {
+
+    match *request {
         _ if !daemon.node().is_data() => Err(holds_no_data(daemon)),
-        PowerRequest::Report => return Ok(exchange::report(power)),
-        PowerRequest::Refresh => return exchange::refresh(power),
+        PowerRequest::Report => Ok(exchange::report(power)),
+        PowerRequest::Refresh => exchange::refresh(power),
         PowerRequest::Workload {
             ref resource,
             action,
@@ -133,6 +134,5 @@ pub(crate) fn answer(
             cluster::stop(power, within, resume_after, dry_run, record_all, progress)
         }
         PowerRequest::ClusterStart { dry_run } => cluster::start(power, dry_run, record_all),
-    };
-    outcome
+    }
 }

@@ -181,11 +181,13 @@ impl<'a> Subject<'a> {
     }
 
     fn is_in_sync(self) -> bool {
-        (&self.daemon.board).engine(self.resource, |it| up_to_date(it) == [true, true])
+        self.daemon
+            .board
+            .engine(self.resource, |it| up_to_date(it) == [true, true])
     }
 
     pub(crate) fn is_connected(self) -> bool {
-        (&self.daemon.board).engine(self.resource, |it| {
+        self.daemon.board.engine(self.resource, |it| {
             it.connection == ConnectionState::Connected
         })
     }

@@ -48,7 +48,7 @@ pub(crate) trait Source: Send + Sync + 'static {
     fn status(&self) -> Status;
     /// The same with the operations.
     fn report(&self) -> Status {
-        self.status().into()
+        self.status()
     }
     /// The program's name and when it started.
     fn about(&self) -> About;

@@ -305,7 +305,7 @@ mod tests {
 
     #[test]
     fn the_text_keeps_the_format() {
-        let text = encode(&of_a_serving_primary().into(), ABOUT, |_| Some(1));
+        let text = encode(&of_a_serving_primary(), ABOUT, |_| Some(1));
         let (mut families, mut series) = (BTreeSet::new(), BTreeSet::new());
         let mut family = "";
         for line in text.lines() {
@@ -331,7 +331,7 @@ mod tests {
 
     #[test]
     fn one_state_of_each_set_is_true() {
-        let text = encode(&of_a_serving_primary().into(), ABOUT, |_| Some(1));
+        let text = encode(&of_a_serving_primary(), ABOUT, |_| Some(1));
         let of = |what: &str| {
             text.lines()
                 .filter(|line| line.starts_with(what) && line.ends_with(" 1"))
@@ -346,7 +346,7 @@ mod tests {
     fn copies_are_counted_on_both_sides() {
         let mut status = of_a_serving_primary();
         let copies = |status: &Status| {
-            let text = encode(&status.clone().into(), ABOUT, |_| Some(1));
+            let text = encode(&status.clone(), ABOUT, |_| Some(1));
             let mut lines = text.lines();
             let line = lines.find(|line| line.starts_with("twinblk_volume_uptodate_copies{"));
             line.and_then(|it| it.rsplit(' ').next()).map(str::to_owned)
@@ -467,7 +467,7 @@ mod tests {
 
     #[test]
     fn buckets_add_up() {
-        let text = encode(&of_everything().into(), ABOUT, |_| Some(1));
+        let text = encode(&of_everything(), ABOUT, |_| Some(1));
         let bucket = |le: &str| {
             let line = text.lines().find(|line| {
                 line.starts_with("twinblk_failover_duration_seconds_bucket{")

@@ -444,7 +444,7 @@ fn a_session_that_just_ended_is_no_problem_until_a_second_is_over() {
         });
         known.controller = Some(controller);
         known.note_shard(Some(snapshot));
-        status_of(NodeId::A, &board).resources[0].problem.clone()
+        status_of(NodeId::A, &board).resources[0].problem
     };
     assert_eq!(after(500), None);
     assert_eq!(after(1_500), Some(Code::PeerAway));

@@ -551,7 +551,8 @@ impl Guests {
         };
         let state = one.guest.state();
         let condition = one.guest.condition().map(|condition| {
-            (&self.daemon.board)
+            self.daemon
+                .board
                 .read(|board| with_connections(board, resource, one.guest.process(), condition))
         });
         let needed = one.build.memory_bytes.filter(|_| one.guest.can_start());

@@ -84,7 +84,7 @@ impl Hosts {
     pub(super) fn statuses(&self) -> Result<Vec<Status>, ErrorReport> {
         self.both()
             .into_iter()
-            .map(|node| Ok(self.status(node)?))
+            .map(|node| self.status(node))
             .collect()
     }
 

@@ -30,8 +30,10 @@ pub(crate) fn run(context: &Context, request: StorageOrder) -> Result<u8, Failur
 }
 
 pub(crate) fn grow(context: &Context, requests: &[GrowthRequest]) -> Result<u8, Failure> {
-    let mut report = ContentReport::default();
-    report.rooms = requests.iter().map(growth::grow).collect();
+    let report = ContentReport {
+        rooms: requests.iter().map(growth::grow).collect(),
+        ..ContentReport::default()
+    };
     put_content(context, Ok(report))
 }
 

@@ -161,9 +161,11 @@ mod tests {
     use super::*;
 
     fn placement(resource: &str, served: &[&str], moving: &[&str]) -> Placement {
-        let mut list = TaskList::default();
-        list.served = served.iter().map(|it| ((*it).to_owned(), true)).collect();
-        list.moving = moving.iter().map(|it| (*it).to_owned()).collect();
+        let list = TaskList {
+            served: served.iter().map(|it| ((*it).to_owned(), true)).collect(),
+            moving: moving.iter().map(|it| (*it).to_owned()).collect(),
+            ..TaskList::default()
+        };
         Placement::of(list, resource)
     }
 

@@ -11,9 +11,10 @@ use twinblk_api::{
     Code, ErrorReport, OPERATION_LOCKS, TaskChange, TaskList, TaskProgress, TaskRecord, TaskRequest,
 };
 
-use crate::client::{self, CONNECT_TIMEOUT, Pending};
+use crate::client::{self, Pending};
 use crate::context::{Context, liveness};
 use twinblk_host::rpc::{self, RpcError};
+use twinblk_host::wait::fixed;
 
 pub(super) enum Record {
     Kept {
@@ -58,7 +59,7 @@ impl Record {
     }
 
     pub(super) fn update(&self, changes: Vec<TaskChange>) -> Result<(), ErrorReport> {
-        self.send(changes, CONNECT_TIMEOUT, None)
+        self.send(changes, fixed::CONNECT, None)
     }
 
     /// Does not wait for a daemon that is down.

@@ -298,17 +298,19 @@ impl<'a> Survey<'a> {
 
     fn isolation(&self) -> Result<Isolation> {
         let uuid = fs::read_to_string(RANDOM_UUID).map_err(unusable(Path::new(RANDOM_UUID)))?;
-        let mut isolation = Isolation::default();
-        isolation.name = self.instance.name.clone();
-        isolation.uuid = uuid.trim().to_owned();
-        isolation.nvram = self.instance.path.join("nvram").display().to_string();
-        isolation.network = match network_of(self.instance.arguments) {
-            None => Network::None,
-            Some(name) if name.is_empty() => Network::Original,
-            Some(name) => Network::Named(name),
+        let isolation = Isolation {
+            name: self.instance.name.clone(),
+            uuid: uuid.trim().to_owned(),
+            nvram: self.instance.path.join("nvram").display().to_string(),
+            network: match network_of(self.instance.arguments) {
+                None => Network::None,
+                Some(name) if name.is_empty() => Network::Original,
+                Some(name) => Network::Named(name),
+            },
+            has_overlays: !self.instance.arguments.copy,
+            capabilities: self.capabilities.clone(),
+            ..Isolation::default()
         };
-        isolation.has_overlays = !self.instance.arguments.copy;
-        isolation.capabilities = self.capabilities.clone();
         Ok(isolation)
     }
 }

@@ -93,10 +93,7 @@ fn facts(change: impl FnOnce(&mut HostReport)) -> Facts {
 /// The ids of the findings, and the exit code.
 fn found(facts: &Facts) -> (Vec<String>, u8) {
     let checks = judge(facts);
-    let ids = checks
-        .iter()
-        .flat_map(|it| &it.findings)
-        .map(|it| it.id.clone());
+    let ids = checks.iter().flat_map(|it| &it.findings).map(|it| it.id);
     (
         ids.map(String::from).collect(),
         worst(facts, &checks).exit(),
