@@ -1,4 +1,8 @@
-//! The messages of `apply`, by which one node's configuration files reach the others.
+//! The messages of `twinadm apply`, which copies one node's configuration files to the others.
+//!
+//! [`ApplyReport`] is the answer to the operator. [`FileState`] is what the nodes exchange about each file: its text,
+//! digests of its earlier versions, which show who has edited it since both had the same one, and an *offer*, an
+//! applied version that still has to reach the other node.
 
 use serde::{Deserialize, Serialize};
 

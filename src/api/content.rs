@@ -1,5 +1,8 @@
-//! Questions about what a node's replica or snapshots hold, and about which resource a name and which volume a
-//! number means.
+//! Queries about a resource's data on one node, and their answers. Commands that copy or compare data, such as backup
+//! and rollback, use them to ask for allocated extents, digests of chunks and free space of a replica or a snapshot.
+//!
+//! Two types keep such commands from mixing up data after a name or number was reused. [`ResourceIdentity`] tells a
+//! resource from others of the same name, and [`Generations`] a volume from earlier ones with the same number.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -56,6 +59,7 @@ pub enum ContentQuery {
 }
 
 impl ContentQuery {
+    /// The time that the node may need for this query, from which the caller derives its timeout.
     pub(crate) fn work_time(&self) -> Duration {
         match self {
             Self::UnixMillis | Self::SnapshotNumber | Self::Generations(Some(_)) => Brief.get(),

@@ -1,4 +1,11 @@
-//! Messages about a guest's state outside its volumes: its libvirt definition, UEFI variables and TPM state.
+//! Messages about a guest's *state* outside its volumes: its libvirt definition, UEFI variables and TPM state.
+//!
+//! Block replication does not cover these files, but the peer needs them to start the guest after a failover. So the
+//! Primary sends them separately ([`GuestStateStep`]). A host keeps the states that were replaced, and an operator can
+//! list, restore or reset them ([`GenerationStep`]). [`GuestPart`] is one host's share of renaming or deleting a guest.
+//!
+//! For each request, `access` says who may send it, and `work_time` how long the daemon may need, from which the caller
+//! derives its timeout.
 
 use crate::Access;
 use crate::timeout::Timeout::{Change, Cluster, Disk, Peer, Query};

@@ -1,4 +1,8 @@
-//! What a daemon asks of its worker, `twinadm worker`. The worker answers with lines of [`Response`](super::Reply).
+//! The jobs that the daemon gives to a worker process, `twinadm worker`.
+//!
+//! Calls to LVM, libvirt or a filesystem can hang, and the daemon must keep serving meanwhile. So it runs each such
+//! [`Job`] in a child process, which answers with lines of [`Reply`](super::Reply), as on the control socket. A
+//! resource's *part* is what one node has of it: its disks, metadata and configuration file.
 
 use std::path::PathBuf;
 

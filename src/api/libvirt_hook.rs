@@ -1,4 +1,8 @@
-//! The request of libvirt's qemu hook.
+//! The request that libvirt's qemu hook sends to the daemon when a domain starts, is restored, or migrates to this
+//! host.
+//!
+//! The hook extracts from the domain's XML what the daemon needs to recognise a guest with twinblk disks, and to refuse
+//! a start that would be unsafe.
 
 use serde::{Deserialize, Serialize};
 

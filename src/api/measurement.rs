@@ -1,4 +1,8 @@
-//! What a daemon measures for `qualify`, and its results. None of it needs a resource.
+//! What a daemon measures for `twinadm qualify`, which checks whether the hosts and their network are fit for a
+//! cluster, and the results. None of it needs a resource.
+//!
+//! A *path* is the route to one configured address of another node. *Beacons* are the UDP heartbeats between nodes. The
+//! *voter store* is the file in which a node durably records its quorum votes; a failover waits for its fsync.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,8 @@
 //! What nodes tell each other so that only one of them sends a notification, and the result of `notify test`.
+//!
+//! Both hosts usually see the same fault. Each reduces its problems to *findings*, a [`Topic`] with an [`Urgency`], and
+//! sends them to its peer in a [`NotifyDigest`], together with the topics that it has reported by mail or webhook.
+//! `delay` and `downtime` are settings of `[notify]`.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,9 @@
 //! Requests that start and stop guests, services and the whole cluster, and what the hosts tell each other about that.
+//!
+//! A *workload* is the guest or the service of a resource. Its *intent* ([`RunIntent`]) records whether an operator
+//! wants it running or stopped. Both hosts store the intents and exchange them in a [`PowerReport`], so that a stopped
+//! workload stays off after a failover. A *cluster stop* shuts down all workloads on both hosts within a deadline, for
+//! example before a UPS runs out.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,9 @@
-//! Orders for one node's part of a new resource: `create` and `adopt` give them to both nodes
-//! (docs/dev/design.md#administration).
+//! The requests by which `twinadm` has each node create, extend or remove its *part* of a resource: the disks, the
+//! metadata and the configuration file (docs/dev/design.md#administration).
+//!
+//! `create` and `adopt` send a [`PartOrder`] to both nodes several times, each time with a later [`PartStep`], so that
+//! both have checked it before either changes anything. A *view* is the cluster's agreed record of a resource's Primary
+//! and in-sync replicas; nodes remember it by the resource's name.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,10 @@
-//! What hosts tell each other, and `guest protect`, about their readiness for a guest or service.
+//! Messages that check whether a host could run a guest or service, before a failover or a live migration depends on
+//! it.
+//!
+//! The hosts exchange them, and so does `twinadm guest protect`, which puts a guest under twinblk's control. One host
+//! describes the guest, the files that it needs and its own hardware. The other compares that with what it has, and
+//! answers with a [`ReadinessReport`]: obstacles, warnings, and *remedies* that it could apply itself, such as copying
+//! a file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,7 @@
-//! What `node replace` asks of the other nodes.
+//! The requests of `twinadm node replace`, which brings a new machine into the cluster in place of a lost one.
+//!
+//! Its steps check that the old node is gone, renew the cluster's TLS keys, and create empty replicas on the new host,
+//! which a resync then fills.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,9 @@
 //! Messages about named snapshots of a resource, and about replacing its content (docs/snapshots.md).
+//!
+//! The Primary takes a snapshot on both hosts in three steps (`Prepare`, `Take`, `Commit`), so that both copies have
+//! the same content. A *replacement* overwrites the resource's volumes, in a rollback or a restore. The process that
+//! does so first *reserves* the resource, which keeps everybody else out, and a durable [`Replacement`] record keeps
+//! half-written volumes from being used after a crash.
 
 use crate::Access;
 use crate::timeout::Timeout::{Change, Cluster, Guest, Peer, Storage};

@@ -2,6 +2,11 @@
 //!
 //! Within `/1` fields are only added. `None` is JSON `null` and means unknown or not applicable;
 //! sizes are bytes, times seconds, enums the words users see.
+//!
+//! Terms: the *view* is the numbered record of which node is Primary and which replicas are in sync. A majority of the
+//! *voters*, both hosts and the arbitrator, agrees on it, and each records its votes in its *voter store*. A Primary is
+//! *activated* once it has committed such a view, and serves under a *lease* that its peer renews by answering
+//! *beacons*, the UDP heartbeats.
 
 mod guest;
 mod mapping;

@@ -1,4 +1,9 @@
 //! The record of a long change to a resource, and the requests about such records (docs/operations.md#tasks).
+//!
+//! A long command, such as a restore or a resize, is a *task*; the JSON and these comments also call it an *operation*.
+//! It runs in a `twinadm` process, which reports its steps to the daemon. Both hosts keep its [`TaskRecord`], so that
+//! conflicting tasks wait for each other, and an interrupted one can be resumed or undone. Fields and variants of later
+//! versions are kept and passed on unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

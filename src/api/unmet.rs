@@ -1,4 +1,7 @@
-//! The preconditions that a command can miss, and their messages.
+//! The preconditions of commands on a resource that can be unmet, and the refusal that an operator sees for each.
+//!
+//! The code that checks a precondition returns an [`Unmet`] value. Only this file turns it into an error id, a sentence
+//! and next steps, so that every command words the same refusal alike.
 
 use super::{Code, ErrorReport};
 use replicator::types::DiskState;

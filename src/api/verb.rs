@@ -4,10 +4,14 @@
 //!
 //! | column | meaning |
 //! |---|---|
-//! | `access` | who may make it |
+//! | `access` | who may make it: a class of [`Access`] |
 //! | `time` | how long the daemon may work on it, including the requests that it causes, so that no caller gives up first |
 //! | `about` | the field that names its resource, if it has one |
 //! | `history` | its words in the history of that resource, or of all; without them it is not recorded |
+//!
+//! The macro `verbs!` makes the enum [`Verb`] and one method for each column from the rows, so a new request cannot
+//! lack an access class or a time. A time is a sum of named timeout classes, such as `Peer` for a round trip and `Disk`
+//! for a few durable writes. A *view* is the cluster's agreed record of a resource's Primary and in-sync replicas.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 

@@ -1,6 +1,11 @@
 //! The answers to `why` and `quorum show`: the schemas `twinblk.why/1` and `twinblk.quorum/1`.
 //!
 //! Within `/1` fields are only added. `None` is JSON `null` and means unknown or not applicable.
+//!
+//! Both explain the quorum protocol to an operator. Three *voters*, both hosts and the arbitrator, agree by majority on
+//! each resource's *view*: which node is Primary, and which replicas are in sync. A *ballot* numbers one attempt to
+//! change it, as in Paxos. A Primary serves under a *lease*, which its peer renews by answering *beacons*, the UDP
+//! heartbeats. The *grant* is that lease as the peer measures it: until it ends, the peer does not take over.
 
 use serde::{Deserialize, Serialize};
 

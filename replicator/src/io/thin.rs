@@ -20,7 +20,7 @@ use super::file_work::{read_all, write_all};
 use super::op::IoFile;
 use super::sys;
 
-/// Where device-mapper is asked. Only root may.
+/// The control device of device-mapper. Only root may open it.
 pub(super) const CONTROL: &str = "/dev/mapper/control";
 
 /// Most bytes that are read at a time.
@@ -101,9 +101,10 @@ fn chunk_len_of_pool(table: &str) -> Option<u64> {
     let ["thin-pool", _, _, sectors, _, _, ref features @ ..] = words[..] else {
         return None;
     };
-    let spoils = |it: &&str| matches!(*it, "skip_block_zeroing" | "ignore_discard" | "read_only");
+    let prevents_zeroing =
+        |it: &&str| matches!(*it, "skip_block_zeroing" | "ignore_discard" | "read_only");
     let len = sectors.parse::<u64>().ok()?.checked_mul(SECTOR_LEN)?;
-    (len > 0 && !features.iter().any(spoils)).then_some(len)
+    (len > 0 && !features.iter().any(prevents_zeroing)).then_some(len)
 }
 
 /// Makes a range of a thin volume read as zeroes, and frees the whole chunks in it. The range consists of whole blocks.

@@ -32,8 +32,9 @@ pub enum Unmapping {
 }
 
 impl Unmapping {
-    /// Whether trims free space on the device if its volume begins at `start` in the resource's row. Engines cut trims
-    /// at the ends of extents, so chunks that cross these would never be freed, but written to.
+    /// Whether trims free space on the device if its volume begins at `start` in the resource's row, the address space
+    /// that holds all its volumes one after another. The engine splits trims at the boundaries of 4 MiB extents, so a
+    /// thin chunk that crosses a boundary would never be discarded whole: zeroes would be written to it instead.
     pub(crate) fn frees(self, start: ByteOffset) -> bool {
         match self {
             Self::Punch => true,
@@ -56,11 +57,14 @@ impl Unmapping {
 
 /// How far behind the end of a file a hole is punched as a test. Not right behind the end: someone may be
 /// copying an image to this path, and would silently lose a block if the file has grown since.
-const FAR: u64 = 1 << 40;
+const PROBE_DISTANCE: u64 = 1 << 40;
 
 /// Whether a file of this length can free space. The test changes its times, as a write does.
 pub(super) fn of_file(file: &impl AsFd, len: u64) -> Unmapping {
-    let Ok(behind) = i64::try_from(len.next_multiple_of(BLOCK_LEN).saturating_add(FAR)) else {
+    let Ok(behind) = i64::try_from(
+        len.next_multiple_of(BLOCK_LEN)
+            .saturating_add(PROBE_DISTANCE),
+    ) else {
         return Unmapping::Nothing;
     };
     let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;

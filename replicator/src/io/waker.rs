@@ -1,4 +1,7 @@
-//! Waking the loop from another thread.
+//! Wakes the I/O event loop from another thread, through an eventfd that the loop waits on.
+//!
+//! A thread first queues its work for the loop, and then calls [`Waker::wake`]. The flag `pending` coalesces wake-ups:
+//! only the first call since the loop last read the eventfd writes to it.
 
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
@@ -42,7 +45,7 @@ impl Waker {
         }
     }
 
-    /// Called by a portable loop whose poll found the descriptor readable.
+    /// Reads the eventfd. Called by the loop that uses poll(2) in place of io_uring, when the descriptor is readable.
     pub(crate) fn consume(&self) {
         // Cannot block: readable, and this thread is the only reader.
         if let Err(errno) = self.shared.event.read() {

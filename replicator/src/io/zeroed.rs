@@ -1,8 +1,11 @@
-//! Remembers where a block device holds zeroes: what was zeroed since the device was opened, and not written since.
+//! Remembers where a block device holds zeroes: the ranges that were zeroed since the device was opened, and not
+//! written since. This answers queries for zero and unmapped extents, which a block device cannot answer itself.
 //!
-//! A block device does not report what it has unmapped. Only the pool of a thin volume can be asked, which takes a
-//! while: what is written during such a *survey* is left out of its result. Ranges are kept in chunks, so that the device's length limits the memory: 6 MiB for
-//! each TiB at most, and none while no zeroes were made.
+//! For a thin volume, the pool's metadata can tell which chunks are unmapped. Such a query, a *survey*, takes a while,
+//! so chunks that change during it are left out of its result.
+//!
+//! Ranges are kept as sets of 64 KiB chunks, so that the device's length limits the memory: at most 6 MiB for each TiB,
+//! and none until something is zeroed.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -100,7 +103,7 @@ impl Zeroed {
         if self.zero.is_empty() && self.changed.is_none() {
             return;
         }
-        let (first, end) = outward(range);
+        let (first, end) = touched_chunks(range);
         self.forget_chunks(first, end);
     }
 
@@ -115,7 +118,7 @@ impl Zeroed {
     /// Notes that the range was zeroed. No write to it may have been under way at the same time.
     pub(super) fn note(&mut self, range: BlockRange, is_unmapped: bool) {
         if let Some(changed) = &mut self.changed {
-            let (first, end) = outward(range);
+            let (first, end) = touched_chunks(range);
             changed.insert(first..end);
         }
         let first = range.start().0.div_ceil(CHUNK_BLOCKS);
@@ -151,7 +154,7 @@ impl Zeroed {
 }
 
 /// First chunk that the range touches, and the one after the last.
-fn outward(range: BlockRange) -> (u64, u64) {
+fn touched_chunks(range: BlockRange) -> (u64, u64) {
     let first = range.start().0 / CHUNK_BLOCKS;
     (first, range.end().0.div_ceil(CHUNK_BLOCKS))
 }

@@ -1,6 +1,10 @@
 //! Decides from identity and content whether a disk is the one that the metadata describe
 //! (docs/dev/design.md#disk-identity).
 //!
+//! The *identity* is what the system reports, such as a serial number. A *sample* is the recorded state of one sector:
+//! a checksum, or that it is zero. The samples of one volume are stored in a `Slot`. A volume's *place* is its position
+//! in the *row*, the resource's volumes laid end to end.
+//!
 //! Example: a disk without a serial number is replaced by a blank one, and the metadata are on another device. Only
 //! the recorded samples of its content show that this disk must neither serve nor be copied to the peer.
 //!
@@ -86,13 +90,13 @@ enum Comparison {
     Inconclusive,
     /// An older version has left no samples, and the disk holds data.
     Unsampled,
-    /// The same, but no data is found on the disk.
+    /// An older version has left no samples, and no data is found on the disk.
     UnsampledBlank,
     /// The record of the samples is damaged.
     SamplesLost,
     Unreadable,
-    /// A single sample differs, which a bad sector would explain.
-    Blemished,
+    /// Exactly one sample differs and the disk holds data, which a bad sector would explain.
+    OneSampleDiffers,
     /// Several samples differ, or the data are gone.
     Differs,
 }
@@ -100,8 +104,8 @@ enum Comparison {
 /// Whether the disk counts as the replica's. `is_moved`: its configured path has changed.
 fn is_trusted(identity: Identity, content: Comparison, is_moved: bool) -> bool {
     use Comparison::{
-        Blemished, Differs, Empty, Inconclusive, Matches, SamplesLost, Unreadable, Unsampled,
-        UnsampledBlank, Waived,
+        Differs, Empty, Inconclusive, Matches, OneSampleDiffers, SamplesLost, Unreadable,
+        Unsampled, UnsampledBlank, Waived,
     };
     match (identity, content) {
         // The identity outlasts a rollback, and a copied partition table or `vgcfgrestore` gives it to a new disk.
@@ -112,9 +116,10 @@ fn is_trusted(identity: Identity, content: Comparison, is_moved: bool) -> bool {
         (Identity::Same, _) | (_, Empty) => true,
         // Nothing could tell these from an unchanged disk, which has to come back unattended.
         (Identity::Absent, Inconclusive) | (Identity::Absent | Identity::Gained, Unsampled) => true,
-        (_, Inconclusive | Unsampled | UnsampledBlank | SamplesLost | Unreadable | Blemished) => {
-            false
-        }
+        (
+            _,
+            Inconclusive | Unsampled | UnsampledBlank | SamplesLost | Unreadable | OneSampleDiffers,
+        ) => false,
     }
 }
 
@@ -133,7 +138,7 @@ fn compare(readings: &[Reading], is_blank: impl Fn() -> Option<bool>) -> Compari
         .any(|(sample, _)| sample.content != Content::Zero);
     let differing = readings.iter().filter(|reading| differs(reading)).count();
     if differing == 1 && is_blank() == Some(false) {
-        Comparison::Blemished
+        Comparison::OneSampleDiffers
     } else if differing > 0 {
         Comparison::Differs
     } else if readings.iter().any(has_equal_checksum) {
@@ -283,7 +288,7 @@ impl Evidence {
             .count();
         // Two unrelated disks may share a sector, such as a header.
         let is_related = 2 * equal > readings.len() || (equal > 0 && identity == Identity::Same);
-        if content == Comparison::Blemished {
+        if content == Comparison::OneSampleDiffers {
             tracing::warn!(
                 place,
                 "a sampled sector of a disk differs from what was written; `twinadm verify` finds it"

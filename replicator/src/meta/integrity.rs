@@ -2,6 +2,10 @@
 //!
 //! A page that is not whole, or not of this replica and era, says nothing of its blocks. So damage to the map can
 //! only cost its protection, never make a good block look bad.
+//!
+//! The integrity map is an optional part of a replica's metadata that detects silent corruption of its data blocks. The
+//! *era* is a number in the superblock that every page repeats. Changing it invalidates all stored checksums at once,
+//! without writing the map.
 
 use zerocopy::little_endian::{U32, U128};
 use zerocopy::{FromBytes, IntoBytes};

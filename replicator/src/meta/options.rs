@@ -1,6 +1,10 @@
 //! What an administrator chooses about a replica's metadata, and how an area changes from one choice to another.
 //!
 //! Each replica has its own options: nothing that the peer is told depends on them.
+//!
+//! The options are the size of the activity log, the granularity of the dirty bitmap, and whether blocks have
+//! checksums. A set bit of the bitmap is a *mark*. An *elastic* activity log has many slots, but fills them only under
+//! scattered writes.
 
 use super::activity_log::{ActivityLog, SLOTS_DEFAULT, SLOTS_ELASTIC};
 use super::layout::Layout;

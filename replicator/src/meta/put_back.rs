@@ -1,11 +1,19 @@
-//! What `repair-md --yes` records about a replica that was restored from a backup (docs/dev/design.md#disk-identity),
-//! `undo-resync` about one that goes back to a snapshot (docs/dev/design.md#snapshots), and an attach about one that may
-//! have changed while it was down (docs/dev/design.md#writes-that-bypass-twinblk).
+//! Changes to a replica's superblock for the cases in which its disks changed without the dirty bitmap recording it:
+//!
+//! - `repair-md --yes` accepts a replica that was restored ("put back") from a backup
+//!   (docs/dev/design.md#disk-identity).
+//! - `undo-resync` returns a replica to the snapshot taken before a resync (docs/dev/design.md#snapshots).
+//! - An attach finds that the disks may have been written while twinblk was down
+//!   (docs/dev/design.md#writes-that-bypass-twinblk).
+//!
+//! In each case the *marks*, the bitmap's dirty bits, no longer cover all differences from the peer. So each function
+//! requires a full resync. Clearing `bitmap_base` says that the bitmap is relative to no known replica, and clearing
+//! `in_sync_from` that this replica can no longer claim to be in sync.
 
 use super::{ReplicaState, Superblock};
 
-/// Lets a replica go on that was put back to older data. Its marks were true of newer data, so every block counts as
-/// out of sync; and acknowledged writes may be missing. Unless it is the only copy, it is promoted only by force.
+/// Accepts a replica that was restored to older data. Its marks describe newer data, so every block counts as out of
+/// sync. Acknowledged writes may be missing, so unless it is the only copy, it is promoted only by force.
 pub fn go_on_with_older_data(superblock: &mut Superblock, is_only_copy: bool) {
     superblock.put_back = false;
     superblock.forget_content();

@@ -1,4 +1,12 @@
 //! Creates a metadata area, and opens one in any state that a crash can leave.
+//!
+//! A replica's metadata area holds two copies of the superblock, the activity log (a ring of pages that lists the 4 MiB
+//! extents with recent writes), and the dirty bitmap, whose set bits are called *marks*. [`format()`] plans the writes
+//! of `create-md`. [`Loader`] opens an area at an attach, without doing I/O itself: it chooses a superblock copy,
+//! replays the log, and loads the bitmap.
+//!
+//! Damage always errs on the safe side. The extents in the log and the blocks of a damaged bitmap page are marked. If
+//! the extent of the damage is unknown, every block is marked.
 
 use thiserror::Error;
 
@@ -70,8 +78,8 @@ pub fn probe(first: &PageBytes, second: &PageBytes) -> Result<Superblock, Choose
     choose(first, second).map(|(superblock, _)| superblock)
 }
 
-/// Like [`choose`], but takes back what the other copy may have taken back, if it is not whole: it may have been the
-/// newer one.
+/// Like [`choose`], but allows for a damaged or unreadable copy having been the newer one. It withdraws each statement of
+/// the surviving copy that a later write may have revoked.
 ///
 /// # Errors
 /// Like [`choose`].

@@ -1,5 +1,10 @@
-//! Messages ↔ bytes. On the way out, payloads are passed as handles and never copied. On the way in, the caller
-//! decides where a payload is received ([`Header::payload_len`]) and hands it over.
+//! Converts the messages of the replication protocol to frames and back. A frame is a fixed 64-byte header and an
+//! optional payload. The header has generic [`Fields`] (flags, id, start, count, detail), and this file defines what
+//! each kind of message stores in them. It also names the *session*, one connection between the nodes, and the number
+//! of the sender's *view*, the agreed record of who is Primary.
+//!
+//! When encoding, payloads are passed as handles and never copied. When decoding, the caller decides where a payload is
+//! received ([`Header::payload_len`]) and hands it over.
 
 use core::num::NonZeroU64;
 use core::time::Duration;

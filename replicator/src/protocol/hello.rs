@@ -1,4 +1,6 @@
-//! The payload of a hello: value ↔ bytes. The only file that names bincode.
+//! Encodes and decodes the payload of [`Hello`], the first message on a data connection. In it each node describes its
+//! replica and what it knows of the cluster, so that both can decide whether and in which direction to resync. The
+//! fields are documented there. This is the only file that uses bincode.
 //!
 //! The wire form is a structure of its own, apart from [`Hello`], so that renaming or reordering a
 //! field in the code cannot change the wire. Fixed-size little-endian integers, an option as one

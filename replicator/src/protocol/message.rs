@@ -4,6 +4,12 @@
 //! in its header (the codec's business); the receiver drops frames of any other session (R21).
 //! Names follow DRBD's packets (drbd_protocol.h) where there is one: Data, WriteAck, NegAck,
 //! Barrier, BarrierAck.
+//!
+//! Terms: a *view* is the cluster's numbered, majority-agreed record of which node is Primary and which replicas are
+//! `in_sync`, and the *register* is the consensus on it. A node is *activated* when it has committed a view that makes
+//! it Primary, and it *seals* a view by refusing it for good. A *mark* is a set bit of the dirty bitmap. A *lineage*,
+//! or data generation, is a random id that changes when the history of the data forks. R21 and similar numbers refer to
+//! docs/dev/rules.md.
 
 use core::num::NonZeroU64;
 use core::time::Duration;

@@ -1,4 +1,5 @@
-//! How far guests may be ahead of the peer under protocol A.
+//! The congestion settings of asynchronous replication (protocol A): how far acknowledged writes may be ahead of the
+//! peer's replica, and what happens beyond that limit. They correspond to DRBD's `congestion-fill` and `on-congestion`.
 
 use core::time::Duration;
 

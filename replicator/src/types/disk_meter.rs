@@ -1,19 +1,21 @@
-//! Measures how fast a disk works, whatever the length of its queue.
+//! Measures the speed of a disk independently of its queue depth, so that a slow disk can be told from a busy one.
 //!
-//! A write that waits behind 99 others takes a hundred times as long on the best disk. So the time of each request is
-//! divided by the *work* that the disk has completed meanwhile, which gives the *service time*.
+//! A write that waits behind 99 others takes a hundred times as long, even on the best disk. So the latency of each
+//! request is divided by the *work* that the disk has completed meanwhile, which gives the *service time*. Work is
+//! counted in units: one for each request, and more for large ones and for flushes. The caller reports each submission
+//! and completion, and periodically takes the sums as a [`Window`].
 
 use core::time::Duration;
 
 use super::Instant;
 
-/// A request is one unit of work, and one more for each of these bytes.
+/// A request is one unit of work, plus one for each [`UNIT_LEN`] bytes that it transfers.
 pub const UNIT_LEN: u64 = 32 << 10;
-/// A flush is one more unit for so many that were written before it.
+/// A flush counts one more unit for every this many units that were written since the previous flush.
 const WRITTEN_PER_FLUSHED: u64 = 4;
-/// A cache holds only so much, however much was written.
+/// Most extra units for one flush, since the size of the disk's cache limits what it has to write back.
 const FLUSHED_MAX: u64 = 32;
-/// Freeing a single block may cost a commit of the filesystem's journal.
+/// Least units for zeroing or freeing a range: even a single block may cost a commit of the filesystem's journal.
 const ZEROES_WORK_MIN: u64 = 64;
 
 /// The requests whose times are kept apart.

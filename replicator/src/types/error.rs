@@ -1,4 +1,9 @@
-//! Failures of what lies below the engine.
+//! Failures of the resources that the replication engine depends on: backing disks, network paths, and the *voter
+//! store*, the file in which a node durably records its quorum votes.
+//!
+//! [`DiskError`] and [`StoreError`] are results of local operations. [`Ailment`] and [`PathFault`] are diagnoses that
+//! are shown to operators. A *beacon* is the UDP heartbeat between nodes, so it can arrive on a path that fails for
+//! TCP.
 
 use schemars::JsonSchema;
 use thiserror::Error;

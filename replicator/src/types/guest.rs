@@ -1,4 +1,7 @@
 //! The phase of a guest's life, as `status` shows it and as other nodes learn it.
+//!
+//! A *guardian* is the process that stops a guest if its host may no longer run it. The *lease* is the Primary's
+//! time-limited right to serve, which its peer keeps renewing.
 
 /// What a guest is doing on one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

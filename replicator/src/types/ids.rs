@@ -1,4 +1,8 @@
 //! Identities. Each is its own type; none converts silently into another.
+//!
+//! A *view* is the cluster's numbered record of which node is Primary for a resource and which replicas are in sync. It
+//! is agreed by a majority of the three *voters*: the two data nodes and the arbitrator. An *Add* is the change of view
+//! that puts a resynced replica back in sync.
 
 use core::fmt;
 

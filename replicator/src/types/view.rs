@@ -1,8 +1,13 @@
-//! The agreed truth about a resource, and the proofs that it was agreed.
+//! The *view* of a resource, and the proofs that a view was agreed.
 //!
-//! A [`View`] is only data. What may be *done* because of a view needs a [`CommittedView`] (made from the acceptances
-//! of a majority, which it counts itself) or an [`Activation`] (a committed view that names this node Primary).
-//! Without them a node can neither drop a peer from the acknowledgement set nor serve guests (R8).
+//! A view is the numbered record of which node is Primary and which replicas hold every acknowledged write. Three
+//! *voters* agree on each view by majority, in a protocol like Paxos: the two data nodes and an arbitrator. A
+//! [`Ballot`] numbers one attempt to do so.
+//!
+//! A [`View`] is only data. Acting on it needs a [`CommittedView`], which can be made only from the acceptances of a
+//! majority, or an [`Activation`], a committed view that this node proposed and that names it Primary. So the types
+//! ensure that a node neither stops waiting for its peer's acknowledgements nor serves guests without a majority (R8 in
+//! docs/dev/rules.md).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,14 +1,15 @@
-//! The volumes of a resource in one row of blocks.
+//! Maps the volumes of a resource into one address space of blocks, the *row*.
 //!
-//! A resource has one engine, one view and one stream to the peer, however many volumes it has. The engine sees only one
-//! row of blocks (docs/dev/design.md#volumes). So all volumes share one write order, and none can be served without the
+//! A resource has one replication engine and one stream to the peer, however many volumes it has. The engine sees only
+//! the row (docs/dev/design.md#volumes). So all volumes share one write order, and none can be served without the
 //! others. Volumes are told apart only where guests' requests arrive and where disk operations begin.
 //!
 //! The row is a table of segments that only grows at its end (docs/dev/design.md#growing-adding-and-removing). A
 //! segment begins a volume, continues one, or is a tombstone, which removes one. The last segment is open-ended.
 //!
-//! Invariant: a block of the row never comes to mean another block of a disk, so no mark ever moves. The size in the
-//! view says which segments count: those that start before its end.
+//! Invariant: a block of the row always maps to the same block of the same disk, so no bit of the dirty bitmap ever
+//! moves. The *view*, the cluster's agreed record of the resource, holds the row's total size. Only segments that start
+//! below that size are in effect, so both nodes change their volumes in one agreed step.
 
 use core::fmt::Write as _;
 
@@ -39,7 +40,7 @@ pub struct Segment {
 
 /// A segment, with what follows from those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Mapped {
+struct MappedSegment {
     segment: Segment,
     place: usize,
     /// Blocks that its volume has in earlier segments; 0 for a tombstone.
@@ -63,7 +64,7 @@ pub struct RowPiece {
 pub struct VolumeRow {
     /// The first block of each volume, by place. Never empty. The first volume starts at 0; numbers and starts ascend.
     volumes: Vec<(VolumeId, BlockIndex)>,
-    segments: Vec<Mapped>,
+    segments: Vec<MappedSegment>,
     /// The volumes without a disk. That is valid only once a view includes their tombstones: see [`Self::up_to`].
     released: Places,
 }
@@ -104,7 +105,7 @@ impl VolumeRow {
             true => 0,
             false => self.mapped_blocks(place, BlockCount(segment.start.0)).0,
         };
-        self.segments.push(Mapped {
+        self.segments.push(MappedSegment {
             segment,
             place,
             offset,
@@ -324,14 +325,14 @@ impl VolumeRow {
     /// Places of the volumes whose tombstones start in `range`.
     pub fn removed_by(&self, range: BlockRange) -> impl Iterator<Item = usize> + '_ {
         let is_within =
-            move |it: &&Mapped| (range.start()..range.end()).contains(&it.segment.start);
+            move |it: &&MappedSegment| (range.start()..range.end()).contains(&it.segment.start);
         let within = self.segments.iter().filter(is_within);
         within
             .filter(|it| it.segment.is_tombstone)
             .map(|it| it.place)
     }
 
-    fn last(&self) -> Mapped {
+    fn last(&self) -> MappedSegment {
         self.segments[self.segments.len() - 1]
     }
 
@@ -454,7 +455,7 @@ impl VolumeRow {
                 return None;
             }
             let nr = self.segment_at(at);
-            let Mapped {
+            let MappedSegment {
                 segment,
                 place,
                 offset,

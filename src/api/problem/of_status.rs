@@ -1,4 +1,10 @@
-//! Collects the problems of a status.
+//! Derives the list of problems from a [`Status`], by running the rules for the node and for each resource.
+//!
+//! A status carries each resource's gravest problem in the fields `problem`, `status` and `action`. All other problems,
+//! including further ones of a resource, are *node problems*. The daemon fills these in before it sends a status.
+//!
+//! Readers such as `twinadm` run the rules again, to recover which parts of the advice are commands and where they run.
+//! The daemon may be of another version, so if the results differ, the problem that it has sent counts.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 

@@ -1,7 +1,8 @@
-//! The table of rules, and its evaluation. Causes stand before their effects.
+//! The tables of rules that find the problems in a status, and their evaluation.
 //!
-//! Every rule is tried. A match is dropped only if an earlier one explains it and is at least as grave: a silent peer
-//! explains its silent paths, but a failed disk never hides that no node serves.
+//! A rule is a pure function that returns a sentence and advice if it applies. In the table for resources, causes stand
+//! before their effects. Every rule is tried. A match is dropped only if an earlier one explains it and is at least as
+//! grave: a silent peer explains its silent network paths, but a failed disk never hides that no node serves.
 
 use core::cmp::Reverse;
 
@@ -13,7 +14,8 @@ use crate::catalogue::Code;
 use crate::problem::Severity;
 use crate::status::{ClusterStatus, ResourceStatus};
 
-/// A rule without a cause yields a remark, which is no problem.
+/// The part of the resource that a rule judges, the error id of its problem, and the rule. A rule without an id yields
+/// only a remark.
 type ResourceRule = (Subject, Option<Code>, fn(Facts<'_>) -> Option<Text>);
 
 #[rustfmt::skip]
@@ -88,9 +90,12 @@ enum Subject {
     Inactive,
     /// Whether it is served from two up-to-date replicas.
     Replicas,
+    /// Whether the replicas have diverged.
     History,
+    /// Whether two up-to-date replicas really are equal.
     Content,
     Guest,
+    /// The network paths to the peer.
     Paths,
     /// No node has served for long, whatever the cause.
     Outage,
@@ -110,6 +115,7 @@ impl Match {
         })
     }
 
+    /// Whether the `later` match is only an effect of this one, and no graver, so that it need not be reported.
     fn explains(&self, later: &Self) -> bool {
         let is_effect = match (self.cause, later.subject) {
             (_, Outage)
@@ -152,7 +158,8 @@ pub(super) fn of_resource(
         }
     }
     found.sort_by_key(|found| Reverse(found.severity()));
-    // Two kinds share the first sentence: the cause of an outage, and a remark, which has no id to be listed under.
+    // Two kinds of match are merged into the gravest one's sentence: the likely cause of an outage, and a remark, which
+    // has no id under which it could be listed.
     let shared = match &found[..] {
         [first, _, ..] if first.subject == Outage => Some(found.remove(1)),
         [_, .., last] if last.cause.is_none() => found.pop(),

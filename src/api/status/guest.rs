@@ -1,4 +1,5 @@
-//! The phase of a guest, whose status may come from a node of any version.
+//! Accessors of [`GuestStatus`]. Its `state` is a string, since a node of a later version may send a word that this one
+//! does not know. These methods interpret it as a [`GuestPhase`].
 
 use super::GuestStatus;
 use replicator::types::GuestPhase;

@@ -1,5 +1,5 @@
-//! Limits that a slow host must not stretch, because somebody else keeps the time: a guest, systemd, an older daemon or
-//! a person.
+//! Timeouts that `cluster.timeout-scale` does not multiply on a slow host, because somebody else keeps the time: a
+//! guest, systemd, an older daemon or a person. Each comment says what may take this long.
 
 use std::time::Duration;
 

@@ -1,4 +1,10 @@
-//! One cluster of an arbitrator: all that it has for itself, and how that is opened. Knows of no other cluster.
+//! The state that an arbitrator has for one of the clusters in which it votes, and how that is opened and closed.
+//!
+//! One arbitrator process can be the third voter of many clusters. The *first* cluster is configured in the
+//! configuration directory itself, and each *further* one below `clusters.d`. A [`Cluster`] owns its directories, keys,
+//! control socket and *voter store*, the file with its votes, and knows of no other cluster. Its `Beacon`, the state
+//! machine that answers heartbeats and votes, is handed to the thread that reads the UDP sockets. *Monitors* are
+//! periodic checks.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -39,11 +45,13 @@ pub(super) struct Cluster {
     pub(super) key: u64,
     /// Its name if it is a further cluster; `None` if it is the first one.
     pub(super) further: Option<Arc<str>>,
+    /// The configuration, status and mailboxes that a daemon of this cluster alone would have.
     pub(super) node: Arc<Handles>,
     /// The arbitrator's addresses, in the order of this cluster's configuration.
     pub(super) ports: Vec<Arc<Port>>,
-    /// Locked by the thread that writes to it.
+    /// The voter store. Locked by the thread that writes to it.
     pub(super) store: Mutex<Watched>,
+    /// Its control socket, and the calls of its hosts.
     pub(super) entrance: Entrance,
     pub(super) disks: Publisher<subject::Disks>,
     keys: Option<KeyMonitor>,

@@ -1,6 +1,9 @@
-//! The control thread of an arbitrator: accepts the clients of each cluster's control socket, and the calls that hosts
-//! make to the shared ports. A call is judged with the keys of the cluster that its first bytes name, and can only
-//! reach that one.
+//! The control thread of an arbitrator, which may vote in many clusters. It accepts `twinadm` clients on each cluster's
+//! own Unix socket, and *calls*, requests that hosts send by TCP, on the ports that all clusters share. Each connection
+//! gets a thread.
+//!
+//! A call's first bytes name its cluster. It is authenticated with the keys of that cluster, and can reach no other.
+//! The *first* cluster is the one in the main configuration directory; the *further* ones are in `clusters.d`.
 
 use std::io;
 use std::net::TcpStream;
@@ -95,8 +98,9 @@ fn serve_until_woken(shared: &Arc<Shared>, clusters: &[Arc<Cluster>]) {
     }
 }
 
-/// Until a call has named its cluster, it counts against the limits of one whose host has its address. So neither
-/// strangers nor the hosts of other clusters keep a host out.
+/// Starts a thread for a call. Until the call has named its cluster, it counts against the connection limits of a
+/// cluster that has a host with the caller's address. So neither strangers nor the hosts of other clusters can use up a
+/// host's slots.
 fn admit_call(shared: &Arc<Shared>, clusters: &[Arc<Cluster>], stream: TcpStream) {
     let Ok(from) = stream.peer_addr() else {
         return;
@@ -120,7 +124,8 @@ fn admit_call(shared: &Arc<Shared>, clusters: &[Arc<Cluster>], stream: TcpStream
     });
 }
 
-/// Carries out requests for one cluster, except the only one that would concern the others.
+/// Carries out the requests for one cluster. It restricts `reexec`, the only request that also affects the other
+/// clusters.
 struct Handler {
     daemon: Arc<Daemon>,
     dispatcher: Dispatcher,

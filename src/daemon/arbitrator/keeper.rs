@@ -1,5 +1,6 @@
-//! Keeps the clusters that are served equal to those that are configured, and does what each needs from time to time.
-//! It has its own thread, since the files may be on a disk that hangs.
+//! Opens and closes the clusters in which an arbitrator votes, as their configuration directories appear and vanish. The
+//! *first* cluster is in the main configuration directory, and the *further* ones are in `clusters.d`. It also runs each
+//! cluster's periodic checks and notifications. It has its own thread, since the files may be on a disk that hangs.
 //!
 //! A cluster that cannot be opened, or has failed, is opened again a little later. For that cluster this is a restart
 //! of the process: its store is read again and counts a new incarnation, so a failed flush is never simply repeated.
@@ -44,8 +45,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// Shortest time between two messages that the further clusters cannot be listed.
 const UNLISTED_LOGGED_EVERY: Duration = Duration::from_secs(600);
 
-/// As in [`Cluster::further`].
-type Name = Option<Arc<str>>;
+/// The name of a further cluster; `None` for the first one.
+type ClusterName = Option<Arc<str>>;
 
 /// Opens and closes clusters.
 pub(super) struct Keeper {
@@ -55,7 +56,7 @@ pub(super) struct Keeper {
     program_path: PathBuf,
     ports: Ports,
     /// The clusters that are configured but not served: when to try again, and the reason that was logged.
-    failed: BTreeMap<Name, (Instant, String)>,
+    failed: BTreeMap<ClusterName, (Instant, String)>,
     unlisted: LogRateLimiter,
     /// All clusters share the system disk, so it is probed only once.
     disks: Disks,
@@ -82,7 +83,7 @@ impl Keeper {
                 if shared.is_stopping() {
                     return;
                 }
-                self.tend(is_hangup);
+                self.run_periodic_work(is_hangup);
                 self.look();
                 let mut fds = [PollFd::new(shared.hangups.as_fd(), PollFlags::POLLIN)];
                 poll_until(&mut fds, Some(clock::now().plus(LOOK_EVERY)));
@@ -122,7 +123,7 @@ impl Keeper {
     }
 
     /// Begins to serve a cluster.
-    pub(super) fn open(&mut self, name: Name, files: NodeFiles) -> Result<(), Failure> {
+    pub(super) fn open(&mut self, name: ClusterName, files: NodeFiles) -> Result<(), Failure> {
         let flags = self.flags_of(&name);
         self.check(&name, &files.checked.config.cluster, &flags)?;
         let (ports, path) = (&mut self.ports, self.program_path.clone());
@@ -139,12 +140,12 @@ impl Keeper {
     }
 
     /// Logs why a cluster is not served, unless that is known, and puts the next try off.
-    pub(super) fn note_failure(&mut self, name: Name, failure: &Failure) {
+    pub(super) fn note_failure(&mut self, name: ClusterName, failure: &Failure) {
         let words: Vec<_> = failure.text.split_whitespace().collect();
         self.note_reason(name, words.join(" "));
     }
 
-    fn note_reason(&mut self, name: Name, why: String) {
+    fn note_reason(&mut self, name: ClusterName, why: String) {
         if self
             .failed
             .get(&name)
@@ -163,7 +164,12 @@ impl Keeper {
     }
 
     /// Refuses a cluster, called `configured` in its file, that could be taken for another one or finds no room.
-    fn check(&self, name: &Name, configured: &str, flags: &Flags) -> Result<(), ErrorReport> {
+    fn check(
+        &self,
+        name: &ClusterName,
+        configured: &str,
+        flags: &Flags,
+    ) -> Result<(), ErrorReport> {
         let (why, next) = if name.as_deref().is_some_and(|it| it != configured) {
             let why = format!("its [cluster] name is {configured}");
             (why, "give the directory the name of its cluster")
@@ -182,7 +188,7 @@ impl Keeper {
     }
 
     /// The first cluster, and the further ones. If those cannot be listed, none counts as removed.
-    fn configured(&self) -> BTreeSet<Name> {
+    fn configured(&self) -> BTreeSet<ClusterName> {
         let mut names = BTreeSet::from([None]);
         match FurtherCluster::all(&self.flags.config) {
             Ok(all) => names.extend(all.into_iter().map(|it| Some(Arc::from(it.name)))),
@@ -196,7 +202,7 @@ impl Keeper {
         names
     }
 
-    fn flags_of(&self, name: &Name) -> Flags {
+    fn flags_of(&self, name: &ClusterName) -> Flags {
         let first = &self.flags;
         let Some(name) = name.as_deref().map(str::to_owned) else {
             return first.clone();
@@ -210,7 +216,9 @@ impl Keeper {
         }
     }
 
-    fn tend(&mut self, is_hangup: bool) {
+    /// Does the periodic work of each cluster: probes the disk and the voter store, sends notifications, and runs the
+    /// monitors. After SIGHUP (`is_hangup`) it also reads the configuration again.
+    fn run_periodic_work(&mut self, is_hangup: bool) {
         let clusters = self.shared.all();
         let disks = clusters
             .first()

@@ -13,6 +13,10 @@
 //! Invariant: the cluster that a message names only chooses whose keys judge it. No state is shared behind that.
 //!
 //! [`Handles`]: crate::runtime::handles::Handles
+//!
+//! The arbitrator holds no data: it only breaks ties between the two hosts of a cluster. The *controller* is the state
+//! machine that votes, the *voter store* the file that makes its votes durable, and *beacons* are the UDP heartbeats.
+//! The *first* cluster is in the main configuration directory, and *further* ones are in `clusters.d`.
 
 mod cluster;
 mod control;

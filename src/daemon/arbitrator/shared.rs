@@ -1,4 +1,9 @@
 //! What the threads of an arbitrator share: which clusters it serves, and how to wake each thread.
+//!
+//! An arbitrator votes in many clusters with one set of threads. The beacon thread answers UDP heartbeats and votes,
+//! the store threads make the votes durable, the control thread accepts requests, another thread opens and closes
+//! clusters, and the main thread waits for signals. A [`Mailbox`] is a bounded queue with a descriptor that wakes its
+//! thread.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -58,7 +63,7 @@ impl Shared {
         stack_len: usize,
         run: impl FnOnce(&Arc<Self>) + Send + 'static,
     ) -> io::Result<()> {
-        let essential = Essential(Arc::clone(self));
+        let essential = PanicGuard(Arc::clone(self));
         let thread = spawn_named(name, stack_len, move || essential.run(run))?;
         lock(&self.threads).push(thread);
         Ok(())
@@ -120,15 +125,15 @@ impl Shared {
 }
 
 /// Ends the process if its thread panics: hosts must not count on an arbitrator that answers but cannot vote.
-struct Essential(Arc<Shared>);
+struct PanicGuard(Arc<Shared>);
 
-impl Essential {
+impl PanicGuard {
     fn run(self, run: impl FnOnce(&Arc<Shared>)) {
         run(&self.0);
     }
 }
 
-impl Drop for Essential {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0.has_panicked.store(true, Ordering::Release);

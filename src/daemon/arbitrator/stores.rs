@@ -1,10 +1,12 @@
-//! The threads that write to the voter stores of all clusters.
+//! An arbitrator's pool of threads that write the *voter stores*: the files in which each cluster's votes are made
+//! durable before they are answered.
 //!
-//! Each cluster has its own file, so that a failed flush concerns only that one. Several are flushed at the same time,
-//! which lets the filesystem and the disk join the flushes. What is written and answered is decided in
-//! [`store_thread`].
+//! Each cluster has its own file, so that a failed fsync concerns only that cluster. Several are synced at the same
+//! time, which lets the filesystem and the disk merge the flushes. This file only schedules the work;
+//! `store::Watched::turn` writes the queued records and answers.
 //!
-//! The kernel keeps the queue: the mailbox of each store wakes one thread, and no other until that one has finished.
+//! epoll is the work queue. Each store's mailbox is registered with `EPOLLONESHOT`, so it wakes one thread, and no
+//! other until that thread has finished and armed it again.
 
 use std::io;
 use std::sync::Arc;
@@ -52,7 +54,7 @@ impl Stores {
         }
         Ok(stores
             .ready
-            .add(&**cluster.node.quorum.store(), once(cluster))?)
+            .add(&**cluster.node.quorum.store(), one_shot_event(cluster))?)
     }
 
     pub(super) fn remove(&self, cluster: &Cluster) {
@@ -73,7 +75,7 @@ pub(super) fn try_if_due(cluster: &Cluster) {
     }
 }
 
-fn once(cluster: &Cluster) -> EpollEvent {
+fn one_shot_event(cluster: &Cluster) -> EpollEvent {
     EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLONESHOT, cluster.key)
 }
 
@@ -91,7 +93,10 @@ fn run(shared: &Shared) {
         cluster.logged(|| lock(&cluster.store).turn(cluster.node.quorum.store(), &sink));
         // Fails if the cluster was removed meanwhile.
         ready
-            .modify(&**cluster.node.quorum.store(), &mut once(&cluster))
+            .modify(
+                &**cluster.node.quorum.store(),
+                &mut one_shot_event(&cluster),
+            )
             .ok();
     }
 }

@@ -1,8 +1,12 @@
-//! The beacon thread of an arbitrator: reads all UDP sockets, sorts the datagrams by the cluster that they name, and
-//! gives a turn to each cluster that has something to do. Only that turn checks their seals, with that cluster's keys.
+//! The thread of an arbitrator that answers heartbeats (*beacons*) and votes, for all clusters in which it is the third
+//! voter.
 //!
-//! Invariant: between two looks at the sockets a cluster gets one turn, with a limited number of datagrams. So a flood
-//! in the name of one cluster costs the others little time, and their datagrams find room.
+//! In each round it reads the shared UDP sockets, sorts the datagrams by the cluster that they name, and gives a *turn*
+//! to each cluster that has datagrams, a request or an expired deadline. A turn runs the cluster's [`Beacon`] state
+//! machine. Only there are the datagrams authenticated, with that cluster's keys.
+//!
+//! Invariant: in one round a cluster gets one turn, with a limited number of datagrams. So a flood in the name of one
+//! cluster costs the others little time, and their datagrams find room.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -70,7 +74,8 @@ struct Voter {
 struct Voting {
     /// A cluster's mailbox reports its key. Sockets and changes report 0: they are looked at in every round.
     ready: Epoll,
-    /// See [`BoardState::refused`](crate::state::board::BoardState::refused).
+    /// What the kernel has refused to this thread: `memory` (locking) or `priority` (real-time scheduling). Each
+    /// cluster's status shows it.
     refused: Vec<&'static str>,
     voters: BTreeMap<u64, Voter>,
     ports: BTreeMap<SocketAddr, Arc<Port>>,
@@ -211,7 +216,8 @@ impl Voter {
                 }
             })
         });
-        // To wait for a thread counts as writing: all threads may hang in other clusters' stores.
+        // Votes that still wait for a store thread count as a write in progress. Otherwise nothing would notice that all
+        // store threads hang in the files of other clusters.
         let are_queued = || !cluster.node.quorum.store().is_empty();
         if are_queued() {
             cluster.node.store_status.note_queued(are_queued);

@@ -1,4 +1,8 @@
-//! Keeps what `twinadm` reports about each resource's backups, in `backups/` of the state directory.
+//! Tracks each resource's backups, so that `status` can warn of failed or overdue ones.
+//!
+//! `twinadm backup` makes the backups, started by a systemd timer or by the schedule of a `[backup]` table, and reports
+//! each result as an event. Either host may make the next one, so the daemons send each other their events. They keep
+//! them in `backups/` of the state directory:
 //!
 //! | file | content |
 //! |---|---|
@@ -141,6 +145,7 @@ fn read(daemon: &Daemon, resource: &str) -> io::Result<BackupLog> {
     Ok(log.unwrap_or_else(of_time))
 }
 
+/// The log for a resource that has only `RES.time`. It counts as scheduled if its timer is enabled.
 fn log_of_time(daemon: &Daemon, resource: &str) -> BackupLog {
     let timer = Path::new(ENABLED_TIMERS).join(format!("twinblk-backup@{resource}.timer"));
     let of_time = |time| BackupLog::of_time(resource, time, timer.is_symlink());

@@ -1,4 +1,9 @@
-//! Lookups and refusals that many commands share.
+//! Lookups and refusals that many of the daemon's command handlers share: find a resource, volume or node by name,
+//! check that a resource is up or mirrored, and word the refusal if not.
+//!
+//! [`Local`] is one resource on this node. A [`Snapshot`] is the latest published state of its replication engine, not
+//! a disk snapshot. The *controller* is the quorum state machine that decides promotions, and an *order* is a command
+//! to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -160,8 +165,8 @@ pub(crate) fn order_result(
     })
 }
 
-/// What helps if the node that has all data has no vote. The controller of each node only knows why that node does
-/// not serve, and the explanation would refer to the other one.
+/// The next steps if nobody serves because the node with all data has lost its vote. Each node's controller knows only
+/// why that node does not serve, so its own advice would just point at the other node.
 pub(crate) fn steps_without_vote(local: Local<'_>) -> Option<[String; 2]> {
     let shown = board_status(local.daemon, Some(local.name())).resources;
     shown.first()?.steps_without_vote()

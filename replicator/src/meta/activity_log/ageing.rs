@@ -1,8 +1,11 @@
-//! When extents leave an elastic activity log that still has room.
+//! Decides when idle extents leave an elastic activity log that still has room.
 //!
-//! After a crash every extent in the log is compared, and until then there is one good copy. So the log grows only for
-//! guests that gain by it: a stream leaves two seconds of extents behind, and scattered writes, which come back to
-//! their extents, a minute.
+//! As in DRBD, the activity log lists the 4 MiB extents that may have writes in flight, and changes by transactions on
+//! disk. An *elastic* log has many slots, but uses more than the default number only while the workload needs them.
+//!
+//! After a crash every extent in the log is compared with the peer's, and until then there is only one good copy. So
+//! the log grows only for guests that gain by it. Sequential writes never return to an extent, so theirs are replaced
+//! after two seconds. Scattered writes do return, so their extents stay for a minute.
 
 use core::time::Duration;
 
@@ -49,7 +52,8 @@ impl Ageing {
         }
     }
 
-    /// The same, but only an extent that may leave anyway makes way for a new one.
+    /// The ageing for scattered writes: the log grows, since only an extent that is idle for [`VACATE_AFTER`] is
+    /// replaced.
     pub(super) fn growing(self) -> Self {
         Self {
             replace_until: self.vacate_until,

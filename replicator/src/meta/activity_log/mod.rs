@@ -18,7 +18,9 @@
 //! An *elastic* log ([`SLOTS_ELASTIC`]) uses most of its slots only while guests write all over that many extents:
 //! see `ageing.rs`. Spare room in a transaction goes to the extents that are likely next: see `prefetch.rs`.
 //!
-//! The activity log knows nothing of requests, sessions or the peer; the engine gives it the numbers of epochs.
+//! An *epoch* is the group of writes between two barriers, at which the peer flushes. The engine *retires* an epoch once
+//! its writes are durable on both replicas, or marked in the bitmap on disk. Only then may its extents be evicted. The
+//! activity log itself knows nothing of requests, connections or the peer.
 
 mod ageing;
 mod page;
@@ -253,9 +255,9 @@ impl ActivityLog {
                 break;
             }
             for extent in cold {
-                let is_cool = self.has_surplus(ageing.resident, ageing.replace_until);
-                crate::rare!("an extent is replaced in a log that has room", if is_cool);
-                changes.push(self.table.replace(extent, is_cool));
+                let has_idle_extent = self.has_surplus(ageing.resident, ageing.replace_until);
+                crate::rare!("an extent is replaced in a log that has room", if has_idle_extent);
+                changes.push(self.table.replace(extent, has_idle_extent));
             }
         }
         if let Some(miss) = miss.filter(|_| !starved) {
@@ -298,8 +300,8 @@ impl ActivityLog {
             }
             crate::rare!("an extent ahead of a stream is prefetched", if !miss.is_scattered());
             crate::rare!("an extent between scattered writes is prefetched", if miss.is_scattered());
-            let is_cool = self.has_surplus(ageing.resident, ageing.replace_until);
-            let change = self.table.replace(extent, is_cool);
+            let has_idle_extent = self.has_surplus(ageing.resident, ageing.replace_until);
+            let change = self.table.replace(extent, has_idle_extent);
             changes.push(change);
         }
     }

@@ -1,4 +1,8 @@
-//! One transaction as a 4 KiB page.
+//! Encodes and decodes one transaction of the activity log as a checksummed 4 KiB page.
+//!
+//! The log is a table of slots, each with one extent that may have writes in flight. A transaction records the slots
+//! that change, and a *context window*: a run of slots of the table, repeated as they are. The window advances with
+//! each transaction, so the last few pages of the on-disk ring together hold the whole table.
 
 use zerocopy::FromBytes;
 use zerocopy::little_endian::{U16, U32, U64, U128};

@@ -1,6 +1,11 @@
-//! Predicts from recent misses which extents guests write next, so that one transaction brings them in together.
+//! Predicts which extents guests write next, so that one transaction of the activity log brings them in together.
 //!
-//! An extent too many in the log is safe. It costs 4 MiB of comparison after a crash, so a lone miss prefetches nothing.
+//! A write to a *cold* 4 MiB extent, one that the log does not list, is a *miss*: it waits for a durable transaction
+//! that makes the extent *hot*. Recent misses are classified as sequential, scattered or lone, and the pattern selects
+//! the extents that fill the rest of the transaction.
+//!
+//! A needless extent in the log is safe. But it costs 4 MiB of comparison after a crash, so a lone miss prefetches
+//! nothing.
 
 use core::time::Duration;
 use std::collections::VecDeque;

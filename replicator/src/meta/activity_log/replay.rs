@@ -1,4 +1,5 @@
-//! Rebuilds the table from the bytes of the ring.
+//! Rebuilds the activity log's table of extents when a replica is opened, from the ring of transaction pages on disk.
+//! Transaction `n` lies at position `n` modulo the ring's length. The caller marks the listed extents out of sync.
 //!
 //! The ring must hold exactly the last transactions, each in its place. Only the place after the newest may
 //! hold anything, because a crash may have torn a write there. Anything else (a hole, an old page where a newer
@@ -135,6 +136,8 @@ fn chain_to<'a>(
     Ok(chain)
 }
 
+/// Applies the transactions in order, and returns the extent in each slot. Fails unless they state every slot, and name
+/// each extent at most once and inside the volume.
 fn apply(log: &ActivityLog, chain: &[&Decoded<'_>]) -> Result<Vec<Option<ExtentNr>>, ReplayError> {
     let mut table: Vec<Option<ExtentNr>> = vec![None; usize::from(log.slots())];
     let mut stated = vec![chain.first().is_none_or(|first| first.sequence() == 1); table.len()];

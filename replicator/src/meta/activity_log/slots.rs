@@ -1,9 +1,13 @@
-//! The slot table in memory: which extent is in which slot, which slots are referenced, and which one is
-//! replaced next.
+//! The activity log's table in memory: which 4 MiB extent is in which slot, which slots are referenced by writes in
+//! flight, and which slot is replaced next (LRU).
 //!
-//! A hit costs one lookup in an array indexed by extent number. Slots without references are in a list that is
-//! linked through the slots themselves, in the order of last use. Since epochs never decrease, that is also the
-//! order of their last epochs: if the oldest slot cannot be replaced, none can.
+//! An extent is *arriving* while the transaction that lists it is being written, *hot* afterwards, and *cold* if it has
+//! no slot. An *epoch* is the group of writes between two barriers. A slot may be replaced only when the last epoch
+//! that wrote to it is *retired*: durable on both replicas, or marked in the bitmap on disk.
+//!
+//! A hit costs one lookup in an array indexed by extent number. Slots without references are in a list that is linked
+//! through the slots themselves, in the order of last use. Since epochs never decrease, that is also the order of their
+//! last epochs: if the oldest slot cannot be replaced, none can.
 
 use super::CONTEXT_SLOTS;
 use super::page::Change;

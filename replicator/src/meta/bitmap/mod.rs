@@ -1,7 +1,8 @@
 //! The bitmap: which blocks may differ from the peer's replica. One bit for each 4 KiB block.
 //!
-//! Three facts are kept for each block, because clearing a bit has an order (promise 4): it may
-//! leave the *disk* only after both replicas hold the block durably.
+//! A set bit is a *mark*. A mark may leave the *disk* only after both replicas hold the block durably, or a power loss
+//! could hide a difference (promise 4). So a cleared mark must first *settle*, by a flush of both replicas, and three
+//! sets of blocks are kept:
 //!
 //! ```text
 //!   set ───────────────► marked ──────── clear ───────► unsettled      (disk: still set)
@@ -94,9 +95,9 @@ pub struct Bitmap {
     marked: BitSet,
     unsettled: BitSet,
     settling: BitSet,
-    /// Pages that differ from the disk: the `grown` ones, and those that have a mark there which is cleared and settled.
+    /// Pages that differ from their copy on disk: the `grown` pages, and pages in which a cleared mark has settled.
     dirty: BitSet,
-    /// Pages of which the disk lacks a mark: they are written before anything relies on that mark.
+    /// Pages with a mark that is not on disk yet. They are written before anything relies on that mark.
     grown: BitSet,
     /// Pages that were written since `create-md`.
     written: BitSet,
@@ -153,8 +154,8 @@ impl Bitmap {
         [&self.marked, &self.unsettled, &self.settling]
     }
 
-    /// Whether marking `blocks` changes no bit on the disk: their clearing has not settled, or one bit stands for all of
-    /// them and for another block that has set it already.
+    /// Whether marking `blocks` changes no bit on the disk. That holds if their earlier marks have not settled yet, or
+    /// if they all share one coarse bit that is set already.
     fn is_covered(&self, blocks: Range<u64>) -> bool {
         let count_in = |range: &Range<u64>| -> u64 {
             self.sets()
@@ -267,8 +268,8 @@ impl Bitmap {
 
     // --- To disk ---------------------------------------------------------------------------
 
-    /// Pages with marks that are only in memory. They must be durable before anything relies on
-    /// the marks: an extent leaving the activity log, a solo acknowledgement, a handshake answer.
+    /// Pages with marks that are only in memory. They must be durable before anything relies on the marks: before an
+    /// extent leaves the activity log, a write is acknowledged without the peer, or a handshake is answered.
     pub fn grown_pages(&self) -> impl Iterator<Item = BitmapPageNr> + '_ {
         self.grown.iter_in(BitSet::ALL).map(page_nr)
     }

@@ -1,4 +1,12 @@
-//! The sampled sectors of one volume, and what may be claimed of each although the disk has a volatile cache.
+//! Tracks the sampled sectors of one volume while it is written.
+//!
+//! A disk without a serial number is recognised at an attach by *samples*: the recorded checksums of a few of its
+//! sectors. The metadata store them in one [`Slot`] for each volume. A recorded sample that turns out false could get
+//! the right disk rejected, so only a *claim* is recorded: a statement about the sector that stays true even if power
+//! fails and the disk's volatile cache is lost.
+//!
+//! The engine reports each write and flush here. A write to a sampled sector weakens its claim to "any data", or drops
+//! it. Once the write is durable, the claim becomes the new checksum.
 
 use core::ops::Range;
 
@@ -6,8 +14,8 @@ use crate::meta::samples::{Content, SAMPLES_MAX, SECTOR_LEN, SECTORS_PER_BLOCK, 
 use crate::types::BlockRange;
 use crate::types::slab::Key;
 
-/// The samples that have been unchanged for longest stay, since they cost nothing. The others follow the newest
-/// writes, and so tell the disk from an older copy of it.
+/// This many of the oldest samples are kept when a new one needs room, since unchanged sectors cause no metadata
+/// writes. The others follow the newest writes, and so tell the disk from an older copy of it.
 const COLD_SAMPLES: usize = 5;
 
 /// The part of a write that is on one disk.
@@ -55,14 +63,14 @@ enum Stage {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Tracked {
+struct TrackedSector {
     newest: Sample,
     stage: Stage,
     /// What is true of the sector even if the power fails now.
     claim: Option<Content>,
 }
 
-impl Tracked {
+impl TrackedSector {
     fn note_durable(&mut self) {
         (self.stage, self.claim) = (Stage::Settled, Some(self.newest.content));
     }
@@ -70,7 +78,7 @@ impl Tracked {
 
 /// Whether the samples are those of the disk that is attached.
 #[derive(Clone, Debug)]
-enum Standing {
+enum DiskAcceptance {
     Accepted,
     /// No disk was examined. The recorded slot stays, since the configuration may lack the volume by mistake.
     Unexamined(Option<Slot>),
@@ -81,16 +89,16 @@ enum Standing {
 /// The samples of one volume, ordered by the time of their last change.
 #[derive(Clone, Debug)]
 pub(crate) struct VolumeSamples {
-    standing: Standing,
+    acceptance: DiskAcceptance,
     path: u32,
     location: u32,
-    tracked: Vec<Tracked>,
+    tracked: Vec<TrackedSector>,
 }
 
 impl VolumeSamples {
     pub(crate) fn unexamined(recorded: Option<Slot>) -> Self {
         Self {
-            standing: Standing::Unexamined(recorded),
+            acceptance: DiskAcceptance::Unexamined(recorded),
             path: 0,
             location: 0,
             tracked: Vec::with_capacity(SAMPLES_MAX),
@@ -107,9 +115,9 @@ impl VolumeSamples {
 
     /// The disk with these checksums of its path and location was examined.
     pub(crate) fn begin(&mut self, (path, location): (u32, u32), is_trusted: bool) {
-        self.standing = match is_trusted {
-            true => Standing::Accepted,
-            false => Standing::Rejected(self.slot()),
+        self.acceptance = match is_trusted {
+            true => DiskAcceptance::Accepted,
+            false => DiskAcceptance::Rejected(self.slot()),
         };
         (self.path, self.location) = (path, location);
     }
@@ -118,7 +126,7 @@ impl VolumeSamples {
     pub(crate) fn resume(&mut self, recorded: Sample, found: Option<Content>) {
         let content = found.unwrap_or(recorded.content);
         if recorded.content.admits(content) {
-            self.add(Tracked {
+            self.add(TrackedSector {
                 newest: Sample {
                     content,
                     ..recorded
@@ -135,7 +143,7 @@ impl VolumeSamples {
 
     /// Adds a sample that was read from the disk.
     pub(crate) fn add_found(&mut self, newest: Sample, is_flushed: bool) {
-        self.add(Tracked {
+        self.add(TrackedSector {
             newest,
             stage: if is_flushed {
                 Stage::Settled
@@ -148,15 +156,17 @@ impl VolumeSamples {
 
     /// What may be recorded now.
     pub(crate) fn slot(&self) -> Option<Slot> {
-        let claimed = |tracked: &Tracked| {
+        let claimed = |tracked: &TrackedSector| {
             Some(Sample {
                 content: tracked.claim?,
                 ..tracked.newest
             })
         };
-        match &self.standing {
-            Standing::Unexamined(recorded) | Standing::Rejected(recorded) => recorded.clone(),
-            Standing::Accepted => Some(Slot {
+        match &self.acceptance {
+            DiskAcceptance::Unexamined(recorded) | DiskAcceptance::Rejected(recorded) => {
+                recorded.clone()
+            }
+            DiskAcceptance::Accepted => Some(Slot {
                 path: self.path,
                 location: self.location,
                 is_lost: false,
@@ -168,17 +178,18 @@ impl VolumeSamples {
     /// Whether the attached disk is the replica's, and has durable data in a sampled sector.
     pub(crate) fn claims_data(&self) -> bool {
         let mut claims = self.tracked.iter().filter_map(|tracked| tracked.claim);
-        matches!(self.standing, Standing::Accepted) && claims.any(|claim| claim != Content::Zero)
+        matches!(self.acceptance, DiskAcceptance::Accepted)
+            && claims.any(|claim| claim != Content::Zero)
     }
 
     pub(crate) fn is_rejected(&self) -> bool {
-        matches!(self.standing, Standing::Rejected(_))
+        matches!(self.acceptance, DiskAcceptance::Rejected(_))
     }
 
     /// Makes the attached disk the replica's. Returns whether that changes anything.
     pub(crate) fn accept(&mut self) -> bool {
-        let before = core::mem::replace(&mut self.standing, Standing::Accepted);
-        !matches!(before, Standing::Accepted)
+        let before = core::mem::replace(&mut self.acceptance, DiskAcceptance::Accepted);
+        !matches!(before, DiskAcceptance::Accepted)
     }
 
     /// The disk has left the configuration, and another one may get its place.
@@ -186,7 +197,7 @@ impl VolumeSamples {
         *self = Self::unexamined(self.slot());
     }
 
-    fn add(&mut self, new: Tracked) {
+    fn add(&mut self, new: TrackedSector) {
         if self
             .tracked
             .iter()
@@ -195,7 +206,7 @@ impl VolumeSamples {
             return;
         }
         if self.tracked.len() == SAMPLES_MAX {
-            let has_data = |old: &Tracked| old.newest.content != Content::Zero;
+            let has_data = |old: &TrackedSector| old.newest.content != Content::Zero;
             let zeroes = self.tracked.iter().position(|old| !has_data(old));
             self.tracked.remove(zeroes.unwrap_or(COLD_SAMPLES));
         }
@@ -209,7 +220,7 @@ impl VolumeSamples {
         let wants_sample = self.tracked.len() < SAMPLES_MAX
             || self.tracked[SAMPLES_MAX - 1].stage == Stage::Settled;
         for nr in (0..self.tracked.len()).rev() {
-            let Tracked { newest, claim, .. } = self.tracked[nr];
+            let TrackedSector { newest, claim, .. } = self.tracked[nr];
             let written = write.content_of(newest.sector);
             let Some(content) = written.filter(|content| claim != Some(*content)) else {
                 continue;
@@ -217,7 +228,7 @@ impl VolumeSamples {
             self.tracked.remove(nr);
             if content != Content::Zero {
                 let had_data = claim.is_some_and(|claim| claim != Content::Zero);
-                self.tracked.push(Tracked {
+                self.tracked.push(TrackedSector {
                     newest: Sample { content, ..newest },
                     stage,
                     claim: had_data.then_some(Content::AnyData),
@@ -231,7 +242,7 @@ impl VolumeSamples {
                 content: Content::of(bytes),
             });
             if let Some(newest) = samples.find(|sample| sample.content != Content::Zero) {
-                self.add(Tracked {
+                self.add(TrackedSector {
                     newest,
                     stage,
                     claim: None,
@@ -243,7 +254,7 @@ impl VolumeSamples {
     /// A write has succeeded. Returns whether more can be claimed now.
     pub(crate) fn end_write(&mut self, op: Key, is_durable: bool) -> bool {
         match is_durable {
-            true => self.advance(Stage::Writing(op), Tracked::note_durable),
+            true => self.advance(Stage::Writing(op), TrackedSector::note_durable),
             false => {
                 self.advance(Stage::Writing(op), |tracked| tracked.stage = Stage::Cached);
                 false
@@ -257,7 +268,7 @@ impl VolumeSamples {
 
     /// The flush has succeeded. Returns whether more can be claimed now.
     pub(crate) fn end_flush(&mut self) -> bool {
-        self.advance(Stage::Flushing, Tracked::note_durable)
+        self.advance(Stage::Flushing, TrackedSector::note_durable)
     }
 
     /// The disk may have lost whatever is not durable yet, and a later flush would not tell (promise 6).
@@ -268,7 +279,7 @@ impl VolumeSamples {
         });
     }
 
-    fn advance(&mut self, from: Stage, step: impl Fn(&mut Tracked)) -> bool {
+    fn advance(&mut self, from: Stage, step: impl Fn(&mut TrackedSector)) -> bool {
         let mut has_advanced = false;
         for tracked in self
             .tracked

@@ -1,4 +1,8 @@
-//! Compatible features that end when a version that does not know them writes the superblock.
+//! Superblock feature bits that clear themselves when a version that does not know them writes the superblock, like the
+//! autoclear bits of qcow2.
+//!
+//! They record two things: whether the *sample page*, which holds checksums of a few sectors to recognise each data
+//! disk, is valid ([`Sampling`]), and whether data on the disks of a new replica may be overwritten.
 //!
 //! Example: after a downgrade, guests write, and nobody updates the sample page. The next upgrade must not refuse the
 //! disk for that. Older versions keep unknown compatible bits, but zero the end of the first sector. So these bits are
@@ -20,6 +24,7 @@ const REPEATED_AT: usize = size_of::<RawSuperblock>();
 pub(crate) enum Sampling {
     /// The replica was last used by a version that takes no samples.
     Absent,
+    /// The samples are up to date, so a disk must match them.
     Kept,
     /// The content has changed in a way that the metadata account for, as after `repair-md --yes`.
     Waived,
@@ -30,6 +35,7 @@ pub(crate) enum Sampling {
     Pending,
 }
 
+/// Writes the second copy of the autoclear bits, behind the superblock's fields.
 pub(super) fn put(page: &mut PageBytes, compat: u64) {
     page[REPEATED_AT] = (compat & ALL).to_le_bytes()[0];
 }

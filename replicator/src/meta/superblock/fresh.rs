@@ -1,4 +1,9 @@
-//! New replicas: nothing of the resource was ever copied to them, but their disks may hold other data.
+//! The superblock's rules for a *new* replica: one that was never served and never the target of a resync.
+//!
+//! Its disk may still hold data from before, which the first resync would overwrite. Such a replica can be *protected*.
+//! The superblock has no flag for that. Instead `bitmap_base`, which names the replica that the dirty bitmap is
+//! relative to, is set to the replica's own id, and the handshake between the nodes refuses to resync a new replica
+//! with that value.
 
 use super::{ReplicaState, Superblock};
 

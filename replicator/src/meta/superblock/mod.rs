@@ -3,6 +3,12 @@
 //! There are two copies, written in turn, each durable before the other is written. So if a crash damages the
 //! one being written, the other is whole. The newest valid copy counts. Nothing here ever answers "blank" for
 //! an area that is merely damaged.
+//!
+//! Terms in the fields: a *view* is the cluster's numbered, majority-agreed record of which node is Primary and which
+//! replicas are `in_sync`; the *register* is the consensus on it, and an *Add* the change of view that puts a resynced
+//! replica back. The *row* lays the resource's volumes end to end, in *segments*. A *mark* is a set bit of the dirty
+//! bitmap. A *lineage*, or data generation, is a random id that changes when the history of the data forks. R10 and
+//! similar numbers refer to docs/dev/rules.md.
 
 mod autoclear;
 mod devices;

@@ -1,5 +1,12 @@
-//! The segments that continue or remove a volume, stored in the last sector of a superblock copy. Like a sector with
-//! devices it has a checksum of its own, in the same place.
+//! Stores the part of the volume table that does not fit into the superblock's first sector.
+//!
+//! A resource's volumes lie end to end in one address space, the *row*, which is a list of *segments* and only grows at
+//! its end. The first sector records the segment that begins each volume. Two other kinds are stored here, in the last
+//! sector of a superblock copy: a segment that continues an earlier volume which has grown, and a *tombstone*, which
+//! removes a volume.
+//!
+//! Besides the checksum of the page, the sector has its own, at the same offset as in the sectors with device
+//! identities. So it is still recognised as ours if a crash tears the first sector.
 
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, FromZeros, IntoBytes};

@@ -8,6 +8,9 @@
 //! | Try less often while the data do not shrink. | the latest pieces |
 //!
 //! By the first rule a slow or busy processor compresses as many pieces as it has time for, and sends the others raw.
+//!
+//! Payloads are compressed in *pieces* of up to 64 KiB, a few in each *round* of the event loop. The *backlog* is the
+//! number of earlier bytes that still wait for the link on this host.
 
 use core::time::Duration;
 
@@ -19,19 +22,20 @@ const BACKLOG_MIN: usize = 32 << 10;
 const BACKLOG_MAX: usize = 4 << 20;
 /// With less backlog in bytes, the link has run dry.
 const BACKLOG_DRY: usize = 4 << 10;
-/// The needed backlog falls by one part in so many with each round. So a link that always runs dry does so in one
-/// round of 180.
+/// The needed backlog shrinks by this fraction (1/256) in each round, and doubles when the link runs dry. So at worst
+/// the link runs dry in one round of about 180.
 const BACKLOG_DECAY_PARTS: usize = 256;
 
 /// Bytes over which the link's rate is measured: far more than a socket takes at once.
 const SAMPLE_LEN: u64 = 32 << 20;
-/// A sample takes less on a fast link.
+/// A link counts as fast if it sends [`SAMPLE_LEN`] bytes in less than this time.
 const SAMPLE_TIME_FAST: Duration =
     Duration::from_micros(SAMPLE_LEN * 1_000_000 / Compression::LINK_RATE_MAX);
 /// For how long one fast sample counts.
 const FAST_FOR: Duration = Duration::from_secs(60);
 
-/// So many pieces in a row may fail to shrink before any is skipped: a filesystem has packed files between the others.
+/// This many pieces in a row may fail to shrink before any is skipped, since a filesystem has compressed files among
+/// the others.
 const MISSES_FREE: u32 = 4;
 /// Most pieces between two tries: 2 MiB.
 const SKIPS_MAX: u32 = 32;

@@ -2,6 +2,9 @@
 //! tenth of a second, so such frames wait here, and leave in short rounds.
 //!
 //! Invariant: frames leave in the order in which they came. A barrier must not pass the writes that it covers.
+//!
+//! A large payload is sent in *pieces* of up to 64 KiB, each raw, LZ4-compressed, or as a length of zeroes. A *round*
+//! sends the next few pieces. [`Backoff`] decides whether compressing them pays.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,7 @@
-//! Rules for the copies of guests' definitions, UEFI variables and TPM states.
+//! Finds the problems with a guest's state outside its volumes: its libvirt definition, UEFI variables and TPM state.
+//!
+//! The Primary copies these files to its peer, which needs them after a failover. `status` reports when that copy is
+//! overdue, and when it has overwritten a definition that somebody edited on the Secondary.
 
 use crate::problem::advice::advice;
 use crate::text::quoted;

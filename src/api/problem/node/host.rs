@@ -1,4 +1,8 @@
-//! Rules for a node's own state: its voter store, its files, and its automation.
+//! Rules that derive problems from a node's own state: its *voter store* (the file with its quorum votes), its
+//! configuration files, and the modes that switch off automatic failover.
+//!
+//! Each rule is a pure function from the name of the reporting node and its [`ClusterStatus`] to the problems that
+//! `status` shows. `advice!` builds a next step from prose and `["commands"]`, optionally with the node to run them on.
 
 use crate::problem::advice::advice;
 use crate::text::quoted;
@@ -11,7 +15,7 @@ impl ClusterStatus {
     }
 }
 
-/// The problems of the daemon's monitors, whose facts are not part of a status.
+/// The problems that the daemon's periodic checks have found. They arrive ready-made, with their advice as plain text.
 pub(crate) fn self_check(node: &str, cluster: &ClusterStatus) -> Vec<Problem> {
     let read = |problem: Problem| problem.with_places(node, &cluster.other_nodes);
     cluster.self_check.iter().cloned().map(read).collect()
@@ -33,6 +37,7 @@ pub(crate) fn voter_store(node: &str, cluster: &ClusterStatus) -> Vec<Problem> {
     failed.chain(full).collect()
 }
 
+/// Resources that were up on this node, but whose configuration file is now missing or invalid.
 pub(crate) fn missing_files(node: &str, cluster: &ClusterStatus) -> Vec<Problem> {
     let describe = |name: &String| {
         let mut refused = cluster.unused_files.iter().filter(|file| file.refused);
@@ -95,6 +100,7 @@ pub(crate) fn no_failover(node: &str, cluster: &ClusterStatus) -> Vec<Problem> {
     all
 }
 
+/// Differences between the nodes' timing profiles or configuration files.
 pub(crate) fn differences(node: &str, cluster: &ClusterStatus) -> Vec<Problem> {
     let timing = cluster.other_timing.iter().map(|other| {
         let what = format!("{node} and {other} run with different timing profiles");

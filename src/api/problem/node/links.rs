@@ -1,4 +1,9 @@
-//! Rules for the network of a node: blocked protocols, ignored datagrams, and addresses that do not answer.
+//! Rules that derive network problems from a node's status: TCP or UDP blocked by a firewall, mismatched keys or
+//! versions, a silent arbitrator, and a lost guest network.
+//!
+//! Nodes need UDP for heartbeats and votes, and TCP for replication and commands. A node also ignores the datagrams of
+//! another that was restored from an older copy, since that one may have forgotten its votes. Each rule is a pure
+//! function from the name of the reporting node and its [`ClusterStatus`] to the problems that `status` shows.
 
 use crate::problem::advice::advice;
 use crate::{ClusterStatus, Code, NodeStatus, Place, Problem, Severity};
@@ -100,7 +105,8 @@ pub(crate) fn mismatches(_node: &str, cluster: &ClusterStatus) -> Vec<Problem> {
 }
 
 pub(crate) fn arbitrator_lost(_node: &str, cluster: &ClusterStatus) -> Vec<Problem> {
-    // The daemon itself describes one that may not have joined. One behind a firewall need not be brought back.
+    // The daemon's own checks report an arbitrator that may never have joined. If a firewall blocks its UDP, it is
+    // running, and `blocked` gives the right advice.
     let is_lost = |name: &&String| {
         let is_blocked = (cluster.other_node(name)).is_some_and(|other| other.udp_blocked);
         cluster.arbitrator_lost() && !is_blocked && !cluster.reports(Code::ArbitratorLost)

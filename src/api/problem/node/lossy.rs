@@ -1,4 +1,8 @@
-//! Explains `lossy:yes`, once for all resources of one Primary.
+//! Explains the flag `lossy:yes` of `status`: the resource is served although acknowledged writes may be missing, for
+//! example after a takeover under protocol A. The flag stays until an operator clears it.
+//!
+//! One event usually flags many resources, so there is one problem for each Primary, which lists them. Resources that
+//! an operator has stopped (`held`) are left out.
 
 use crate::problem::advice::advice;
 use crate::{Code, Problem, ResourceStatus};
@@ -7,15 +11,15 @@ use crate::{Code, Problem, ResourceStatus};
 const NAMES_MAX: usize = 5;
 
 pub(crate) fn of(resources: &[ResourceStatus]) -> Vec<Problem> {
-    let marked = resources.iter().filter(|it| it.up && it.lossy && !it.held);
-    let marked: Vec<_> = marked
+    let lossy = resources.iter().filter(|it| it.up && it.lossy && !it.held);
+    let lossy: Vec<_> = lossy
         .filter_map(|it| Some((it.view_primary.as_deref()?, it.name.as_str())))
         .collect();
-    let mut primaries: Vec<_> = marked.iter().map(|(primary, _)| *primary).collect();
+    let mut primaries: Vec<_> = lossy.iter().map(|(primary, _)| *primary).collect();
     primaries.sort_unstable();
     primaries.dedup();
     let explain = |primary: &str| {
-        let served = marked.iter().filter(|(node, _)| *node == primary);
+        let served = lossy.iter().filter(|(node, _)| *node == primary);
         let names: Vec<_> = served.map(|(_, name)| *name).collect();
         let mut list = names[..names.len().min(NAMES_MAX)].join(", ");
         let mut selector = names.join(" ");

@@ -1,4 +1,8 @@
-//! Rules for voters, keys, certificates and unused files. Their advice is that of the catalogue.
+//! Rules that find a node's housekeeping problems: a voter whose disk cannot record quorum votes, a copied arbitrator,
+//! an unfinished replacement of the cluster's keys, an expiring certificate, and configuration files that are not used.
+//!
+//! Each is a pure function of the node's status. They give no advice of their own: [`Problem::new`] takes the general
+//! next steps of the problem's id from the error catalogue.
 
 use crate::{
     AilingStore, ArbitratorStatus, CertificateStatus, ClusterStatus, Code, Problem, UnusedFile,
@@ -9,8 +13,8 @@ use replicator::types::Ailment;
 /// that renew certificates do so four weeks before, or earlier.
 const EXPIRES_SOON_SECONDS: u64 = 21 * 86_400;
 
-/// A certificate that is valid only for months, days or hours becomes a problem in this last part of its time. The
-/// usual programs renew it after two thirds.
+/// A short-lived certificate becomes a problem only in the last quarter of its lifetime, since the usual programs renew
+/// it after two thirds. This is the divisor.
 const LAST_PART: u64 = 4;
 
 pub(crate) fn all(node: &str, cluster: &ClusterStatus) -> Vec<Problem> {

@@ -1,4 +1,8 @@
-//! Rules for replicas that are detached, unusable or outdated.
+//! Rules of `status` for a replica that is detached, unusable or outdated, on this node or on its peer.
+//!
+//! Each rule gets the [`Facts`] of one resource as this node sees them, and returns the problem's sentence and advice
+//! if it applies. The table in `rules.rs` gives each rule its error id and its precedence. The *view* is the cluster's
+//! agreed record of which node is Primary; it is `held` after an operator has demoted the resource.
 
 use super::{Advice, Facts, Text, advice, presence};
 use crate::status::VolumeStatus;
@@ -54,6 +58,7 @@ fn attached_with_error(facts: Facts<'_>) -> Option<(&VolumeStatus, &str)> {
     })
 }
 
+/// Another program wrote to the disk while it was detached, so the replicas may have diverged.
 pub(crate) fn written_directly(facts: Facts<'_>) -> Option<Text> {
     let ((name, node, _), (volume, why)) = (facts.names(), attached_with_error(facts)?);
     (volume.disk_fault? == DiskFault::OutsideWrites).then(|| {
@@ -91,6 +96,7 @@ pub(crate) fn outdated(facts: Facts<'_>) -> Option<Text> {
     Some(Text::new(what, advice))
 }
 
+/// The peer's replica is not up to date.
 pub(crate) fn of_peer(facts: Facts<'_>) -> Option<Text> {
     let (name, _, peer) = facts.names();
     let volume = (facts.peer.volumes.iter()).find(|volume| volume.disk != UpToDate)?;

@@ -1,6 +1,9 @@
-//! Rules for guests and services that do not run, or could not after a failover.
+//! Rules of `status` for guests and services that do not run, or could not be started here after a failover.
 //!
-//! A guest with a `program` is a plain QEMU process (docs/dev/design.md#guests), which `virsh` does not know.
+//! Each rule gets the [`Facts`] of one resource as this node sees them, and returns the problem's sentence and advice
+//! if it applies. A *service* is a program on the host that fails over with its resource, and is reported in the same
+//! [`GuestStatus`]. A guest with a `program` is a plain QEMU process (docs/dev/design.md#guests), which `virsh` does
+//! not know.
 
 use super::{Advice, Facts, Text, advice, resync};
 use crate::status::GuestStatus;
@@ -55,7 +58,8 @@ pub(crate) fn fails(facts: Facts<'_>) -> Option<Text> {
     };
     let overcommit =
         |room: Advice| advice!(room "; to start it all the same: " [node => "virsh start {word}"]);
-    let special = past_obstacle(facts, guest).or_else(|| make_room(guest, node).map(overcommit));
+    let special =
+        advice_for_obstacle(facts, guest).or_else(|| make_room(guest, node).map(overcommit));
     Some(in_state(facts, guest, special.unwrap_or(usual)))
 }
 
@@ -64,7 +68,7 @@ pub(crate) fn service_fails(facts: Facts<'_>) -> Option<Text> {
     let service = service(facts).filter(|service| service.why.is_some())?;
     let advice = match service.phase() {
         GuestPhase::Blocked if service.obstacle == Some(GuestObstacle::NotFenced) => {
-            past_obstacle(facts, service)?
+            advice_for_obstacle(facts, service)?
         }
         GuestPhase::Blocked => start_again(facts),
         GuestPhase::WaitingToRetry => advice!("none; twinblk tries again automatically"),
@@ -145,7 +149,7 @@ fn cannot_start(facts: Facts<'_>, guest: &GuestStatus) -> Text {
         (None, None) => advice!("on {node}: " [node => "virsh domstate {word}"]
             "; to define it there, run on its Primary: " [Place::Chosen => "twinadm guest protect {word}"]),
     };
-    let special = past_obstacle(facts, guest).or_else(|| make_room(guest, node));
+    let special = advice_for_obstacle(facts, guest).or_else(|| make_room(guest, node));
     let what = format!("a failover could not start the guest {domain} on {node}: {why}");
     Text::new(what, special.unwrap_or(usual))
 }
@@ -174,8 +178,9 @@ fn try_again(facts: Facts<'_>) -> Advice {
         [node => "twinadm move {name} {node}"])
 }
 
-/// Advice for a guest that is not started for the sake of its data.
-fn past_obstacle(facts: Facts<'_>, guest: &GuestStatus) -> Option<Advice> {
+/// Advice for a guest whose start is withheld to protect its data: its newest data may be outside the volume on the
+/// other host, or that host is not fenced yet.
+fn advice_for_obstacle(facts: Facts<'_>, guest: &GuestStatus) -> Option<Advice> {
     let ((_, node, peer), word) = (facts.names(), quoted(&guest.domain));
     Some(match guest.obstacle? {
         GuestObstacle::NewerDataPlaceLost if facts.is_primary() => {

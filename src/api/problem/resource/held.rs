@@ -1,8 +1,13 @@
-//! Rules for a Primary whose clients wait.
+//! Rules of `status` for a Primary that holds its clients' I/O, which is DRBD's `suspended`.
+//!
+//! The status gives the reason as a word, such as `quorum` or `no-data`. These rules turn it and the other [`Facts`] of
+//! the resource into a sentence and advice. The *view* is the majority-agreed record of which replicas are in sync: a
+//! Primary can stop waiting for a lost peer or a failed disk only after a new view leaves it out.
 
 use super::{Facts, Text, advice, votes};
 use replicator::types::DiskState::{Diskless, Failed, Inconsistent};
 
+/// An operator or a snapshot command has suspended writes on purpose.
 pub(crate) fn for_snapshots(facts: Facts<'_>) -> Option<Text> {
     let name = &facts.resource.name;
     (facts.resource.suspended.as_deref()? == "user").then(|| Text::new(
@@ -12,6 +17,7 @@ pub(crate) fn for_snapshots(facts: Facts<'_>) -> Option<Text> {
     ))
 }
 
+/// I/O is held for any other reason. The remaining word, `peer`, means that the Primary waits for its peer.
 pub(crate) fn by_fault(facts: Facts<'_>) -> Option<Text> {
     let node = facts.node;
     Some(match facts.resource.suspended.as_deref()? {

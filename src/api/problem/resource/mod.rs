@@ -1,4 +1,11 @@
-//! The rules about one resource, and the facts that several of them need.
+//! The rules that find the problems of one resource for `status`, and the helpers that they share.
+//!
+//! A rule is a pure function from [`Facts`], one node's status of the resource, to an optional [`Text`]: a sentence and
+//! advice. The table in `rules.rs` gives each rule its error id and its precedence.
+//!
+//! The *view* is the cluster's majority-agreed record of which node is Primary and which replicas are in sync. A
+//! resource is *held* after an operator has demoted it. *Beacons* are the UDP heartbeats between nodes, which can
+//! arrive while the *session*, the resource's TCP connection, is down.
 
 pub(super) mod disks;
 pub(super) mod guest;
@@ -106,7 +113,8 @@ impl<'a> Facts<'a> {
         self.resource.in_sync == [node]
     }
 
-    /// A node that hears no voter knows no view, but its peer may serve all the same.
+    /// Whether the resource has never had a Primary. A missing view alone does not prove that: a node that hears no
+    /// voter knows no view, while its peer may serve.
     fn is_new(self) -> bool {
         self.resource.view.is_none() && self.peer.role != Role::Primary
     }
@@ -146,6 +154,8 @@ impl<'a> Facts<'a> {
                 || is_alive && is_below(self.peer.degraded_seconds, RECONNECT_ALIVE_SECONDS))
     }
 
+    /// Whether nothing has changed for [`STALL_SECONDS`], although replication is neither paused nor left behind on
+    /// purpose.
     fn is_stalled(self) -> bool {
         use ReplicationState::{Ahead, Behind, PausedSyncS, PausedSyncT};
         let mut states = self.peer.volumes.iter().map(|volume| volume.replication);

@@ -1,4 +1,9 @@
-//! Rules for the connection to the peer, and for its network paths.
+//! Rules of `status` for a resource's connection to the peer, and for its network *paths*, one for each address of the
+//! peer.
+//!
+//! Each rule gets the [`Facts`] of one resource as this node sees them, and returns the problem's sentence and advice
+//! if it applies. To *hear* the peer means that its UDP heartbeats arrive, which shows that it runs even if the
+//! resource's TCP connection is down.
 
 use super::{Facts, HEARD_SECONDS, Text, advice, presence};
 use crate::{Advice, Place};
@@ -60,6 +65,7 @@ fn unreachable(facts: Facts<'_>) -> Text {
     facts.blame_link(&what).unwrap_or(Text::new(what, advice))
 }
 
+/// Split brain: the replicas have different histories, so the connection was refused.
 pub(crate) fn diverged(facts: Facts<'_>) -> Option<Text> {
     let (name, _, peer) = facts.names();
     if !facts.peer.diverged || facts.peer.refused.is_none() || facts.is_connected() {
@@ -69,7 +75,7 @@ pub(crate) fn diverged(facts: Facts<'_>) -> Option<Text> {
         "{peer} has a different history: each node served without the other, and neither copy is overwritten"
     );
     let text = Text::new(what, advice!(["twinadm split-brain show {name}"]));
-    // The peer has views of its own, so the demotion says nothing about it.
+    // A diverged peer that serves does not follow this node's demotion, so "no node serves it" would be wrong.
     Some(match facts.peer.serves {
         Some(true) => text,
         _ => presence::mention_demotion(facts, text),
@@ -91,6 +97,7 @@ pub(crate) fn unseen_since_force(facts: Facts<'_>) -> Option<Text> {
     ))
 }
 
+/// Under protocol A, the Primary has stopped replicating to a peer that could not keep up (DRBD's Ahead/Behind).
 pub(crate) fn left_behind(facts: Facts<'_>) -> Option<Text> {
     let (peer, mut volumes) = (&facts.peer.node, facts.peer.volumes.iter());
     volumes.find(|volume| matches!(volume.replication, Ahead | Behind))?;
@@ -103,7 +110,8 @@ pub(crate) fn left_behind(facts: Facts<'_>) -> Option<Text> {
     }))
 }
 
-/// The peer lacks nothing, but its connection has to prove itself first.
+/// The peer has all data, but its connection was flapping. It counts as in sync only after the connection has lasted
+/// for a while.
 pub(crate) fn held_off(facts: Facts<'_>) -> Option<Text> {
     let (peer, seconds) = (&facts.peer.node, facts.peer.hold_off_seconds?.ceil());
     let what = format!(

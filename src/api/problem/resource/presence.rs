@@ -1,9 +1,14 @@
-//! Rules for a resource that is down, removed, new or demoted.
+//! Rules of `status` for a resource that is down, removed, new or demoted.
+//!
+//! Each rule gets the [`Facts`] of one resource as this node sees them, and returns the problem's sentence and advice
+//! if it applies. The *view* is the cluster's agreed record of which node is Primary. `held` means that an operator has
+//! demoted the resource, so that no node promotes itself.
 
 use super::{Facts, Text, advice};
 use crate::Place;
 
-/// An operator who takes a resource down on both nodes wants that. On one node alone it leaves a single copy in use.
+/// The resource is down here while the peer serves it, so only one copy is in use. If it is down on both nodes, that is
+/// taken as intended.
 pub(crate) fn down_here(facts: Facts<'_>) -> Option<Text> {
     let (name, node, peer) = facts.names();
     (!facts.resource.up && facts.peer.serves == Some(true)).then(|| {
@@ -79,7 +84,8 @@ pub(crate) fn demoted(facts: Facts<'_>) -> Option<Text> {
     ))
 }
 
-/// Adds that this node does not take over. An operator who reads that the other replica is away has to know.
+/// Adds to another problem's text that the resource was demoted by hand. An operator who reads that the peer is away
+/// would otherwise expect this node to take over.
 pub(super) fn mention_demotion(facts: Facts<'_>, text: Text) -> Text {
     let (name, node, peer) = facts.names();
     if !facts.resource.held || facts.is_primary() {

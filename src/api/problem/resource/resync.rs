@@ -1,4 +1,8 @@
-//! Rules for resyncs, and for replicas that may differ although both count as up to date.
+//! Rules of `status` for resyncs, and for replicas that may differ although both count as up to date.
+//!
+//! Each rule gets the [`Facts`] of one resource as this node sees them, and returns the problem's sentence and advice
+//! if it applies. A resync usually goes from the Primary to the Secondary. But a Primary whose disk was replaced serves
+//! its guests from the peer's disk, and is itself the target.
 
 use super::{Advice, Facts, Text, advice};
 use crate::status::{PeerVolumeStatus, ResyncStatus};
@@ -111,8 +115,9 @@ pub(super) fn for_read_error(facts: Facts<'_>) -> Advice {
     }
 }
 
-/// The way out if the guest cannot write the bad block, so that no resync ends: the target has everything else, and
-/// after a power cut perhaps that block, too. The resync back writes it, so the disk may be good again.
+/// Advice for a resync that cannot end because its source cannot read a block, if the guest cannot overwrite that
+/// block: promote the target by force. It has all other blocks, and after a power cut perhaps that one, too. The resync
+/// in the other direction then rewrites the bad sector, which may repair the old source's disk.
 ///
 /// `options` are those of `secondary`. With `--force` it kills the guest, which loses what it has not written yet.
 fn promote_target(facts: Facts<'_>, options: &str) -> Advice {

@@ -1,6 +1,12 @@
-//! Rules for a resource that no node is known to serve.
+//! Rules of `status` for a resource that no node is known to serve. Each gets the [`Facts`] of one resource as this
+//! node sees them, and returns a sentence on why nobody takes over, with advice, if it applies.
 //!
-//! Silence proves little: a Primary that has left its peer behind needs neither a lease nor the arbitrator.
+//! The *view* is the record of which node is Primary and which replicas are in sync. Changing it needs a majority of
+//! the *voters*: both hosts and the arbitrator. While both replicas are in sync, the Primary serves only as long as its
+//! peer renews its *lease*. `held` means that an operator has demoted the resource.
+//!
+//! A silent peer is not necessarily down: once a view has left this node's replica out, the Primary needs neither a
+//! lease nor the arbitrator. So the rules say "no node serves it" only if this node can know that.
 
 use super::{Advice, Facts, Text, advice, disks, is_below, votes};
 use crate::{DiskFault, Place};
@@ -14,7 +20,8 @@ fn peer_serves(facts: Facts<'_>) -> Option<bool> {
     if facts.is_connected() {
         return Some(facts.peer.role == Role::Primary);
     }
-    // With a majority this node would learn of a newer view. In this one, the peer serves only with its lease.
+    // With a quorum, this node would learn of any newer view, so the known view is current. Under that view the peer
+    // cannot serve if this node is the Primary, or if the peer needs a lease from this node and nobody hears it.
     let is_unheard = !facts.hears_peer() && facts.arbitrator_hears_peer() != Some(true);
     let lacks_lease = facts.is_in_sync(facts.node) && is_unheard;
     let cannot = facts.cluster.quorum && (facts.is_view_primary(facts.node) || lacks_lease);

@@ -1,4 +1,11 @@
-//! Rules for voters that have lost their store. Such a voter answers, but has no vote.
+//! Rules of `status` for voters that have lost their *voter store*, the file in which they record their quorum votes.
+//!
+//! Such a node answers, but may have forgotten its promises, so it has no vote until an operator readmits it. Votes are
+//! needed to change the *view*, the agreed record of which node is Primary (the *Primary of record*) and which replicas
+//! are in sync. So a host without a vote cannot take over, even if it has all data.
+//!
+//! Each rule gets the [`Facts`] of one resource, and returns the problem's sentence and advice if it applies. `held`
+//! means that an operator has demoted the resource.
 
 use super::{Advice, Facts, Text, advice};
 use crate::Place;
@@ -7,9 +14,9 @@ use replicator::types::{ConnectionState, ReplicationProtocol, Role, VoterSet};
 
 /// How many voters with a vote about the resource are seen, in words; `None` if they are enough to change a view.
 pub(super) fn too_few(facts: Facts<'_>) -> Option<String> {
-    let (strangers, voters) = (&facts.resource.without_vote, facts.cluster.voters);
-    let votes = usize::from(facts.cluster.voters_seen).saturating_sub(strangers.len());
-    (!facts.cluster.quorum || votes < VoterSet::MAJORITY).then(|| match strangers.first() {
+    let (without_vote, voters) = (&facts.resource.without_vote, facts.cluster.voters);
+    let votes = usize::from(facts.cluster.voters_seen).saturating_sub(without_vote.len());
+    (!facts.cluster.quorum || votes < VoterSet::MAJORITY).then(|| match without_vote.first() {
         None => format!("{votes} of {voters} voters"),
         Some(name) => format!("{votes} of {voters} voters with a vote ({name} lost its store)"),
     })

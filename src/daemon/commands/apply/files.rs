@@ -1,4 +1,10 @@
-//! The files that nodes share: `twinblk.toml` and `resources.d/*.toml`. Keys, hooks and `clusters.d` never travel.
+//! Reads, compares and validates the configuration files that `twinadm apply` copies between nodes: `twinblk.toml` and
+//! `resources.d/*.toml`. Keys, hooks and `clusters.d` are never copied.
+//!
+//! To tell which node has edited a file, each node keeps a *ledger* with the digests of the file's versions (`bases`)
+//! since both last agreed. A version that descends from the other node's replaces it; if both have changed, that is a
+//! conflict. An *offer* is an applied version that the other node has not fetched yet. Sender and receiver both use
+//! [`check`] before any file takes effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -104,7 +110,8 @@ pub(super) fn direction(text: Option<&str>, ours: &FileState, theirs: &FileState
     decide((&own, &ours.bases), (&other, &theirs.bases))
 }
 
-/// Which way the version that `ours` offers has to go. It does not replace a later one that was copied by hand.
+/// Which way the version that `ours` offers has to go. If the other node already has a later version of ours, because
+/// somebody copied it by hand, the offer does not replace it.
 pub(super) fn direction_of_offer(
     offer: &FileOffer,
     ours: &FileState,

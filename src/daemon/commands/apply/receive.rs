@@ -1,4 +1,9 @@
-//! The side of the node that gets files. It takes all that are offered or none, and none from the arbitrator.
+//! The receiving side of `twinadm apply`, which copies one node's configuration files to the others.
+//!
+//! The sender records each applied text as an *offer*. It first asks this node to [`check_files`], and then to
+//! [`fetch_files`]. This node compares the offers with its *ledger*, the digests of each file's versions since both
+//! nodes last agreed, to find files that were edited on both. It writes all offered files or none, and then *adjusts*:
+//! puts them into force. It never takes files from the arbitrator.
 
 use std::collections::BTreeSet;
 
@@ -170,6 +175,7 @@ fn take(
     Ok((before, after))
 }
 
+/// Records in the ledger which files now agree with the sender's, and offers a new `twinblk.toml` to the arbitrator.
 fn note_taken(
     daemon: &Daemon,
     sender: NodeId,

@@ -1,4 +1,11 @@
-//! Reads this node's metadata and disks for [`replica_fit`], and explains its refusals. Changes nothing.
+//! Keeps `twinadm apply` from accepting a resource definition with which this node's replica could not be attached
+//! after the next restart, such as one with a wrong disk path or other volumes.
+//!
+//! A [`Survey`] reads the metadata and disks that the old and the new definition name, on a thread of its own because a
+//! disk may hang. The pure function [`replica_fit::judge`] decides, and this file words its refusals. Nothing is
+//! changed.
+//!
+//! The *row* is the table that lays a resource's volumes end to end, and a *place* is a volume's position in it.
 
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom};
@@ -83,18 +90,22 @@ fn has_same_storage(old: &ResourceConfig, new: &ResourceConfig) -> bool {
             .eq(new.volumes.iter().map(storage))
 }
 
+/// The inputs for checking one changed definition, `new`, against this node's disks.
 struct Survey {
     node: NodeId,
+    /// The definition in force; `None` for a new resource.
     old: Option<Arc<ResourceConfig>>,
     new: ResourceConfig,
+    /// What this node remembers of the resource apart from its disks: its size, and the ids of its replica.
     known: KnownReplicas,
     /// `None`: the resource is down.
     is_attached: Option<bool>,
+    /// The definitions in force of all resources, whose disks the new one must not take.
     in_force: Arc<[Arc<ResourceConfig>]>,
 }
 
 impl Survey {
-    /// May block.
+    /// Gathers the facts about metadata and disks, and has them judged. May block on a disk.
     fn judge(&self) -> Result<(), Misfit> {
         let (node, new) = (self.node, &self.new);
         let is_own = |it: &Superblock| it.node == node && self.recorded_row(it).is_some();
@@ -183,6 +194,7 @@ impl Survey {
         self.new.volumes.iter().any(differs)
     }
 
+    /// Classifies the device at the new `disk` path of a volume. `blocks` is the size of the whole resource.
     fn disk(
         &self,
         volume: &VolumeConfig,

@@ -1,4 +1,9 @@
-//! The side of the node whose files are applied.
+//! The sending side of `twinadm apply`, which makes this node's configuration files those of the cluster.
+//!
+//! It compares the files with each other node's, and has all nodes check them before any takes them. Then it *adjusts*,
+//! which puts them into force here, and records them as *offers* in the *ledger*, its durable record of each file's
+//! versions. Finally [`deliver`] asks each node to fetch its offers. An offer stays until its node has it, so a node
+//! that is away gets it later.
 
 use std::collections::BTreeSet;
 
@@ -232,7 +237,7 @@ pub(crate) fn problems(daemon: &Daemon) -> Vec<Problem> {
             next,
             ..
         } = daemon.ledger().refusal(other)?;
-        // These have problems of their own, or pass.
+        // These errors are temporary, or are reported as other problems.
         let known = [
             Code::NodeUnreachable,
             Code::DaemonGone,
@@ -281,7 +286,8 @@ pub(crate) fn deliver(
     fetched.and_then(|changes| compared.map(|()| changes))
 }
 
-/// Records which files `other` has, and shows those that are in conflict. Offers end once it `has_adjusted`.
+/// Records in the ledger which files `other` has, and shows those that are in conflict. An offer ends only if `other`
+/// has also put its files into force (`has_adjusted`).
 fn settle(
     daemon: &Daemon,
     other: NodeId,

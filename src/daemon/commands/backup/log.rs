@@ -1,6 +1,12 @@
-//! The newest backup event of each kind, and the problem that follows from them. Pure.
+//! The record of a resource's backups: the newest event of each kind, such as "succeeded" or "failed". From it follow
+//! the next due backup, and the warnings of `status`. This file does no I/O.
 //!
-//! Invariant: two nodes that have seen the same entries, in any order, have the same log.
+//! Backups are scheduled in one of two ways. A systemd *timer* runs `twinadm backup --scheduled AGE`, which makes one
+//! if the last is older than that. Or a `[backup]` *table* in the configuration names *due times*, and the daemon
+//! starts the backup.
+//!
+//! Invariant: two nodes that have seen the same entries, in any order, have the same log. So the hosts can merge their
+//! logs by sending each other all entries.
 
 use std::mem::discriminant;
 

@@ -1,4 +1,10 @@
-//! `attach` and `detach`: open or release this node's replica. Guests of a Primary use the peer's disk meanwhile.
+//! `attach` and `detach`: open or release this node's replica. As in DRBD, a Primary without a disk serves its guests
+//! from the peer's. So most of this file refuses commands that would take away the last good copy.
+//!
+//! The *view* is the majority-agreed record of which replicas are in sync. Before a Primary releases a working disk,
+//! that disk must *leave* the view. A [`Claim`] is the lock that lets only one command at a time change a resource. The
+//! replication *engine* runs on a *shard*, an I/O thread, and takes [`AdminRequest`]s. Its state and that of the quorum
+//! are read from the *board*, the daemon's shared status.
 
 use std::time::Duration;
 
@@ -91,9 +97,9 @@ pub(crate) fn make_whole(
     Ok(detached || alone)
 }
 
-/// Refuses to end the role of a Primary for its failed disk while the peer may be about to serve for that, or while no
-/// majority could give the role back, or if only the peer may have some writes. Guests of the only replica are held
-/// anyway.
+/// Guards the re-attach of a Primary's failed disk, which ends its role for a moment. Refuses if the peer may be about
+/// to serve from its own disk, if no majority could give the role back, or if only the peer may have some writes. If
+/// this is the only replica, its guests are held anyway, so nothing is refused.
 fn check_peer_is_no_help(local: Local<'_>) -> Result<(), ErrorReport> {
     let (name, peer) = (local.name(), local.peer_name());
     let is_peer_lost = local.daemon.read(|board| {
@@ -240,9 +246,9 @@ pub(crate) fn detach(
     let failed = local.engine(|it| it.disk == DiskState::Failed);
     let serves = local.is_primary();
     let serves_from_peer = serves_from_peer(local);
-    let works = serves && !failed && !serves_from_peer;
+    let leaves_working_disk = serves && !failed && !serves_from_peer;
     let deadline = Deadline::after(timeout);
-    if works {
+    if leaves_working_disk {
         leave_guests_to_peer(local, quorum, shards, timeout)?;
     } else if serves
         && !(serves_from_peer && end_own_resync(local, shards) || failed && is_only_replica(local))
@@ -261,9 +267,10 @@ pub(crate) fn detach(
     check_no_guests_live_here(local, "attached", "detach")?;
     shards.attachments.set_detached(name, true);
     shards.admin(local.resource, AdminRequest::Detach);
+    // The steps above may have used up the time, and the engine still needs some to flush and close the disk.
     let left = deadline.left().max(timeout / 4);
     if local.wait_engine(left, |it| it.disk == DiskState::Diskless) {
-        let guests = match works {
+        let guests = match leaves_working_disk {
             true => format!(
                 "; its guests use the disk of {}, the only up-to-date copy until you attach one on {}",
                 local.peer_name(),

@@ -1,7 +1,9 @@
-//! Remembers the paths from which a replica was attached, so that it can be named when the files no longer do.
+//! Remembers the paths from which a replica was attached, so that `status` can name them when the configuration no
+//! longer does.
 //!
-//! For example, `set` names a new disk, and the peer dies before `replace-disk` has filled it. The record is
-//! `replica-paths/RES` in the state directory. Only advice depends on it.
+//! For example, `twinadm set` names a new disk, and the peer dies before `replace-disk` has filled it. Then the old
+//! disk holds the only reachable copy, and the operator needs its path. The record is `replica-paths/RES` in the state
+//! directory. Only advice depends on it.
 
 use std::path::PathBuf;
 
@@ -85,7 +87,8 @@ fn problem(daemon: &Daemon, resource: &ResourceConfig) -> Option<Problem> {
         return None;
     }
     let record = file(daemon, &resource.name).read().ok()??;
-    // The view names a new replica only once that has all data.
+    // `last` is the replica that was attached last, and `named` the one that the cluster has agreed on. They differ
+    // while a new disk is attached but not filled yet. Then the data are at the paths before the last ones.
     let has_successor = known.last != known.named;
     let mut former = resource.clone();
     for (id, disk, meta) in if has_successor {
