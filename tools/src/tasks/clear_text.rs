@@ -1,6 +1,8 @@
-//! Finds out what encrypts a guest's disk or a replica, and where its copies would go, for [`super::exposure`].
+//! Finds out whether a guest's disk or a replica is encrypted, and where a copy of it would be stored.
 //!
-//! An overlay in clear text may lie on an encrypted backing file, and a copy has the data of both.
+//! Commands that copy data, such as `guest protect` and `snapshot clone`, pass both answers to [`super::exposure`],
+//! which refuses to copy encrypted data to unencrypted storage. The whole backing chain of an image is examined: an
+//! unencrypted overlay may have an encrypted backing file, and the copy contains the data of both.
 
 use std::path::Path;
 
@@ -93,8 +95,9 @@ pub(crate) fn check_clone(
     Ok(check_stays_encrypted(context, resource, cipher, targets)?)
 }
 
-/// What encrypts the data that a new disk takes over from an `old` one. A disk that is gone tells nothing, and then the
-/// peer's replica, from which the data come, decides.
+/// The encryption that a replacement disk has to preserve. `old` says whether the replaced disk is encrypted. It is
+/// `None` if that is unknown, as for a disk that is gone; then the peer's replica decides, since it is the source of
+/// the resync.
 pub(crate) fn cipher_of_replaced(
     old: Option<bool>,
     of_peer: impl FnOnce() -> Option<Cipher>,

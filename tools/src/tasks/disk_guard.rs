@@ -1,6 +1,8 @@
-//! Has each host ask [`twinblk_host::disk_guard`] before a command deletes or overwrites anything on either of them.
+//! Asks the daemon of each host whether a guest or a process uses a disk, before a command deletes snapshots or
+//! overwrites replicas.
 //!
-//! A guest on the peer may have that host's copy of a snapshot as its backing file, which this host cannot see.
+//! Each host has to check for itself ([`twinblk_host::disk_guard`]): a guest on the peer may have the peer's copy of a
+//! snapshot as its backing file, which this host cannot see.
 
 use twinblk_api::{ErrorReport, SnapshotInfo};
 use twinblk_host::rpc::{self, RpcError};
@@ -49,6 +51,7 @@ pub(crate) fn check_replicas(
     Ok(())
 }
 
+/// Refuses with the sentence `what` if one of `paths` is in use on `node`. Use by the domain `own` is allowed.
 fn check_on(
     context: &Context,
     node: &str,

@@ -1,9 +1,11 @@
-//! Finds out whether the goal of an interrupted task holds, however that came about.
+//! Finds out whether an interrupted task has reached its goal anyway, so that its warning can go away.
 //!
-//! `volume add --attach` fails because the running guest has no free port. At its next boot, perhaps on the other host,
-//! the guest has the disk, and nothing is left to resume. The daemons of both hosts keep asking here, and close the task.
+//! A task is a long command with a durable record, and counts as interrupted until the command is repeated. But the
+//! work may complete in another way. For example, `volume add --attach` fails because the running guest has no free
+//! port; at its next boot, perhaps on the other host, the guest has the disk. So the daemons of both hosts periodically
+//! run [`check`] in a twinadm worker process, and close the task if it prints `Done`.
 //!
-//! The goal follows from the task's command line. A host that cannot see all of it says no.
+//! The goal is derived from the command line in the record. A host that cannot verify all of the goal answers no.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -33,7 +35,7 @@ use crate::cli::{
 use crate::client;
 use crate::context::{Context, Failure};
 
-/// An error means that it is unknown.
+/// Whether a goal is reached. An error means that this is unknown.
 type Holds = Result<bool, Failure>;
 
 /// The worker's part of [`Job::CheckGoal`](twinblk_api::Job::CheckGoal).
@@ -54,6 +56,7 @@ pub(super) fn check(context: &Context, task: &TaskRecord) -> Result<u8, Failure>
     Ok(exit::OK)
 }
 
+/// Compares the present state of the cluster with what one task was to achieve.
 struct Goal<'a> {
     hosts: Hosts<'a>,
     task: &'a TaskRecord,
@@ -109,9 +112,9 @@ impl Goal<'_> {
 
     fn holds_for_guest(&self, verb: &GuestSubcommand) -> Holds {
         match verb {
-            _ if old_disks::are_pending(self.task, self.is_own())? => Ok(false),
+            _ if old_disks::are_pending(self.task, self.is_local_task())? => Ok(false),
             GuestSubcommand::Protect(_) => self.has_disks(|_| self.is_protected()),
-            GuestSubcommand::Release(old) if self.is_own() => {
+            GuestSubcommand::Release(old) if self.is_local_task() => {
                 for target in protect::copied_disks(self.task)? {
                     if !self.has_disk(&old.domain, |disk| disk.target == target)? {
                         return Ok(false);
@@ -163,7 +166,7 @@ impl Goal<'_> {
 
     fn is_removed(&self) -> Holds {
         // Without data, the task has not got as far as the voters.
-        Ok(self.is_own()
+        Ok(self.is_local_task()
             && !self.task.data.is_empty()
             && self.hosts.config.resource(self.name).is_none()
             && self.on_both(|node| Ok(known(self.hosts.context, self.name, node)?.is_none()))?)
@@ -175,7 +178,7 @@ impl Goal<'_> {
             number.filter(|number| now.size_of(VolumeId(*number)) >= new.size.unwrap_or(1));
         Ok(match (number, self.protected_domain()) {
             // An older daemon would not tell a repeated command which volume it has added.
-            (Some(_), _) if !new.attach => self.is_own(),
+            (Some(_), _) if !new.attach => self.is_local_task(),
             (Some(number), Some(domain)) if now.primary == self.hosts.here => {
                 self.has_disk(domain, |disk| self.is_volume(disk, number))?
                     && self.is_on_peer(domain)?
@@ -232,7 +235,7 @@ impl Goal<'_> {
         };
         let attached = self.hosts.status_on(here, self.name)?.volumes;
         let attached = attached.iter().map(|volume| volume.disk_path.as_deref());
-        Ok(self.is_own() && is_listed && attached.eq(disks().map(|path| path.to_str())))
+        Ok(self.is_local_task() && is_listed && attached.eq(disks().map(|path| path.to_str())))
     }
 
     fn has_snapshot(&self, name: &str) -> Holds {
@@ -303,15 +306,17 @@ impl Goal<'_> {
             && self.is_on_peer(domain)?)
     }
 
-    /// For a task that creates disks. If its goal holds, they no longer count as new.
+    /// Checks the goal of a task that creates disks. If it is reached, this also removes the disks' "new" marks, which
+    /// would let a repeated command overwrite them.
     fn has_disks(&self, holds: impl FnOnce(&Mirrored) -> Holds) -> Holds {
         let now = self.mirrored()?;
         Ok(holds(&now)? && now.commit_disks().is_ok())
     }
 
-    /// For a verb whose `-n` lists all that is left to do on the task's host.
+    /// Checks the goal of a command whose `--dry-run` lists all remaining work: it is reached if the dry run finds
+    /// none. Only the host that ran the task can tell.
     fn has_no_steps(&self, verb: impl FnOnce(&Context) -> Result<u8, Failure>) -> Holds {
-        Ok(self.is_own() && verb(&self.dry())? == exit::OK)
+        Ok(self.is_local_task() && verb(&self.dry())? == exit::OK)
     }
 
     /// Whether the guest has such a disk now, and at its next start.
@@ -356,7 +361,7 @@ impl Goal<'_> {
 
     /// An edited definition alone does not show that a copy is complete.
     fn runs_here(&self, domain: &str) -> bool {
-        self.is_own()
+        self.is_local_task()
             && self
                 .hosts
                 .libvirt
@@ -365,7 +370,7 @@ impl Goal<'_> {
                 .is_ok_and(|now| now.runs())
     }
 
-    fn is_own(&self) -> bool {
+    fn is_local_task(&self) -> bool {
         self.task.node == self.hosts.here
     }
 
@@ -381,7 +386,8 @@ impl Goal<'_> {
     }
 }
 
-/// A pivot puts the volume into the definition, but not how to open it.
+/// Whether twinblk has written the disk's driver settings. After a pivot (QEMU's switch to a copy), libvirt updates
+/// only the source in the definition.
 fn is_set_up(disk: &WritableDisk) -> bool {
     disk.has_error_policy || disk.is_vhost_user
 }

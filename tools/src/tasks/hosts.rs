@@ -1,4 +1,6 @@
-//! This host and its peer, for an operation on local guests or disks, such as `guest protect`.
+//! The handle on both data hosts for commands that work on local guests or disks, such as `guest protect`.
+//!
+//! Such a command calls the libvirt of this host directly, and reaches everything on the peer through the daemons.
 
 use replicator::types::NodeId;
 use twinblk_api::{ErrorReport, GuestPart, GuestStateStep, ResourceStatus};
@@ -13,8 +15,11 @@ use crate::tasks::resource::status_of;
 pub(super) struct Hosts<'a> {
     pub(super) context: &'a Context,
     pub(super) config: Config,
+    /// The id of this host.
     pub(super) node: NodeId,
+    /// The node name of this host.
     pub(super) here: String,
+    /// The node name of the other data host.
     pub(super) peer: String,
     pub(super) libvirt: Libvirt,
 }

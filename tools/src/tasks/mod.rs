@@ -1,4 +1,8 @@
-//! The verbs that change disks, files or guests in several steps.
+//! The twinadm commands that change disks, configuration files or guests in several steps.
+//!
+//! Most of them run as a task (see [`task`]): the daemons keep a durable record of the command, and hold conflicting
+//! commands back. Such a command surveys the present state, plans the steps that are left, and performs them. So it can
+//! be previewed with `--dry-run`, and is resumed after an interruption by running it again.
 
 mod advice;
 pub(crate) mod backup;

@@ -1,9 +1,10 @@
-//! Gives the disk that a guest has left for a volume another name.
+//! Renames a guest's old disk after `guest protect` or `migrate-in` has switched the guest to a replicated volume.
 //!
-//! A nightly job copies `web.qcow2`. After `guest protect` that file no longer changes, and the job would go on
+//! Suppose that a nightly job copies `web.qcow2`. After the switch that file no longer changes, and the job would go on
 //! succeeding with stale data. Under another name the job fails, and the data are still there.
 //!
-//! Invariant: the path is in the task's record before the switch, since afterwards the guest no longer names it.
+//! Invariant: the path is in the task's record (the durable state from which an interrupted command resumes) before the
+//! switch, since afterwards the guest's definition no longer names it.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -1,4 +1,8 @@
-//! `twinadm worker`: carries out one [`Job`] of the daemon.
+//! `twinadm worker`: the hidden command by which the daemon has one [`Job`] carried out in a separate process.
+//!
+//! Jobs create disks, edit configuration files, take snapshots, run scheduled backups, or recover an interrupted
+//! command. The job comes as JSON, in an argument or on standard input, and the answer goes to standard output. This
+//! file only dispatches.
 
 use std::io;
 

@@ -1,4 +1,9 @@
-//! `apply`: has the daemon send this node's configuration files to the other nodes, and adjust all.
+//! `twinadm apply`: has the local daemon send this node's configuration files to the other nodes, and makes every
+//! daemon adjust to them.
+//!
+//! The daemon does the work and returns a report for each node. This file prints the report, and with `--restart`
+//! restarts, one by one, the daemons that cannot take a change while they run. `set` shares that output ([`Outcome`]).
+//! Commands that edit the file of one resource use [`check_resource`] before the edit and [`apply_resource`] after it.
 
 use std::iter::zip;
 
@@ -75,14 +80,14 @@ impl Outcome {
         let (nodes, dry_run) = (&self.report.nodes, self.report.dry_run);
         let changes = |it: &NodeApplied| !it.files.is_empty() || !it.changes.is_empty();
         let is_done = |it: &NodeApplied| it.delivery == Delivery::Reached && it.kept.is_empty();
-        let waits = waits_for_restart;
+        let needs_restart = waits_for_restart;
         // A dry run does not know the changes of a node that lacks the files.
         let is_wanted = |name: &str| {
             nodes
                 .iter()
-                .any(|it| it.node == name && (waits(it) || dry_run && changes(it)))
+                .any(|it| it.node == name && (needs_restart(it) || dry_run && changes(it)))
         };
-        match (nodes.iter().any(waits), restart) {
+        match (nodes.iter().any(needs_restart), restart) {
             (true, true) if dry_run => self.would = rolling::plan(context, is_wanted)?,
             (true, true) => self.restarted = rolling::restart(context, is_wanted)?,
             (true, false) => match nodes
@@ -157,6 +162,8 @@ fn send_file(context: &Context, resource: &str, dry_run: bool) -> Result<(), Err
     Ok(())
 }
 
+/// Asks the daemon to distribute and apply all files, or only the file of `resource`. `force` also replaces files that
+/// were edited on another node and not applied there.
 pub(super) fn ask(
     context: &Context,
     resource: Option<&str>,
@@ -167,6 +174,7 @@ pub(super) fn ask(
     Ok(client::query(context, request.with_time(context.timeout))?)
 }
 
+/// The printed lines for one node: its changed files, the local edits that it keeps, and its changed settings.
 fn text_of(applied: &NodeApplied, dry_run: bool) -> String {
     let node = &applied.node;
     let mut text = match applied.delivery {

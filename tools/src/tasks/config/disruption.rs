@@ -1,7 +1,9 @@
-//! Finds what a daemon's restart has cost, by the status of a node before and after it.
+//! Detects whether a daemon restart (`twinadm reexec`) has caused a failover or killed a guest, by comparing the node's
+//! status before and after it.
 //!
-//! A restart promises that every resource stays and every guest keeps its process. That fails if it outlasts the peer's
-//! wait, or if the old daemon is of a version that does not announce it.
+//! A restart promises that every resource keeps its Primary and every guest keeps its process. The daemon announces the
+//! restart, so that the peer postpones its takeover. The promise is broken if the restart takes longer than the peer
+//! waits, or if the old daemon is of a version that does not announce it.
 
 use replicator::types::GuestPhase;
 use twinblk_api::{Code, ErrorReport, GuestObstacle, GuestStatus, Problem, ResourceStatus, Status};
@@ -14,7 +16,9 @@ const NAMES_MAX: usize = 8;
 /// The names of the resources that a restart has disturbed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Disruption {
+    /// Resources that the peer has taken over.
     moved: Vec<String>,
+    /// Resources whose guest or service has lost its process.
     lost_guests: Vec<String>,
 }
 
@@ -33,8 +37,8 @@ impl Disruption {
         disruption
     }
 
-    /// Adds the guests that have lost their process on a node that still serves their resources. A guest that has
-    /// shut down meanwhile owes that to no restart.
+    /// Adds the guests that have lost their process on a node that still serves their resources. A guest that was shut
+    /// down meanwhile does not count, since the restart did not cause that.
     pub(super) fn add_guests(&mut self, before: &Status, after: &Status) {
         let is_lost = |(was, is): &(&ResourceStatus, &ResourceStatus)| {
             is.guest.as_ref().is_some_and(|guest| {
@@ -81,7 +85,8 @@ pub(super) fn are_guests_known(before: &Status, after: &Status) -> bool {
         && still_paused(before, after).is_none_or(Problem::is_alarm)
 }
 
-/// A guest that this restart has paused and not resumed. It is a note until the resume is overdue.
+/// The problem that names a guest which this restart has paused and not yet resumed. The daemon reports it as a note at
+/// first, and as an alarm once the resume is overdue.
 pub(super) fn still_paused<'a>(before: &Status, after: &'a Status) -> Option<&'a Problem> {
     let is_old = |new: &Problem| {
         (before.cluster.self_check.iter())

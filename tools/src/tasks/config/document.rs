@@ -1,4 +1,8 @@
 //! Changes one key of a TOML document, in the style in which its table is written. Pure.
+//!
+//! `twinadm set` and the commands that edit a resource's file use this, so that an administrator's comments and layout
+//! survive. A table may be written with a `[header]`, with dotted keys, or inline. A key is addressed by its path from
+//! the root, a list of [`Segment`]s.
 
 use toml_edit::{DocumentMut, InlineTable, Item, Table, TableLike, Value};
 
@@ -43,7 +47,8 @@ pub(super) fn get_mut<'a>(document: &'a mut DocumentMut, path: &[Segment]) -> Op
         .try_fold(document.as_item_mut(), |item, segment| segment.of_mut(item))
 }
 
-/// Sets a key, and creates the tables that lead to it. `None` if something else has the place of one.
+/// Sets a key, and creates the tables that lead to it. `None` if the path needs a table where the document has a plain
+/// value.
 pub(super) fn set(document: &mut DocumentMut, path: &[Segment], value: Value) -> Option<()> {
     let (last, tables) = path.split_last()?;
     if let [Segment::Key(name)] = tables
@@ -109,7 +114,8 @@ fn put(table: &mut dyn TableLike, key: &str, mut value: Value) {
     }
 }
 
-/// The blank before the brace of a table on one line belongs to its last value, which may be another one now.
+/// Normalizes the spacing of a one-line inline table. `toml_edit` stores the blank before the closing brace with the
+/// last value, so it is misplaced after an insertion or a removal.
 fn respace(item: &mut Item) {
     if let Some(table) = item.as_inline_table_mut()
         && !table.to_string().trim().contains('\n')
@@ -118,7 +124,8 @@ fn respace(item: &mut Item) {
     }
 }
 
-/// Puts the comment lines back that only the text `before` has, where the two begin to differ: they may be about anything.
+/// Reinserts the comment lines that an edit has dropped, at the first line that differs from the text `before`.
+/// `toml_edit` removes the comments above a key together with the key, although they may be about something else.
 fn restore_comments(document: &mut DocumentMut, before: &str) {
     let after = document.to_string();
     let [before, after] = [before, &after].map(|it| Vec::from_iter(it.split_inclusive('\n')));

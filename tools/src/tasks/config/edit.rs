@@ -1,6 +1,10 @@
-//! Edits the tables of a resource in its file. Comments, order and spelling of everything else stay as they are.
+//! Edits the tables of a resource in its configuration file, for commands such as `volume add` or `guest protect`.
+//! Comments, order and spelling of everything else stay as they are.
 //!
-//! Edits are collected without a lock, and replayed under that of [`ConfigEditor`] on the text that the file has then.
+//! A command collects its edits in a [`ConfigFile`] without a lock, so that it can validate and preview them.
+//! [`ConfigFile::save`] then takes the lock of the configuration directory ([`ConfigEditor`]), reads the file again,
+//! and replays the edits on that text. It refuses if somebody has changed the same resource meanwhile. [`take_out`]
+//! removes a whole resource.
 
 use std::path::{Path, PathBuf};
 
@@ -189,7 +193,9 @@ impl ConfigFile {
             new.is_ok_and(|new| old.differences(&new.config) == [Difference::Removed(name.clone())])
         };
         let exact = [cut, self.document.to_string()].into_iter().find(is_exact);
-        exact.ok_or_else(|| by_hand(&name, "the rest of its file would not stay as it is"))
+        exact.ok_or_else(|| {
+            manual_removal_error(&name, "the rest of its file would not stay as it is")
+        })
     }
 }
 
@@ -208,9 +214,12 @@ fn insert_volume(volumes: &mut Item, id: i64) -> Option<usize> {
 pub(crate) fn take_out(config_dir: &Path, name: &str) -> Result<Vec<String>, ErrorReport> {
     let editor = ConfigEditor::lock(config_dir)?;
     let usable = load_usable(config_dir, Earlier::default());
-    let usable = usable.map_err(|found| by_hand(name, &first_error(&found).what))?;
+    let usable = usable.map_err(|found| manual_removal_error(name, &first_error(&found).what))?;
     if let Some(file) = usable.refusal_of(name) {
-        return Err(by_hand(name, &format!("{}: {}", file.path, file.reason())));
+        return Err(manual_removal_error(
+            name,
+            &format!("{}: {}", file.path, file.reason()),
+        ));
     }
     if usable.checked.config.resource(name).is_none() {
         return Ok(Vec::new());
@@ -218,7 +227,7 @@ pub(crate) fn take_out(config_dir: &Path, name: &str) -> Result<Vec<String>, Err
     let file = ConfigFile::of_resource(config_dir, name)?;
     let path = file.path.clone();
     let text = file.text_without_resource()?;
-    if says_nothing(&text) {
+    if has_only_comments(&text) {
         editor.remove(&path)?;
         return Ok(vec![format!("{} deleted", path.display())]);
     }
@@ -226,14 +235,14 @@ pub(crate) fn take_out(config_dir: &Path, name: &str) -> Result<Vec<String>, Err
     Ok(vec![format!("taken out of {}", path.display())])
 }
 
-fn by_hand(name: &str, why: &str) -> ErrorReport {
+fn manual_removal_error(name: &str, why: &str) -> ErrorReport {
     let what = format!("{name} is not taken out of the files");
     Code::PartFailed.error(what, why).next(format!(
         "delete everything with resource.{name} yourself, then: twinadm adjust {name}"
     ))
 }
 
-fn says_nothing(text: &str) -> bool {
+fn has_only_comments(text: &str) -> bool {
     let mut lines = text.lines().map(str::trim);
     lines.all(|line| line.is_empty() || line.starts_with('#'))
 }
@@ -445,6 +454,6 @@ mod tests {
         );
         assert_eq!(without(TEXT, "vm"), TEXT);
         let rest = without(&without(TEXT, "vm-web"), "vm-web2");
-        assert!(says_nothing(&rest), "{rest}");
+        assert!(has_only_comments(&rest), "{rest}");
     }
 }

@@ -1,5 +1,7 @@
-//! Keeps `after` and `apart-from` valid when a guest that they name is renamed or deleted. `apply` refuses a rule that
-//! names no guest.
+//! Updates the rules by which one guest refers to another, when the other guest is renamed or deleted.
+//!
+//! The rules are `after` (start order) and `apart-from` (anti-affinity). `apply` refuses a rule that names an unknown
+//! guest, so they have to change together with the name.
 
 use toml_edit::Array;
 use twinblk_api::ErrorReport;

@@ -1,4 +1,8 @@
-//! Edits the configuration files, and has the daemons take them.
+//! The commands that edit the configuration files and put them into force.
+//!
+//! `set` changes keys, `apply` distributes the files to all nodes, and `adjust` makes one daemon follow its local
+//! files. `reexec` restarts one daemon, and `rolling` restarts all in turn, for changes that need a restart. Other
+//! commands edit a resource's file through `edit`.
 
 pub(crate) mod adjust;
 pub(crate) mod apply;

@@ -1,5 +1,7 @@
-//! `reexec`: lets the daemon restart its program in place, and waits until it serves again, and checks that every
-//! resource and guest has stayed.
+//! `twinadm reexec`: makes the daemon execute its program anew, as after an upgrade, while guests keep running.
+//!
+//! The command waits until the new daemon answers and every resource has a Primary again. It then compares the status
+//! with that from before, and fails if the peer has taken a resource over or a guest has lost its process.
 
 use replicator::types::Role;
 use serde::Serialize;
@@ -29,7 +31,7 @@ pub(crate) fn reexec(context: &Context) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// A daemon that is back.
+/// The result of one restart, as printed with JSON output.
 #[derive(Serialize)]
 pub(crate) struct Restarted {
     node: String,
@@ -46,14 +48,15 @@ impl Restarted {
     }
 }
 
+/// Restarts the daemon that `context` selects, waits for it, and checks that nothing was disrupted.
 pub(super) fn restart(context: &Context) -> Result<Restarted, ErrorReport> {
     let before = version(context)?;
     let status_before = snapshot(context, None)?;
     let peer_before = status_of_peer(context, &status_before);
     client::query(context, rpc::verb(Verb::Reexec))?;
-    // Only now: with large guests the daemon prepares for a minute, while it still serves.
+    // The downtime starts after the reply. Before it, the daemon may prepare for a minute, while it still serves.
     let begun = now();
-    // By then the peer has taken over: it waits for 45 s of silence, and for 30 s more while disks are opened.
+    // At this deadline the peer has taken over: it waits for 45 s of silence, and for 30 s more while disks are opened.
     let deadline = Deadline::after(
         context
             .timeout
@@ -64,9 +67,9 @@ pub(super) fn restart(context: &Context) -> Result<Restarted, ErrorReport> {
         version,
         node,
         ..
-    } = wait_for_the_next(context, &before, deadline)?;
+    } = wait_for_new_daemon(context, &before, deadline)?;
     let status = wait_until_served(context, &status_before, deadline)?;
-    let places = Places::of(&status, &served_by(&status_before));
+    let places = ServingNodes::of(&status, &served_by(&status_before));
     let (seconds, words) = (begun.elapsed().as_secs_f64(), places.words());
     let mut disruption = Disruption::of(&status_before, &status);
     if let Some(peer) = &peer_before
@@ -123,13 +126,13 @@ pub(super) fn plan(context: &Context) -> Result<String, ErrorReport> {
 }
 
 /// Which node serves the resources that the restarted one served before.
-struct Places {
+struct ServingNodes {
     here: Vec<String>,
     taken_over: Vec<String>,
     peer: String,
 }
 
-impl Places {
+impl ServingNodes {
     fn of(status: &Status, served: &[String]) -> Self {
         let serves = served_by(status);
         let (here, taken_over) = served.iter().cloned().partition(|it| serves.contains(it));
@@ -161,19 +164,19 @@ pub(super) fn served_by(status: &Status) -> Vec<String> {
 
 /// Whether the daemon has been restarted. By the wall clock the new start may be earlier: the clock is set back on a
 /// host that booted with the time of another zone.
-fn is_next(before: &VersionInfo, after: &VersionInfo) -> bool {
+fn has_restarted(before: &VersionInfo, after: &VersionInfo) -> bool {
     after.started != before.started
 }
 
 /// Waits for the restarted daemon. Until the deadline, requests may fail in any way.
-fn wait_for_the_next(
+fn wait_for_new_daemon(
     context: &Context,
     before: &VersionInfo,
     deadline: Deadline,
 ) -> Result<VersionInfo, ErrorReport> {
     // Without an error, the old daemon has answered.
     let ask = || match client::query_within(context, POLL, rpc::version()) {
-        Ok(after) if is_next(before, &after) => Ok(after),
+        Ok(after) if has_restarted(before, &after) => Ok(after),
         other => Err(other.err().map(ErrorReport::from)),
     };
     Wait::new(deadline).retry(|_| true, ask).map_err(|error| {
@@ -201,7 +204,7 @@ fn wait_until_served(
         {
             return Ok(status);
         }
-        // The status of hundreds of resources takes processor time that the start needs.
+        // Back off for as long as the query took: the status of hundreds of resources takes CPU from the starting daemon.
         sleep(asked.elapsed().min(deadline.left()));
         if wait.pause().is_err() {
             return Err(not_served(&missing));
@@ -249,9 +252,9 @@ mod tests {
             config: None,
         };
         let before = life(1_795_298_651.402);
-        assert!(!is_next(&before, &before.clone()));
-        assert!(is_next(&before, &life(1_795_291_451.402)));
-        assert!(is_next(&before, &life(1_795_298_652.402)));
+        assert!(!has_restarted(&before, &before.clone()));
+        assert!(has_restarted(&before, &life(1_795_291_451.402)));
+        assert!(has_restarted(&before, &life(1_795_298_652.402)));
     }
 
     #[test]
@@ -259,7 +262,10 @@ mod tests {
         let mut status = healthy();
         let served = served_by(&status);
         assert_eq!(served, ["vm-web"]);
-        assert_eq!(Places::of(&status, &served).words(), "; it serves vm-web");
+        assert_eq!(
+            ServingNodes::of(&status, &served).words(),
+            "; it serves vm-web"
+        );
         assert!(unserved(&status, &served).is_empty());
         let web = status.resources.iter_mut().find(|it| it.name == "vm-web");
         web.unwrap().role = Some(Role::Secondary);
@@ -267,7 +273,7 @@ mod tests {
         let web = status.resources.iter_mut().find(|it| it.name == "vm-web");
         web.unwrap().peers[0].role = Role::Primary;
         assert!(unserved(&status, &served).is_empty());
-        let words = Places::of(&status, &served).words();
+        let words = ServingNodes::of(&status, &served).words();
         assert_eq!(words, "; kvm-b took over vm-web meanwhile");
         status.resources.retain(|it| it.name != "vm-web");
         assert_eq!(unserved(&status, &served), ["vm-web"]);

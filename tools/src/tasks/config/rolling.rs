@@ -1,8 +1,12 @@
-//! Restarts the daemons of several nodes, one after the other.
+//! The rolling restart behind `reexec --all` and the `--restart` of `apply` and `set`: restarts the daemons one after
+//! the other, while guests run.
 //!
 //! Invariant: a daemon is restarted only while all nodes hear each other, each served resource is in sync, each guest
-//! runs as it did at the beginning, and no node has a problem that it did not have then. The host that serves less goes
-//! first, since a bad program or file costs least there. The arbitrator goes last: one that other clusters share refuses.
+//! runs as it did at the beginning, and no node reports a problem that it did not have then. So a bad program or
+//! configuration stops the procedure after one node.
+//!
+//! The host that serves fewer resources goes first, since a failure costs least there. The arbitrator (the third voter,
+//! which has no data) goes last, since it refuses the restart if other clusters share it.
 
 use std::time::Duration;
 
@@ -24,12 +28,12 @@ const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a restarted host is watched: its self-check takes 2 s to begin.
 const WATCH_TIME: Duration = Duration::from_secs(3);
 
-/// The same while the other host is still to come. A ping needs 6 s to count as lost.
+/// How long the first of the two hosts is watched. This is longer, since a ping needs 6 s to count as lost.
 const WATCH_TIME_FIRST: Duration = Duration::from_secs(8);
 
 /// Warnings about a host's setup, which no program causes. If one appears with another version, that version checks
 /// more, and to stop for it would only leave the cluster with two versions.
-const OF_SETUP: [Code; 8] = [
+const SETUP_WARNINGS: [Code; 8] = [
     Code::QemuLosesDisks,
     Code::CacheNotFlushed,
     Code::HostNotReady,
@@ -42,10 +46,10 @@ const OF_SETUP: [Code; 8] = [
 ];
 
 /// Warnings about how a guest was started. No restart causes them, but the peer may learn of them during one.
-const OF_GUESTS: [Code; 2] = [Code::GuestGetsErrors, Code::GuestUnprotected];
+const GUEST_START_WARNINGS: [Code; 2] = [Code::GuestGetsErrors, Code::GuestUnprotected];
 
 /// Warnings about a path, which has only one end until the last node has been restarted with its new addresses.
-const OF_PATHS: [Code; 2] = [Code::PathAway, Code::PathUnreliable];
+const PATH_WARNINGS: [Code; 2] = [Code::PathAway, Code::PathUnreliable];
 
 /// Why the next daemon must not be restarted.
 #[derive(Debug, PartialEq, Eq)]
@@ -159,8 +163,8 @@ pub(crate) fn restart(
             let checked = Deadline::after(watch_time(&before, &order[nr..]));
             settle(context, &before, Timeout::Storage.get(), trouble).map_err(stopped)?;
             sleep(checked.left());
-            let of_setup = OF_SETUP.into_iter().filter(|_| is_upgrade);
-            let of_paths = OF_PATHS.into_iter().filter(|_| nr + 1 < order.len());
+            let of_setup = SETUP_WARNINGS.into_iter().filter(|_| is_upgrade);
+            let of_paths = PATH_WARNINGS.into_iter().filter(|_| nr + 1 < order.len());
             let excused = Vec::from_iter(of_setup.chain(of_paths));
             let any = |before: &[Status], now: &[Status]| {
                 trouble(before, now).or_else(|| new_problem(before, now, &excused))
@@ -304,7 +308,8 @@ fn settle(
     }
 }
 
-/// Compares the status of all nodes with that from `before` the first restart. A node that the files add does not count.
+/// The first reason against a further restart: a node that is not heard, a resource that is not in sync, or a guest
+/// that no longer runs as it did `before` the first restart. Nodes that only the new files add are ignored.
 fn trouble(before: &[Status], now: &[Status]) -> Option<RestartBlocker> {
     for status in now {
         let mut others = status.cluster.other_nodes.iter();
@@ -342,7 +347,7 @@ fn trouble(before: &[Status], now: &[Status]) -> Option<RestartBlocker> {
 /// The first problem that a node did not have `before`, or not as badly. Both list the nodes in the same order.
 fn new_problem(before: &[Status], now: &[Status], excused: &[Code]) -> Option<RestartBlocker> {
     before.iter().zip(now).find_map(|(before, now)| {
-        // Their words may differ without a change, as in a count of seconds.
+        // Problems are matched by id, resource and severity. Their text may differ, as in a count of seconds.
         let mut known = before.problems();
         let mut is_known = |problem: &Problem| {
             let is_same = |it: &Problem| {
@@ -357,9 +362,9 @@ fn new_problem(before: &[Status], now: &[Status], excused: &[Code]) -> Option<Re
         let counts = |it: &Problem| {
             it.is_alarm()
                 && !it.is(Code::OtherTiming)
-                // The original counts on its own node.
+                // This only repeats a problem of the peer, which is checked there.
                 && !it.is(Code::PeerProblem)
-                && !excused.iter().chain(&OF_GUESTS).any(|id| it.is(*id))
+                && !excused.iter().chain(&GUEST_START_WARNINGS).any(|id| it.is(*id))
         };
         let problem = now
             .problems()
@@ -441,7 +446,7 @@ mod tests {
         let stops = |id: Code, is_upgrade| {
             let mut now = healthy();
             now.cluster.self_check = vec![Problem::new(id, "it is so")];
-            let excused: &[Code] = if is_upgrade { &OF_SETUP } else { &[] };
+            let excused: &[Code] = if is_upgrade { &SETUP_WARNINGS } else { &[] };
             new_problem(&[healthy()], &[now], excused).is_some()
         };
         for id in [Code::MigrationBlocked, Code::CacheNotFlushed] {

@@ -1,4 +1,7 @@
 //! Follows the copies that a guest's QEMU makes of its disks, such as the mirrors of `guest protect`.
+//!
+//! A mirror is libvirt's block copy job. It becomes ready once the copy is complete, and then receives every write. The
+//! pivot switches the guest to the copy and ends the job.
 
 use twinblk_api::ErrorReport;
 use twinblk_host::libvirt::{Domain, LibvirtError};

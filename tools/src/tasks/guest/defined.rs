@@ -1,4 +1,8 @@
-//! Finds the guests of this host that are defined with an export or with a snapshot of a disk, or were saved with a disk.
+//! Searches the libvirt definitions of this host for guests that depend on a disk or a resource, before a command takes
+//! it over.
+//!
+//! A guest may use an export (a volume as the daemon serves it over a socket), may write to an external snapshot on top
+//! of a disk, or may have a managed save image that names the disk. All three count while the guest is off, too.
 
 use std::path::Path;
 

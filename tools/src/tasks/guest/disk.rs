@@ -1,4 +1,8 @@
-//! A guest's disk as libvirt has it.
+//! Looks up one disk of a libvirt guest, and changes the storage behind it.
+//!
+//! `guest bind` and `unbind` only rewrite the definition of a guest that is off. `guest migrate-in` and `migrate-out`
+//! let QEMU copy the disk of a running guest and then pivot, that is, switch the guest to the copy. This file has the
+//! checks and steps that the four commands share.
 
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -22,7 +26,7 @@ use crate::client::orders::missing;
 use crate::context::Context;
 use crate::context::interrupt::{left_to_child, spawn_interruptible};
 
-/// A guest's disk as libvirt has it.
+/// One disk of a guest, with the domain's XML as it was at the lookup.
 pub(crate) struct Found<'a> {
     config: Config,
     pub(crate) node: NodeId,
@@ -38,7 +42,8 @@ pub(crate) struct Found<'a> {
 }
 
 impl<'a> Found<'a> {
-    /// Waits for a guest that is shutting down, and reconnects one that has lost its volume.
+    /// Reads the disk from the libvirt of `node`. First waits for a guest that is shutting down, and reconnects a guest
+    /// that has lost its volume.
     pub(crate) fn look(
         context: &Context,
         config: &Config,
@@ -140,6 +145,7 @@ impl<'a> Found<'a> {
         self.libvirt.domain(&self.disk.domain)
     }
 
+    /// Refuses a guest that is off. `otherwise` is printed as the alternative to starting it.
     pub(crate) fn must_run(&self, otherwise: &str) -> Result<(), ErrorReport> {
         if self.running.is_some() {
             return Ok(());
@@ -155,6 +161,7 @@ impl<'a> Found<'a> {
         )
     }
 
+    /// Refuses a guest that runs or has saved memory. `otherwise` is the advice for a running guest.
     pub(crate) fn must_be_off(&self, otherwise: &str) -> Result<(), ErrorReport> {
         if self.running.is_none() {
             return self.must_start_anew();
@@ -230,7 +237,8 @@ impl<'a> Found<'a> {
         self.define_fitted(context, &new)
     }
 
-    /// Defines `new`, in which the disk gets the queue for the link if it is a volume.
+    /// Defines the XML `new`. If the disk is a volume now, it first gets the queue size that suits the speed of the
+    /// replication link.
     fn define_fitted(&self, context: &Context, new: &str) -> Result<(), ErrorReport> {
         let target = &self.disk.target;
         let is_volume = matches!(behind(new, target), Some(Behind::Export(..)));

@@ -1,5 +1,8 @@
-//! Chooses the queue of a guest's volumes: a short one where the replication link is slow, so that the guest's commits do
-//! not wait behind its own file copies. Only definitions for the next start pass through here.
+//! Chooses the size of the virtio queue for a guest's replicated disks.
+//!
+//! On a slow replication link, a long queue fills with large writes, and the guest's small commits (such as an fsync of
+//! a database) wait behind them. A short queue bounds that latency, and costs some throughput. `--queue` overrides the
+//! automatic choice. Only the definition for the guest's next start is edited.
 
 use replicator::types::NodeId;
 use twinblk_api::ErrorReport;

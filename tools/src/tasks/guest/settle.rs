@@ -1,8 +1,10 @@
-//! Brings a libvirt guest of this host into a condition in which QEMU can work on its disks.
+//! Waits until a libvirt guest of this host is in a stable state, before a command copies or attaches its disks.
 //!
-//! A copy would end with a guest that is shutting down, so its end is awaited. And it would fail at its first read if the
-//! guest has not used a volume since the daemon restarted. The daemon reconnects only the guests that it manages, and
-//! `guest migrate-out` is for the others.
+//! - A guest that is shutting down is awaited, since a copy would end with its QEMU.
+//! - A running guest whose NBD connection was lost in a daemon restart is made to reconnect, since a copy would fail at
+//!   its first read. The daemon does that only for the guests that it manages, and `guest migrate-out` is for the
+//!   others.
+//! - A guest that the daemon has frozen, or keeps paused until its disks are back, is refused.
 
 use std::time::Duration;
 
@@ -125,6 +127,8 @@ fn is_unconnected(export: &Export, resources: &[ResourceStatus]) -> bool {
     })
 }
 
+/// Makes QEMU read from each disconnected NBD disk that has no reconnect delay, until the daemon reports a client for
+/// it.
 fn reconnect(context: &Context, libvirt: &Libvirt, domain: &str) -> Result<(), ErrorReport> {
     let refusal = |why: String| {
         let what = format!("{domain} has lost the connection to a disk");

@@ -1,4 +1,8 @@
-//! What a libvirt domain needs for a disk with `--transport vhost-user`.
+//! Checks whether a libvirt guest can use, or may stop using, vhost-user for its disks.
+//!
+//! With vhost-user the daemon serves the guest's virtio queues directly, in place of QEMU's NBD client. So the guest's
+//! memory must be shared, the disk must be a raw virtio disk, and nothing in QEMU's block layer (image formats,
+//! encryption, block copy) applies to it.
 
 use twinblk_api::ErrorReport;
 use twinblk_api::text::quoted;

@@ -1,4 +1,9 @@
-//! Checks what may become a guest's disk, and what would be lost. Changes nothing.
+//! The safety checks of `guest bind`, `unbind`, `migrate-in` and `migrate-out`, which give a guest's disk other
+//! storage. Changes nothing.
+//!
+//! They refuse a destination (a volume, device or file) that belongs to another guest or resource, has the wrong size,
+//! or holds data that would be lost. They also refuse changes after which a failover would start the guest on stale
+//! data.
 
 use std::fs::OpenOptions;
 use std::io::{Seek, SeekFrom};
@@ -27,9 +32,10 @@ use crate::tasks::replica::create_md::{
 };
 use crate::tasks::replica::whose::{Heir, Overwrite, check};
 
-/// Name of the resource that starts a guest. `is_wanted` gets the names of both.
-/// The files here are searched, and then what each
-/// daemon has in force, since files may have changed meanwhile. A node that is away is skipped.
+/// The name of the first resource with a guest for which `is_wanted(resource, domain)` holds.
+///
+/// The local files are searched first, and then the configuration that each daemon has in force, since the two may
+/// differ. An unreachable node is skipped.
 pub(crate) fn starter(
     context: &Context,
     config: &Config,
@@ -49,8 +55,10 @@ pub(crate) fn starter(
     Ok(found)
 }
 
-/// Refuses to take a guest's disk out of a resource that starts this guest: a failure would bring the old data back.
-/// Refuses `path` if it is configured as a disk of a resource, which nothing else may write to.
+/// Checks that a guest's disk may move from a resource to `path`.
+///
+/// Refuses if twinblk starts this guest with a resource, since a failover would bring the old data back. Also refuses a
+/// `path` that is configured as a disk of a resource, which nothing else may write to.
 pub(crate) fn must_be_free(
     context: &Context,
     config: &Config,
@@ -175,11 +183,15 @@ pub(crate) fn check_resource(
     if let (Some(own), Some(disk)) = (found.path(), &volume.disk_path)
         && is_same(&own, Path::new(disk))
     {
-        return Err(past_mirror(&what, resource, &export, found));
+        return Err(bypass_error(&what, resource, &export, found));
     }
     let size = volume.size_bytes.unwrap_or(0);
     if size != len {
-        return Err(other_size(&what, (&export, size), (found.disk, len)));
+        return Err(size_mismatch_error(
+            &what,
+            (&export, size),
+            (found.disk, len),
+        ));
     }
     if volume.nbd_clients > 0 {
         return Err(unfit(&what, "another client has it open").next(format!(
@@ -206,7 +218,7 @@ pub(crate) fn check_resource(
 }
 
 /// The error for a guest that writes to the resource's own disk.
-fn past_mirror(
+fn bypass_error(
     what: &str,
     resource: &ResourceStatus,
     export: &str,
@@ -226,7 +238,7 @@ fn past_mirror(
 }
 
 /// The error for a resource of `size` bytes, and a guest's disk of `len`.
-fn other_size(
+fn size_mismatch_error(
     what: &str,
     (name, size): (&str, u64),
     (disk, len): (&GuestDisk, u64),

@@ -1,9 +1,14 @@
-//! The steps that move one disk of a running guest. Pure.
+//! The steps of `guest migrate-in` and `migrate-out`, which move one disk of a running guest to other storage. No I/O.
+//!
+//! QEMU copies the disk and then pivots: it switches the guest to the copy. The steps depend on the state of the
+//! destination, so a repeated command does only what is left.
 
 /// The state of the disk's new place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Destination {
+    /// It is a file that does not exist yet.
     Missing,
+    /// It exists, and the guest is still on its old disk.
     Unused,
     /// The guest has been pivoted to it.
     InUse,
@@ -13,7 +18,7 @@ pub(super) enum Destination {
 pub(super) enum Step {
     CreateFile,
     CopyAndPivot,
-    /// A pivot puts the new place into the definition, but not how to open it.
+    /// Write the disk's driver settings into the definition. After a pivot, libvirt updates only the source.
     Define,
 }
 

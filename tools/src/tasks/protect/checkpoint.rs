@@ -1,5 +1,9 @@
-//! What an interrupted `protect` or `release` needs to know and cannot see: that the resource or the files are its own,
-//! and that it has paused the guest. It is kept in the operation's record.
+//! The durable state from which an interrupted `guest protect` or `guest release` resumes. It is unrelated to libvirt's
+//! backup checkpoints.
+//!
+//! A repeated command reads most of its position from libvirt and the daemons. The checkpoint has what it cannot see
+//! there: that the resource or the image files were created by this command, and so may be overwritten, and that the
+//! command has paused the guest (a [`Hold`]). It is stored in the task's record, which the daemons keep.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,7 +21,7 @@ pub(super) const KEY: &str = "guest";
 
 const LEGACY_LEN_MAX: u64 = 1 << 20;
 
-/// A command that was begun.
+/// The state of a command that has begun.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Checkpoint {
     pub(super) resource: String,
@@ -32,7 +36,8 @@ pub(super) struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Stores it durably. While it has a hold, the daemon ends that if this process does not.
+    /// Stores the checkpoint durably. While it has a hold, an undo action is registered, with which the daemon ends the
+    /// hold if this process dies.
     pub(super) fn save(&self, task: &Task) -> Result<(), ErrorReport> {
         task.set_data(KEY, self)?;
         task.set_undo(
@@ -56,6 +61,7 @@ impl Checkpoint {
     }
 }
 
+/// A disk that is copied to a new volume of an existing resource. `target` is its name in the guest, such as `vdb`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct AddedDisk {
     pub(super) target: String,
@@ -64,6 +70,7 @@ pub(super) struct AddedDisk {
     pub(super) is_scratch: bool,
 }
 
+/// Which of the two commands has begun.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Direction {

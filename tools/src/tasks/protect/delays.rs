@@ -1,6 +1,9 @@
-//! Gives the copies of a running guest's disks a reconnect delay, just before the guest is switched to them.
+//! Gives the NBD connections of QEMU's mirror jobs a reconnect delay, just before `guest protect` switches the guest to
+//! them (the pivot).
 //!
-//! Earlier, the guest's writes would wait for a daemon that has died during the copy, although they do not need it yet.
+//! With the delay, QEMU holds requests back while the daemon restarts, instead of failing them. It is set this late
+//! because a mirror with a delay would stall the guest's writes if the daemon died during the copy, although the guest
+//! does not depend on the daemon yet.
 
 use twinblk_host::disk_error_policy::behaviour;
 use twinblk_host::libvirt;
@@ -10,8 +13,8 @@ use twinblk_policy::guests::risk::OnDisconnect;
 
 use super::domain::Domain;
 
-/// Covers the mirrors into `resource` whose errors would reach the guest. A failure is no reason to give the copy up:
-/// the daemon tries again after the switch, and reports the guest if that fails, too.
+/// Sets the delay on each mirror into `resource` whose I/O errors would reach the guest. A failure does not abort the
+/// copy: the daemon tries again after the switch, and reports the guest if that fails, too.
 pub(super) fn extend_for_pivot(guest: &libvirt::Domain, domain: &Domain, resource: &str) {
     for connection in connections(&domain.live_definition).unwrap_or_default() {
         let fails =

@@ -1,4 +1,7 @@
-//! A libvirt domain as it is at one moment.
+//! The state of a libvirt domain, read once, on which `guest protect` and `guest release` decide.
+//!
+//! libvirt has two descriptions of a running guest: the live XML, and the definition for its next start. Their disks
+//! may differ, so both are kept, each as text and as a parsed [`Inventory`].
 
 use std::fs;
 

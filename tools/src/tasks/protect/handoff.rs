@@ -1,7 +1,12 @@
-//! Gives the peer the definition of a managed guest whose disks were just pivoted, before the guest is resumed.
+//! Sends a guest's new libvirt definition to the peer, between the pivot and the resumption of the guest.
 //!
-//! With its old definition the peer would boot the old disks after a failover. So the guest stays paused if this fails.
-//! A guest that is off is handed to the daemons as a stopped one.
+//! `guest protect` can add disks to a guest that fails over already. It pauses the guest, and pivots: QEMU switches
+//! from the old disks to their copies on replicated volumes. With the old definition, the peer would boot the old disks
+//! after a failover. So the guest stays paused until the peer has the new definition, or is outdated and cannot take
+//! over.
+//!
+//! [`keep_off_if_off`] covers the other handoff, that of a guest which is shut off to the daemons: they must not boot
+//! it.
 
 use std::ffi::OsString;
 
@@ -78,7 +83,8 @@ impl Handoff<'_> {
     }
 }
 
-/// Records a stop if the guest is off. To be called before its table is written, with which it would be booted.
+/// Tells the daemons to keep the guest stopped if it is off. Call this before the resource's `[guest]` table is
+/// written, since the daemons start a configured guest otherwise.
 pub(super) fn keep_off_if_off(
     hosts: &Hosts<'_>,
     resource: &str,

@@ -1,4 +1,7 @@
 //! Measures and copies an image with `qemu-img`.
+//!
+//! `guest protect` normally lets the guest's QEMU mirror a disk. This is for a disk that the running guest gets only at
+//! its next start, which QEMU has not opened, and for estimating the space that any copy needs.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};

@@ -1,12 +1,14 @@
-//! `guest protect` and `guest release`: a libvirt guest as it is becomes one that fails over, and back.
+//! `guest protect` moves the disks of an ordinary libvirt guest to a replicated resource, while it runs, and makes it
+//! fail over. `guest release` moves them back to local image files.
 //!
 //! ```text
 //! survey ── facts ──▶ plan (pure) ── steps ──▶ steps ──▶ provision, apply, the daemons
 //!                       └─▶ refusal              └─▶ mover ◀── actions ── switchover (pure)
 //! ```
 //!
-//! A command that is run again finds its position in the state of guest and resource, and in its record. The disks
-//! that a guest leaves are only read, and then renamed.
+//! This file has the two commands and what they print. A command that is run again after an interruption finds its
+//! position in the state of the guest and the resource, and in its checkpoint, which the daemons store. The disks that
+//! a guest leaves are only read, and then renamed.
 
 mod attach;
 mod checkpoint;
@@ -141,7 +143,9 @@ fn run_protect(
     Ok(exit::OK)
 }
 
-/// Comes last, since the guest is safe with any queue and transport. If it is interrupted, `doctor` notes a long queue.
+/// Gives the copied disks the transport of the guest's other volumes, and a queue size that suits the replication link.
+/// This comes last, since the guest is safe with any queue and transport. If it is interrupted, `doctor` notes a long
+/// queue.
 fn fit_disks(
     hosts: &Hosts<'_>,
     policy: &QueuePolicy,
@@ -240,7 +244,8 @@ fn why_no_failover(config: &Config, resource: &str) -> Option<&'static str> {
     }
 }
 
-/// Comes before the first change, since a nightly job may go on reporting success without the disks.
+/// Lists the tools that stop working on a protected guest. This is printed before the first change, since a nightly
+/// backup job may go on reporting success without the disks.
 fn tell_of_other_tools(hosts: &Hosts<'_>, name: &str, resource: &str) {
     let peer = &hosts.peer;
     hosts.context.tell_result(&format!(

@@ -1,4 +1,11 @@
-//! Carries out the actions of [`super::switchover`] through libvirt.
+//! Moves a guest's disks to other storage through libvirt, for `guest protect` and `guest release`.
+//!
+//! It loops: read the domain, ask [`super::switchover`] for the next action, and carry it out. QEMU mirrors each disk
+//! to its destination, and then pivots, that is, switches the guest to the copy.
+//!
+//! A hold means that this command keeps the guest paused: either for the pivot, or because the guest was off and its
+//! QEMU was started only to copy. Each hold is saved in the command's checkpoint before it begins, so that it can be
+//! ended after a crash.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -38,9 +45,10 @@ pub(super) struct Mover<'a> {
     nbd_socket: String,
     task: &'a Task,
     checkpoint: &'a mut Checkpoint,
-    /// For a guest that fails over meanwhile.
+    /// Set if the guest fails over already. The peer must then get each new definition before the guest writes to the
+    /// new disks.
     handoff: Option<Handoff<'a>>,
-    /// Of the mirrors, from the first wait until the pivot.
+    /// The progress display of the mirrors, from the first wait until the pivot.
     progress: Option<CopyProgress<'a>>,
 }
 
@@ -96,7 +104,7 @@ impl<'a> Mover<'a> {
             let Some(action) = action.map_err(|it| it.report(domain.name()))? else {
                 return Ok(());
             };
-            // Nobody can see that a guest is shutting down. Its copies begin anew, as for a guest that was off before.
+            // The guest has powered itself off, which could not be foreseen. Its copies restart, as for a guest that was off.
             if action == Action::StartPaused
                 && domain.has_shut_down
                 && self.checkpoint.hold.is_none()
@@ -156,7 +164,7 @@ impl<'a> Mover<'a> {
                     "{}: it is off; starting its QEMU paused, only to copy",
                     domain.name()
                 ));
-                self.note(Some(Hold::Started))?;
+                self.save_hold(Some(Hold::Started))?;
                 Ok(self.guest().start(Start::Paused)?)
             }
             Action::StartMirror(transfer) => self.start_mirror(domain, transfer),
@@ -180,7 +188,7 @@ impl<'a> Mover<'a> {
                     Hold::Started if self.has_run()? => {}
                     Hold::Started => self.guest().destroy()?,
                 }
-                self.note(None)
+                self.save_hold(None)
             }
         }
     }
@@ -253,7 +261,7 @@ impl<'a> Mover<'a> {
         }
         self.note_in_use(std::slice::from_ref(target))?;
         self.define(&now, [transfer])?;
-        // libvirt cannot define on a condition, so the guest may just have opened the image.
+        // libvirt has no conditional define, so the guest may have opened the image between the check and the change.
         if !transfer.is_done(&Domain::read(self.libvirt, self.uuid)?) {
             self.libvirt.define(&now.definition)?;
             return Err(changed());
@@ -261,7 +269,8 @@ impl<'a> Mover<'a> {
         self.inform_peer()
     }
 
-    /// From here on the volumes of these disks may have the only copy of a write.
+    /// Records that the volumes of these disks must no longer be overwritten: from here on they may have the only copy
+    /// of a write.
     fn note_in_use(&mut self, targets: &[String]) -> Result<(), ErrorReport> {
         for added in &mut self.checkpoint.added {
             added.is_scratch &= !targets.contains(&added.target);
@@ -269,7 +278,7 @@ impl<'a> Mover<'a> {
         self.checkpoint.save(self.task)
     }
 
-    fn note(&mut self, hold: Option<Hold>) -> Result<(), ErrorReport> {
+    fn save_hold(&mut self, hold: Option<Hold>) -> Result<(), ErrorReport> {
         self.checkpoint.hold = hold;
         self.checkpoint.save(self.task)
     }

@@ -1,4 +1,8 @@
-//! Finds the operation of a guest, and recovers one that has left its guest paused.
+//! Runs `guest protect` and `guest release` as a task, and recovers a task that has died while its guest was paused.
+//!
+//! A task is a command with a durable record in the daemons, which also excludes other commands on the same resource.
+//! The user names only a domain, so this file first finds the resource: from the checkpoint of an interrupted run, from
+//! the guest's configuration and disks, or as a new name. The record's subject, `UUID@HOST`, identifies the guest.
 
 use std::path::Path;
 
@@ -19,10 +23,12 @@ use crate::tasks::guest::settle;
 use crate::tasks::hosts::Hosts;
 use crate::tasks::task::{self, Intent, Task};
 
-/// Between the guest's UUID and the host in the subject. Paths and a hold are those of one host, so only it resumes.
+/// Separates the guest's UUID from the host in a task's subject. The recorded paths and the paused QEMU belong to one
+/// host, so only that host may resume the task.
 const SUBJECT_SEPARATOR: char = '@';
 
-/// Runs `work` as an operation on the guest's resource. `protect` calls a new one as `named` says.
+/// Runs `work` as a task on the guest's resource. `named` is `--resource`, the name for a resource that `protect`
+/// creates.
 pub(super) fn run(
     context: &Context,
     kind: TaskKind,

@@ -1,8 +1,13 @@
-//! The steps of `protect` and `release`, from facts alone. Pure.
+//! Plans `guest protect`, which moves a libvirt guest's disks to a replicated resource, and `guest release`, which
+//! moves them back to image files. No I/O: the survey supplies the [`Facts`], and the result is a list of steps or a
+//! refusal.
 //!
-//! Invariant: the guest has a `[guest]` table, and so fails over, only while all its disks, its definition and its state
-//! are on the peer. A new table is the last step of `protect`, and its removal the first one of `release`. A guest that
-//! has its table already writes to a further volume only once the peer's definition names that.
+//! A guest is managed, and so fails over, if its resource has a `[guest]` table in the configuration. The checkpoint is
+//! the saved state of an interrupted run; with it, the plan has only the steps that are left.
+//!
+//! Invariant: the guest has that table only while all its disks, its definition and its state (UEFI variables, TPM) are
+//! on the peer. So writing a new table is the last step of `protect`, and removing it is the first step of `release`. A
+//! guest that is managed already writes to an additional volume only once the peer's definition names that volume.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -32,6 +37,7 @@ pub(super) struct Resource {
     pub(super) name: String,
     pub(super) guest: Option<GuestConfig>,
     pub(super) is_primary: bool,
+    /// The id of its data generation, which tells it from another resource of the same name.
     pub(super) generation: String,
     /// Bytes of its volumes, by their numbers.
     pub(super) sizes: BTreeMap<u16, u64>,
@@ -92,16 +98,20 @@ pub(super) enum Step {
     AddVolumes(Vec<NewVolume>),
     /// Put `snapshot='no'` on these disks, which are volumes already.
     ForbidSnapshots(Vec<String>),
-    /// Also ends a hold of the guest, so it may have no transfers.
+    /// Copy these disks, and switch the guest to the copies. This also resumes a guest that an interrupted run has
+    /// paused, so the list may be empty.
     Switch(Vec<Transfer>),
     WaitForSync,
     DisableAutostart,
+    /// Send the guest's definition, UEFI variables and TPM state to the peer.
     SendState,
     /// Write the table, with `migrate-to` if that is given.
     Manage(Option<MigrationConfig>),
+    /// Remove the `[guest]` table.
     Unmanage,
     /// End the mirror of this disk, which `protect` has begun.
     CancelCopy(String),
+    /// Undefine the guest on the peer.
     ForgetOnPeer,
 }
 
@@ -127,7 +137,7 @@ impl Facts {
     /// Name of the resource that `protect` works on. `named`: `--resource`.
     pub(super) fn resource_name(&self, named: Option<&str>) -> String {
         let name = self.own_name().or(named).map(str::to_owned);
-        name.unwrap_or_else(|| format!("vm-{}", plain(self.domain.name())))
+        name.unwrap_or_else(|| format!("vm-{}", sanitized(self.domain.name())))
     }
 
     pub(super) fn resource(&self, name: &str) -> Option<&Resource> {
@@ -201,6 +211,7 @@ fn is_local_export(source: Option<&Source>, resource: &str) -> bool {
     source.is_some_and(|source| local_export(source).is_some() && is_export_of(source, resource))
 }
 
+/// The remaining steps of `guest protect`; none if the guest is fully protected.
 pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, ProtectRefusal> {
     let domain = &facts.domain;
     let mut checkpoint = protect_checkpoint(facts, more)?;
@@ -302,7 +313,8 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Protec
     Ok(Plan { checkpoint, steps })
 }
 
-/// That of the interrupted command, or a new one. A guest that has a resource keeps it, and that decides on the pool.
+/// The checkpoint of the interrupted command, or a new one. A guest that has a resource keeps it, and new volumes then
+/// go beside that resource's disks.
 fn protect_checkpoint(facts: &Facts, more: &ProtectFacts) -> Result<Checkpoint, ProtectRefusal> {
     let own = facts.own_name();
     if let Some(own) = own.filter(|own| more.name.as_ref().is_some_and(|it| it != own)) {
@@ -408,7 +420,7 @@ fn new_volumes(
     Ok(volumes)
 }
 
-/// Also takes back a `protect` that was interrupted.
+/// The remaining steps of `guest release`. It also undoes an interrupted `protect`.
 pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, ProtectRefusal> {
     let domain = &facts.domain;
     let name = facts
@@ -518,11 +530,11 @@ fn transfers_to(directory: &Path, resource: &str, targets: &[String]) -> Vec<Tra
 }
 
 fn file_of(directory: &Path, resource: &str, target: &str) -> PathBuf {
-    directory.join(format!("{resource}-{}.raw", plain(target)))
+    directory.join(format!("{resource}-{}.raw", sanitized(target)))
 }
 
 /// A name of libvirt as a part of that of a resource or a file.
-fn plain(name: &str) -> String {
+fn sanitized(name: &str) -> String {
     let kept = |it: char| match it.is_ascii_alphanumeric() || it == '_' {
         true => it,
         false => '-',

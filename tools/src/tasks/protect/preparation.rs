@@ -1,4 +1,8 @@
-//! Has both daemons assess their hosts for the guest, and provide what it lacks there if the operator agrees.
+//! Makes sure, before `guest protect` copies anything, that both hosts could run the guest.
+//!
+//! Each daemon reports obstacles and warnings for its host, and remedies: fixes that it can apply itself, such as
+//! copying an image that the peer lacks. The remedies are shown to the operator, and applied only with consent. The
+//! command is refused if an obstacle remains on the peer.
 
 use twinblk_api::{Code, ErrorReport, Problem, ReadinessReport};
 

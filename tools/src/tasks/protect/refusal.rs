@@ -1,4 +1,5 @@
-//! Why a guest is left as it is, and the sentences for that.
+//! The reasons for which `guest protect` or `guest release` refuses a guest, each with its message and its advice. In
+//! the messages, "it" is the guest.
 
 use std::path::PathBuf;
 

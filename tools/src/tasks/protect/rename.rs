@@ -1,7 +1,9 @@
-//! The first step of `guest protect` after `virsh domrename`: writes the new name into the files of both hosts.
+//! The first step of `guest protect` after `virsh domrename`: writes the guest's new name into the configuration files
+//! of both hosts.
 //!
-//! The peer's daemon then renames the domain that has the guest's UUID. Until the daemon here has the new table, it
-//! reports the old name, so an interrupted command needs no record.
+//! A rename is recognized when a domain has the resource's volumes, but not the name in the resource's `[guest]` table.
+//! After the edit, the peer's daemon renames its own domain with the same UUID. Until the local daemon has the new
+//! table it reports the old name, so a repeated command detects the rename again, and needs no saved state.
 
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, GuestPart, PartReport};
@@ -41,6 +43,7 @@ pub(super) fn follow(
     let status = hosts.status_on(&hosts.here, resource)?;
     let old = status.guest.as_ref().map_or(new, |guest| &guest.domain);
     let has_volume = facts.domain.all_disks().any(|disk| is_on(disk, resource));
+    // Either this is the managed guest under its known name, or it has neither the volumes nor the name.
     if has_volume == (old == new) {
         return Ok(());
     }

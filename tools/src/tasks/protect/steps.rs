@@ -1,4 +1,8 @@
-//! Carries out a plan, or words it for `--dry-run`. Each step may have been done before.
+//! Carries out the steps that [`super::plan`] has chosen for `guest protect` or `guest release`, or describes them for
+//! `--dry-run`.
+//!
+//! Every step is idempotent, since an interrupted command is resumed by running it again. What a later run has to know,
+//! such as which volumes this command has created, is saved in the checkpoint, a part of the task's durable record.
 
 use std::fs;
 use std::path::PathBuf;
@@ -123,6 +127,7 @@ impl<'a> Executor<'a> {
         Vec::from_iter(disks.map(|disk| (disk.target.clone(), path_of(disk).map(PathBuf::from))))
     }
 
+    /// Checks that a step can succeed, and returns its description.
     fn check(&self, step: &Step) -> Result<String, Failure> {
         let Hosts { context, peer, .. } = self.hosts;
         let (domain, resource) = (self.facts.domain.name(), &self.checkpoint.resource);
@@ -321,10 +326,12 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
+    /// Writes and applies the resource's `[guest]` table, from which on the guest fails over. Waits until both daemons
+    /// have followed.
     fn manage(&self, migration: Option<&MigrationConfig>) -> Result<(), ErrorReport> {
         let (resource, uuid) = (&self.checkpoint.resource, self.facts.domain.uuid());
         let list = self.pivoted_file();
-        // The daemon checks each.
+        // These are only candidates: the daemon verifies each process id.
         let lines: Vec<_> = Domain::read(&self.hosts.libvirt, uuid)?
             .processes()
             .iter()
@@ -366,6 +373,7 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
+    /// The file that tells the daemon the process ids of a QEMU that was switched to the resource while it ran.
     fn pivoted_file(&self) -> PathBuf {
         let name = format!("{}.{PIVOTED_EXTENSION}", self.checkpoint.resource);
         self.facts.socket_dir.join(name)

@@ -1,4 +1,7 @@
-//! Collects the facts for [`super::plan`] from libvirt, the files and both daemons. Changes nothing.
+//! Collects the facts from which [`super::plan`] plans `guest protect` and `guest release`: the domain from libvirt,
+//! the resources from the configuration, and their state from both daemons. Changes nothing.
+//!
+//! [`facts`] reads what both commands need. The `for_` functions add what is costly or specific to one command.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -108,7 +111,8 @@ fn size_of_export(hosts: &Hosts<'_>, export: &str) -> Result<u64, ErrorReport> {
     Ok(volume.and_then(|it| it.size_bytes).unwrap_or(0))
 }
 
-/// Adds what decides on further volumes, if the guest needs any.
+/// If the guest has gained disks since its resource was created, adds what is needed to choose volumes for them: the
+/// next volume number, and which volumes of an interrupted run are still all zeroes.
 pub(super) fn for_intake(hosts: &Hosts<'_>, facts: &mut Facts) -> Result<(), Failure> {
     let Some(nr) = own_index(facts).filter(|nr| facts.resources[*nr].is_primary) else {
         return Ok(());
@@ -138,6 +142,8 @@ pub(super) fn for_intake(hosts: &Hosts<'_>, facts: &mut Facts) -> Result<(), Fai
     Ok(())
 }
 
+/// Measures the disks to copy, and asks both hosts about the guest. Also returns why live migration stays off, if it
+/// does.
 pub(super) fn for_protect(
     hosts: &Hosts<'_>,
     facts: &mut Facts,
@@ -196,6 +202,7 @@ fn check(
     )?)
 }
 
+/// Measures the guest's volumes, and lists the files and the free space of the destination directory.
 pub(super) fn for_release(
     hosts: &Hosts<'_>,
     facts: &mut Facts,

@@ -1,10 +1,12 @@
-//! Decides the next action in moving the disks of a guest to other storage, from the guest's state alone. Pure.
+//! Decides the next action in moving a guest's disks to other storage, for `guest protect` and `guest release`. No I/O.
+//! The decision depends only on the guest's present state, so an interrupted move continues where it stopped.
 //!
-//! QEMU mirrors all disks while the guest writes. When every mirror is ready, the guest is paused and all are pivoted.
-//! A guest that is off is started paused for this, so that nobody can start it on a disk that is being left. One
-//! that is paused, asleep or crashed stays so.
+//! QEMU mirrors all disks while the guest writes. When every mirror is ready, the guest is paused and all disks are
+//! pivoted, that is, switched to their copies. A guest that is off is started paused for this, so that nobody can start
+//! it on a disk that is being left. A guest that is paused, asleep or crashed stays so. A [`Hold`] records that the
+//! command has paused or started the guest, and must undo that.
 //!
-//! Invariants: the definition names a new place only once the guest has been pivoted to it, and then at once, since
+//! Invariants: the definition names a destination only once the guest has been pivoted to it, and then at once, since
 //! libvirt rewrites it with the pivot. A mirror ends with its QEMU, so no copy that has missed writes is ever used.
 
 use twinblk_policy::guests::condition::{self, Treatment, treatment};
@@ -58,7 +60,7 @@ pub(super) enum Action {
     Pivot(Vec<String>),
     /// Write the new places of these disks into the definition, with the settings that they need.
     Define(Vec<Transfer>),
-    /// End the checkpoint's [`Hold`].
+    /// Resume the guest that was paused for the pivot, or stop the QEMU that was started only to copy.
     EndHold(Hold),
 }
 
@@ -136,7 +138,7 @@ fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, Protec
     if domain.has_saved_state {
         return Err(ProtectRefusal::SavedState);
     }
-    // The way back is the same switch.
+    // `release` treats the guest's condition as `protect` does.
     let treatment = treatment(domain.condition, condition::Action::Protect);
     for defined in disks
         .iter()

@@ -1,4 +1,9 @@
-//! `volume add`. With a size it also makes the disks, and writes the volume into the files.
+//! `twinadm volume add`: adds a volume to a resource that is being served.
+//!
+//! Without `--size`, the volume is in the configuration files already, and the daemon is only asked to add it. With
+//! `--size`, the command creates a disk on each node, writes the volume into the files, and lets it join: the voters
+//! commit a view (the agreed state of the resource) whose size includes it. Last, the disks lose the "new" mark that
+//! lets a repeated command reuse them.
 
 use std::path::Path;
 

@@ -1,4 +1,8 @@
-//! `create`: makes a new resource on new disks.
+//! `twinadm create`: creates a resource with one volume on new disks, and makes one node Primary.
+//!
+//! This file chooses the disks, refuses a name that is or was in use, and prints how to give the resource to a guest.
+//! Each data node gets an order (a [`PartOrder`]) and carries out its own part: configuration file, disk, metadata and
+//! `up`. An interrupted command is resumed by running it again.
 
 use std::path::{Path, PathBuf};
 
@@ -131,7 +135,7 @@ impl Creation {
         let assumed = self.assumed.as_ref().filter(|_| *node != self.here);
         let checked = self.parts.check(Step::Make(part));
         checked.map_err(|report| match assumed {
-            Some(group) => group_of_its_own(report, (&self.here, &group.place), node),
+            Some(group) => with_group_advice(report, (&self.here, &group.place), node),
             None => report,
         })
     }
@@ -174,7 +178,7 @@ fn check_no_other(
     };
     let is_up = |known: &Option<ResourceStatus>| known.as_ref().is_some_and(|it| it.up);
     let away = found.iter().zip(nodes).find(|(known, _)| !is_up(known));
-    Err(is_another(known, away.map(|(_, node)| node)))
+    Err(already_exists_error(known, away.map(|(_, node)| node)))
 }
 
 /// Only the host that serves the resource can run these commands.
@@ -229,7 +233,7 @@ fn socket_on(config: &Config, here: &str, run_dir: &Path, name: &str) -> PathBuf
 
 /// The error for a resource that exists already: it is not up on the node `away`, or differs from what this
 /// command would make.
-fn is_another(known: &ResourceStatus, away: Option<&str>) -> ErrorReport {
+fn already_exists_error(known: &ResourceStatus, away: Option<&str>) -> ErrorReport {
     let name = &known.name;
     if let Some(away) = away.filter(|_| known.up) {
         let what = format!("{name} exists already");
@@ -288,7 +292,7 @@ fn pools(arguments: &cli::Create) -> Result<Vec<Pool>, ErrorReport> {
 
 /// Adds advice if `node` lacks the volume group: only the one of this host was looked up, and the other
 /// host's may have another name.
-fn group_of_its_own(report: ErrorReport, (here, group): (&str, &str), node: &str) -> ErrorReport {
+fn with_group_advice(report: ErrorReport, (here, group): (&str, &str), node: &str) -> ErrorReport {
     match report.id == Code::VolumeManager {
         true => report.next(format!(
             "if its volume group has another name, add: --pool {here}:{group} --pool {node}:ITS-GROUP"
@@ -362,7 +366,7 @@ mod tests {
     fn a_group_that_only_this_host_has_is_told_apart() {
         let told = |id: Code| {
             let report = id.error("lvs failed", "not found");
-            group_of_its_own(report, ("kvm-a", "kvm-a-vg"), "kvm-b").next
+            with_group_advice(report, ("kvm-a", "kvm-a-vg"), "kvm-b").next
         };
         let pools = "--pool kvm-a:kvm-a-vg --pool kvm-b:ITS-GROUP";
         assert!(told(Code::VolumeManager)[0].ends_with(pools));

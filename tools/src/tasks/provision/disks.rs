@@ -1,5 +1,9 @@
-//! One node's part of `volume add --size`: creates disks, and extends disks and metadata. Its
-//! daemon runs this with the order on standard input. Each step may have been done already.
+//! Creates or extends the local disks of one node, and makes room for more metadata, when a resource gets another
+//! volume or grows.
+//!
+//! The command sends a [`DiskOrder`] to each node's daemon, which runs this in a twinadm worker. The order comes up to
+//! three times: `Look` only checks and lists the changes, `Make` performs them, and `Finish` removes the "new" marks by
+//! which a repeated command recognizes its own unused disks.
 //!
 //! Invariant: no byte that existed before is changed, and no disk becomes shorter.
 
@@ -33,7 +37,7 @@ pub(crate) fn run_disks_part(
 ) -> Result<PartReport, ErrorReport> {
     let usable = context.load_usable().map_err(|found| first_error(&found))?;
     let config = &usable.checked.config;
-    let part = Part {
+    let part = LocalDiskOrder {
         config,
         node: local::data_node(config, &context.local_node())?,
         resource: config.resource(&order.resource),
@@ -43,14 +47,19 @@ pub(crate) fn run_disks_part(
         PartStep::Finish => part.finish().map(|()| Vec::new())?,
         step => {
             let changes = part.changes()?;
-            let steps = changes.iter().filter_map(Change::command).collect();
+            let steps = changes.iter().filter_map(DiskChange::command).collect();
             if step == PartStep::Make {
                 // Whether sparse files may exceed the free space was decided after the look.
-                let is_sparse = |it: &Change| it.created().is_some_and(Target::is_sparse_file);
-                check_room(changes.iter().filter(|it| !is_sparse(it)).map(Change::need))?;
-                changes.iter().try_for_each(Change::make)?;
+                let is_sparse = |it: &DiskChange| it.created().is_some_and(Target::is_sparse_file);
+                check_room(
+                    changes
+                        .iter()
+                        .filter(|it| !is_sparse(it))
+                        .map(DiskChange::need),
+                )?;
+                changes.iter().try_for_each(DiskChange::make)?;
             } else {
-                check_room(changes.iter().map(Change::need))?;
+                check_room(changes.iter().map(DiskChange::need))?;
                 warn_without_snapshots(context, &changes);
             }
             steps
@@ -59,9 +68,12 @@ pub(crate) fn run_disks_part(
     Ok(part_report(order.total, steps))
 }
 
-fn warn_without_snapshots(context: &Context, changes: &[Change]) {
+fn warn_without_snapshots(context: &Context, changes: &[DiskChange]) {
     // All new disks of an order are in one place.
-    let needs = changes.iter().filter_map(Change::created).map(Target::need);
+    let needs = changes
+        .iter()
+        .filter_map(DiskChange::created)
+        .map(Target::need);
     if let Some((space, bytes)) = needs.reduce(|all, it| (all.0, all.1.saturating_add(it.1)))
         && let Some(message) = snapshot_support::warning(&context.local_node(), &space, bytes)
     {
@@ -71,7 +83,7 @@ fn warn_without_snapshots(context: &Context, changes: &[Change]) {
 }
 
 /// The order as this node sees it.
-struct Part<'a> {
+struct LocalDiskOrder<'a> {
     config: &'a Config,
     node: NodeId,
     /// `None` while the resource is yet to be created.
@@ -79,9 +91,9 @@ struct Part<'a> {
     order: &'a DiskOrder,
 }
 
-impl Part<'_> {
+impl LocalDiskOrder<'_> {
     /// What is left to do. Refuses what cannot be done.
-    fn changes(&self) -> Result<Vec<Change>, ErrorReport> {
+    fn changes(&self) -> Result<Vec<DiskChange>, ErrorReport> {
         let mut changes = Vec::new();
         let thin_pool = self.thin_pool()?;
         for disk in &self.order.create {
@@ -89,11 +101,11 @@ impl Part<'_> {
             let target = Target::disk(path, disk.size).in_thin_pool(thin_pool.as_deref())?;
             let is_begun = self.is_configured(path)? || marker(path).exists();
             if target.look(is_begun)? == TargetState::Free {
-                changes.push(Change::Create(target));
+                changes.push(DiskChange::Create(target));
             }
         }
         if let Some((number, size)) = self.order.extend {
-            changes.extend(Change::extend(self.disk_of(number)?, size)?);
+            changes.extend(DiskChange::extend(self.disk_of(number)?, size)?);
         }
         changes.extend(self.metadata()?);
         Ok(changes)
@@ -134,7 +146,7 @@ impl Part<'_> {
     }
 
     /// What the metadata need if they are on a device. The daemon extends a file itself.
-    fn metadata(&self) -> Result<Option<Change>, ErrorReport> {
+    fn metadata(&self) -> Result<Option<DiskChange>, ErrorReport> {
         let (name, total) = (&self.order.resource, Some(self.order.total));
         let first = self.resource.and_then(|it| it.volumes.first());
         let options = first.map_or_else(MetaOptions::default, |it| it.options);
@@ -147,9 +159,9 @@ impl Part<'_> {
         let is_volume = Volume::of(&meta.path).is_some();
         match fs::metadata(&meta.path) {
             Ok(it) if is_volume || it.file_type().is_block_device() => {
-                Change::extend(&meta.path, len)
+                DiskChange::extend(&meta.path, len)
             }
-            Err(_) if is_volume => Ok(Some(Change::Reserve(Space::of(&meta.path, None), len))),
+            Err(_) if is_volume => Ok(Some(DiskChange::Reserve(Space::of(&meta.path, None), len))),
             _ => Ok(None),
         }
     }
@@ -165,7 +177,7 @@ impl Part<'_> {
 }
 
 /// One thing to do.
-enum Change {
+enum DiskChange {
     Create(Target),
     Extend {
         path: PathBuf,
@@ -177,7 +189,7 @@ enum Change {
     Reserve(Space, u64),
 }
 
-impl Change {
+impl DiskChange {
     /// What makes the disk at `path` at least `to` bytes long; `None` if it is that long.
     fn extend(path: &Path, to: u64) -> Result<Option<Self>, ErrorReport> {
         let measure = || -> io::Result<_> {

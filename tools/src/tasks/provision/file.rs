@@ -1,4 +1,7 @@
-//! The file of a new resource. Every node makes it from the same order, so its bytes are the same everywhere.
+//! The configuration file of a new resource, as `create` and `adopt` write it.
+//!
+//! Each data node generates the file from the same request ([`PartOrder`]), so the bytes are identical on both. A
+//! repeated command recognizes its own file by comparing the text, and never overwrites a different one.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

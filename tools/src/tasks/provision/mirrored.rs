@@ -1,8 +1,13 @@
-//! A served resource whose replicas are both in sync: what a command needs before it changes the volumes, and the
-//! steps that such commands share.
+//! The checks and steps that `volume add`, `volume del` and `resize` share. They start from [`Mirrored`]: a served
+//! resource whose replicas are both in sync.
 //!
-//! Invariant: what is written into the files about existing volumes comes from the view. A file that puts a volume
-//! elsewhere keeps its replica from being attached.
+//! All volumes of a resource form one address space, the row. It consists of segments, each of which belongs to one
+//! volume; a tombstone segment marks the removal of a volume. The view, which is the state that the voters have agreed
+//! on, records the row's total size. A change is first written into the files as a further segment, which "waits" until
+//! a new view includes it.
+//!
+//! Invariant: whatever is written into the files about existing volumes comes from the view. A file that puts a volume
+//! at another offset keeps its replica from being attached.
 
 use replicator::types::{
     BLOCK_LEN, BlockCount, BlockIndex, ConnectionState, DiskState, NodeId, Segment, VolumeId,
@@ -26,7 +31,8 @@ use crate::tasks::config::apply;
 use crate::tasks::config::edit::{ConfigFile, Table};
 use crate::tasks::resource::{is_primary, status_of};
 
-/// In the record: the number of the volume, from the first change of the files on. A failure then leaves work to resume.
+/// The key under which the task's record has the volume's number. It is set just before the files change, so that a
+/// later failure leaves a task to resume.
 pub(crate) const VOLUME_KEY: &str = "volume";
 
 /// The resource as its files and both daemons have it.
@@ -272,7 +278,7 @@ impl Mirrored {
         Ok(all.join("\n"))
     }
 
-    /// Takes the mark of new ones from the disks that are in use, so that no later command overwrites them.
+    /// Removes the "new" mark from all disks that are in use, so that no later command overwrites them.
     pub(crate) fn commit_disks(&self) -> Result<(), ErrorReport> {
         for node in [NodeId::A, NodeId::B] {
             for volume in &self.resource.volumes {

@@ -1,12 +1,16 @@
 //! `create`, `adopt` and `volume add`: one command makes everything that a resource or a volume needs on both nodes.
 //!
-//! ```text
-//! create, adopt → plan (pure) → Verb::Part to each node's daemon → its own twinadm: part
-//! volume, resize → Mirrored    → Verb::Disks to each node's daemon → its own twinadm: disks
-//! ```
+//! A node changes only its own disks and files. The command sends an order to each node's daemon, which runs a twinadm
+//! worker for that node's part. There are three kinds of order:
 //!
-//! Each node makes its own part (docs/dev/design.md#administration); this module decides what the parts are, and in
-//! which order they are made.
+//! | order | worker | purpose |
+//! |---|---|---|
+//! | `PartOrder` | `part` | a new resource: its file, first disk and metadata |
+//! | `DiskOrder` | `disks` | further or larger disks for a served resource |
+//! | `ReplicaOrder` | `new_replica` | all disks and metadata for a replacement replica |
+//!
+//! All three examine and create a single disk through `target`, and check the free space through `space`. This file has
+//! the helpers for sending orders.
 
 mod add_volume;
 mod adopt;

@@ -1,6 +1,11 @@
-//! Creates the disks and metadata of a further replica of a resource that has data.
+//! Creates the local disks and metadata of a replacement replica, for `replace-disk` and `node replace`. The data then
+//! come from the peer by a resync.
 //!
-//! Invariant: existing metadata are kept, and an existing disk gets new ones only if it is blank, or its path was typed.
+//! The paths come from the resource's configuration. The [`ReplicaOrder`] adds what only the serving node or the
+//! operator knows, such as the present sizes of the volumes.
+//!
+//! Invariant: existing metadata are kept, and an existing disk gets new metadata only if it is blank, or its path was
+//! given with `--yes-overwrite`.
 
 use std::path::Path;
 
@@ -36,6 +41,7 @@ pub(crate) fn order_like(status: &ResourceStatus) -> ReplicaOrder {
 /// The places of one replica's volumes and metadata.
 pub(crate) struct ReplicaDisks {
     all: Vec<Target>,
+    /// Sparse files and thin volumes may be larger than the free space.
     overcommits: bool,
 }
 
@@ -213,7 +219,7 @@ pub(crate) fn run_replica_part(
     let resource = local::resource(config, name)?;
     let node = local::data_node(config, &context.local_node())?;
     let disks = ReplicaDisks::of(resource, node, order)?;
-    // They identify their disks, and the attach refuses any other one that has data.
+    // Existing metadata identify their disks, and the attach refuses any other disk that has data.
     let has_metadata = worth(config, resource, node).is_some();
     let missing = disks.missing(
         |disk| has_metadata || order.yes_overwrite.iter().any(|it| it == disk),

@@ -1,4 +1,8 @@
-//! A new resource with several volumes: `create`, and then `volume add` for each further one.
+//! Creates a resource with several volumes on behalf of a command that then copies data into it, such as `guest
+//! protect`.
+//!
+//! It runs the steps of `create` for volume 0, and those of `volume add` for each further volume. "Thin" means that the
+//! copy fills only a part of each volume, so sparse files may be larger than the free space.
 
 use replicator::types::VolumeRow;
 use twinblk_api::{Code, ErrorReport};
@@ -37,7 +41,7 @@ pub(crate) fn check_thin_resource(
     new: &NewResource,
     data_bytes: &[u64],
 ) -> Result<Vec<String>, Failure> {
-    look(context, new, data_bytes).map(|(_, steps)| steps)
+    plan_resource(context, new, data_bytes).map(|(_, steps)| steps)
 }
 
 /// Makes what is missing of the resource, and serves it. Writes nothing to stdout, and ignores `--dry-run`.
@@ -55,7 +59,7 @@ pub(crate) fn ensure_thin_resource(
         quiet: true,
         ..context.clone()
     };
-    let (mut creation, _) = look(&quiet, new, data_bytes)?;
+    let (mut creation, _) = plan_resource(&quiet, new, data_bytes)?;
     creation.parts.context = context.clone();
     for step in plan::create(creation.is_made) {
         creation.carry_out(step)?;
@@ -74,7 +78,7 @@ pub(crate) fn ensure_thin_resource(
     Ok(())
 }
 
-fn look(
+fn plan_resource(
     context: &Context,
     new: &NewResource,
     data_bytes: &[u64],

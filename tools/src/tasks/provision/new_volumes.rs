@@ -1,4 +1,7 @@
-//! Further volumes for data that another command is going to copy into them.
+//! Adds volumes to an existing resource on behalf of `guest protect`, which then copies a guest's disks into them.
+//!
+//! Unlike `volume add`, this checks the space for several volumes together before it creates the first. It also knows
+//! how much data each will get, so a directory of sparse files may be overcommitted, with a warning.
 
 use replicator::types::{VolumeId, VolumeRow};
 use twinblk_api::text::size;

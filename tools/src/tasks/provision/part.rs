@@ -1,13 +1,15 @@
-//! One node's part of `create` or `adopt`. Its daemon runs this with the order on standard input; the answer
-//! has the form of the control socket. Each step may have been done already, since the command is repeated
-//! after a failure.
+//! What one node does for `create` or `adopt` (which makes a resource of a disk that has data).
+//!
+//! The command sends a [`PartOrder`] to each node's daemon, which runs this in a twinadm worker and relays the reply.
+//! The order's step says how far to go: `Look` only checks, `Claim` writes the resource's file, `Make` does everything,
+//! and `Finish` removes the "new" marks of the disks. Each step is idempotent, since the command is repeated after a
+//! failure.
 //!
 //! ```text
-//! look at everything → file → adjust → disk, metadata's place → create-md → up → look who else writes
+//! check everything → write the file → create disk and metadata space → adjust → create-md → up → check for other writers
 //! ```
 //!
-//! Invariant: nothing that existed before is written to unless it is empty, and the disk with the data not
-//! even then.
+//! Invariant: nothing that existed before is written to unless it is empty, and an adopted disk is never written to.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -49,7 +51,7 @@ pub(crate) fn answer(
         output: Output::Plain,
         ..context.clone()
     };
-    let answer = carry_out(&context).map_or_else(Reply::Error, Reply::Part);
+    let answer = carry_out(&context).map_or_else(Reply::Error, Reply::LocalResourceOrder);
     context.put_json(&answer, true)?;
     Ok(exit::OK)
 }
@@ -73,7 +75,7 @@ pub(crate) fn said_of(node: &str, report: ErrorReport) -> ErrorReport {
 }
 
 /// The order as this node sees it.
-struct Part<'a> {
+struct LocalResourceOrder<'a> {
     context: &'a Context,
     order: &'a PartOrder,
     disk: Target,
@@ -99,7 +101,7 @@ pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartRepor
         let daemon = nix::unistd::getppid().as_raw();
         let is_served = known.as_ref().is_some_and(|it| it.up && it.view.is_some());
         check_no_user(path, Some(daemon).filter(|_| is_up)).map_err(|report| match is_served {
-            true => beneath(report, &order.resource, &order.disks[1 - own].node),
+            true => with_bypass_advice(report, &order.resource, &order.disks[1 - own].node),
             false => report,
         })?;
         if !is_up {
@@ -110,7 +112,7 @@ pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartRepor
         return Ok(part_report(size_of_data(path)?, Vec::new()));
     };
     let meta_len = meta_len(size)?;
-    let part = Part {
+    let part = LocalResourceOrder {
         context,
         order,
         disk: Target::disk(path, size).in_thin_pool(order.thin_pool.as_deref())?,
@@ -139,7 +141,7 @@ pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartRepor
 
 /// Advice about a guest that has the disk of a resource which is served already. What it writes there reaches no other
 /// node and is marked nowhere, so the same command, run again after it has ended, would leave two copies that differ.
-fn beneath(mut report: ErrorReport, name: &str, peer: &str) -> ErrorReport {
+fn with_bypass_advice(mut report: ErrorReport, name: &str, peer: &str) -> ErrorReport {
     report.next.clear();
     report
     .next("shut down the guest that uses it, at once")
@@ -161,7 +163,7 @@ struct Missing<'a> {
     targets: Vec<&'a Target>,
 }
 
-impl Part<'_> {
+impl LocalResourceOrder<'_> {
     fn is_up(&self) -> bool {
         self.known.as_ref().is_some_and(|it| it.up)
     }
@@ -296,7 +298,7 @@ impl Part<'_> {
             DiskOrigin::New | DiskOrigin::Named => Holds::Unknown,
         };
         create_md::make(self.context, name, Forget::Blank, holds)
-            .map_err(|failure| self.as_told(failure_report(failure)))?;
+            .map_err(|failure| self.with_stale_metadata_advice(failure_report(failure)))?;
         self.give(Verb::Up {
             resource: name.clone(),
         })?;
@@ -326,7 +328,7 @@ impl Part<'_> {
     }
 
     /// Replaces the advice of `create-md` to keep existing metadata, which would be wrong here.
-    fn as_told(&self, report: ErrorReport) -> ErrorReport {
+    fn with_stale_metadata_advice(&self, report: ErrorReport) -> ErrorReport {
         if report.id != Code::MetadataExists {
             return report;
         }

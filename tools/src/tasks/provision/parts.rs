@@ -1,4 +1,7 @@
-//! Has both nodes make their parts of a new resource. `create` and `adopt` differ only in their orders and plans.
+//! Carries out the steps of `create` and `adopt` by sending requests to the two data nodes.
+//!
+//! A part is what one node has to make for a new resource: its configuration file, disk and metadata. An order
+//! ([`PartOrder`]) describes a part. The two commands differ only in their orders and in the sequence of steps.
 
 use twinblk_api::{ErrorReport, PartOrder, PartStep, TaskKind, TaskRequest, Verb};
 
@@ -65,8 +68,8 @@ impl Parts {
     }
 }
 
-/// A name belongs to the operation that creates its resource. An interrupted clone or `guest protect` that was to create
-/// it, too, would take the resource for its own, and fill it.
+/// Abandons the interrupted tasks of a clone or a `guest protect` that were to create a resource of the same name. If
+/// such a task were resumed, it would take this resource for its own, and overwrite it.
 fn abandon_rivals(context: &Context, name: &str) -> Result<(), ErrorReport> {
     let own = task::current(name);
     let resumed = own.as_ref().and_then(Task::previous).map(|it| &it.id);

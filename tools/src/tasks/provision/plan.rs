@@ -1,17 +1,25 @@
-//! The steps of `create` and `adopt`. Pure.
+//! The sequence of steps for `create` (a resource on new disks) and `adopt` (a resource on a disk that has data). No
+//! I/O.
+//!
+//! Each data node makes its own part of the resource: configuration file, disk and metadata. `adopt` serves the source
+//! before the other node has a disk, so the resync can only go from the data to the empty copy.
 
 use Step::{AbandonRivals, Commit, Make, Serve, WriteFiles};
 
 /// A number is the index of a node's part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
+    /// Abandon interrupted commands that were to create a resource of the same name.
     AbandonRivals,
+    /// Write the resource's file on both nodes, in a fixed order, so that only one of two concurrent commands gets
+    /// further.
     WriteFiles,
     /// File, disk and metadata; then `up`.
     Make(usize),
+    /// Make one node Primary.
     Serve,
-    /// The disks lose the mark of new ones. For adopted data, this also checks what else has the disk open: the
-    /// command may be repeated long after the resource was served.
+    /// Remove the "new" marks, which let a repeated command reuse the disks. For adopted data, this also checks what
+    /// else has the disk open: the command may be repeated long after the resource was served.
     Commit(usize),
 }
 

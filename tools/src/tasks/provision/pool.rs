@@ -1,4 +1,7 @@
-//! Where new disks are made, and what they are called. Pure.
+//! Turns `--pool` arguments into the paths of new disks on both data nodes.
+//!
+//! A pool is a directory for image files, an LVM volume group, or a thin pool in a group. Volume 0 is named after its
+//! resource, and volume N is `RESOURCE.N`; files end with `.img`.
 
 use std::path::{Path, PathBuf};
 
@@ -16,16 +19,16 @@ use crate::tasks::replica::create_md::is_device;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) node: String,
-    store: Store,
+    store: PoolKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Store {
+enum PoolKind {
     Directory(PathBuf),
     Group(String, Allocation),
 }
 
-impl Store {
+impl PoolKind {
     /// `text` is `/DIR`, `VG` or `VG/THINPOOL`.
     fn named(text: &str) -> Self {
         match text.split_once('/') {
@@ -49,7 +52,7 @@ impl Place {
     pub(super) fn named(node: &str, pool: &str) -> Self {
         Self {
             node: node.to_owned(),
-            store: Store::named(pool),
+            store: PoolKind::named(pool),
         }
     }
 
@@ -60,19 +63,19 @@ impl Place {
             let path = self.disk(resource, number);
             order.create.push(SizedDisk { path, size });
         }
-        if let Store::Group(_, allocation) = &self.store {
+        if let PoolKind::Group(_, allocation) = &self.store {
             order.allocation = allocation.clone();
         }
         order
     }
 
     pub(super) fn is_directory(&self) -> bool {
-        matches!(self.store, Store::Directory(_))
+        matches!(self.store, PoolKind::Directory(_))
     }
 
     pub(super) fn thin_pool(&self) -> Option<&str> {
         match &self.store {
-            Store::Group(_, Allocation::Thin(pool)) => Some(pool),
+            PoolKind::Group(_, Allocation::Thin(pool)) => Some(pool),
             _ => None,
         }
     }
@@ -84,8 +87,8 @@ impl Place {
             _ => format!("{resource}.{volume}"),
         };
         let path = match &self.store {
-            Store::Directory(directory) => directory.join(format!("{name}.img")),
-            Store::Group(group, _) => Path::new("/dev").join(group).join(name),
+            PoolKind::Directory(directory) => directory.join(format!("{name}.img")),
+            PoolKind::Group(group, _) => Path::new("/dev").join(group).join(name),
         };
         path.display().to_string()
     }
@@ -105,9 +108,9 @@ pub(crate) fn first_disk_in(pool: &str, resource: &str) -> String {
 pub(crate) fn pool_of(config: &Config, resource: &str, node: &str) -> Option<String> {
     let volume = config.resource(resource)?.volumes.first()?;
     let disk = &volume.replica(local::data_node(config, node).ok()?).disk;
-    Some(match Store::holding(disk)? {
-        Store::Group(group, _) => group,
-        Store::Directory(directory) => directory.display().to_string(),
+    Some(match PoolKind::holding(disk)? {
+        PoolKind::Group(group, _) => group,
+        PoolKind::Directory(directory) => directory.display().to_string(),
     })
 }
 
@@ -124,8 +127,8 @@ pub(super) fn places_beside(
         let node = config.node_name(id);
         let own = pools.iter().find(|it| it.node.as_deref() == Some(node));
         let pool = own.or_else(|| pools.iter().find(|it| it.node.is_none()));
-        let store = pool.map(|it| Store::named(&it.place));
-        let beside = || Store::holding(&resource?.volumes.first()?.replica(id).disk);
+        let store = pool.map(|it| PoolKind::named(&it.place));
+        let beside = || PoolKind::holding(&resource?.volumes.first()?.replica(id).disk);
         let store = store.or_else(beside).ok_or_else(|| {
             let what = format!("it is not known where to create the disk of {node}");
             let why = match pools.is_empty() {

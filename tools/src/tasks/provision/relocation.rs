@@ -1,4 +1,8 @@
-//! Gives one node's replica other paths in the files.
+//! Chooses new paths in a pool (a directory or an LVM volume group) for one node's replica, and writes them into the
+//! configuration. `replace-disk` and `node replace` use this for `--pool`.
+//!
+//! The usual name may be taken, for example by the disk that is being replaced. So names are tried in numbered
+//! attempts: `RESOURCE`, `RESOURCE.r2`, `RESOURCE.r3` and so on.
 
 use std::path::{Path, PathBuf};
 

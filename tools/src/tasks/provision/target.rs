@@ -1,5 +1,9 @@
-//! A place for a disk or its metadata: made if nothing is there, and used as it is only if nothing is lost by
-//! that.
+//! Examines and creates one disk or metadata area: a logical volume, or a file. Every command that makes new disks does
+//! it through [`Target`].
+//!
+//! If nothing is at the path, it is created. Something that exists is used only if the user has named it or an
+//! interrupted command has made it, and a disk must also be blank. A new logical volume carries an LVM tag, the "new"
+//! mark, until the resource uses it; by that a repeated command recognizes its own volume.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Seek, SeekFrom};
@@ -45,7 +49,7 @@ pub(super) enum TargetState {
 }
 
 /// What a disk holds.
-enum Held {
+enum DiskContent {
     /// Zeroes.
     Nothing,
     /// Something; contains the offset of its first byte.
@@ -128,7 +132,7 @@ impl Target {
         }
         // `remove` erases the metadata of a resource and leaves their place, which the next one may use.
         let is_erased = || -> Result<bool, ErrorReport> {
-            Ok(self.is_meta && matches!(self.holds(false)?, Held::Nothing))
+            Ok(self.is_meta && matches!(self.holds(false)?, DiskContent::Nothing))
         };
         if !is_new && !is_named && !is_erased()? {
             return Err(self.taken("it was not created by an interrupted command"));
@@ -138,9 +142,9 @@ impl Target {
             return Ok(TargetState::Ready);
         }
         match self.holds(is_new)? {
-            Held::Nothing => Ok(TargetState::Ready),
-            Held::Something(at) => Err(self.taken(&format!("byte {at} of it is not zero"))),
-            Held::TooLittle(len) => {
+            DiskContent::Nothing => Ok(TargetState::Ready),
+            DiskContent::Something(at) => Err(self.taken(&format!("byte {at} of it is not zero"))),
+            DiskContent::TooLittle(len) => {
                 let what = format!("{} has {}", self.path.display(), size_text(len));
                 let why = format!("the volume needs {}", size_text(self.size));
                 Err(Code::DeviceTooSmall.error(what, why))
@@ -184,12 +188,12 @@ impl Target {
 
     /// What the disk holds. Of a volume that was made here only the ends are read, since only these were
     /// zeroed.
-    fn holds(&self, is_new: bool) -> Result<Held, ErrorReport> {
+    fn holds(&self, is_new: bool) -> Result<DiskContent, ErrorReport> {
         let look = || {
             let mut file = File::open(&self.path)?;
             let len = file.seek(SeekFrom::End(0))?;
             if len < self.size {
-                return Ok(Held::TooLittle(len));
+                return Ok(DiskContent::TooLittle(len));
             }
             let (from, until) = ends(len);
             let found = match is_new {
@@ -199,7 +203,7 @@ impl Target {
                     found => found,
                 },
             };
-            Ok(found.map_or(Held::Nothing, Held::Something))
+            Ok(found.map_or(DiskContent::Nothing, DiskContent::Something))
         };
         look().map_err(|error| failed(&self.path, &error))
     }

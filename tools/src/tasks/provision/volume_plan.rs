@@ -1,14 +1,19 @@
-//! The steps that add, enlarge or remove a volume. Pure.
+//! The order of steps for `volume add`, `resize` and `volume del`. No I/O.
 //!
-//! Invariant: the disks have room for what the files define, and the files define what the view has. Otherwise a
-//! replica would not be attached after a restart.
+//! Three things describe a resource's volumes: the disks, the configuration files, and the view, which is the state
+//! that the voters have agreed on. Invariant: the disks have room for what the files define, and the files define what
+//! the view has. Otherwise a replica would not be attached after a restart. So changes go from disks to files to view.
+//!
+//! A volume is removed by appending a tombstone to the resource's layout: a small segment that marks the volume as
+//! gone.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AddStep {
     CreateDisks,
     WriteFiles,
+    /// Commit a view that includes the volume.
     Join,
-    /// The disks lose the mark of new ones.
+    /// Remove the "new" marks, which let a repeated command reuse the disks.
     CommitDisks,
 }
 
@@ -25,10 +30,11 @@ pub(crate) enum GrowStep {
     ExtendDisks,
     WriteFiles,
     Grow,
+    /// Tell the running guest the new size.
     RefreshGuest,
 }
 
-/// From the size in the view to another one; `None` if that is smaller.
+/// The steps from the size in the view to the size `to`; `None` if that is smaller.
 pub(crate) fn grow(from: u64, to: u64) -> Option<Vec<GrowStep>> {
     use GrowStep::{ExtendDisks, Grow, RefreshGuest, WriteFiles};
     Some(match to.checked_sub(from)? {

@@ -1,4 +1,6 @@
-//! Runs a verb as a child process, and reads its JSON.
+//! Runs another twinadm command as a child process of `twinadm qualify`, and parses its JSON output or its error.
+//!
+//! The self-test uses the real commands, such as `move` or `backup`, so that it tests what an administrator would run.
 
 use std::fs::File;
 
@@ -32,7 +34,7 @@ pub(super) fn run(
     lock: Option<File>,
     check_in: impl Fn() -> Result<(), Failure>,
 ) -> Result<Printed, Failure> {
-    let failed = |why: String| {
+    let spawn_error = |why: String| {
         let what = format!("twinadm {} cannot be run", words.join(" "));
         Code::SystemRefused.error(what, why)
     };
@@ -40,13 +42,13 @@ pub(super) fn run(
         output: Output::Json,
         ..context.clone()
     };
-    let command = own_command(&json).map_err(|error| failed(error.to_string()))?;
+    let command = own_command(&json).map_err(|error| spawn_error(error.to_string()))?;
     let mut program = Program::from(command).args(["--yes", "--node", node]);
     if let Some(lock) = lock {
         program = program.stdin(lock);
     }
     let spawned = program.args(words).spawn();
-    let mut child = spawned.map_err(|error| failed(error.to_string()))?;
+    let mut child = spawned.map_err(|error| spawn_error(error.to_string()))?;
     while !child.ends_within(POLL) {
         if let Err(failure) = check_in() {
             if let Ok(pid) = i32::try_from(child.id()) {
@@ -57,7 +59,7 @@ pub(super) fn run(
         }
     }
     let ended = child.finish(Timeout::Disk.get());
-    let output = ended.map_err(|error| failed(error.to_string()))?;
+    let output = ended.map_err(|error| spawn_error(error.to_string()))?;
     let code = output.status.code().and_then(|it| u8::try_from(it).ok());
     Ok(Printed {
         exit: code.unwrap_or(exit::FAILED),

@@ -1,4 +1,8 @@
-//! Creates the scratch resource on both hosts, and removes it again, wherever a run has stopped.
+//! Creates the scratch resource, the temporary resource on which `twinadm qualify` tests, and removes it again,
+//! wherever a run has stopped.
+//!
+//! A claim is a file on each host that names the scratch disks; only claimed disks are ever deleted. The undo is an
+//! entry in the task's durable record, which makes the daemon run [`recover`] if this process dies.
 //!
 //! ```text
 //! create:  undo in the record ─▶ a claim on each host ─▶ pools in the record ─▶ the resource

@@ -1,6 +1,7 @@
-//! Keeps the findings of earlier runs until their stage has run again. Pure.
+//! Merges the results of several runs of `twinadm qualify`, for storing and for `--last`. No I/O.
 //!
-//! After `--only guest` has failed, a pass of `--only readiness` does not make the cluster qualified.
+//! A run may cover only some stages. A finding (a failure or a warning) of an earlier run stands until its stage has
+//! run again: after `--only guest` has failed, a pass of `--only readiness` does not make the cluster qualified.
 
 use super::outcome::{Qualification, Stage, StageName, Verdict};
 

@@ -1,7 +1,8 @@
-//! What a host is made of, so that a reader of the report can judge its figures: 300 commits a second are good for a
-//! hard disk, and poor for an SSD.
+//! Collects a host's hardware and software versions from `/proc`, `/sys` and libvirt, for the report of `twinadm
+//! qualify`.
 //!
-//! It reads no serial number and no address. Whatever the host does not tell is `None`.
+//! A reader needs them to judge the measurements: 300 commits a second are good for a hard disk, and poor for an SSD.
+//! No serial number and no address is read. Whatever the host does not tell is `None`.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};

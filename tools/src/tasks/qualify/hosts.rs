@@ -1,4 +1,9 @@
-//! The nodes of the cluster, and how a [`Probe`] reaches either host.
+//! The cluster as `twinadm qualify` drives it: the names of the nodes, quiet requests to their daemons, and the
+//! delivery of probes.
+//!
+//! A [`Probe`] is a piece of the test that has to run on a certain host, such as measuring its disk. This host answers
+//! in the same process. The peer answers in a twinadm worker that its daemon starts. The test cuts networks and power
+//! on purpose, so a wait for the peer ends when its heartbeats stop.
 
 use std::sync::mpsc::channel;
 use std::time::Duration;

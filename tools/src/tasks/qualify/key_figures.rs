@@ -1,4 +1,7 @@
-//! The figures that an administrator looks for first, such as the time of a failover. Pure.
+//! Picks the four headline measurements from the result of `twinadm qualify`, for the top of its text and HTML reports.
+//! No I/O.
+//!
+//! The constants are the names under which the checks record those measurements.
 
 use super::outcome::{Check, Qualification, THROUGHPUT, Verdict};
 use super::text::quantity;

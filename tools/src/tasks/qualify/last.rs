@@ -1,5 +1,7 @@
-//! The result of the last run, with the open findings of earlier ones. Each host keeps those of its own runs, and
-//! `--last` asks both.
+//! Stores the result of `twinadm qualify`, and loads it for `--last`.
+//!
+//! Each host keeps the results of the runs that were started on it, so `--last` asks both and merges them. A failure or
+//! warning of an earlier run stays in the result until its stage has run again.
 
 use std::{fs, io};
 

@@ -1,12 +1,13 @@
-//! `qualify`: proves a cluster on its own hardware, with a scratch resource and a tiny guest (docs/qualifying.md).
+//! `twinadm qualify`: the acceptance test of a cluster on its own hardware (docs/qualifying.md). It works on a
+//! temporary "scratch" resource with a tiny test guest.
 //!
 //! ```text
 //! plan ─▶ confirmation ─▶ readiness ─▶ scratch resource ─▶ speed ─▶ guest ─▶ failures ─▶ cleanup ─▶ result
 //! ```
 //!
-//! The run is one task. It excludes only another run, so the verbs that it starts are tasks of their own. Before it
-//! creates anything, its record gets an undo: if the process dies, the daemon repeats [`recover`] until both hosts are
-//! clean.
+//! The run is one task, that is, a command with a durable record in the daemons. It excludes only another run, so the
+//! commands that it starts are tasks of their own. Before it creates anything, it registers an undo action in its
+//! record: if the process dies, the daemon repeats [`recover`] until both hosts are clean.
 
 mod child;
 mod cleanup;

@@ -1,6 +1,8 @@
-//! The states of a cluster in which a stage is skipped, such as a drained host. Pure.
+//! The states of a cluster in which `twinadm qualify` skips a stage: a host is drained, in maintenance or has its
+//! automation frozen, or the test load would endanger real guests. No I/O.
 //!
-//! The plan asks, so that it announces no stage that will not run. The run asks again before each stage.
+//! They are checked when the run is planned, so that it announces no stage that will not run, and again before each
+//! stage.
 
 use twinblk_api::{ClusterStatus, Status};
 
@@ -24,7 +26,12 @@ pub(super) fn of(
         return found;
     }
     for (node, status) in hosts.both().into_iter().zip(statuses) {
-        found.extend(ordered(stage, node, node == hosts.node, &status.cluster));
+        found.extend(operator_states(
+            stage,
+            node,
+            node == hosts.node,
+            &status.cluster,
+        ));
     }
     let risk = statuses
         .iter()
@@ -34,7 +41,7 @@ pub(super) fn of(
 }
 
 /// The states that an operator has ordered for `node`, and in which `stage` cannot run.
-fn ordered(
+fn operator_states(
     stage: StageName,
     node: &str,
     is_this_host: bool,
@@ -89,7 +96,7 @@ mod tests {
             let mut cluster = healthy().cluster;
             change(&mut cluster);
             let mut all = vec![Speed, Guest, Failures, PowerCut];
-            all.retain(|it| !ordered(*it, "kvm-b", is_this_host, &cluster).is_empty());
+            all.retain(|it| !operator_states(*it, "kvm-b", is_this_host, &cluster).is_empty());
             all
         };
         assert!(skipped(true, |_| {}).is_empty());

@@ -1,7 +1,8 @@
-//! The result of a run: what is printed, stored, and shown by the console. Pure.
+//! The result of `twinadm qualify`, as it is printed, stored as JSON, and shown by the console. A run has stages, a
+//! stage has checks, and a check has a verdict and measured figures.
 //!
-//! A verdict of a stage or of the whole run is computed from its parts, so that a run beside a drained host, which
-//! has made no failover, never counts as passed.
+//! The verdict of a stage or of the whole run is computed from its parts. Skipped checks count, so that a run beside a
+//! drained host, which has made no failover, never passes.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

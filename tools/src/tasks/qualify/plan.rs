@@ -1,4 +1,6 @@
-//! What a run will do, and the refusals that are known before it begins. Changes nothing.
+//! Plans a run of `twinadm qualify` before the administrator confirms it: which stages run or are skipped, and in which
+//! pools (directories or volume groups) the scratch resource, its temporary test resource, is created. Also makes the
+//! refusals that are known in advance. Changes nothing.
 
 use twinblk_api::Code;
 use twinblk_api::text::{quoted, size};

@@ -1,7 +1,9 @@
-//! What `qualify` has a host do. The daemon of that host passes a probe unread to `twinadm worker`.
+//! The requests ("probes") by which `twinadm qualify` runs a piece of its test on a certain host, and their dispatch.
 //!
-//! Invariant: a probe names no command and no existing file, and a stage's probe that writes is answered only
-//! while this host has a claim on the scratch resource.
+//! A probe for the other host travels as opaque JSON through the daemons, to a `twinadm worker` process there.
+//!
+//! Invariant: a probe names no command and no existing file. A stage's probe that writes is answered only while this
+//! host has a claim, which is the file that proves that `qualify` itself has created the test resource.
 
 use std::path::PathBuf;
 use std::time::Duration;

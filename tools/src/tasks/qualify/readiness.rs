@@ -1,4 +1,5 @@
-//! The stage `readiness`: `doctor`, on both hosts, since each sees its own libvirt, LVM and security module.
+//! The stage `readiness` of `twinadm qualify`: runs `twinadm doctor`, and converts its findings into checks. It runs on
+//! both hosts, since each sees only its own libvirt, LVM and security module.
 
 use serde::{Deserialize, Serialize};
 use twinblk_api::{Code, Severity};
@@ -15,7 +16,7 @@ use crate::tasks::provision::answering;
 const DECISIVE: [&str; 5] = ["nodes", "caches", "syncs", "votes", "MTU"];
 
 /// What the drained host and its peer report.
-const OF_A_DRAIN: [Code; 2] = [Code::Standby, Code::NoFailover];
+const DRAIN_WARNINGS: [Code; 2] = [Code::Standby, Code::NoFailover];
 
 /// The JSON of `doctor`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -98,7 +99,7 @@ fn judge(all: &[Examined], needs_drain: bool) -> Vec<Check> {
         checks.extend(found.into_iter().map(|finding| {
             let message = format!("{}: {}", finding.what, finding.why);
             let check = match finding.severity {
-                _ if needs_drain && OF_A_DRAIN.iter().any(|it| it.code() == finding.id) => {
+                _ if needs_drain && DRAIN_WARNINGS.iter().any(|it| it.code() == finding.id) => {
                     return Check::passed(
                         &id,
                         format!("as the power cut requires, {}", finding.what),

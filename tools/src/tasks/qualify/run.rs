@@ -1,4 +1,9 @@
-//! What a stage gets: the hosts, its time, and a place for its checks.
+//! [`Run`] is the context that every stage of `twinadm qualify` works with.
+//!
+//! It collects the stage's checks and suggestions, keeps its time budget, shows progress, and notices Ctrl-C. It runs
+//! other twinadm commands as child processes, and probes, which are pieces of the test that run on a given host. It
+//! dereferences to [`Hosts`] for the names of the nodes and for requests to their daemons. The scratch resource is the
+//! temporary resource under test.
 
 use std::ops::Deref;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -95,7 +100,7 @@ impl<'a> Run<'a> {
         self.task.execute(&[line], |_| Ok(())).ok();
     }
 
-    /// A sign of life. Fails after Ctrl-C.
+    /// Signals that this process is still making progress. Fails after Ctrl-C.
     pub(super) fn check_in(&self) -> Result<(), Failure> {
         liveness::heartbeat();
         match interrupt::is_pressed() {

@@ -1,7 +1,9 @@
-//! Divides the ten minutes of a run among its stages. `cluster.timeout-scale` multiplies all of these times.
+//! Divides the ten minutes of a run of `twinadm qualify` among its stages. `cluster.timeout-scale` multiplies all of
+//! these times.
 //!
 //! A stage may use all the time that the later ones do not need, so a quick stage leaves more to a slow one. A stage
-//! that runs alone is given more time when it needs it, because that is how a user makes up for skipped checks.
+//! that runs alone (`--only`) is given more time when it needs it, because that is how a user makes up for checks that
+//! were skipped for lack of time.
 
 use std::time::Duration;
 

@@ -1,7 +1,9 @@
-//! One host's part of the scratch resource: its claim, its disks and its files.
+//! One host's part of the scratch resource, the temporary resource on which `twinadm qualify` tests: its claim, its
+//! disks and its files.
 //!
-//! `qualify` deletes disks, so a name is not enough to know its own: a user may have a resource that is called the same.
-//! Before the resource is created, each host checks that the name and the paths are free, and stores a *claim* on them.
+//! `qualify` deletes disks, so a name is not enough to know its own: a user may have a resource that is called the
+//! same. Before the resource is created, each host checks that the name and the paths are free, and stores a *claim*, a
+//! file that lists those paths.
 //!
 //! Invariant: only what a claim names is deleted, and the claim goes last. Whatever works on the scratch resource in
 //! another process holds a shared lock on the claim, and the cleanup waits for that.

@@ -1,6 +1,8 @@
-//! Runs the stages of a [`Plan`] in order, and then cleans up, whatever has happened.
+//! The main loop of `twinadm qualify`: runs the stages of a [`Plan`] in order, and then cleans up, whatever has
+//! happened.
 //!
-//! A failed stage does not end the run. A stage that cannot run is skipped with the reason.
+//! The scratch resource, the temporary resource under test, is created before the first stage that needs it. A failed
+//! stage does not end the run. A stage that cannot run is skipped with the reason.
 
 use std::time::Duration;
 
@@ -33,6 +35,7 @@ pub(super) struct Session<'a> {
     scratch: Scratch,
     /// Whether large answers of the peer can be expected to arrive.
     is_peer_usable: bool,
+    /// This run or an earlier one may have left something that has to be removed.
     owes_cleanup: bool,
     hardware: Vec<Hardware>,
     stages: Vec<Stage>,
@@ -100,7 +103,8 @@ impl<'a> Session<'a> {
         self.run.take_checks()
     }
 
-    /// Before `doctor` would report them. If that fails, so do the creation and the cleanup, which say why.
+    /// Removes what an earlier run has left, before `doctor` would report it. An error is not shown here, since the
+    /// creation and the cleanup then fail, too, and say why.
     fn remove_remains(&mut self) {
         self.owes_cleanup |=
             matches!(self.run.plan.site, Site::Found { has_remains, .. } if has_remains);

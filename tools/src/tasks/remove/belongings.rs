@@ -1,7 +1,8 @@
-//! One host's part of `guest delete`: finds what is provably the guest's, and deletes that.
+//! One host's part of `twinadm guest delete`: finds the domain, files and disks that provably belong to the guest, and
+//! deletes them. Each host's daemon runs this in a twinadm worker, first as a dry run for the confirmation.
 //!
 //! A name proves nothing: the peer may have an unrelated domain with it, and a path may lead to another disk by now. So
-//! a domain must have the resource's volumes, and the resource's metadata must know the identity of a disk.
+//! a domain must have the resource's volumes as disks, and the resource's metadata must contain the identity of a disk.
 //!
 //! Invariant: the metadata are deleted last, so a repeated command has the same proof.
 

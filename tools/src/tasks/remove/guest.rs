@@ -1,7 +1,11 @@
-//! `guest delete`: `remove`, with the guest and its disks.
+//! `twinadm guest delete`: removes a resource as `remove` does, and also deletes its guest, snapshots and disks on both
+//! hosts.
+//!
+//! The user confirms by typing `RESOURCE@VIEW`. The view is the state of the resource that the voters have agreed on,
+//! and its number rises whenever the resource is served anew, so an old confirmation does not work.
 //!
 //! Invariant: no domain or disk is deleted before the voters have recorded the resource's end, and the resource leaves
-//! the files last. So nothing can start a half-deleted guest, and a repeated command finds what is left.
+//! the configuration files last. So nothing can start a half-deleted guest, and a repeated command finds what is left.
 
 use std::collections::BTreeSet;
 
@@ -60,6 +64,7 @@ impl Consent {
     }
 }
 
+/// Hashes of the snapshots and items that these steps delete.
 fn losses(steps: &[(Step<'_>, String)]) -> BTreeSet<u64> {
     let names = steps.iter().flat_map(|(step, _)| match step {
         Step::RemoveSnapshot(snapshot) => vec![snapshot.name.clone()],

@@ -1,12 +1,15 @@
-//! `remove`: ends a resource on both nodes and for all voters.
+//! `twinadm remove`: ends a resource on both data nodes, and for all voters.
 //!
 //! ```text
-//! look at both (pure) → Verb::End: the voters' last view → each node: down, metadata erased → each node: files
+//! checks → Verb::End: the voters commit a last view → each node: down, metadata erased → each node: out of the files
 //! ```
 //!
-//! The first step decides. After it no node serves the resource again, not even one that was away, and every other
-//! step can be repeated: the command continues where it stopped. The disks and their data are kept;
-//! `guest delete` ([`guest`]) deletes them, too.
+//! A view is the state of a resource that the voters have agreed on: its Primary and its in-sync replicas. The last
+//! view is the point of no return. After it no node serves the resource again, not even one that was away, and every
+//! other step can be repeated. What such a node still has is a "left-over", which `--left-over` removes.
+//!
+//! This file has the command, and the part that each node runs in a worker ([`run_remove_part`]). The disks and their
+//! data are kept; `guest delete` ([`guest`]) deletes them, too.
 
 mod belongings;
 mod guest;

@@ -1,4 +1,7 @@
-//! The steps of `remove`. Pure.
+//! The order of the steps of `twinadm remove`. No I/O.
+//!
+//! First the voters (the nodes that agree on who serves a resource) record that it has ended. Then each node erases its
+//! metadata, and last each node takes the resource out of its configuration files.
 //!
 //! Invariant: no metadata is erased before the voters have recorded the end, and no file is changed before all metadata
 //! is erased: only the files say where it is, and two nodes on one machine may share them.
@@ -25,7 +28,8 @@ impl Step<'_> {
     }
 }
 
-/// `nodes`: those that answer. A left-over has ended already, and a new resource with its name must not end by it.
+/// `nodes` are those that answer. A left-over is what a node that was away still has of a removed resource. It gets no
+/// `End` step, which could end a new resource of the same name.
 pub(super) fn plan<'a>(nodes: &[&'a str], is_left_over: bool) -> Vec<Step<'a>> {
     let mut steps = Vec::from_iter((!is_left_over).then_some(Step::End));
     for step in [RemoveStep::Erase, RemoveStep::Forget] {

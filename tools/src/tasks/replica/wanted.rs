@@ -1,4 +1,8 @@
-//! The replica that the configuration describes. `create-md` writes its metadata, and `wipe-md` refuses any others.
+//! [`Wanted`] describes one replica of this node as the configuration defines it: its ids, its disks, and the place of
+//! its metadata.
+//!
+//! The commands on metadata compare what they find on disk with this description. `create-md` writes metadata for it,
+//! and `wipe-md` and `repair-md` refuse metadata of any other replica.
 
 use std::path::PathBuf;
 
@@ -26,9 +30,10 @@ pub(crate) struct Wanted {
     pub(crate) node_name: String,
     /// In the order of their numbers; never empty.
     pub(crate) volumes: Vec<WantedVolume>,
-    /// Where their blocks are.
+    /// The layout of all volumes in the resource's single address space.
     pub(crate) row: VolumeRow,
     pub(crate) options: MetaOptions,
+    /// The file or device, and the offset, of the metadata.
     pub(crate) place: MetaPlace,
 }
 

@@ -1,5 +1,8 @@
-//! Refuses to overwrite a disk that belongs to somebody (docs/dev/design.md#disk-ownership), and says what to type if
-//! it may be overwritten.
+//! Refuses to overwrite a disk that belongs to somebody else (docs/dev/design.md#disk-ownership).
+//!
+//! A disk with a known owner, which is another resource or a libvirt guest, is always refused. A disk that merely holds
+//! data is refused until the user repeats its path in `--yes-overwrite`. `create-md`, `replace-disk` and `guest
+//! migrate-out` ask here.
 //!
 //! A program that writes to the disk at the moment is found where the disk is locked (`create_md::check_no_writer`).
 

@@ -1,6 +1,9 @@
-//! `resize`. With `--extend` it also extends the disks, changes the files, and tells the guest.
+//! `twinadm resize`: enlarges a volume of a served resource. Without `--extend` it only asks the daemon. With it, this
+//! also extends the disks of both nodes, changes the configuration files, and tells the guest.
 //!
-//! An inner volume goes on in a new segment, which waits in the files like a further volume until a view includes it.
+//! All volumes of a resource form one address space, which grows only at its end. So a volume that is not the last one
+//! continues in a new segment at the end. That segment is written into the files first, and takes effect once the
+//! voters commit a view (the resource's agreed state) with the larger size.
 
 use replicator::types::VolumeId;
 use twinblk_api::{Code, ErrorReport, PartStep, TaskKind, Verb};
@@ -56,14 +59,20 @@ pub(crate) fn resize(context: &Context, arguments: &cli::Resize) -> Result<u8, F
             }
             Ok(())
         })?;
-        let now = if growth.is_left() { "now" } else { "already" };
+        let now = if growth.has_to_grow() {
+            "now"
+        } else {
+            "already"
+        };
         let seen = match &mirrored.resource.guest {
             Some(guest) if is_told => format!(", and {} sees that", guest.domain),
-            _ if growth.is_left() => "; NBD clients see this when they connect again".to_owned(),
+            _ if growth.has_to_grow() => {
+                "; NBD clients see this when they connect again".to_owned()
+            }
             _ => String::new(),
         };
         let message = format!("{label} is {} {now}{seen}", size_text(size));
-        put_done(context, name, growth.is_left() || is_told, &message)
+        put_done(context, name, growth.has_to_grow() || is_told, &message)
     })
 }
 
@@ -122,7 +131,7 @@ impl<'a> Growth<'a> {
         })
     }
 
-    fn is_left(&self) -> bool {
+    fn has_to_grow(&self) -> bool {
         self.to > self.from
     }
 
@@ -136,7 +145,7 @@ impl<'a> Growth<'a> {
         let mirrored = self.mirrored;
         let mut file = mirrored.file()?;
         let row = mirrored.resource.row().up_to(mirrored.total);
-        if self.is_left() {
+        if self.has_to_grow() {
             file.set(
                 Table::Volume(mirrored.name(), self.volume.0),
                 "size",
@@ -154,7 +163,7 @@ impl<'a> Growth<'a> {
         let (name, resource) = (self.mirrored.name(), &self.mirrored.resource);
         let (volume, size) = (self.volume.0, size_text(self.to));
         self.mirrored
-            .check_none_waits(self.is_left().then_some((self.volume, false)))?;
+            .check_none_waits(self.has_to_grow().then_some((self.volume, false)))?;
         described(self.steps.clone(), |step| {
             Ok(match step {
                 GrowStep::ExtendDisks => self.extend(PartStep::Look)?,
@@ -173,7 +182,7 @@ impl<'a> Growth<'a> {
                     "{name}: enlarge volume {volume} to {size}, and zero the new part on both nodes"
                 ),
                 GrowStep::RefreshGuest => match &resource.guest {
-                    Some(it) if self.is_left() => {
+                    Some(it) if self.has_to_grow() => {
                         format!("{name}: tell {} the new size", it.domain)
                     }
                     _ => String::new(),

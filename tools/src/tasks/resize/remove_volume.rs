@@ -1,5 +1,9 @@
-//! `volume del`. The last volume of a resource without a `layout` leaves by a shorter view, which the daemon arranges
-//! alone, and which earlier versions understand. Any other one gets a tombstone.
+//! `twinadm volume del`: removes a volume from a served resource. Its disks keep their data.
+//!
+//! All volumes form one address space, whose size is part of the view, the state that the voters agree on. The last
+//! volume of a resource without a `layout` key is removed by a view with a smaller size. The daemon arranges that
+//! alone, and earlier versions understand it. Any other volume leaves a hole, and a tombstone is appended to the
+//! layout: a small segment that says which volume is gone.
 
 use replicator::types::{VolumeId, VolumeRow};
 use twinblk_api::{Code, ErrorReport, PartStep, TaskKind, TaskRecord, Verb, exit};
@@ -80,7 +84,7 @@ fn remove_by_tombstone(
     let (mut steps, number) = (Vec::new(), volume.0);
     for step in volume_plan::delete(is_in, is_named) {
         let text = match step {
-            DeleteStep::ExtendMetadata => look(&mirrored, volume)?,
+            DeleteStep::ExtendMetadata => check_removal(&mirrored, volume)?,
             DeleteStep::WriteTombstone => {
                 format!("write a tombstone for volume {number} into the files of both nodes")
             }
@@ -138,7 +142,7 @@ fn needs_tombstone(resource: &ResourceConfig, volume: VolumeId) -> bool {
 }
 
 /// Checks everything, and returns what the disks need.
-fn look(mirrored: &Mirrored, volume: VolumeId) -> Result<String, ErrorReport> {
+fn check_removal(mirrored: &Mirrored, volume: VolumeId) -> Result<String, ErrorReport> {
     mirrored.check_none_waits(Some((volume, true)))?;
     let steps = mirrored.extend(None, VolumeRow::TOMBSTONE.bytes().0, PartStep::Look)?;
     // The Primary asks again. A refusal now leaves nothing in the files.

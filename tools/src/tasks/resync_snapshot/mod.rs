@@ -1,4 +1,8 @@
-//! Snapshots of a replica's logical volumes from before a resync: the way back if its source is lost.
+//! LVM snapshots of a replica from before a resync. During a resync the target is inconsistent, so if the source is
+//! lost then, the snapshots have the only consistent copy.
+//!
+//! The daemon takes, checks and drops them through a twinadm worker ([`run_step`]), since LVM commands may hang.
+//! `twinadm undo-resync` merges them back.
 //!
 //! ```text
 //! engine: may a resync begin? → daemon → worker → host::snapshot::resync   (docs/dev/design.md#snapshots)

@@ -1,4 +1,8 @@
-//! The steps of `undo-resync`. Pure.
+//! The steps of `twinadm undo-resync`, which restores a half-resynced replica by merging the LVM snapshots from before
+//! the resync. No I/O.
+//!
+//! The metadata mark the replica as inconsistent before the first merge, and as consistent but outdated after the last,
+//! so a crash in between never leaves a replica that looks usable.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {

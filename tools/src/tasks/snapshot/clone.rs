@@ -1,4 +1,9 @@
-//! `snapshot clone`: a new resource with the options of its source and the content of a snapshot.
+//! `twinadm snapshot clone`: creates a new resource with the options of its source and the content of a snapshot. With
+//! `--guest` it also defines a copy of the guest on it.
+//!
+//! It runs as two nested tasks (commands with a durable record, which exclude conflicting ones): one on the source, so
+//! that the snapshot stays, and one on the new resource. The data are written as in a restore, through the new
+//! resource's NBD export. A repeated command continues only with a resource that its record shows to be its own.
 
 use toml_edit::{DocumentMut, Item, Value};
 use twinblk_api::text::quoted;

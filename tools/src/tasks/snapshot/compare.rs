@@ -1,4 +1,7 @@
-//! Compares the chunks of a volume with the other host's copy, by digests. Holes cost nothing.
+//! Walks through a volume in chunks of 1 MiB, together with the digests that the other host computes of its own copy.
+//! Checks of snapshots, and rollbacks, compare the two hosts with this, without sending the data.
+//!
+//! Only chunks in which some copy has data are visited, so holes cost nothing.
 
 use std::ops::Range;
 use std::sync::mpsc::sync_channel;

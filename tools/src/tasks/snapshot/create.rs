@@ -1,4 +1,9 @@
-//! Has the Primary take a snapshot that holds what the guest would have read.
+//! Takes a snapshot of a resource, for `snapshot create` and for backups. The Primary's daemon does the work on both
+//! hosts.
+//!
+//! With checksums, the daemon repairs or refuses a corrupt block when the guest reads it, but a snapshot copies the raw
+//! disk. So the new snapshot is checked, to be sure that it holds what the guest would have read. If it fails, it is
+//! removed, the replicas are repaired, and one more is taken.
 
 use twinblk_api::{Code, ErrorReport, NewSnapshot, SnapshotHosts, SnapshotStep};
 

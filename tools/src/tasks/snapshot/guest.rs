@@ -1,4 +1,8 @@
-//! The definition, UEFI variables and TPM state in a snapshot or backup: whose they are, and how a clone gets them.
+//! Handles the guest state that a snapshot or backup holds beside the disks: the libvirt definition, UEFI variables and
+//! TPM state.
+//!
+//! It finds a resource's libvirt guest, defines a guest from saved state, and derives the definition of a clone, with a
+//! new name, UUID and MAC addresses.
 
 use std::fs;
 

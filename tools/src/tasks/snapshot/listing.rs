@@ -1,4 +1,7 @@
-//! The copies of a resource's snapshots on both hosts.
+//! The snapshots of a resource as both hosts report them, and the lookup of one by its name.
+//!
+//! Each host keeps its own copy of a snapshot; the two copies share an id. A host that was away may lack a copy, or may
+//! have a different snapshot under the same name.
 
 use twinblk_api::{Code, ErrorReport, SnapshotInfo, rfc3339_seconds};
 

@@ -1,12 +1,13 @@
-//! Named snapshots of a resource (docs/snapshots.md).
+//! Named snapshots of a resource (docs/snapshots.md). Each host keeps its own copy of a snapshot, as an LVM snapshot or
+//! a reflink of its replica.
 //!
 //! | file | job |
 //! |---|---|
 //! | here | requests to the daemons |
-//! | `verbs.rs`, `rollback.rs`, `clone.rs` | the operations |
-//! | `create.rs`, `scrub.rs` | take a snapshot that honours checksums |
-//! | `replace/` | writes a `source.rs` into a resource, for rollback, clone and restore |
-//! | `guest.rs`, `omissions.rs` | the guest's state in a snapshot, and its disks outside |
+//! | `verbs.rs`, `rollback.rs`, `clone.rs` | the commands |
+//! | `create.rs`, `scrub.rs` | take a snapshot, and check it if the resource has checksums |
+//! | `replace/` | overwrites a resource with a snapshot or backup (`source.rs`), for rollback, clone and restore |
+//! | `guest.rs`, `omissions.rs` | the guest's definition in a snapshot, and its disks that a snapshot lacks |
 //! | `storage.rs` | the worker's jobs on LVM, reflinks and exports |
 
 mod clone;
@@ -53,7 +54,8 @@ pub(crate) fn list_local(context: &Context, resource: &str) -> Result<Listing, E
     list_on(context, resource, &nodes)
 }
 
-/// Like [`list`], but a left-over has only the copies here: what the other host has under its name is another resource's.
+/// Like [`list`], but lists only this host's copies for a left-over, which is a resource that was removed while this
+/// host was away. What the other host has under that name belongs to another resource.
 fn list_own(context: &Context, resource: &str) -> Result<Listing, ErrorReport> {
     let mut nodes = Nodes::of(context, resource)?;
     if nodes.status.removed {
@@ -184,6 +186,7 @@ fn command(context: &Context, node: Option<&str>, verb: Verb) -> Result<(), Erro
     Ok(client::send(context, node, rpc::verb(verb)).map(drop)?)
 }
 
+/// Whether the error means that a node cannot take part: it is unreachable, too old, or does not know the resource.
 fn is_away(report: &ErrorReport) -> bool {
     let ids = [
         Code::NodeUnreachable,

@@ -1,4 +1,7 @@
-//! The data nodes of a resource, and the state of their replicas as this host knows it.
+//! The two hosts of one resource and the state of their replicas, as the local daemon reports it at one moment.
+//!
+//! The snapshot commands decide by this which hosts get a copy, which host is Primary, and whether checksums have to be
+//! verified.
 
 use replicator::types::{DiskState, Role};
 use twinblk_api::{ErrorReport, PeerVolumeStatus, ResourceStatus};

@@ -1,4 +1,8 @@
-//! The sole use of a resource.
+//! Gives this process the sole use of a served resource, so that a rollback or restore can overwrite it through NBD.
+//!
+//! The daemon keeps the reservation for as long as a control connection stays open, so it also ends if this process
+//! dies. When it is taken, the first sector of each volume is read: a marker there shows that an interrupted
+//! replacement has left the content half written.
 
 use std::path::Path;
 

@@ -1,4 +1,9 @@
-//! `snapshot rollback`, and the Primary's recovery of an interrupted rollback or restore.
+//! `twinadm snapshot rollback`: overwrites a resource with one of its snapshots, after checks and the operator's
+//! consent.
+//!
+//! An interrupted rollback or restore leaves the resource locked, since it may be half written. The Primary's daemon
+//! then runs [`recover`] in a worker. That finishes a rollback, or unlocks a resource that turns out not to be half
+//! written.
 
 use super::storage::FULL_PERCENT;
 use twinblk_api::{

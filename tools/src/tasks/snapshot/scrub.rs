@@ -1,8 +1,9 @@
-//! Keeps corrupt blocks out of the snapshots of a resource with checksums.
+//! Keeps corrupt blocks out of the snapshots of a resource with checksums, and checks a snapshot before it is used.
 //!
-//! A snapshot is taken below the integrity map, which describes only the present data. So a new one is checked at once:
-//! its two copies vouch for each other, and a single copy is compared with what the Primary serves through the map. The
-//! digest of the checked content is recorded, and vouches for each copy from then on.
+//! The checksums (the integrity map) describe only the present data, and a snapshot copies the raw disk without them.
+//! So a new snapshot is checked at once. If both hosts have a copy, the copies are compared with each other. A single
+//! copy is compared with what the Primary serves, which passes through the checksums. The digest of the checked content
+//! is recorded, and each copy can be checked against it from then on.
 
 use twinblk_api::{
     Code, ContentCheck, ContentQuery, ErrorReport, LastVerify, SnapshotInfo, SnapshotVolume,

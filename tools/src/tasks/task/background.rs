@@ -1,4 +1,10 @@
-//! Commands that a daemon runs for a client: the client's requests, the worker's part, and that of the command itself.
+//! Background tasks: twinadm commands that a daemon runs on behalf of a client (`twinadm tasks --start`), so that they
+//! outlive the client.
+//!
+//! This file has three sides of that. The client sends the command line ([`start`]). A worker process of the daemon
+//! checks the line, and executes it ([`exec`]). The command itself records how it has ended ([`note_result`]). If it
+//! begins an operation, which is the durable record of a long command, that gets the background task's id, so that both
+//! are listed as one.
 
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;

@@ -1,4 +1,9 @@
-//! Which command lines a daemon runs for a client. Pure.
+//! Decides which twinadm command lines a daemon may run on behalf of a client, as a background task or as a query. No
+//! I/O.
+//!
+//! The request may come from another node, so only the listed commands are allowed, and fewer for the arbitrator, which
+//! is trusted less than a host. The client checks a line to give an early error, and the daemon's worker checks it
+//! again.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,8 @@
-//! What an operation is about, and the command that resumes it.
+//! Describes a long command before it begins as a task: its kind, its resource, and the command line that would resume
+//! it.
+//!
+//! The daemons store that in the task's durable record (also called an operation). They use it to hold conflicting
+//! commands back, and to recognize a later command as the resumption of an interrupted one.
 
 use twinblk_api::{TaskKind, TaskRecord};
 

@@ -1,12 +1,14 @@
-//! Runs a long verb as an operation that the daemons know.
+//! Runs a long command as a task, also called an operation. The daemons keep a durable record of it, hold conflicting
+//! commands back on both hosts, and notice if its process dies.
 //!
 //! ```text
-//! run: exclusion ─▶ survey ── facts ──▶ plan (pure) ── steps ──▶ execute, or print for -n
+//! run: exclusion ─▶ survey ── facts ──▶ plan (pure) ── steps ──▶ execute, or print for --dry-run
 //! ```
 //!
-//! Each step is idempotent, and the survey sees what earlier steps did. So the same command resumes an interrupted
-//! one. What a survey cannot see goes into the record before it happens: [`Task::set_data`], [`Task::set_undo`],
-//! [`Task::set_incomplete`].
+//! Each step is idempotent, and the survey sees what earlier steps did. So the same command resumes an interrupted one.
+//! What a survey cannot see goes into the record before it happens: [`Task::set_data`], [`Task::set_undo`],
+//! [`Task::set_incomplete`]. With its first change, the new task takes over the record of the interrupted one, and
+//! inherits its data.
 
 pub(crate) mod background;
 #[cfg(test)]
@@ -87,7 +89,8 @@ struct Shared {
 struct State {
     data: BTreeMap<String, String>,
     incomplete: Vec<u16>,
-    /// Until then, `previous` stays the one to resume.
+    /// This task has changed its record, and so has replaced `previous`. Until then, `previous` stays the one to
+    /// resume.
     has_taken_over: bool,
     next_progress: Deadline,
     is_copy_complete: bool,
@@ -225,7 +228,8 @@ impl Task {
         interrupt::defer_stop(false);
     }
 
-    /// If another command has overtaken an interrupted operation, `status` would go on advising to resume it.
+    /// Adds the advice to abandon the interrupted task, if it cannot be resumed because another command has removed,
+    /// created or enlarged its resource. Otherwise `status` would go on advising to resume it.
     fn with_way_out(&self, failure: Failure) -> Failure {
         let stays = self.previous().filter(|it| {
             !self.state().has_taken_over && !it.needs_recovery() && it.incomplete.is_empty()

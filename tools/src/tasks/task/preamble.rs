@@ -1,8 +1,9 @@
-//! Records a task that takes long to begin.
+//! Makes a command visible in `twinadm tasks` if it hangs before it has begun its task (the record that the daemon
+//! keeps of a long command).
 //!
-//! A backup opens its directory before it knows whether there is anything to do, and so before it begins its operation.
-//! If the file server hangs, it hangs right there, and nobody could see or cancel it. So after a few seconds a thread
-//! records it, until its operation begins or the verb ends.
+//! A backup opens its directory before it knows whether there is anything to do, and so before it begins its task. If
+//! the file server hangs, the backup hangs right there, and nobody could see or cancel it. So after a few seconds a
+//! thread creates a provisional record, which lasts until the real task begins or the command ends.
 
 use std::sync::Mutex;
 use std::sync::mpsc::{Sender, channel};

@@ -1,4 +1,8 @@
-//! The daemon's record of an operation of this process, and the lock file that shows the process to be alive.
+//! The client side of the record that the daemon keeps of a task (a long command, also called an operation): begins and
+//! updates it, and lists those of both hosts.
+//!
+//! While the task runs, this process holds `flock` on a file in the run directory. If the daemon finds that lock free
+//! while the record has not ended, it knows that the task was interrupted.
 
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};

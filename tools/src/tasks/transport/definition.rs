@@ -1,4 +1,5 @@
-//! The definition of a guest with another transport for its volumes. Pure.
+//! Edits the XML of a libvirt guest so that a replicated disk uses the other transport: NBD, or vhost-user. For
+//! `twinadm guest transport`. No I/O.
 
 use twinblk_host::config::ResourceConfig;
 use twinblk_policy::guests::definition::{Inventory, VhostUse, disk_with, with_shared_memory};
@@ -35,8 +36,9 @@ pub(super) fn volumes_in(definition: &str, resource: &ResourceConfig) -> Vec<Vol
     volumes.collect()
 }
 
-/// Also adds what a vhost-user disk that was written by hand lacks. Shared memory stays on the way back: other devices may
-/// need it.
+/// The definition with the disk `target` on the endpoint `to`. For vhost-user it also adds shared memory and
+/// `<reconnect>`, which a disk that was written by hand may lack. Shared memory stays on the way back to NBD, since
+/// other devices may need it.
 pub(super) fn switched(definition: &str, target: &str, to: &Endpoint) -> Result<String, Unfit> {
     let old = VhostUse::of(disk_with(definition, target).ok_or(Unfit::Unreadable)?);
     let is_there = match to {

@@ -1,4 +1,8 @@
-//! Finds the file and the place that a typed key means, and edits the text there. Pure.
+//! Resolves a dotted key of `twinadm set`, such as `vm-web.volume.0.size`, to a configuration file and a path in it,
+//! and edits the text in memory. No I/O.
+//!
+//! The key is walked along the JSON schema of the configuration. Names of nodes and resources may contain dots, so they
+//! are matched against the names that the files define.
 
 use toml_edit::{DocumentMut, InlineTable, Item, Key, Value};
 use twinblk_host::config::SourceFile;
@@ -13,18 +17,18 @@ pub(super) struct Files {
     documents: Vec<DocumentMut>,
     unedited: Vec<String>,
     /// The keys that were set or unset.
-    touched: Vec<Place>,
+    touched: Vec<KeyLocation>,
 }
 
 /// Where a key is, or would be.
 #[derive(Clone)]
-struct Place {
+struct KeyLocation {
     file: usize,
     path: Vec<Segment>,
     schema: Schema,
 }
 
-impl Place {
+impl KeyLocation {
     fn words(&self) -> Vec<&str> {
         self.path
             .iter()
@@ -90,7 +94,7 @@ impl Files {
     }
 
     /// Before one node gets a value of its own, gives each node the value that they have had in common.
-    fn split_by_node(&mut self, place: &Place) -> Option<()> {
+    fn split_by_node(&mut self, place: &KeyLocation) -> Option<()> {
         let (last, parent) = place.path.split_last()?;
         let nodes = self.documents[0].get("node")?.as_table_like()?;
         nodes.get(last.key()?)?;
@@ -122,7 +126,7 @@ impl Files {
     }
 
     /// `resource.` may be left out, unless the rest is a key of the cluster.
-    fn locate(&self, key: &str) -> Result<Place, KeyError> {
+    fn locate(&self, key: &str) -> Result<KeyLocation, KeyError> {
         let keys = Key::parse(&key.replace('[', ".'[").replace(']', "]'"))
             .map_err(|_| KeyError::Malformed)?;
         let words: Vec<_> = keys.iter().map(Key::get).collect();
@@ -145,8 +149,9 @@ impl Files {
         )
     }
 
-    fn walk(&self, mut words: &[&str]) -> Result<Place, KeyError> {
-        let mut place = Place {
+    /// Follows the words of a key through the schema, from its root.
+    fn walk(&self, mut words: &[&str]) -> Result<KeyLocation, KeyError> {
+        let mut place = KeyLocation {
             file: 0,
             path: Vec::new(),
             schema: Schema::root(),
@@ -173,7 +178,11 @@ impl Files {
     }
 
     /// The longest name with which `words` begin, the file of the key, and the number of words in the name.
-    fn name_at(&self, place: &Place, words: &[&str]) -> Result<(String, usize, usize), KeyError> {
+    fn name_at(
+        &self,
+        place: &KeyLocation,
+        words: &[&str],
+    ) -> Result<(String, usize, usize), KeyError> {
         let (kind, names) = match place.words()[..] {
             ["resource"] => (Part::Resource, self.names("resource")),
             _ => (Part::Node, self.names("node")),
@@ -196,7 +205,7 @@ impl Files {
     }
 
     /// A number is the `id` of a volume, or the position of another entry. `[N]`, as `adjust` prints it, is a position.
-    fn entry_at(&self, place: &Place, word: &str) -> Result<usize, KeyError> {
+    fn entry_at(&self, place: &KeyLocation, word: &str) -> Result<usize, KeyError> {
         let entries = document::get(&self.documents[place.file], &place.path);
         let is_by_id = place.words().ends_with(&["volume"]) && !word.starts_with('[');
         let numbers = entries.into_iter().flat_map(ids).zip(0_i64..);
@@ -210,7 +219,7 @@ impl Files {
 }
 
 /// Also removes a table that means nothing without keys, since an older version may not know it.
-fn unset(document: &mut DocumentMut, place: &Place) {
+fn unset(document: &mut DocumentMut, place: &KeyLocation) {
     let table = &place.path[..place.path.len() - 1];
     if document::remove(document, &place.path).is_some()
         && matches!(

@@ -1,5 +1,8 @@
-//! Says when a schedule that `set` has changed runs next. `01:00` means UTC, which is five in the afternoon in
-//! California; an operator should learn that now, and not from a backup during office hours.
+//! The notes that `twinadm set` prints after it has changed a schedule or a failback window.
+//!
+//! They say when it is next due in local time, whether a backup starts at once, and whether the retention keeps only
+//! one of several daily backups. `01:00` means UTC, which is five in the afternoon in California; an operator should
+//! learn that now, and not from a backup during office hours.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
-//! Which keys there are and what type their values have, by the schema of the files. Pure.
+//! Tells `twinadm set` which keys exist, and converts a value from the command line to the TOML type of its key. No
+//! I/O.
+//!
+//! Both come from the JSON schema that is generated from the configuration's types, so no second list of keys is
+//! needed.
 
 use std::sync::LazyLock;
 
@@ -35,6 +39,8 @@ impl Schema {
         self.0["$ref"].as_str()?.strip_prefix("#/$defs/")
     }
 
+    /// A JSON Schema keyword of this part, such as `type`. If the part lacks it, the definition that its `$ref` names
+    /// is used.
     fn field(self, name: &str) -> &'static Json {
         match self.definition() {
             Some(definition) if self.0[name].is_null() => {

@@ -1,7 +1,9 @@
-//! Cuts the arbitrator off, and has the two hosts decide a view without it.
+//! The check of `twinadm qualify` that the two hosts can still vote while the arbitrator, the third voter, is cut off
+//! from the network.
 //!
-//! A guest that merely goes on writing would prove little: no write ever waits for the arbitrator. So the scratch
-//! resource is disconnected meanwhile, and its guest can go on only once both hosts have voted the peer out.
+//! A guest that merely goes on writing would prove little, since no write ever waits for the arbitrator. So replication
+//! of the scratch resource (the temporary test resource) is disconnected during the cut. Its guest can then go on only
+//! once both hosts have committed a new view, in which the peer is outdated.
 
 use std::time::Duration;
 

@@ -1,8 +1,10 @@
-//! Decides what is cut off, and has the daemon do it. A cut ends by itself, even if this process is killed.
+//! Simulates the loss of a node for `twinadm qualify`: decides how much is cut off from the network, and has that
+//! node's daemon drop the traffic. A cut ends by itself, even if this process is killed.
 //!
-//! `drill isolate` is closest to a real failure, but reboots the other guests of that host. So beside other resources
-//! only the scratch resource is cut off. Its lease expires, its guest is frozen and the voters elect the other host
-//! just the same; only the watchdog takes no part.
+//! Isolating the whole node, as `drill isolate` does, is closest to a real failure, but reboots the other guests of
+//! that host. So if the cluster has other resources, only the scratch resource (the temporary test resource) is cut
+//! off. Its lease expires, its guest is frozen and the voters elect the other host just the same; only the watchdog
+//! takes no part.
 
 use std::time::{Duration, Instant};
 
@@ -134,13 +136,13 @@ impl Scope {
 }
 
 /// What `what-if` predicts for the loss of a node, and what may be cut off there.
-struct Plan {
+struct CutForecast {
     scope: Scope,
     /// Of the scratch resource.
     fate: FateReport,
 }
 
-impl Plan {
+impl CutForecast {
     fn make(run: &Run<'_>, node: &str) -> Result<Self, Failure> {
         let mut stakes = Stakes::of(run, node, run.plan.may_disturb)?;
         let wanted = Scope::of(stakes);
@@ -213,7 +215,7 @@ impl Cut {
             run.record(check.about(node));
             Ok(None)
         };
-        let plan = Plan::make(run, node)?;
+        let plan = CutForecast::make(run, node)?;
         if !plan.survives() {
             return no_cut(plan.failure(id, node));
         }

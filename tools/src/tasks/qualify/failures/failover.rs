@@ -1,4 +1,8 @@
-//! Cuts a host off while it runs the guest, and times the first record that the guest writes on the other host.
+//! The failover check of `twinadm qualify`: cuts a host off from the network while it runs the test guest, and measures
+//! the time until the guest writes on the other host.
+//!
+//! The test guest writes numbered records without pause, so a record with a higher number shows that it runs again.
+//! Afterwards the old QEMU must be gone, and an audit must find every acknowledged record on both replicas.
 
 use std::time::Duration;
 
@@ -28,10 +32,8 @@ const CUT_MIN: Duration = Duration::from_secs(5);
 enum FailoverOutcome {
     /// The guest wrote on the other host this long after the cut began. Unless `is_exact`, that host could not be
     /// watched all the time, and the guest may have written earlier.
-    Writes {
-        after: Duration,
-        is_exact: bool,
-    },
+    Writes { after: Duration, is_exact: bool },
+    /// The other host has not become Primary.
     NotTakenOver,
     /// The other host serves, but the guest does not write there, for the reason that its status gives.
     NotStarted(Option<String>),

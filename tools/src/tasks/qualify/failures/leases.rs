@@ -1,7 +1,10 @@
-//! Measures how long a Primary waits for its peer's answers while writes saturate the link and both disks.
+//! The lease check of `twinadm qualify`: measures how long a Primary waits for answers to its heartbeats while writes
+//! saturate the link and both disks.
 //!
-//! Heartbeats share the link with the data. If a full queue in a switch delays them beyond the suspicion timeout, a
-//! guest that merely copies a large file costs the cluster its redundancy.
+//! Each answered heartbeat (beacon) renews the Primary's lease. After a silence as long as the suspicion timeout, the
+//! Primary goes on without its peer. Heartbeats share the link with the data, so if a full queue in a switch delays
+//! them that much, a guest that merely copies a large file costs the cluster its redundancy. If the margin is thin, a
+//! slower timing profile is suggested.
 
 use std::io;
 use std::path::Path;

@@ -1,5 +1,8 @@
-//! The stage `failures`: each host in turn serves under load, and runs the guest while first all nodes are cut off, and
-//! then itself. Then the arbitrator is cut off.
+//! The stage `failures` of `twinadm qualify`, which simulates network failures under a test guest.
+//!
+//! Each host in turn serves the test resource under load, and runs the guest while first all nodes are cut off, and
+//! then only that host. Last, the arbitrator (the third voter) is cut off. After each cut, an audit looks for all of
+//! the guest's acknowledged writes on both disks.
 //!
 //! | file | job |
 //! |---|---|
@@ -9,8 +12,8 @@
 //! | `arbitrator.rs` | the loss of the arbitrator |
 //! | `leases.rs` | the margin of a host's leases under load |
 //!
-//! The host that runs this is cut off, too. Meanwhile its daemon forwards no request, so whatever asks the other host
-//! during a cut must bear an error.
+//! The host that runs this is cut off, too. Meanwhile its daemon forwards no request, so code that asks the other host
+//! during a cut must tolerate an error.
 
 mod arbitrator;
 mod cut;

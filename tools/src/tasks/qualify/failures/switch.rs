@@ -1,8 +1,10 @@
-//! Cuts the scratch resource off on all three nodes, as a rebooting switch would. Its guest has to be frozen, and then
-//! continue without a boot.
+//! The check of `twinadm qualify` that a guest survives an outage of the whole network, as when a switch reboots. The
+//! test resource is cut off on all three nodes. Its guest has to be frozen when the lease expires, and then continue
+//! without a boot.
 //!
-//! The nodes still hear each other, so the Secondary sees no reason for a head start. Its cut therefore lasts longest.
-//! The arbitrator's begins first, so that the Primary cannot go on alone.
+//! After a real outage, the Secondary gives the old Primary a head start before it tries to take over. Here the nodes
+//! still hear each other, so it does not; its cut lasts longest instead. The arbitrator's cut begins first, so that the
+//! Primary cannot get its vote and go on alone.
 
 use std::time::Duration;
 

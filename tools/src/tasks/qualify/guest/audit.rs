@@ -1,4 +1,8 @@
-//! Looks for the guest's acknowledged records on the disks of both hosts.
+//! Checks, for `twinadm qualify`, that no acknowledged write of the test guest was lost.
+//!
+//! The guest writes numbered records to its disk. It prints each acknowledged one to its serial port, which goes to a
+//! journal file on the host where it runs. The journals of both hosts are merged into a [`Ledger`], and each host then
+//! looks for those records on its own replica.
 
 use twinblk_api::Code;
 use twinblk_api::text::resource_line;

@@ -1,4 +1,9 @@
-//! The guest's parts on one host: its libvirt domain and its journal, and the probes that work on them.
+//! What each host does for the test guest of `twinadm qualify`: defines and removes its libvirt domain, and reads its
+//! journal.
+//!
+//! The guest writes numbered records to its disk, and prints each acknowledged one to its serial port. The journal is
+//! the file that receives this output. A [`Probe`] is a request from the process that runs the test; on the other host,
+//! a twinadm worker answers it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

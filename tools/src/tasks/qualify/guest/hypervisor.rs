@@ -1,4 +1,5 @@
-//! Decides from the libvirt of both hosts whether the guest can run, and how. Pure.
+//! Decides from the libvirt capabilities of both hosts whether the test guest of `twinadm qualify` can run, with which
+//! machine type, and whether under KVM. No I/O.
 //!
 //! For example, kvm-b still has the QEMU of the previous release. The guest then gets kvm-b's machine type, since it
 //! could not start there with that of kvm-a.

@@ -1,8 +1,8 @@
-//! The test guest, and the stage that starts, migrates, backs up and restores it.
+//! The test guest of `twinadm qualify`: installs, starts and stops it, for the stages `guest` and `failures`.
 //!
-//! The guest is a boot sector in the scratch volume, so it needs no image and no network. It writes numbered records,
-//! and prints each acknowledged one into a journal on the host where it runs. After a failover, for example, an
-//! audit compares the journals of both hosts with the disks of both.
+//! The guest is a boot sector in the scratch volume (the temporary volume of the test), so it needs no image and no
+//! network. It writes numbered records, and prints each acknowledged one into a journal on the host where it runs.
+//! After a failover, for example, an audit compares the journals of both hosts with the disks of both.
 //!
 //! | file | job |
 //! |---|---|
@@ -10,7 +10,7 @@
 //! | `hypervisor.rs` | whether and how both hosts can run it |
 //! | `host.rs`, `replica.rs` | its domain, journal and disk on one host |
 //! | `audit.rs` | whether both replicas have its records |
-//! | `stage.rs` | the checks |
+//! | `stage.rs` | the checks of the stage `guest` |
 
 mod audit;
 mod host;

@@ -1,4 +1,7 @@
-//! What the guest (`boot.s`) writes to its disk and prints into its journal, and how the two are compared. Pure.
+//! The formats that the test guest of `twinadm qualify` (`boot.s`) writes, and their comparison. No I/O.
+//!
+//! The guest writes record N to block N of its disk. Once that is acknowledged, it prints the record to its serial
+//! port, which goes to a journal file on the host. A record that is in a journal but not on a disk is a lost write.
 //!
 //! A guest that boots continues after the last record on its disk. If the acknowledged record 90 was lost in a
 //! failover, it therefore writes another record 90. So each record also carries a random stamp of its boot, and the

@@ -1,4 +1,8 @@
-//! Reads the guest's records from this host's own disk, past the daemon and the page cache.
+//! Reads the blocks that the test guest of `twinadm qualify` has written from this host's own replica, bypassing the
+//! daemon and the page cache.
+//!
+//! The guest writes record N to block N. Reading them shows whether a write is missing, and watching them arrive shows
+//! how long the guest pauses, for example in a migration.
 
 use std::io;
 use std::os::unix::fs::FileExt;

@@ -1,6 +1,8 @@
-//! The stage `guest`: does to the test guest what an administrator does to real ones, and audits it after each step.
+//! The stage `guest` of `twinadm qualify`: starts, migrates, backs up and restores a tiny test guest, and restarts the
+//! daemon under it.
 //!
-//! A start is the slowest step, so the order gets by with one on each host:
+//! The guest writes numbered records without pause. After each step, an audit looks for every acknowledged record on
+//! both replicas. A start is the slowest step, so the sequence needs only one on each host:
 //!
 //! ```text
 //! other host:  start ─ migrate ─┐                    ┌─ stop ─┐
@@ -305,7 +307,8 @@ impl<'a> Stage<'a> {
         runs
     }
 
-    /// Records a skipped check unless there is time for so many steps. Those before the second start count it, too.
+    /// Reserves the time for `steps` steps, or records the check as skipped. A check before the second start also
+    /// counts that start as a step.
     fn has_time(&self, id: &str, subject: &str, steps: u32) -> bool {
         // A step is expected to take as long as a start did on these hosts.
         let step_time = self.run.longest_start().max(STEP_TIME_MIN);

@@ -1,6 +1,7 @@
-//! The result as one HTML page: key figures, verdict, what needs attention, each stage, and the hardware. Pure.
+//! Renders the result of `twinadm qualify` as one HTML page: key figures, verdict, what needs attention, each stage,
+//! and the hardware. No I/O.
 //!
-//! It has no script and loads nothing, so it looks the same in a bug tracker, in a mail, and on paper.
+//! The page has no script and loads nothing, so it looks the same in a bug tracker, in a mail, and on paper.
 
 use twinblk_api::rfc3339_seconds;
 use twinblk_policy::guests::definition::escaped;

@@ -1,4 +1,5 @@
-//! Removes what a page for a public bug report must not show. Pure.
+//! Removes secrets and addresses from the result of `twinadm qualify`, before it becomes an HTML page that may be
+//! attached to a public bug report. No I/O.
 //!
 //! Messages quote `doctor`, libvirt and the kernel, so addresses are found by their form. Equal addresses get the same
 //! number, which keeps "`[address 1]` does not reach `[address 2]`" useful. In doubt a word is removed.

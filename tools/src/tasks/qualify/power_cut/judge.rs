@@ -1,7 +1,11 @@
-//! Decides what a power cut has shown. Pure.
+//! Turns the observations of `twinadm qualify --power-cut` into verdicts. No I/O.
 //!
-//! A loss is a failure however the host went down. The absence of one counts only if the host has booted, had not
-//! closed its replica, and has got nothing from its peer since: a disk that ignores flushes survives a clean reboot.
+//! The administrator has pulled the plug of a host while numbered records were written to its replica, and consensus
+//! votes to its voter store. After the boot, everything that the host had confirmed as durable must still be there.
+//!
+//! A loss is a failure however the host went down. The absence of a loss counts only if the host has booted, had not
+//! closed its replica, and has got nothing from its peer since: a disk that ignores flushes survives a clean reboot,
+//! and a resync repairs it.
 
 use std::time::Duration;
 
@@ -45,6 +49,7 @@ pub(super) struct Places {
     pub(super) state_disks: Vec<String>,
 }
 
+/// How the host went down, as far as its metadata and its connection show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cut {
     Abrupt,

@@ -1,9 +1,11 @@
-//! Keeps the other host's disk and voter store busy, and knows which records that host has confirmed.
+//! The load of `twinadm qualify --power-cut`: writes numbered records and forces consensus votes until the other host
+//! loses power, and tracks which records that host has confirmed as durable.
 //!
-//! An acknowledged flush is not enough for that: a second after the cut, this host continues alone and acknowledges
-//! everything. But it does so only in a view without its peer (promise 2). So a record is confirmed if, at some time
-//! after its acknowledgement, the newest view still lists the peer. Writes stall from the cut until that view, which
-//! leaves the time to confirm even the very last one.
+//! An acknowledged flush does not prove that the peer has a record: a second after the cut, this host continues alone
+//! and acknowledges everything. But it does so only after the voters have committed a view (the agreed list of in-sync
+//! replicas) without the peer (promise 2). So a record is confirmed if, at some time after its acknowledgement, the
+//! newest view still lists the peer. Writes stall from the cut until the new view, which leaves the time to confirm
+//! even the very last record.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};

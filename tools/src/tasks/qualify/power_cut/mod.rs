@@ -1,9 +1,10 @@
-//! The stage that finds out whether a host's disks keep what they have acknowledged as flushed.
+//! `twinadm qualify --power-cut`: finds out whether a host's disks keep what they have acknowledged as flushed.
 //!
 //! A disk that ignores flushes works perfectly until the power fails. Even then the loss is easy to miss, since the
-//! returning host is resynced within seconds. So this host writes records and has votes taken until the administrator
-//! pulls the plug of the other one (`load.rs`), and then stays disconnected from it. After its boot, the other host
-//! reads its own disk and voter store (`witness.rs`), and `judge.rs` compares that with what it had confirmed.
+//! returning host is resynced within seconds. So this host writes numbered records to a test resource, and forces
+//! consensus votes, until the administrator pulls the plug of the other host (`load.rs`). It then stays disconnected,
+//! to prevent the resync. After its boot, the other host reads its own disk and its voter store, the file in which it
+//! keeps its votes (`witness.rs`). `judge.rs` compares both with what that host had confirmed.
 
 mod judge;
 mod load;

@@ -1,7 +1,9 @@
-//! The numbered records on the scratch volume: what each holds, where it lies, and which ones a disk lacks.
+//! The numbered 4 KiB records that `twinadm qualify --power-cut` writes to its test volume: their content, their
+//! offsets, and which ones a disk lacks after the cut.
 //!
-//! The volume begins with a ring of records. Their content follows from the run's seed and their number, so that neither an
-//! earlier run nor an earlier lap can stand in for a lost write, and no disk can compress them.
+//! The volume begins with a ring of records. Their content follows from the run's seed and their number, so that
+//! neither an earlier run nor an earlier lap can stand in for a lost write, and no disk can compress them. They are
+//! written in rounds that test both ways to durability: a few plain writes and a FLUSH, then writes with FUA.
 
 use std::io;
 use std::ops::Range;

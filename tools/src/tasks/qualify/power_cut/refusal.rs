@@ -1,4 +1,8 @@
-//! Refuses a power cut that would stop a guest, or put the only good copy of a resource at risk.
+//! The preconditions of `twinadm qualify --power-cut`. It refuses a power cut that would stop a guest, or put the only
+//! good copy of a resource at risk.
+//!
+//! The host must be drained (it serves nothing), and the remaining host and the arbitrator must form a majority of the
+//! voters.
 
 use replicator::types::{DiskState, Role};
 use twinblk_api::{Code, ErrorReport, ResourceStatus, Status};
@@ -8,11 +12,11 @@ use crate::context::Failure;
 
 #[derive(Debug, PartialEq, Eq)]
 enum PowerCutBlocker {
-    /// The journal would go down with the host.
+    /// It is the host that runs the command, and remembers which writes were confirmed.
     ThisHost,
     Arbitrator,
     NotDrained,
-    /// Without its vote this host cannot continue alone.
+    /// The arbitrator is missing or has no vote, so this host could not continue alone.
     NoArbitrator,
     /// This resource has its current data only on the host.
     OnlyCopy(String),

@@ -1,4 +1,9 @@
-//! The probes that run on the host whose plug is pulled. They read its own disks, not what its daemon says of them.
+//! The part of `twinadm qualify --power-cut` that runs on the host whose plug is pulled, before the cut and after the
+//! boot.
+//!
+//! It reports what is on that host's disks: which test records the replica lacks, whether the replica's metadata show a
+//! clean shutdown, and the newest consensus vote in the voter store (the file in which a node keeps its Paxos promises
+//! and acceptances). It reads the disks directly, since the daemon's status does not show what is durable.
 
 use std::fs::File;
 use std::io;

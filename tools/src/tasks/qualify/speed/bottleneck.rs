@@ -1,4 +1,8 @@
-//! Names the part that limits the replicated volume. Pure.
+//! Finds which component limits the replicated volume in the speed test of `twinadm qualify`: the link, or the disk of
+//! one host. No I/O.
+//!
+//! Each component is measured alone, and compared with the volume under two loads: a stream of large writes
+//! (throughput), and commits, each a 4 KiB write and a flush (latency).
 
 use super::links::Link;
 use super::loads::Speed;

@@ -1,7 +1,8 @@
-//! Measures the disk of one replica without twinblk, and looks for signs that it ignores flushes.
+//! Measures the raw disk under one replica for `twinadm qualify`, and looks for signs that it ignores flushes.
 //!
-//! A volume group has no room that may be written but the scratch volume's own. So the loads go to that replica's disk,
-//! past the daemon, and write the bytes that are there: both replicas stay equal, whenever this process dies.
+//! In a volume group, the only space that the test may write to is that of its own scratch volume. So the loads go
+//! directly to that replica's disk, bypassing the daemon, and rewrite the bytes that are there: both replicas stay
+//! equal, whenever this process dies.
 
 use std::io;
 use std::path::Path;

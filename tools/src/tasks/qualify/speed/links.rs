@@ -1,4 +1,5 @@
-//! Measures round trip and throughput of each path between the hosts, in both directions.
+//! Measures round trip time and throughput of each network path between the hosts, in both directions, for `twinadm
+//! qualify`. The daemons make the measurement; this file asks for it and records the checks.
 
 use super::{has_time, unmeasured};
 use crate::client;

@@ -1,4 +1,7 @@
-//! The two loads, commits and a stream, which disks and volume get alike so that their figures can be compared.
+//! The two loads of the speed test of `twinadm qualify`. Commits (a 4 KiB write and a flush, at queue depth 1) measure
+//! latency, and a stream of large writes measures throughput.
+//!
+//! The raw disks and the replicated volume get the same loads, so that their figures can be compared.
 
 use std::io;
 use std::time::Duration;
@@ -21,7 +24,8 @@ const STREAM_DEPTH: usize = 4;
 /// The lengths of a stream's writes, from long to short.
 const BLOCK_LENS: [u32; 5] = [1 << 20, 512 << 10, 256 << 10, 128 << 10, 64 << 10];
 
-/// How long the link may need for what a stream has in flight. Beacons can queue behind all of it.
+/// The longest time that the link may need for the data that a stream has in flight. The cluster's heartbeats can queue
+/// behind all of it.
 const IN_FLIGHT_SECONDS: f64 = 0.1;
 
 /// The sizes of the loads.

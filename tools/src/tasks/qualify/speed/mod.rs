@@ -1,8 +1,10 @@
-//! The stage `speed`: measures the backplane and the disks with the loads of `bench`, and suggests settings.
+//! The stage `speed` of `twinadm qualify`: measures the replication network and the disks with the loads of `twinadm
+//! bench`, and suggests settings.
 //!
-//! [`check_nodes`] comes before the scratch resource exists, because the faults that it names keep a resource from being
-//! created or synced. [`run`] then measures each part alone, and the volume that they make together. Slow hardware fails
-//! nothing here, except a voter that is too slow for the configured timing.
+//! [`check_nodes`] runs before the scratch resource (the temporary resource under test) exists, because the faults that
+//! it finds keep a resource from being created or synced. [`run`] then measures the link and each disk alone, and the
+//! replicated volume. Slow hardware fails nothing here, except a node whose disk stores consensus votes too slowly for
+//! the configured timing.
 
 mod bottleneck;
 mod disk;

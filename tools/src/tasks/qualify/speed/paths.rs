@@ -1,7 +1,8 @@
-//! Checks that small and large packets pass between all nodes, on each path and in each direction.
+//! Checks, for `twinadm qualify`, that small and large packets pass between all nodes, on each network path and in each
+//! direction.
 //!
-//! A switch that drops jumbo frames lets beacons through, so the cluster looks healthy until a guest writes. On a
-//! second path that shows only when the first one has failed.
+//! A switch that drops jumbo frames lets the small heartbeats through, so the cluster looks healthy until a guest
+//! writes. On a second path, that shows only when the first one has failed.
 
 use twinblk_api::{Code, Passage, PathProbe};
 

@@ -1,4 +1,9 @@
-//! The settings that the measurements suggest, by the figures of docs/performance.md. Pure.
+//! Derives the settings that `twinadm qualify` suggests from its measurements. No I/O. The thresholds come from
+//! docs/performance.md.
+//!
+//! - A slower timing profile, if a node stores consensus votes too slowly, or heartbeats (beacons) are answered late.
+//! - Compression, if a slow link limits the throughput.
+//! - vhost-user for a guest, if its commits would wait behind large writes in QEMU's NBD client.
 
 use replicator::types::Compression;
 use twinblk_api::text::quoted;

@@ -1,4 +1,7 @@
-//! Measures the scratch volume as a guest sees it: with its peer, beside a stream, and alone.
+//! Measures the replicated test volume of `twinadm qualify` through NBD, as a guest sees it.
+//!
+//! It measures commit latency (a small write and a flush) and the throughput of a stream of large writes: first
+//! separately, then both at once, and last with the peer disconnected, which shows the cost of replication.
 
 use std::io;
 use std::path::PathBuf;

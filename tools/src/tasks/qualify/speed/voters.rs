@@ -1,7 +1,9 @@
-//! Checks that each voter records a vote within the time that the timing allows.
+//! Checks, for `twinadm qualify`, that each node can store a consensus vote durably within the time that the timing
+//! profile allows.
 //!
-//! Votes are written only when a view changes. So an arbitrator on a worn SD card goes unnoticed until a host dies, and
-//! then the guests of the other host are killed before the vote that would save them is durable.
+//! Votes are written only when a resource's view changes, that is, its Primary or its in-sync replicas. So an
+//! arbitrator on a worn SD card goes unnoticed until a host dies. Then the guests of the other host are killed, since
+//! their lease expires before the vote that would save them is durable.
 
 use twinblk_api::VoteTimes;
 

@@ -1,8 +1,9 @@
-//! `replace-disk`: puts a new disk in the place of one that died or will soon, on the node where it runs.
+//! `twinadm replace-disk`: replaces a failed or failing disk of this node's replica. This file has the checks that no
+//! data are lost, and runs the steps.
 //!
-//! Each step could be done by hand, and may have been done already: the command is repeated after a failure.
-//!
-//! The resource stays where it is. Guests of a Primary use the peer's disk until everything is copied to the new one.
+//! The old replica is detached or taken down, new metadata are created, and the peer resyncs everything to the new
+//! disk. Each step could be done by hand, and may have been done already, since the command is repeated after a
+//! failure. The Primary does not move; its guests use the peer's disk until the resync has ended.
 //!
 //! Invariant: the metadata of the old replica are given up only while the peer reports that it has everything, or if
 //! they never held anything; and no disk is taken from guests for one that cannot be used.
@@ -199,7 +200,7 @@ impl<'a> Replacement<'a> {
         }
         // The view may count on a peer that is dead, so the peer itself is asked.
         let theirs = self.hosts.status_on(peer, name).ok();
-        let apart = is_apart(&known, theirs.as_ref(), &self.old);
+        let apart = have_diverged(&known, theirs.as_ref(), &self.old);
         check_peer_has_all(&known, here, peer, theirs.as_ref(), apart)?;
         if apart {
             check_discard(name, here, peer, &self.old)?;
@@ -331,7 +332,7 @@ struct Old {
 
 /// Whether both replicas were served separately: the peer then has all of its own history, but may never have had
 /// this one's.
-fn is_apart(known: &ResourceStatus, theirs: Option<&ResourceStatus>, old: &Old) -> bool {
+fn have_diverged(known: &ResourceStatus, theirs: Option<&ResourceStatus>, old: &Old) -> bool {
     let own = old
         .replica
         .as_ref()
@@ -538,11 +539,11 @@ mod tests {
         };
         let (known, mut theirs) = (down(), healthy().resources.remove(1));
         // An older daemon does not report its data generation.
-        assert!(!is_apart(&known, Some(&theirs), &old));
+        assert!(!have_diverged(&known, Some(&theirs), &old));
         theirs.data_generation = Some("1".to_owned());
-        assert!(!is_apart(&known, Some(&theirs), &old));
+        assert!(!have_diverged(&known, Some(&theirs), &old));
         theirs.data_generation = Some("2".to_owned());
-        assert!(is_apart(&known, Some(&theirs), &old));
+        assert!(have_diverged(&known, Some(&theirs), &old));
         for (said, is_enough) in [(None, false), (Some(8 << 19), false), (Some(8 << 20), true)] {
             old.yes_discard = said;
             let checked = check_discard("vm-web", "kvm-a", "kvm-b", &old);

@@ -1,4 +1,7 @@
-//! The steps of `replace-disk`. Pure.
+//! The steps of `twinadm replace-disk`, and their descriptions. No I/O.
+//!
+//! The old replica is taken out of use, the new disk gets fresh metadata, and putting it into use starts a full resync
+//! from the peer. A Primary only detaches its disk, so that its guests go on with the peer's.
 
 use crate::cli::NodeDisk;
 

@@ -1,12 +1,13 @@
-//! The middle step of `replace-disk`: changes over from the old replica, which is out of use, to the new disks.
+//! The middle step of `twinadm replace-disk`: changes over from the old replica, which is out of use, to the new disks.
 //!
 //! ```text
 //! the view drops the old replica ─▶ the peer has everything ─▶ new paths ─▶ new metadata
 //!                                                           ▲ no file changes before this point
 //! ```
 //!
-//! A replica that the view has dropped cannot take over, so it cannot become the only current copy. If the peer fails
-//! before the new metadata exist, the old replica is put back even so, since it may be the only one left.
+//! The view is the voters' agreed list of in-sync replicas. A replica that it has dropped cannot take over, so it
+//! cannot become the only current copy. If the peer fails before the new metadata exist, the old replica is put back
+//! even so, since it may be the only one left.
 
 use twinblk_api::{Code, ErrorReport, ResourceStatus, Verb};
 use twinblk_host::config::ResourceConfig;
@@ -56,7 +57,8 @@ impl Switch<'_> {
         self.replacement.hosts.context
     }
 
-    /// Without a Primary the view does not change.
+    /// Waits, for a limited time, until the Primary no longer lists this node as in sync. Without a Primary the view
+    /// does not change, so there is no wait.
     fn await_drop(&self) {
         let Hosts { here, peer, .. } = &self.replacement.hosts;
         let primary = if is_primary(&self.before) { here } else { peer };

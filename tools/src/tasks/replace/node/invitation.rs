@@ -1,4 +1,8 @@
-//! Lets the new machine join. If the CA key was lost with the old one, this host becomes the authority of new keys.
+//! The step of `twinadm node replace` in which the new machine gets its keys and joins the cluster.
+//!
+//! One node holds the key of the cluster's certificate authority (CA), and issues a token, with which the new machine
+//! runs `twinadm join`. If the CA key was lost with the old machine, this host creates a new authority, and all nodes
+//! get new keys. "Third" is the node that is neither this one nor the replaced one.
 
 use std::path::{Path, PathBuf};
 
@@ -164,7 +168,8 @@ fn newest_keys(state_dir: &Path) -> Result<NodeKeys, ErrorReport> {
     NodeKeys::open_newest(state_dir).map_err(|it| keys_report(&it))
 }
 
-/// Only for the rotation of this task. An operator's may follow a theft, so its tokens never travel under the old keys.
+/// Sends the third node a token for the new keys, but only if this task has started the key rotation. A rotation by the
+/// operator may follow a theft of keys, so its tokens never travel under the old keys.
 fn renew_third(nodes: &Nodes<'_>, task: &Task, state_dir: &Path) -> Result<(), ErrorReport> {
     let is_own = task.data(AUTHORITY)? == Some(fingerprint(&newest_keys(state_dir)?.authority));
     let Some(third) = nodes.third.filter(|_| is_own) else {

@@ -1,6 +1,8 @@
-//! `node replace`: makes a new machine a full member in the place of a lost host or arbitrator.
+//! `twinadm node replace`: makes a new machine a full member of the cluster, in the place of a lost host or arbitrator.
 //!
-//! A resource that fails a step is reported and left out, so that all others get their second copy.
+//! The machine joins with a token, gets the configuration files, and is readmitted as a voter. A host also gets a
+//! replica of each resource, what its guests need, and a full resync. The command then reports whatever still prevents
+//! a failover. A resource that fails a step is reported and left out, so that all others get their second copy.
 //!
 //! Invariant: a replica is brought up only while the remaining host serves the resource from its own disk.
 
@@ -183,6 +185,7 @@ impl Replacement<'_> {
         Ok(())
     }
 
+    /// Has the new host create the disks and metadata of the resource `name`, and returns the steps of that.
     fn provide(&self, name: &str) -> Result<Vec<String>, Failure> {
         // Earlier steps may have taken long.
         let remaining = self.nodes.status(self.nodes.remaining)?;

@@ -1,4 +1,7 @@
-//! The nodes of a replacement, and requests to them.
+//! The role of each node in `twinadm node replace`, and requests to their daemons.
+//!
+//! The command runs on either data host, which may be the new machine itself. The replaced node may be a host or the
+//! arbitrator.
 
 use replicator::types::NodeId;
 use twinblk_api::{Code, ErrorReport, ReplaceStep, Status, Verb};

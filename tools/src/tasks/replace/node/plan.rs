@@ -1,4 +1,7 @@
-//! The steps of `node replace`. Pure.
+//! Plans `twinadm node replace`, which makes a new machine take the place of a lost host or arbitrator. No I/O.
+//!
+//! The [`Facts`] come from the status of the host that remains and of the new node. Only the steps that are left are
+//! planned, so the command can be repeated.
 
 use replicator::types::{DiskState, Role};
 use twinblk_api::{ResourceStatus, Status};
@@ -23,20 +26,26 @@ pub(super) struct Replica {
     pub(super) has_guest: bool,
 }
 
+/// How far the replica on the new host has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
+    /// The new host does not know the resource.
     Undefined,
     Down,
     Up,
+    /// It is up to date, and connected to its peer.
     Mirrored,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
+    /// Give the new machine its keys, and wait until its daemon answers.
     Join,
     SendFiles,
     CreateReplica(String),
+    /// Let the new machine vote in the place of the old one, whose record of votes is lost.
     Readmit,
+    /// Give the new host the definition and the other needs of this resource's guest.
     PrepareGuest(String),
     Resync,
 }

@@ -1,4 +1,7 @@
-//! Prepares the new host for the guests, and finds what still keeps the cluster from surviving the next failure.
+//! The last part of `twinadm node replace`: prepares the new host for the guests, and lists the "gaps", which are the
+//! problems that would still keep the cluster from surviving the next failure.
+//!
+//! A remedy is a fix that the new host's daemon offers to apply itself, such as copying an ISO image from its peer.
 
 use twinblk_api::{Code, ErrorReport, GuestStateStep, Problem, Status};
 

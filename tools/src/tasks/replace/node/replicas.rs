@@ -1,4 +1,8 @@
-//! Gives the new host the files and a replica of each resource, and waits for the data.
+//! The storage steps of `twinadm node replace`: has the new host create a replica of each resource, and waits for the
+//! resync from the remaining host.
+//!
+//! The new disks get the paths that the configuration names. With `--pool` they get new paths in that directory or
+//! volume group, which are first written into the files.
 
 use std::path::Path;
 

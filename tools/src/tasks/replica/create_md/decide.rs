@@ -1,4 +1,11 @@
-//! Decides what `create-md` may do with the disks and the metadata area that it found. Pure.
+//! Decides whether `twinadm create-md` may write new metadata for a replica, and with which size and options. No I/O.
+//!
+//! The inputs are the replica as the configuration describes it ([`Wanted`]), and what was found on its data disks and
+//! in its metadata area. The area is a separate file or device, or, for internal metadata, the end of the first disk.
+//! The result is a [`Recipe`], or a refusal: a disk is too small, DRBD's metadata contradict the configuration, or the
+//! area holds something that must not be lost.
+//!
+//! A resource is "founded" once it has been served; from then on the voters have recorded its size.
 
 use std::fmt::Display;
 use std::path::Path;

@@ -1,4 +1,7 @@
-//! Which replica `create-md --force` forgets, and whether another node has its data.
+//! Identifies the replica whose metadata `twinadm create-md --force` is about to overwrite ("forget"), and refuses if
+//! that replica has the only up-to-date copy of its data, unless `--yes-lose` accepts the loss.
+//!
+//! The old metadata may belong to another resource or node than the new ones, for example after a mistake in `meta`.
 
 use replicator::types::ReplicaId;
 use twinblk_api::ErrorReport;

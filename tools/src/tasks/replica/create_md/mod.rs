@@ -1,9 +1,12 @@
-//! `create-md`: makes the metadata of a replica, with or without a running daemon. A device is in use if it is
-//! locked; no daemon is asked.
+//! `twinadm create-md`: creates the metadata of this node's replicas, with or without a running daemon. Whether a
+//! device is in use is found by locking it, not by asking a daemon.
 //!
 //! ```text
 //! configuration → plan (probe opens and locks, decide is pure) → write
 //! ```
+//!
+//! [`create_md`] is the command. `create`, `adopt`, `replace-disk` and `node replace` call [`make`] as one of their
+//! steps; [`judge`] makes the checks in advance.
 
 mod decide;
 mod forgotten;

@@ -1,5 +1,9 @@
-//! What becomes of the data on a disk for which metadata are made. If the resource was served before, a new replica
-//! gets everything from the other node, and the data on the disk are lost.
+//! The checks of `twinadm create-md` that protect the existing data on a replica's disks.
+//!
+//! `create-md` writes only metadata, but those decide the [`Fate`] of the data. If the resource was served before, a
+//! new replica gets a full resync from the other node, which overwrites its disks. So a disk is refused unless it was
+//! this replica's already, is empty, or is named with `--yes-overwrite`. For a new resource, this finds out whether the
+//! disks hold data, which the metadata then protect from a resync.
 
 use std::path::{Path, PathBuf};
 
@@ -67,7 +71,7 @@ pub(super) fn check_disks(
                 check(heir, disk, order).map_err(|report| {
                     let is_asked = report.id == Code::DiskNotEmpty;
                     match is_asked && own.is_none() && held.is_none() {
-                        true => report.next(its_own(&to.resource.name)),
+                        true => report.next(lost_metadata_advice(&to.resource.name)),
                         false => report,
                     }
                 })?
@@ -193,7 +197,7 @@ pub(super) fn check_new_if_internal(wanted: &Wanted) -> Result<(), ErrorReport> 
 
 /// Advice for a disk whose metadata are lost: nothing distinguishes it from a stranger's, and it may be the last good
 /// copy.
-fn its_own(name: &str) -> String {
+fn lost_metadata_advice(name: &str) -> String {
     format!(
         "if it is the disk of {name}, and only its metadata is lost: run the command above, then, before `up`: \
          twinadm repair-md {name}"

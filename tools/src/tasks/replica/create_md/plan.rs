@@ -1,5 +1,9 @@
-//! Plans the metadata of one replica: looks at its disks and its metadata area, decides, and refuses what would lose
-//! data. Writes nothing.
+//! Plans `twinadm create-md` for one replica: locks and examines its disks and its metadata area, decides what to
+//! write, and refuses what would lose data. Writes nothing.
+//!
+//! If an administrator has typed the command (`terms.typed`), all checks against data loss run here. Other commands
+//! that create metadata have made those checks themselves. A resource is "founded" once it has been served; a new
+//! replica of it is then overwritten by a resync.
 
 use twinblk_api::ErrorReport;
 

@@ -1,4 +1,9 @@
-//! Opens and locks what `create-md` needs, and examines it without changing it.
+//! Opens, locks and examines the data disks and the metadata area of a replica for `twinadm create-md`: their length,
+//! whether they are all zeroes, and whether they hold metadata of DRBD or of twinblk.
+//!
+//! The lock is `flock`, and also `O_EXCL` on a block device; it keeps the daemon from attaching the replica meanwhile.
+//! Only [`Disk::make_zero`] changes anything. Other commands use the helpers for locking, for finding data, and for
+//! wording errors, too.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, SeekFrom};

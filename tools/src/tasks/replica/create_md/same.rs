@@ -1,8 +1,9 @@
-//! `--assume-clean`: computes an id of the data that both disks are said to hold.
+//! `twinadm create-md --assume-clean`: computes a fingerprint of a replica's data from samples. The option skips the
+//! first resync for disks that are equal already, as after DRBD.
 //!
-//! Each node derives the id from its own disks, and the daemons compare both. The ids nearly always differ if
-//! the disks have different sizes or generations of DRBD, or if one was mounted since. Equal ids prove
-//! nothing: the comparison of every block does, which begins automatically.
+//! Each node derives the fingerprint from its own disks, and the daemons compare the two. They nearly always differ if
+//! the disks have different sizes or generations of DRBD, or if one was mounted since. Equal fingerprints prove
+//! nothing, so a comparison of every block begins automatically.
 
 use replicator::types::{BLOCK_LEN, ReplicaId};
 use twinblk_api::{Code, ErrorReport};

@@ -1,4 +1,5 @@
-//! A metadata area that is opened for reading only, so that nothing of it can change.
+//! Reads a replica's metadata area (the file or device range with its superblocks, activity log and bitmap) without
+//! changing it or keeping a lock. So it also works while the daemon has the replica attached, as for `dump-md`.
 
 use std::fs::OpenOptions;
 use std::io;

@@ -1,6 +1,10 @@
-//! `repair-md`: repairs damaged metadata, as far as that is safe. A lost superblock copy is written again from the
-//! other one, and every block that a damaged page or ring may have listed is marked. An attach does the same; this
-//! verb does it at once, and says what it did.
+//! `twinadm repair-md`: repairs a replica's damaged metadata, as far as that is safe.
+//!
+//! A lost superblock copy is written again from the other one. Every block that a damaged bitmap page or activity log
+//! may have listed is marked dirty. An attach does the same; this command does it at once, and says what it did.
+//!
+//! With `--yes` it also accepts three cases that only the administrator can judge: another disk than the metadata name,
+//! metadata that were restored from a backup ("put back"), and an area whose first page was zeroed.
 
 use std::io;
 use std::os::unix::fs::{FileExt, FileTypeExt};
@@ -109,8 +113,9 @@ fn is_put_back(seen: &Inspection) -> bool {
     contents.is_some_and(|it| it.superblock.put_back)
 }
 
-/// Raises the sequence number to the time of day in milliseconds. The node remembers the highest number that it
-/// wrote, and it never writes 1000 times a second: so metadata that people have restored on purpose count as newer.
+/// Raises the superblock's sequence number to the Unix time in milliseconds. The node remembers the highest number that
+/// it wrote, to detect metadata that have gone back in time. It never writes 1000 times a second, so after this the
+/// metadata count as the newest.
 pub(crate) fn count_on(superblock: &mut Superblock) {
     superblock.sequence = superblock.sequence.max(clock::unix_millis());
 }

@@ -1,8 +1,12 @@
-//! `repair-md` for new metadata on an old disk, whose own metadata were lost or erased by mistake. The voters
-//! remember the lost replica, and refuse a blank one in its place. This restores the lost one.
+//! `twinadm repair-md --yes-same-data`: rebuilds the metadata of a replica whose disk is intact, but whose metadata
+//! were lost or erased by mistake.
 //!
-//! For what its metadata knew and the view does not, the worst is assumed: every block may differ from the other
-//! node's, and writes may be missing as after a power cut (R17). Only people can say that it is the old disk.
+//! The administrator has run `create-md` on the old disk, which gives it a new replica id. But the view, the state that
+//! the voters have agreed on, still lists the old id as in sync, and a blank replica is refused in its place. This
+//! writes metadata with the old id and data generation, which [`Standing`] has from the view.
+//!
+//! For whatever only the lost metadata knew, the worst is assumed: every block may differ from the other node's, and
+//! unflushed writes may be missing, as after a power cut (R17). Only the administrator can say that it is the old disk.
 
 use std::io;
 
@@ -115,13 +119,13 @@ pub(crate) fn ask(wanted: &Wanted, lost: &Standing) -> ErrorReport {
 
 /// Writes metadata that make this the replica which `lost` describes. A crash leaves no replica at all, or this one.
 pub(crate) fn take_back(file: &MetaArea, new: &Superblock, lost: &Standing) -> io::Result<()> {
-    let mut again = again(new, lost);
-    count_on(&mut again);
-    let plan = format(&again).map_err(io::Error::other)?;
+    let mut rebuilt_superblock = rebuilt_superblock(new, lost);
+    count_on(&mut rebuilt_superblock);
+    let plan = format(&rebuilt_superblock).map_err(io::Error::other)?;
     write_over(file, &plan)
 }
 
-fn again(new: &Superblock, lost: &Standing) -> Superblock {
+fn rebuilt_superblock(new: &Superblock, lost: &Standing) -> Superblock {
     let mut superblock = Superblock {
         data_generation: Some(lost.data_generation),
         state: ReplicaState::InSync { since: lost.view },

@@ -1,8 +1,10 @@
-//! The metadata of a replica while its disks are restored to their state before a resync.
+//! Keeps a replica's metadata truthful while `twinadm undo-resync` restores its disks from the LVM snapshots that were
+//! taken before a resync.
 //!
-//! Before the first block changes, the metadata record durably that everything may differ from any peer: the
-//! resync has cleared marks of blocks that will be old again. The area stays locked from the first record to
-//! the last. Otherwise a resync could begin meanwhile and break off, and the replica would count as whole.
+//! Before the first block changes, the metadata record durably that everything may differ from any peer, since the
+//! resync has cleared the dirty bits of blocks that will be old again. At the end the replica is recorded as outdated.
+//! The area stays locked from the first record to the last. Otherwise a resync could begin meanwhile and break off, and
+//! the replica would count as consistent.
 
 use std::io;
 
@@ -27,13 +29,13 @@ pub(crate) struct Undo {
 
 /// What the metadata say about restoring a replica to its state before a resync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stand {
+enum RestoreState {
     /// A resync has written to it and did not finish.
     Target,
     /// It is being restored: an earlier order broke off, and nothing was copied to it since.
-    GoesBack,
+    BeingRestored,
     /// It has been restored, and nothing was copied to it since.
-    WentBack,
+    Restored,
     /// It has everything that the source had, which is more than any snapshot has.
     Whole,
     /// No resync has written to it.
@@ -68,7 +70,7 @@ impl Undo {
         let seen = Area::open(&wanted(config, resource, node)?.place)?
             .look()?
             .inspection;
-        Ok(seen.contents.as_ref().map(stand) == Some(Stand::WentBack))
+        Ok(seen.contents.as_ref().map(restore_state) == Some(RestoreState::Restored))
     }
 
     fn of(wanted: Wanted) -> Result<Self, ErrorReport> {
@@ -139,14 +141,20 @@ fn has_begun(wanted: &Wanted, seen: &Inspection) -> Result<bool, ErrorReport> {
     check_copies(wanted, seen, WHAT)?;
     let name = &wanted.resource_name;
     let says = |what: &str| refused(&format!("its metadata says that {what}"));
-    match seen.contents.as_ref().map_or(Stand::Other, stand) {
-        Stand::Target => Ok(false),
-        Stand::GoesBack => Ok(true),
-        Stand::WentBack => Err(says("it was restored already").next(format!("twinadm up {name}"))),
-        Stand::Whole => Err(says("it has everything that the source had").next(format!(
+    match seen
+        .contents
+        .as_ref()
+        .map_or(RestoreState::Other, restore_state)
+    {
+        RestoreState::Target => Ok(false),
+        RestoreState::BeingRestored => Ok(true),
+        RestoreState::Restored => {
+            Err(says("it was restored already").next(format!("twinadm up {name}")))
+        }
+        RestoreState::Whole => Err(says("it has everything that the source had").next(format!(
             "twinadm up {name}, then twinadm primary {name} --force"
         ))),
-        Stand::Other => Err(says("it is not in the middle of a resync")),
+        RestoreState::Other => Err(says("it is not in the middle of a resync")),
     }
 }
 
@@ -156,20 +164,22 @@ fn refused(why: &str) -> ErrorReport {
     Code::NoWayBack.error(WHAT, why)
 }
 
-fn stand(contents: &Contents) -> Stand {
+fn restore_state(contents: &Contents) -> RestoreState {
     let superblock = &contents.superblock;
     // Before its first block, a resync durably clears `full_sync_needed`, and names its base unless it copies
     // everything.
     let untouched = superblock.full_sync_needed && superblock.bitmap_base.is_none();
     let marked = contents.all_marked || contents.bitmap.marked.0 > 0;
     match superblock.state {
-        ReplicaState::Outdated if untouched => Stand::WentBack,
-        ReplicaState::SyncTarget if untouched => Stand::GoesBack,
+        ReplicaState::Outdated if untouched => RestoreState::Restored,
+        ReplicaState::SyncTarget if untouched => RestoreState::BeingRestored,
         // The view that includes it may have been committed, and guests may have got answers because of that.
-        ReplicaState::SyncTarget if superblock.in_sync_from.is_some() => Stand::Whole,
-        ReplicaState::SyncTarget if superblock.bitmap_base.is_some() && !marked => Stand::Whole,
-        ReplicaState::SyncTarget => Stand::Target,
-        _ => Stand::Other,
+        ReplicaState::SyncTarget if superblock.in_sync_from.is_some() => RestoreState::Whole,
+        ReplicaState::SyncTarget if superblock.bitmap_base.is_some() && !marked => {
+            RestoreState::Whole
+        }
+        ReplicaState::SyncTarget => RestoreState::Target,
+        _ => RestoreState::Other,
     }
 }
 

@@ -1,5 +1,9 @@
-//! Makes a volume equal to its source on both replicas. Only blocks that differ are written: a thick snapshot has saved
-//! those already, so a rollback to it does not fill it.
+//! The copy loop of a rollback, restore or clone: makes one volume equal to its source (a snapshot or a backup), by
+//! writing through the Primary's NBD export, which reaches both replicas.
+//!
+//! Only blocks that differ are written: a thick LVM snapshot has saved those already, so a rollback to it does not fill
+//! it. Each chunk is also compared with the Secondary by its digest, and rewritten if the replicas differ. The first
+//! sector of the first volume keeps the marker, which shows that the content is half written, until a later step.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;

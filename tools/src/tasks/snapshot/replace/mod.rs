@@ -1,11 +1,16 @@
-//! Replaces the content of a resource through its NBD export, so that both replicas get it.
+//! Replaces the content of a resource with a snapshot or a backup, for rollback, clone and restore. It writes through
+//! the NBD export, so that both replicas get the data.
 //!
 //! ```text
 //! target (survey) → plan → space → lock → marker → copy → the guest's state → first sector → unlock
 //! ```
 //!
-//! Invariant: the content is the old one or the new one, unless a volume begins with the marker; and while a replica may
-//! have the marker, an operation locks it.
+//! The copy is not atomic, so two things keep a guest from starting on half-written data. The lock is a list of
+//! incomplete volumes in the durable record of the task, on each host that could serve the resource. The marker is a
+//! recognizable first sector, which is replicated with the data and overwritten last.
+//!
+//! Invariant: the content is the old one or the new one, unless a volume begins with the marker; and while a replica
+//! may have the marker, a task locks it.
 
 mod copy;
 mod plan;

@@ -1,4 +1,8 @@
-//! Decides which saved volume goes into which present one, and in which steps. Pure.
+//! Plans a rollback, restore or clone: decides which saved volume (of a snapshot or backup) goes into which present
+//! volume of the resource, and orders the steps. No I/O.
+//!
+//! While the data are written, the volumes are recorded as incomplete, and the first one begins with a marker sector,
+//! so that no guest starts on them.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +17,7 @@ pub(crate) struct Facts {
     pub(crate) chosen: Vec<(u16, u16)>,
     /// The size of each present volume.
     pub(crate) present: BTreeMap<u16, u64>,
+    /// Tells a present volume from an earlier, removed one that had the same number.
     pub(crate) generations: Generations,
     /// The lowest number that a missing volume is worth being added with.
     pub(crate) addable_from: Option<u16>,
@@ -53,10 +58,12 @@ pub(crate) enum ReplaceRefusal {
 pub(super) enum Step {
     /// Record these volumes as incomplete.
     Lock(Vec<u16>),
+    /// Write the marker into the first sector.
     Mark(Pair),
     /// Write all that differs, except for the marker's sector.
     Write(Pair),
     RestoreGuest,
+    /// Replace the marker with the real first sector.
     Unmark(Pair),
     Unlock,
 }

@@ -1,4 +1,9 @@
-//! Refuses a replacement that would fill a filesystem or a thin pool: both disks would fail halfway.
+//! Checks, before a rollback or restore overwrites a resource, that the filesystem or thin pool of each host has room
+//! for the writes. Otherwise both disks could fail halfway.
+//!
+//! A write needs new space where the disk has a hole, or shares its block with a snapshot. The first estimate counts
+//! all data of the source. Only if that does not fit are the volumes compared, to count just the blocks that would be
+//! written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,4 +1,8 @@
-//! Surveys the resource whose content is to be replaced, and gets the operator's consent.
+//! The resource whose content a rollback, restore or clone replaces: reads its state, gets the operator's consent, and
+//! reserves it.
+//!
+//! The reservation gives this process the sole use of the resource, and keeps its guest off. "Incomplete" volumes are
+//! those that an interrupted replacement may have left half written.
 
 use std::cell::OnceCell;
 

@@ -1,5 +1,8 @@
-//! Extends the thick snapshots of a resource for the writes of a replacement, or refuses that: a snapshot that overflows
-//! is lost, and a restore writes faster than any guest.
+//! Before a rollback or restore overwrites a resource, extends its thick LVM snapshots by the amount that will be
+//! written, and refuses the command if they cannot be extended.
+//!
+//! A thick snapshot has a copy-on-write area of fixed size, and is lost if that overflows. A restore writes faster than
+//! any guest, so it cannot count on the snapshot being extended in time.
 
 use twinblk_api::text::size;
 use twinblk_api::{
