@@ -5,6 +5,9 @@
 //! bytes that were received already. The receiving shard decides about what it asked for.
 //!
 //! Invariant: nothing is handed over while an operation on it is in flight, since its bytes could get out of order.
+//!
+//! A *shard* is a data path thread with its own I/O backend; each resource lives on exactly one. This file defines the
+//! message that carries a connection between shards.
 
 use core::fmt;
 

@@ -30,6 +30,9 @@
 //!
 //! Invariant: actions are carried out in order, in the turn that produced them; queued data waits for nothing but
 //! its socket.
+//!
+//! An *engine* is the I/O-free replication state machine of one resource. The *controller* runs the quorum protocol on
+//! another thread, and tells the shard when this node may serve. This file starts a shard's thread.
 
 pub mod api;
 mod buffers;

@@ -1,7 +1,8 @@
-//! Makes several shards look like one to the rest of the daemon: each resource is on one of them, and its commands
-//! go there.
+//! Starts the *shards*, the data path threads, and makes them look like one to the rest of the daemon: each resource
+//! runs on one shard, and its commands are routed there.
 //!
-//! A single shard is only started here: its queue is the handle.
+//! With a single shard nothing is routed: its command queue is the handle. A *turn* is one iteration of a shard's event
+//! loop.
 
 use std::io;
 use std::path::Path;
@@ -85,7 +86,7 @@ struct Shards {
 impl Shards {
     /// Number of the shard that a command goes to. One for an unknown resource has no effect, which any shard can
     /// find out.
-    fn place_of(&self, command: &ShardCommand) -> usize {
+    fn shard_for(&self, command: &ShardCommand) -> usize {
         let resource = match command {
             ShardCommand::Add(setup) => return self.group.assign_shard(setup.resource),
             ShardCommand::Remove { resource }
@@ -129,7 +130,7 @@ impl ShardHandle for Shards {
         match command {
             ShardCommand::KeepListeners => all(|| ShardCommand::KeepListeners),
             ShardCommand::Stop => all(|| ShardCommand::Stop),
-            command => self.queues[self.place_of(&command)].send(command),
+            command => self.queues[self.shard_for(&command)].send(command),
         }
     }
 

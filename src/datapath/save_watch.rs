@@ -5,6 +5,10 @@
 //! as a write of a client, of the peer or of a resync. So it is enough to watch the writes to that replica.
 //!
 //! Invariant: the record of a save is durably removed before the first later write begins.
+//!
+//! A *run* is one QEMU process of the guest. A save is recorded once the hypervisor reports that a save ended the run,
+//! and that process has disconnected with no write since. The data path thread (*shard*) reports writes and
+//! disconnects; the guest's driver reports runs, and asks before it restores memory.
 
 use std::collections::VecDeque;
 use std::path::Path;

@@ -1,4 +1,9 @@
-//! What a shard publishes about a resource.
+//! The status of a resource, as its shard (data path thread) publishes it for the rest of the daemon. *Snapshot* means
+//! such a status copy here, not a disk snapshot.
+//!
+//! Also has [`StoredMarks`], which goes the other way: what the *voter store*, this node's persistent quorum state,
+//! knows about a replica that is being attached. A *view* is a decision of the voters on who is Primary and in sync. A
+//! volume's *place* is its position in the *row*, the address space of all volumes of the resource.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,7 +37,7 @@ pub struct StoredMarks {
     pub alone: bool,
     /// The newest view names the peer as Primary.
     pub(crate) was_secondary: bool,
-    /// The highest view this node sealed (R6).
+    /// The highest view number under which this node permanently refuses to accept writes (R6).
     pub seal: ViewNumber,
 }
 

@@ -1,4 +1,10 @@
-//! Who may attach to a resource: by role and room, reservations, live migrations, and one writer for each volume.
+//! Decides whether an NBD or vhost-user client may attach to a resource: by this node's role, the client limit,
+//! reservations, live migrations, and the rule of one writer for each volume.
+//!
+//! Each shard (a data path thread) has one [`Admission`]. A volume's *place* is its position in the resource. A *claim*
+//! records that a process, or a mapped `/dev/nbdX` device, may write to a volume; it outlasts connections and daemon
+//! restarts. A *forwarded* client connects to the Secondary, which relays it to the Primary. A *view* is the voters'
+//! committed decision on who is Primary and in sync; a *loss* means that acknowledged writes are gone.
 //!
 //! A reservation lets one process in, so that what it has read is still true when it writes.
 //!
@@ -54,8 +60,8 @@ pub(crate) enum Denial {
     },
     /// The content may be half written.
     Locked,
-    /// Another guest is migrated away: the target holds that one's memory, which fits the volume only as long as no
-    /// other guest writes.
+    /// Another guest is being migrated away. Its memory on the target matches the volume only as long as no other guest
+    /// writes.
     Migrating,
     Stale {
         pid: i32,
@@ -105,7 +111,7 @@ impl Denial {
                 format!("{name} {past} since process {pid} began: stop it and start it again")
             }
             Self::Held { by, record } => {
-                // A disk that was detached while it had no connection has said no goodbye.
+                // QEMU sends no disconnect for a disk that is unplugged while it is reconnecting.
                 let way_out = record.as_ref().map_or_else(String::new, |file| {
                     let file = file.to_string_lossy();
                     format!("; or, if it no longer uses it: rm {}", quoted(&file))
@@ -167,7 +173,7 @@ impl Admission {
         self.rules.remove(key);
     }
 
-    /// See [`Context::denial`](super::Context::denial).
+    /// Why this node cannot serve `client` now, or any new client (`None`). Returns `None` if it can.
     pub(super) fn denial(
         &self,
         clients: &Clients,
@@ -182,9 +188,9 @@ impl Admission {
         if resource.snapshot().size_blocks.is_none() {
             return Some(Denial::SizeUnknown);
         }
-        let most = self.clients_max;
-        if clients.served_count(key) >= most {
-            return Some(Denial::TooManyClients { most });
+        let clients_max = self.clients_max;
+        if clients.served_count(key) >= clients_max {
+            return Some(Denial::TooManyClients { most: clients_max });
         }
         let (rules, own) = (self.rules.get(key)?, client?.pid);
         if let Some(pid) = rules.reserved.filter(|pid| own != Some(*pid)) {
@@ -307,7 +313,8 @@ impl Admission {
         self.refresh(clients, key);
     }
 
-    /// The owners of a resource's volumes, to be changed: writing their file would undo its removal.
+    /// The claims on a resource's volumes, ready to be changed. First checks whether an operator has removed their file
+    /// to free the volumes, since the next save would create the file again.
     fn refresh(&mut self, clients: &Clients, key: Key) -> Option<&mut VolumeOwners> {
         let owners = &mut self.rules.get_mut(key)?.owners;
         owners.notice_removal(|pid| clients.is_connected(key, pid));
@@ -327,7 +334,7 @@ impl Admission {
         Some(Denial::Stale { pid, staleness })
     }
 
-    /// See [`Context::holder`](super::Context::holder).
+    /// Refuses `newcomer` write access to the volume at `place` if another guest has a claim on it.
     pub(super) fn holder(
         &self,
         clients: &Clients,

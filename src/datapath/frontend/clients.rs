@@ -1,4 +1,8 @@
 //! The clients of all frontends: who they are, which resource they belong to, and how far their sessions are.
+//!
+//! Each shard (a data path thread) has one [`Clients`] table, which its frontends, NBD and vhost-user, share. Admission
+//! checks and status read it. A *roster* indexes one resource's clients by the stage of their sessions. A *forwarded*
+//! client is relayed by the Secondary to the Primary. A volume's *place* is its position in the resource.
 
 use std::sync::{Arc, LazyLock};
 
@@ -117,6 +121,8 @@ impl Clients {
         is_new
     }
 
+    /// Changes a client's stage in its roster, and asks for the resource's status to be published if the client list
+    /// changed.
     fn restage(&mut self, resources: &mut Resources, client: Key, stage: Option<Stage>) {
         let Some(info) = self.all.get_mut(client) else {
             return;
@@ -171,6 +177,7 @@ impl Clients {
             .filter(move |info| info.is_guest() && info.can_write && info.identity.place == place)
     }
 
+    /// Records the volume and access mode that a client has chosen, and moves the client to that resource.
     pub(super) fn note_selection(
         &mut self,
         resources: &mut Resources,
@@ -246,7 +253,8 @@ impl Clients {
             .any(|it| it.identity.pid == Some(pid))
     }
 
-    /// Whether a client has the volume at `place`. One that has all its answers has not.
+    /// Whether a client still uses the volume at `place`. A closing client whose requests are all answered does not
+    /// count.
     pub(crate) fn has_volume(&self, key: Key, place: usize) -> bool {
         self.all.iter().any(|(_, it)| {
             let is_open = matches!(
@@ -287,8 +295,8 @@ impl Clients {
         own
     }
 
-    /// The list of a resource's clients for its snapshot, and how often one attached after the last one had gone.
-    /// `is_regular`: see [`Resource::begin_publication`].
+    /// The client list for a resource's published status, and how often a client attached after the last one had gone.
+    /// Small changes of a long list are included only if `is_regular`, that is, in the periodic publication.
     pub(crate) fn publish(
         &mut self,
         key: Key,

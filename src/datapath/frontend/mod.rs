@@ -11,6 +11,11 @@
 //!
 //! The event loop brings replies back, and has clients cut off, by way of `dispatch.rs`. That file and [`Frontend`]
 //! are where a new frontend is added.
+//!
+//! Terms: a *shard* is a data path thread, and the *engine* the replication state machine of one resource. The *row* is
+//! the single address space that holds all volumes of a resource; a volume's *place* is its position there. The *gate*
+//! is the engine's check that this node may still serve: it was made Primary, and holds a lease where one is needed. A
+//! *claim* records that a process may write to a volume.
 
 mod admission;
 mod clients;
@@ -270,8 +275,8 @@ impl Context<'_> {
         );
     }
 
-    /// Has the engine drop a request, unless it has begun that. Its client sends no more and waits for no answer, so
-    /// the request must not land on what the client's successor writes.
+    /// Has the engine drop a request that it has not started yet. The client is gone, so a late write must not
+    /// overwrite what the next client of the volume writes.
     pub(super) fn abandon(&mut self, request: Key, volume: Volume) {
         for id in self.requests.known_as(request) {
             let gone = Input::GuestGone(RequestId(id.to_u64()));

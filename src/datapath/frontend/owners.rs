@@ -1,8 +1,14 @@
-//! Keeps the claims on a resource's volumes in a file, for commands and for the next daemon process.
+//! Persists which local processes may write to a resource's volumes, for `twinadm` commands and for the next daemon
+//! process.
 //!
-//! [`Ownership`] decides; this is its shell, which reads `/proc`. It does for twinblk's volumes what QEMU's own lock
-//! does for files and devices. Readers, further connections of the same process and clients on other hosts are not
-//! affected.
+//! Such a record is a *claim*. It keeps a second guest off a volume even while the first has no connection, as QEMU's
+//! own image lock does for files and devices. Readers, further connections of the same process and clients on other
+//! hosts are not affected. The I/O-free [`Ownership`] makes the decisions; this file adds the look-ups in `/proc` and
+//! the owners' file, `.NAME.guests` beside the resource's socket.
+//!
+//! That file has `KEYWORD VALUE` lines, then one `PLACE PID START-TIME [STATE]` line for each claim. The *place* is the
+//! volume's position in the resource. A process is *passed on* if this node forwards its connection to the Primary, and
+//! *stale* if its cached data no longer matches the volume.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -47,7 +53,7 @@ impl<F: Fn(i32) -> bool> Processes for Host<F> {
 const ANY_HOST: Host<fn(i32) -> bool> = Host(|_| false);
 
 /// A line of the owners' file.
-struct Recorded {
+struct RecordedClaim {
     place: usize,
     pid: i32,
     began: u64,
@@ -107,7 +113,7 @@ impl VolumeOwners {
         &self.file
     }
 
-    /// See [`Ownership::holder`].
+    /// The process whose claim keeps `newcomer` from writing to the volume at `place`.
     pub(super) fn holder(
         &self,
         place: usize,
@@ -119,7 +125,7 @@ impl VolumeOwners {
             .holder(place, newcomer, sharing, &Host(is_connected))
     }
 
-    /// See [`guest_beside_tool`].
+    /// The guest whose claim keeps the tool with process id `pid` from writing to the volume at `place`.
     pub(super) fn guest_beside_tool(
         &mut self,
         place: usize,
@@ -129,12 +135,12 @@ impl VolumeOwners {
         guest_beside_tool(&mut self.ownership, place, pid, sharing, &ANY_HOST)
     }
 
-    /// See [`Ownership::mapped`].
+    /// The places of the volumes that are mapped as block devices of this host.
     pub(super) fn mapped(&self) -> &[usize] {
         self.ownership.mapped()
     }
 
-    /// See [`Ownership::writer`].
+    /// A running process that may write to the volume at `place`.
     pub(super) fn writer(&self, place: usize) -> Option<Process> {
         self.ownership.writer(place, &ANY_HOST)
     }
@@ -145,7 +151,7 @@ impl VolumeOwners {
         processes.any(|process| process.pid == pid && ANY_HOST.is_running(process))
     }
 
-    /// See [`Ownership::staleness`].
+    /// Why process `pid` must be restarted before it may attach again, if it must.
     pub(super) fn staleness(&self, pid: i32) -> Option<Staleness> {
         self.ownership.staleness(pid, &ANY_HOST)
     }
@@ -197,8 +203,8 @@ impl VolumeOwners {
         !self.ownership.claims().is_empty() && self.is_written && !self.file.exists()
     }
 
-    /// Writes the owners' file: a few lines in the run directory. `volume del` reads it, and the next daemon after a
-    /// SIGKILL: an empty one would take the disk of an idle guest away.
+    /// Writes the owners' file. It is replaced atomically: after a SIGKILL, an empty file would make the next daemon
+    /// take the disk away from an idle guest. `volume del` reads it, too.
     fn save(&mut self) {
         let claims = self.ownership.claims();
         self.processes
@@ -239,10 +245,10 @@ pub fn owners_file(socket: &Path) -> PathBuf {
 }
 
 /// The processes in the text of an owners' file.
-fn recorded(text: &str) -> impl Iterator<Item = Recorded> {
+fn recorded(text: &str) -> impl Iterator<Item = RecordedClaim> {
     text.lines().filter_map(|line| {
         let mut words = line.split(' ');
-        Some(Recorded {
+        Some(RecordedClaim {
             place: words.next()?.parse().ok()?,
             pid: words.next()?.parse().ok()?,
             began: words.next()?.parse().ok()?,
@@ -266,7 +272,7 @@ fn header<T: FromStr>(text: &str, keyword: &str) -> Option<T> {
 /// the resource's socket. `counts`: whether the caller asks about this process id; for others `/proc` is not read.
 pub fn owners_on_record(socket: &Path, counts: impl Fn(i32) -> bool) -> Vec<(i32, VolumePlace)> {
     let text = fs::read_to_string(owners_file(socket)).unwrap_or_default();
-    let may_return = |it: &Recorded| {
+    let may_return = |it: &RecordedClaim| {
         it.state.staleness().is_none() && counts(it.pid) && is_running(it.pid, it.began)
     };
     let theirs = recorded(&text).filter(may_return);

@@ -1,4 +1,9 @@
 //! The guest requests that are under way, and whom their replies go to.
+//!
+//! A frontend (NBD or vhost-user) registers each request here and hands its key to the resource's replication engine. A
+//! request that crosses a segment boundary of its volume is *split* into parts, and gets one reply. A *peek* is a read
+//! that bypasses the engine: the QEMU on the target of a live migration reads its disk while this node is still
+//! Secondary.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -39,7 +44,8 @@ impl Requests {
         self.open.insert(requester)
     }
 
-    /// Ends a request. `None`: its client is gone, or was dropped with everything in flight (R9).
+    /// Ends a request. `None`: its client is gone, or was cut off with its requests unanswered because this node
+    /// stopped serving (R9).
     pub(crate) fn end(&mut self, request: Key) -> Option<Requester> {
         for part in self.splits.remove(request) {
             self.open.remove(part);

@@ -2,6 +2,9 @@
 //!
 //! Invariant: the published list is exact when nobody is attached, and when the first client attaches. A long list
 //! may lag behind by a fraction of its length, for at most the interval between publications.
+//!
+//! The *published* list is the copy that status shows. Rebuilding it at each change would take quadratic time when
+//! thousands of clients reconnect, so changes are counted and applied in batches.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,6 +48,7 @@ pub(super) struct Roster {
     changes: usize,
     /// A client was attached at some time.
     had_any: bool,
+    /// How often a client attached after the last one had gone.
     returns: u64,
 }
 

@@ -1,5 +1,8 @@
 //! Requests that cross from one segment of their volume into the next. The engine gets each part as a request of its
 //! own, and the client one reply.
+//!
+//! The replication engine sees all volumes of a resource as one address space. A volume that has grown may occupy
+//! several *segments* of it that are not adjacent, so one client request can map to several ranges.
 
 use std::collections::BTreeMap;
 
@@ -50,6 +53,7 @@ impl Splits {
     }
 }
 
+/// Combines the replies to all parts: the first error, or else the data of a read in order.
 fn joined(replies: impl Iterator<Item = Reply>) -> Reply {
     let mut read: Option<Vec<u8>> = None;
     for reply in replies {

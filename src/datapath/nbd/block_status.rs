@@ -1,21 +1,23 @@
-//! Answers BLOCK_STATUS: the disk knows which parts are holes, the engine which ones differ from the peer.
+//! Answers NBD's BLOCK_STATUS: the disk knows which ranges are holes, and the replication engine's dirty bitmap which
+//! ranges differ from the peer.
 //!
 //! Holes of a file are searched for on a thread, since the filesystem may have to read from its disk. For a block
-//! device, the queue of its operations knows what was zeroed since it was opened, and the pool of a thin
-//! volume is asked once (`disk/survey.rs`). Then the engine is asked for a
-//! read of length 0: only what passes its gate may be answered (R2), and during a role change the request waits
-//! there, or is dropped, like any other.
+//! device, the disk queue knows what was zeroed since the device was opened, and for a thin volume the thin pool's
+//! mapping is read once (a *survey*).
+//!
+//! Then the engine gets a read of length 0. That takes the request through the *gate*, the check that this node may
+//! still serve (R2). During a role change the request therefore waits, or is dropped, like any other.
 //!
 //! ```text
 //! begin_status ──file, read by guests──▶ FindExtents ──▶ on_extents_found ─┐
 //!       └───────any other disk, or not asked───────────────────────────────┴▶ engine ─▶ answer
 //! ```
 //!
-//! A disk that does not answer delays a block status by at most [`LOOK_TIMEOUT`], and a thin pool by some seconds:
-//! then the request goes on without the result of the search.
+//! A disk that does not answer delays the reply by at most [`HOLE_SEARCH_TIMEOUT`], and a thin pool by some seconds.
+//! Then the request continues without the result of the search.
 //!
-//! Invariant: a hole is reported only on the disk that guests read when the answer is given; for a file, they must
-//! have read it before the search, too. What is not known is left out, and the session takes it for data.
+//! Invariant: a hole is reported only if guests read from the local disk when the answer is given; for a file, they
+//! must have read from it before the search, too. Unknown ranges are left out, and the session reports them as data.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -41,9 +43,9 @@ use twinblk_bridge::StatusQuestion;
 /// Most searches for holes at once, of all resources. Each occupies one of the backend's eight threads for blocking
 /// file operations, for as long as its disk hangs; the other threads are left for reads and writes. Further
 /// requests are answered without a search.
-const LOOKS_MAX: usize = 4;
+const HOLE_SEARCHES_MAX: usize = 4;
 /// How long one search may take: a healthy filesystem answers in microseconds, or after a few reads.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
+const HOLE_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A block status request that is being answered.
 #[derive(Debug)]
@@ -54,7 +56,7 @@ pub(super) struct StatusQuery {
     question: StatusQuestion,
     holes: Vec<KnownExtent>,
     /// When the search for holes is given up; `None` while there is none.
-    look_until: Option<Instant>,
+    search_deadline: Option<Instant>,
     /// The survey that it waits for instead of a search.
     survey: Option<u64>,
 }
@@ -95,21 +97,23 @@ impl StatusQueries {
                 .file_of_guests(own, place)
                 .cloned()
         });
-        let file = file.filter(|_| self.shared.looks.get() < LOOKS_MAX);
+        let file = file.filter(|_| self.shared.looks.get() < HOLE_SEARCHES_MAX);
         let survey = own.and_then(|own| cx.disks.survey_to_await(cx.io, resource, own, place));
-        let look_until = match survey {
+        let search_deadline = match survey {
             Some((_, until)) => Some(until),
-            None => file.is_some().then(|| cx.io.now().plus(LOOK_TIMEOUT)),
+            None => file
+                .is_some()
+                .then(|| cx.io.now().plus(HOLE_SEARCH_TIMEOUT)),
         };
         let key = self.statuses.insert(StatusQuery {
             request,
             volume,
             holes: Vec::new(),
             question,
-            look_until,
+            search_deadline,
             survey: survey.map(|(number, _)| number),
         });
-        match look_until {
+        match search_deadline {
             Some(until) => cx.io.set_timer(until, NbdTimer::Look(key)),
             None => cx.pass_gate(request, volume),
         }
@@ -150,7 +154,7 @@ impl StatusQueries {
         let Some(query) = self.statuses.get_mut(key) else {
             return;
         };
-        let Some(until) = query.look_until.take() else {
+        let Some(until) = query.search_deadline.take() else {
             return;
         };
         query.holes = holes;

@@ -1,8 +1,12 @@
-//! What TCP clients are offered. They are greeted by one shard, and may choose from the resources of all.
+//! Builds the list of NBD exports for a TCP client, and applies `nbd-allow` to it.
 //!
-//! A client's offers are made once, as soon as its identity is known. What it chose is checked again when it attaches,
-//! on the resource's shard. Each shard updates its offers before it reports a change, so that a client that has heard
-//! that this node serves is not refused.
+//! Resources are spread over shards (data path threads), but one shard accepts all TCP clients. The other shards
+//! therefore publish an *offer* for each resource: its exports, each with a `Choice` that identifies the volume behind
+//! it.
+//!
+//! A client's list is made once, as soon as its identity is known. Its choice is checked again when it attaches, on the
+//! resource's shard. Each shard updates its offers before it reports a change, so that a client that has heard that
+//! this node serves is not refused.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +33,7 @@ const ONLY_READS_NOW: &str = "this client may only read now: connect again";
 /// The offer of one resource.
 pub(super) struct Offer {
     name: String,
-    /// See [`ResourceSetup::nbd_allow`](super::api::ResourceSetup::nbd_allow).
+    /// The certificates that may open the resource; `None`: no restriction.
     allow: Option<NbdAllow>,
     exports: Vec<(Export, Choice)>,
 }
@@ -63,7 +67,7 @@ impl Who {
 /// The exports of all shards, and who may open them.
 pub(super) struct Catalog {
     shared: Arc<SharedNbd>,
-    /// See [`NbdTcp::has_default`](crate::api::NbdTcp::has_default).
+    /// Whether an empty export name means the only resource that is configured.
     has_default: bool,
     /// The clients that may open each resource, as of the last change of the configuration. Empty until then:
     /// what the resources were set up with counts.

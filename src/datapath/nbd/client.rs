@@ -1,4 +1,9 @@
-//! One NBD client: its session, its socket, and its data in both directions.
+//! The state of one NBD connection: its protocol session, its socket, and its data in both directions.
+//!
+//! `Sessions` drives it from the event loop of a *shard*, a data path thread; a *turn* is one iteration of that loop.
+//! The session is the I/O-free NBD state machine, and an *engine* the replication state machine that carries out its
+//! requests. Write payloads and read replies take memory from a budget that all clients share, which this client's
+//! `Account` tracks.
 
 use std::collections::VecDeque;
 
@@ -53,7 +58,7 @@ pub(super) struct Client {
     pub(super) volume: Option<Volume>,
     /// Set while it moves to another shard, which has the resource that it chose.
     pub(super) departure: Option<Departure>,
-    /// Set while it waits for clients that left before it chose (see `successors`).
+    /// Set while its attach is deferred until earlier, disconnected clients have no unread requests left.
     pub(super) entry: Option<Box<Entry>>,
     pub(super) tls: Option<Box<Tls>>,
     pub(super) socket: Socket,
@@ -74,17 +79,17 @@ pub(super) struct Client {
     /// Its socket may hold more than was received. Not so on a Unix socket while a receive is in flight after one
     /// that did not fill its buffer.
     unread: bool,
-    /// How far its answers have got.
+    /// How much of its reply stream was sent and acknowledged.
     pub(super) delivery: Delivery,
     /// Last known state of its socket, and the turn of the event loop in which it was read.
     seen: Option<(u64, Presence)>,
     /// It no longer receives: answers are dropped, but the requests that it sent are still carried out.
     pub(super) is_deaf: bool,
-    /// Its zeroes become holes: see [`sparse_marker`](twinblk_host::config::sparse_marker).
+    /// Its write-zeroes requests may punch holes, because a marker file for its process asks for that.
     pub(super) is_sparse: bool,
     pub(super) account: Account,
     reads: ReadAnswers,
-    /// How a payload that has arrived only in part has come on so far.
+    /// Progress of a write payload that is only partly received, to detect a stalled client.
     pub(super) arrival: Option<Arrival>,
     /// The session is over; queued answers are still sent.
     pub(super) closing: bool,
@@ -94,10 +99,11 @@ pub(super) struct Client {
     pub(super) leftovers: usize,
     /// When it is cut off after the end of its session, unless it is still taking its answers.
     pub(super) leave_by: Option<Instant>,
+    /// It is in the list of clients whose queued bytes are sent at the end of this turn.
     pub(super) dirty: bool,
     /// It waits for free buffer memory.
     pub(super) starved: bool,
-    /// A request of it was answered.
+    /// At least one of its requests was answered, which gives it priority when memory is short.
     pub(super) had_answer: bool,
     /// Its requests that engines have not answered, by slot of the session, which limits their number.
     requests: Vec<Option<OpenRequest>>,
@@ -334,8 +340,8 @@ impl Client {
         !(is_any && self.receives_since.is_some_and(finds_nothing))
     }
 
-    /// `receives`: everything received was taken, and the next receive is in flight. Returns whether the client had
-    /// nothing unread before, and may have now.
+    /// Updates whether the socket may hold unread data. `receives`: all received bytes were consumed, and the next
+    /// receive is in flight. Returns `true` if the client had no unread data before, and may have some now.
     pub(super) fn note_receiving(&mut self, receives: bool) -> bool {
         let before = std::mem::replace(&mut self.unread, !receives || self.was_full);
         self.unread && !before

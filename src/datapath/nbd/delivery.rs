@@ -1,10 +1,11 @@
-//! Tracks how far the answers to a client have got: acknowledgements of its host are the only proof that a TCP
-//! client is still there.
+//! Uses TCP acknowledgements to tell whether an NBD client is still alive.
 //!
-//! The end of its stream may be behind bytes for which there is no room here yet, and an answer that is only under
-//! way proves nothing. The host of a closed socket resets the connection instead of acknowledging an answer. So
-//! when a newcomer has overtaken a client that may have left (see `successors`), that client is read again only
-//! after it has acknowledged something that was sent after the newcomer chose.
+//! The unread writes of a disconnected client must not land on top of what a later client (the *newcomer*) writes. Over
+//! TCP a disconnect can be invisible, since the EOF may be queued behind data that were not received yet. After a
+//! timeout the newcomer is served anyway: it *overtakes* (or *passes*) the earlier client.
+//!
+//! An overtaken client is read again only after its host has acknowledged a reply that was sent after the newcomer
+//! chose its volume. That proves it alive, because the host of a closed socket resets the connection instead.
 
 use core::time::Duration;
 
@@ -53,9 +54,9 @@ impl Delivery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reading {
     Allowed,
-    /// It may have left before a newcomer that has been served since.
+    /// It may have disconnected before a newcomer that is now served, so it is not read until it proves to be alive.
     HeldBack,
-    /// It has.
+    /// It was overtaken and has disconnected: drop it with its unread requests.
     CutOff,
 }
 
@@ -98,7 +99,7 @@ impl Client {
         self.delivery.taken > begun && self.acknowledged() > begun
     }
 
-    /// Whether there are answers that it may still acknowledge.
+    /// Whether replies are queued or unacknowledged, so that a TCP acknowledgement may still come.
     pub(super) fn is_answered(&self) -> bool {
         self.session.unsent_bytes() > 0 || self.delivery.begun > self.acknowledged()
     }
@@ -110,7 +111,7 @@ impl Client {
         is_read && self.delivery.passed_at.is_some()
     }
 
-    /// Whether it may have left before a newcomer chose that has been served since.
+    /// Whether a newcomer has overtaken this client, and it has not proved to be alive since.
     pub(super) fn is_in_doubt(&self) -> bool {
         let passed_at = self.delivery.passed_at.filter(|_| self.was_passed());
         passed_at.is_some_and(|begun| !self.has_heard_beyond(begun))

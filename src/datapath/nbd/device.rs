@@ -1,4 +1,9 @@
-//! The kernel's block devices as clients: each is the only writer of its volume.
+//! Serves the kernel's NBD block devices, which `twinadm map` creates, as clients.
+//!
+//! A mapped device has a *claim* on its volume: a record that makes it the only writer, and that outlasts its
+//! connection and a restart of the daemon. This file takes and releases that claim, connects the device's socket to an
+//! NBD session, and passes a new size on. A volume's *place* is its position in the resource's *row*, the list of its
+//! volumes.
 
 use replicator::types::slab::Key;
 use replicator::types::{ResourceId, Role, VolumeId};

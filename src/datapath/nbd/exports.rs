@@ -1,4 +1,8 @@
 //! The NBD exports of a resource: its volumes, by name.
+//!
+//! Builds the export list that an NBD client sees in its handshake, and marks the exports that it may not open. Each
+//! export is paired with a [`Choice`], which locates the volume: the shard (data path thread) that runs the resource,
+//! and the volume's position (*place*) in the resource's list of volumes (*row*).
 
 use nbd_frontend::{Access, Export, ExportRefusal};
 use replicator::types::VolumeId;

@@ -1,13 +1,17 @@
-//! Passes NBD clients of a Secondary on to the Primary (`forward`).
+//! Proxies the NBD clients of a Secondary to the Primary (the `forward` key), for example for a guest that runs on the
+//! Secondary during a migration.
 //!
-//! The bytes are not interpreted: the session on the Primary counts, with its gate (R2) and its refusals. Each
-//! direction has one buffer, which is filled, sent and filled again, so a side that does not read stops only the
-//! other side. A separate thread calls the Primary, and its result comes back as a command.
+//! The bytes are not interpreted: the NBD session runs on the Primary, which refuses clients and checks that it may
+//! still serve (R2). Each direction has one buffer, which is filled, sent and filled again, so a side that does not
+//! read stops only the other side. A separate thread connects to (*calls*) the Primary, and its result comes back as a
+//! command to the event loop.
 //!
-//! Invariant: a client is never passed on by a node that serves, nor on behalf of a process that may have written
-//! here before this node was superseded (`Admission::may_forward`). It is cut off when this node becomes Primary
-//! and when the data link ends, and connects again. If it does so while the volume is on its way here, it is not
-//! greeted until that has arrived: after a refusal QEMU would try again only a second later.
+//! Invariant: a Primary never forwards. Nor is a process forwarded that may have written here before this node lost the
+//! Primary role (`Admission::may_forward`), since its cached data may be stale.
+//!
+//! A forwarded client is cut off when this node becomes Primary and when the replication link ends, and then
+//! reconnects. If it does so while the resource is moving here, the NBD greeting is delayed until the move is over:
+//! after a refusal QEMU would try again only a second later.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -55,12 +59,13 @@ struct Forward {
 }
 
 enum State {
-    /// Clients left before it, and the Primary may not have all that they sent. Waits at most until this time.
+    /// It waits, at most until this time, for the Primary to receive the last requests of earlier clients that have
+    /// disconnected.
     Behind(Socket, Instant),
     /// The Primary is being called.
     Calling(Socket),
-    /// No Primary took it. It is greeted here when this node serves, or else at this time, and then refused: for this
-    /// reason, or for the usual one.
+    /// No Primary accepted it. It is greeted locally when this node becomes Primary. Otherwise it is refused at this
+    /// time, with the given reason or, if `None`, because this node is not Primary.
     Postponed(Socket, Instant, Option<String>),
     /// Both connections: the client's, then the Primary's.
     Open(Box<[End; 2]>),

@@ -1,10 +1,14 @@
-//! The sockets on which NBD clients are accepted: one for each resource, and the TCP listener for all of them.
+//! The sockets on which NBD clients are accepted: a Unix socket for each resource, and one TCP listener for all.
 //!
-//! A socket is idle while its resource is not up: those that this process was started with, and those of a systemd
-//! socket unit, which outlive `down`.
+//! Listening sockets outlast a restart of the daemon, so that clients wait in the backlog instead of being refused. The
+//! new process inherits them. An inherited socket is *awaited* if its resource is expected to come up again: accepting
+//! is then delayed until this node serves, at most for [`RETURN_TIMEOUT`].
 //!
-//! Invariant: nobody is left waiting on a socket whose resource is neither up nor about to be: its clients are
-//! disconnected at once.
+//! A socket is *idle* while its resource is not up. That applies to inherited sockets, and to those of a systemd socket
+//! unit, which outlive `down`.
+//!
+//! Invariant: no client is left waiting on a socket whose resource is neither up nor awaited: it is disconnected at
+//! once.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -363,7 +367,8 @@ impl Listeners {
             .is_some_and(|it| matches!(it.accept, Accept::UntilPrimary(_)))
     }
 
-    /// Accepts TCP clients once no more resources are awaited, since one listener serves the clients of all resources.
+    /// Accepts TCP clients once no shard (data path thread) awaits a resource any more, since one listener serves all
+    /// resources.
     fn let_tcp_clients_in(&mut self, io: &mut Reactor, resources: &Resources) {
         let comes = |(key, resource): (Key, &Resource)| {
             self.is_awaited(key) && resource.snapshot().peer_role != Role::Primary

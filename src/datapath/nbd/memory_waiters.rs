@@ -3,6 +3,9 @@
 //! A write is begun only when all of its payload is here, so a few clients that stop sending, or take no answers, could
 //! hold all the memory. While others wait, they lose their connection; a client that still runs connects again and
 //! repeats its requests (docs/dev/design.md#stalled-clients).
+//!
+//! The memory is the buffer budget that the clients of all shards (data path threads) share. A client is *starved*
+//! while it waits for a buffer, and a *newcomer* until its first request is answered.
 
 use core::time::Duration;
 
@@ -13,7 +16,7 @@ use super::client::Client;
 use crate::buffers::{Buffers, Pressure};
 use crate::reactor::{KeyMap, NbdTimer, Reactor};
 
-/// How often a client that was never answered goes before those that were.
+/// Interval at which one newcomer gets priority over the established clients.
 const NEWCOMER_EVERY: Duration = Duration::from_secs(1);
 /// A payload has stalled if neither its end nor [`PAYLOAD_STEP`] more bytes arrive in this time. By then, TCP has sent a
 /// lost packet again several times.
@@ -23,9 +26,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const PAYLOAD_STEP: usize = 1 << 20;
 /// Interval between further checks while a client waits for memory.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Clients that take no answers are left alone while those of a shard hold fewer bytes than this: then they are not why
-/// memory is short.
-const DEAF_BYTES_MIN: usize = 8 << 20;
+/// Clients that do not read their replies are left alone while they hold less than this on a shard, since they are then
+/// not the cause of the shortage.
+const UNREAD_REPLY_BYTES_MIN: usize = 8 << 20;
 
 /// The progress of a payload that has arrived only in part.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +55,7 @@ impl Arrival {
 /// The clients that wait for free buffer memory.
 pub(super) struct MemoryWaiters {
     waiting: Vec<Key>,
-    /// Earliest time at which a client that was never answered goes before those that were.
+    /// Earliest time at which a newcomer gets buffer priority again.
     newcomer_next: Instant,
     /// [`NbdTimer::Payloads`] is set.
     is_watching: bool,
@@ -78,9 +81,9 @@ impl MemoryWaiters {
         self.watch(io);
     }
 
-    /// Takes all clients, each for [`Self::may_retry`]. Those that were answered before come first: otherwise a guest
-    /// would wait until each of the clients that stop in their first write had its turn. But one of the others may go
-    /// before them from time to time, since busy guests may use all the memory for hours.
+    /// Empties the queue; the caller passes each client to [`Self::may_retry`]. Established clients come first, so that
+    /// a guest does not wait behind many connections that stall in their first write. One newcomer goes first from time
+    /// to time, since busy guests may use all the memory for hours.
     pub(super) fn take_in_order(&mut self, now: Instant, clients: &KeyMap<Client>) -> Vec<Key> {
         let mut waiting = std::mem::take(&mut self.waiting);
         let is_new = |key: &Key| clients.get(*key).is_some_and(|it| !it.had_answer);
@@ -107,6 +110,8 @@ impl MemoryWaiters {
         true
     }
 
+    /// `Starved` if a client that reads its replies is denied memory; `Waiting` if only clients with a blocked send
+    /// are.
     pub(super) fn pressure(
         &self,
         now: Instant,
@@ -116,7 +121,7 @@ impl MemoryWaiters {
         let mut pressure = Pressure::None;
         let waiting = self.waiting.iter().filter_map(|key| clients.get(*key));
         for client in waiting.filter(|it| !it.might_get_memory(buffers)) {
-            // A client for which an answer has waited for long only waits behind that.
+            // A client whose send has been blocked for long is held up by its own unread replies.
             if client
                 .sends_since
                 .is_none_or(|since| now < since.plus(LOOK_INTERVAL))
@@ -151,26 +156,26 @@ impl MemoryWaiters {
         self.is_watching
     }
 
-    /// The client that holds most memory for answers which it does not take, if one that takes its own waits for
-    /// memory, on any shard.
+    /// The client that holds the most memory for replies that it does not read, if a well-behaved client on any shard
+    /// is starved.
     pub(super) fn deaf_reader(
         &self,
         now: Instant,
         buffers: &Buffers,
         clients: &KeyMap<Client>,
     ) -> Option<Key> {
-        let stands = |since: Instant| now >= since.plus(STALL_TIMEOUT);
+        let has_stalled = |since: Instant| now >= since.plus(STALL_TIMEOUT);
         let deaf = || {
             clients
                 .iter()
-                .filter(|(_, it)| it.sends_since.is_some_and(stands))
+                .filter(|(_, it)| it.sends_since.is_some_and(has_stalled))
         };
         let held: usize = deaf().map(|(_, it)| it.account.read_room()).sum();
         let is_anybody_starved = || {
             self.pressure(now, buffers, clients) == Pressure::Starved
                 || buffers.is_starved_elsewhere(now)
         };
-        if held < DEAF_BYTES_MIN || !is_anybody_starved() {
+        if held < UNREAD_REPLY_BYTES_MIN || !is_anybody_starved() {
             return None;
         }
         deaf()
@@ -190,8 +195,8 @@ impl MemoryWaiters {
 
 /// The clients whose payloads have stalled.
 pub(super) fn stalled_writers(now: Instant, clients: &KeyMap<Client>) -> Vec<Key> {
-    let stands = |it: Arrival| now >= it.since.plus(STALL_TIMEOUT);
-    clients.keys_where(|it| it.account.holds_payload() && it.arrival.is_some_and(stands))
+    let has_stalled = |it: Arrival| now >= it.since.plus(STALL_TIMEOUT);
+    clients.keys_where(|it| it.account.holds_payload() && it.arrival.is_some_and(has_stalled))
 }
 
 /// Puts those that are new last, each group in its old order. `newcomer_first`: the first new one goes before all

@@ -2,6 +2,10 @@
 //!
 //! [`Listeners`] accepts connections. [`Sessions`] serves them, or on a Secondary [`Forwarder`] passes them on to the
 //! Primary. What is not about NBD is in the folder `frontend`.
+//!
+//! [`NbdServer`] is the facade that the event loop of a *shard* (a data path thread) calls with completions, timers and
+//! the replies of the replication engines. A *turn* is one iteration of that loop. The first shard accepts all TCP
+//! clients, and hands each over to the shard that runs the resource that it chooses.
 
 mod block_status;
 mod catalog;
@@ -176,7 +180,7 @@ impl NbdServer {
         }
     }
 
-    /// See [`device::carry_out`].
+    /// Claims, releases, reconnects or grows the mapped block device of a volume. Returns the volume's size in bytes.
     pub(super) fn on_device(
         &mut self,
         cx: &mut Context<'_>,
@@ -186,7 +190,7 @@ impl NbdServer {
         device::carry_out(&mut self.sessions, cx, volume, action)
     }
 
-    /// See [`device::drop_unclaimed`].
+    /// Cuts off the mapped block devices of a resource that have lost the right to write to their volume.
     pub(super) fn disconnect_unclaimed(&mut self, cx: &mut Context<'_>, resource: Key) {
         device::drop_unclaimed(&mut self.sessions, cx, resource);
     }
@@ -211,7 +215,7 @@ impl NbdServer {
         }
     }
 
-    /// Goes on with the block status requests that wait for this survey.
+    /// Continues the block status requests that wait for this scan of a thin pool's mapping.
     pub(super) fn on_surveyed(&mut self, cx: &mut Context<'_>, survey: u64) {
         self.sessions.statuses().on_surveyed(cx, survey);
     }
@@ -226,7 +230,7 @@ impl NbdServer {
         self.sessions.tell_of_stop(clients);
     }
 
-    /// See [`Listeners::keep_for_successor`].
+    /// Before a restart: stops accepting, but leaves the sockets open so that new clients wait for the next process.
     pub(super) fn keep_listeners(&mut self, io: &mut Reactor) {
         self.listeners.keep_for_successor(io);
     }
@@ -267,17 +271,19 @@ impl NbdServer {
         self.forwarder.disconnect_all(cx, resource);
     }
 
-    /// See [`Clients::take_evicted`].
+    /// Cuts off the clients that admission has marked as stale, such as the connections of a guest that has ended.
     pub(super) fn disconnect_evicted(&mut self, cx: &mut Context<'_>) {
         self.sessions.drop_evicted(cx);
     }
 
-    /// See [`Sessions::drop_departed`].
+    /// Before held writes are released: drops disconnected clients whose remaining requests would land after newer
+    /// ones.
     pub(super) fn disconnect_departed(&mut self, cx: &mut Context<'_>, resource: Key) {
         self.sessions.drop_departed(cx, resource);
     }
 
-    /// See [`Sessions::cut_off_departed`].
+    /// Before a vhost-user client is served: drops all disconnected clients, whose unread writes would land on its
+    /// data.
     pub(super) fn cut_off_departed(&mut self, cx: &mut Context<'_>, resource: Key) {
         self.sessions.cut_off_departed(cx, resource);
     }

@@ -1,4 +1,8 @@
 //! What the NBD servers of all shards share. It is used when connections come or go, never for a write.
+//!
+//! A *shard* is a data path thread that runs some of the resources. The first shard accepts all TCP clients, so it
+//! needs the *offers* (export lists) of the others, and has to know when they all serve again after a restart. The
+//! counters enforce limits for the whole daemon.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

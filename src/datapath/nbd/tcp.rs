@@ -22,16 +22,17 @@ const SITE_BITS: u32 = 64;
 const KEEP_ALIVE_IDLE_S: u32 = 30;
 const KEEP_ALIVE_INTERVAL_S: u32 = 10;
 const KEEP_ALIVE_COUNT: u32 = 3;
+/// `TCP_USER_TIMEOUT`: how long sent data may stay unacknowledged.
 const UNANSWERED_MS: u32 = 120_000;
 /// Failed handshakes are logged at most this often, so that unknown clients cannot fill the log.
-const TELL_INTERVAL: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The TLS handshakes of clients. Only the listening shard has one, and only with certificates.
 pub(super) struct TlsAcceptor {
     certificates: Arc<Certificates>,
     budget: HandshakeBudget,
     /// No failed handshake is logged before this time.
-    tell_next: Instant,
+    next_log_at: Instant,
     /// Failed handshakes since the last message about one.
     untold: u64,
 }
@@ -41,17 +42,17 @@ impl TlsAcceptor {
         Self {
             certificates,
             budget: HandshakeBudget::new(now),
-            tell_next: now,
+            next_log_at: now,
             untold: 0,
         }
     }
 
-    /// TLS for a client; see [`Tls::new`].
+    /// Starts TLS for a client. `in_the_clear`: plain bytes that were queued before and may not have been sent yet.
     pub(super) fn accept(&self, in_the_clear: usize) -> Result<Tls, rustls::Error> {
         Tls::new(self.certificates.current(), in_the_clear)
     }
 
-    /// Makes a step of a handshake; the error says until when that has to wait.
+    /// Runs one step of a handshake if the CPU budget for handshakes allows it. The error is the time to try again.
     pub(super) fn step<T>(&mut self, step: impl FnOnce() -> T) -> Result<T, Instant> {
         let begun = clock::now();
         if let Some(until) = self.budget.wait_until(begun) {
@@ -74,18 +75,18 @@ pub(super) fn log_tls_failure(
     let Some(acceptor) = acceptor else {
         // The client came from another shard, or is passed on by the peer.
         static TOLD: LogRateLimiter = LogRateLimiter::new();
-        if TOLD.is_due(now, TELL_INTERVAL) {
+        if TOLD.is_due(now, LOG_INTERVAL) {
             tracing::warn!(client, %error, "the TLS connection to an NBD client broke");
         }
         return;
     };
-    if now < acceptor.tell_next {
+    if now < acceptor.next_log_at {
         acceptor.untold += 1;
         tracing::debug!(client, %error, "the TLS handshake with an NBD client failed");
         return;
     }
     let untold = std::mem::take(&mut acceptor.untold);
-    acceptor.tell_next = now.plus(TELL_INTERVAL);
+    acceptor.next_log_at = now.plus(LOG_INTERVAL);
     tracing::warn!(client, %error, untold, "the TLS handshake with an NBD client failed");
 }
 
@@ -97,6 +98,7 @@ pub(super) fn site_of(client: &Identity) -> Option<u128> {
     })
 }
 
+/// Sets `TCP_NODELAY` and keep-alive on an accepted socket.
 pub(super) fn make_ready(socket: &Socket) {
     send_at_once(socket);
     if let Err(errno) = keep_alive(socket) {

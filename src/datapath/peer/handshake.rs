@@ -1,8 +1,12 @@
-//! How a link comes up: accepting or dialling, the request for TLS, the preambles, and the move to the shard that has
-//! its resource.
+//! Sets up a *link*, the TCP connection that replicates one resource to the peer.
 //!
-//! With `[net] tls = "required"`, clear text only carries the request for TLS; the preamble that counts comes within
-//! TLS. The listening side reads nothing of it before the other end has proved to be the peer.
+//! The dialling node sends a *preamble*, which names the cluster, the resource and a new session id, and the listening
+//! node accepts or refuses it. One shard (data path thread) accepts all connections, and hands each over to the shard
+//! that runs its resource. The same port also takes *calls* (relayed commands and forwarded NBD clients), which go to
+//! the control thread, and *probes*, which only test whether a network path carries large packets.
+//!
+//! With `[net] tls = "required"`, clear text only carries the request for TLS; the real preamble comes within TLS. The
+//! listening side reads nothing of it before the other end has proved to be the peer.
 
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
@@ -357,6 +361,7 @@ impl PeerLinks {
         }
     }
 
+    /// Decides whether to accept a preamble. Returns the reply, and the resource if it is accepted.
     fn judge(
         &self,
         resources: &Resources,
@@ -459,6 +464,7 @@ impl PeerLinks {
         self.drop_link(io, resources, key);
     }
 
+    /// Makes an accepted link the resource's current one, in place of any older link, and tells the engine.
     fn link_is_up(
         &mut self,
         io: &mut Reactor,

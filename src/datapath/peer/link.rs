@@ -1,4 +1,8 @@
-//! One connection to the peer: its set-up, and the frames in its stream.
+//! One TCP connection to the peer (a *link*): its state, and the decoder of its byte stream.
+//!
+//! A link begins with a *preamble*, which names its resource, and the reply to that. Then it carries the *frames* of
+//! one replication session: a header and a payload each. The *packer* may send a large payload as *pieces* of up to 64
+//! KiB, each raw, compressed or marked as zeroes; they are restored here. `PeerLinks` submits the I/O.
 
 use replicator::io::{AlignedBuf, BufferPool, OpKey, SendQueue, Socket};
 use replicator::protocol::frame::{FrameError, HEADER_LEN, Header};
@@ -31,7 +35,9 @@ pub(super) struct Link {
     /// TLS, once it has begun: everything is then sent and received within it.
     pub(super) tls: Option<Box<LinkTls>>,
     pub(super) incoming: Incoming,
+    /// The link is dropped once its queued bytes are sent; nothing more is read.
     pub(super) closing: bool,
+    /// It is in the list of links that send at the end of this iteration of the event loop.
     pub(super) dirty: bool,
     /// Sequence number of the connection; older connections have smaller ones.
     pub(super) born: u64,
@@ -49,7 +55,7 @@ pub(super) struct Link {
     pub(super) heard_at: Instant,
     /// The frame whose payload is being received.
     pub(super) partial: Option<Partial>,
-    /// The same for a frame in pieces.
+    /// The frame whose payload is being restored from pieces.
     unpacking: Option<Unpacking>,
     /// Bytes restored from pieces, until [`Self::take_unpacked_len`].
     unpacked_len: usize,

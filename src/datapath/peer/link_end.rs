@@ -1,4 +1,8 @@
 //! Why a connection to the peer ends: what that says of its path, and the words for the log.
+//!
+//! A *path* is one of the network routes between the nodes. If a connection ends through a fault of its path, the
+//! dialling node prefers another. *Beacons* are the nodes' periodic heartbeat datagrams, and a *drill* is a failover
+//! test that an operator starts.
 
 use core::fmt;
 use core::time::Duration;
@@ -36,8 +40,8 @@ impl LinkEnd {
         }
     }
 
-    /// The same end, after nothing has arrived for `silence`. Engines ping after a third of `timeout`, so a peer that
-    /// closes after a longer silence has given up a stalled path.
+    /// Reclassifies an orderly close as a stall if nothing had arrived for half of `timeout`. The replication engines
+    /// ping after a third of it, so the peer has then given up on a stalled path.
     pub(super) fn after(self, silence: Duration, timeout: Duration) -> Self {
         match self {
             Self::Closed | Self::Replaced if silence >= timeout / 2 => Self::Stalled,

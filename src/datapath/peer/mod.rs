@@ -1,7 +1,13 @@
-//! The links to the peer, and the messages between engines that they carry.
+//! The TCP connections (*links*) to the peer, which carry the messages between the replication engines of both nodes.
 //!
-//! [`PeerLinks`] has all connections, and for each resource its [`Peering`]. This file has the life of a link from its
-//! first frame to its end; `handshake` has what comes before.
+//! Each resource has one link, and each link one *session*. [`PeerLinks`] has all links of a *shard* (a data path
+//! thread), and for each resource a [`Peering`] with its dialling state. This file covers a link from its first frame
+//! to its end; `handshake` sets it up. Messages are queued during a *turn* of the event loop, and sent together at its
+//! end.
+//!
+//! The nodes may have several network *paths*. The quorum thread reports which are *silent* (no heartbeat datagrams, or
+//! *beacons*, arrive by them) and *grades* their quality; the dialer chooses by both. A *drill* is a failover test that
+//! cuts links on purpose.
 
 mod handshake;
 mod link;
@@ -475,7 +481,7 @@ impl PeerLinks {
                 self.log_link_end(resources, link, &close_words(reason), false);
                 self.close_link(io, resources, link);
             }
-            // A peer that is cut off does not notice this end, so it cannot be left to it.
+            // Forwarded clients are cut off from this side, since a partitioned peer does not notice the end.
             self.ended.push(key);
         }
     }
@@ -640,8 +646,8 @@ impl PeerLinks {
         })
     }
 
-    /// Bit n: the path that links call n is silent. Links of the dialling node count the peer's addresses, beacons
-    /// count this node's own.
+    /// Bit n is set if path n is silent, by the links' numbering. Beacons number the paths by this node's addresses,
+    /// but the links of the dialling node by the peer's, so the bits are translated there.
     fn silent_addresses(&self) -> u8 {
         if self.setup.node != NodeId::B {
             return self.silent_paths;

@@ -1,4 +1,7 @@
 //! Where the frames of a link go once they are packed: into TLS, or straight to the socket's queue.
+//!
+//! A *link* is the replication connection to the peer. Its packer, which may compress payloads in pieces, does no I/O
+//! itself. It writes to an [`Outlet`], and this is the implementation for a real connection.
 
 use replicator::io::{SendQueue, Socket};
 use replicator::protocol::Encoded;

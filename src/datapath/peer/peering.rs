@@ -1,4 +1,8 @@
 //! What the links keep for each resource: its connection, when to dial, and the traffic of each path.
+//!
+//! A *link* is the TCP connection that carries a resource's replication session, and a *path* one of the network routes
+//! to the peer. Only one node dials; its [`Dialer`] chooses the path and the time. Links come and go, while a
+//! [`Peering`] lasts as long as its resource is up.
 
 use replicator::types::slab::Key;
 use replicator::types::{
@@ -53,8 +57,8 @@ impl Peering {
         if !self.dials || !wants_link(resource) || self.attempt.is_some() {
             return None;
         }
-        // A better path is not worth a new session, if that would end a verify, or would have to resync what a lagging
-        // peer lacks. A bad path stalls guests, and is left all the same.
+        // Changing paths starts a new session, which aborts an online verify and forces a resync of a lagging peer. So
+        // in those states the link leaves only a bad path, which stalls guests.
         let state = resource.published();
         let verifies = matches!(
             state.replication,
@@ -100,7 +104,7 @@ impl Peerings {
         self.0.get(key)
     }
 
-    /// Stirs the resource, since any change may move the time of its next dial.
+    /// Also has the resource's deadlines recomputed, since any change may move the time of its next dial.
     pub(super) fn get_mut(&mut self, resources: &mut Resources, key: Key) -> Option<&mut Peering> {
         resources.stir(key);
         self.0.get_mut(key)

@@ -1,7 +1,8 @@
-//! Which shard has which resource.
+//! Assigns resources to shards, the data path threads. A resource's clients, disks and link to the peer all run on its
+//! one shard.
 //!
 //! Invariant: a resource stays on one shard from before it is added until nothing of it is left there, so that its
-//! commands arrive in order. It also stays while the shard keeps its socket (see `nbd/listeners.rs`), since only
+//! commands arrive in order. It also stays while the shard keeps its socket after `down`, since only
 //! that shard knows of the clients that wait in it.
 
 use std::collections::BTreeMap;

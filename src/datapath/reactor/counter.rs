@@ -1,4 +1,7 @@
-//! Counts things on all shards together, for limits of the whole daemon.
+//! A counter for limits of the whole daemon, such as that of forwarded clients, which all data path threads (shards)
+//! share.
+//!
+//! Each counted object holds a [`Counted`] guard, so the count falls by itself when the object is dropped.
 
 use std::sync::Arc;
 

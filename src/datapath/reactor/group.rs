@@ -1,6 +1,9 @@
 //! The shards of one daemon: which has which resource, and how one reaches another.
 //!
 //! A write uses none of this: its client, engine, disks and link are on one shard.
+//!
+//! A *shard* is a data path thread with its own event loop and command queue. Shard 0 accepts all TCP connections, and
+//! uses this to hand each one over to the shard that runs its resource.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};

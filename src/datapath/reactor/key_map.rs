@@ -1,4 +1,7 @@
-//! A table by the keys of another part's slab.
+//! A side table that is indexed by the keys of a `Slab` that another component owns.
+//!
+//! A `Key` is a slot index plus a generation, which changes when the slot is reused. For example, the resources are in
+//! one slab, and admission and the peer links each keep their own state for a resource in a [`KeyMap`].
 
 use replicator::types::slab::Key;
 

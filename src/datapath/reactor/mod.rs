@@ -1,5 +1,9 @@
-//! What all parts of a shard use of its thread: the I/O backend, timers, the time of the turn, and the queues to and
-//! from other threads.
+//! The services of a *shard* (a data path thread) that all its components use: the I/O backend (`io_uring` or
+//! portable), timers, the clock, and the channels to and from other threads.
+//!
+//! A *turn* is one iteration of the shard's event loop. Commands come in through the `ShardQueue`. Everything else goes
+//! through the [`ShardSink`], which the daemon implements: the `tell_*` methods report events to it, `publish` hands
+//! over status, and a few methods ask it for current settings.
 
 mod assignment;
 mod counter;
@@ -67,7 +71,8 @@ impl Reactor {
         }
     }
 
-    /// Begins a turn: waits for completions, `queues`, a wake-up, a timer or `deadline`. See [`Wait::for_two`].
+    /// Begins a turn: waits for completions, the polled virtqueues in `queues`, a wake-up, a timer or `deadline`.
+    /// `for_two` lets the backend wait briefly for a second completion ([`Wait::for_two`]).
     pub(super) fn wait(
         &mut self,
         deadline: Option<Instant>,

@@ -1,4 +1,5 @@
-//! The queue through which other threads send commands to a shard.
+//! The queue through which other threads send commands to a shard, a data path thread. It also counts the iterations
+//! (*turns*) of the shard's event loop, by which others see that the thread is not stuck.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};

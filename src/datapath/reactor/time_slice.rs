@@ -1,7 +1,10 @@
-//! Which time slice a shard asks of the scheduler. Pure.
+//! Chooses the scheduler time slice that a shard (a data path thread) requests with `sched_setattr`. Does no I/O
+//! itself.
 //!
-//! From Linux 6.12 on, a thread that wakes up may preempt one with a longer slice; their shares of the processor stay the
-//! same. So a shard that streams lets quiet guests, their shards and the kernel's workers go first.
+//! From Linux 6.12 on, a thread that wakes up may preempt one with a longer slice, while their CPU shares stay the
+//! same. So a shard with bulk I/O asks for a long slice, which lets latency-sensitive guests, other shards and kernel
+//! workers preempt it. Otherwise it asks for a short one. The load is judged by the length of the event loop's
+//! iterations (*turns*).
 
 use core::time::Duration;
 
@@ -14,13 +17,16 @@ const BUSY_TURN: Duration = Duration::from_micros(60);
 /// What a busy turn adds to the load. Any other takes 1 away, so one busy turn in four is enough.
 const BUSY_WEIGHT: u8 = 4;
 const LOAD_MAX: u8 = 16 * BUSY_WEIGHT;
-/// No stream waits this long. The turns of an idle shard may be slow, since its caches are cold.
+/// A wait this long means that the shard is idle, and resets the load. Its next turns may be slow only because of cold
+/// caches.
 const IDLE_WAIT: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 pub(super) struct TimeSlice {
     load: u8,
+    /// Set when `load` reaches its maximum, and cleared only at zero, so that the slice does not flap.
     is_long: bool,
+    /// The slice that was requested last.
     asked: Option<Duration>,
 }
 

@@ -1,5 +1,8 @@
-//! The deadlines of a shard's parts, by owner. Those of engines, dialling and publication change too often for
-//! this: the table of resources keeps them.
+//! The timers of a shard (a data path thread). Each value names the component and the object that the event loop calls
+//! when the timer expires.
+//!
+//! The deadlines of the replication engines, of dialling and of status publication change too often for this. The table
+//! of resources tracks those itself.
 
 use replicator::types::slab::Key;
 
@@ -10,7 +13,7 @@ pub(crate) enum Timer {
     Attach(Key),
     /// Checks whether a resource's block devices have a cache, and whether trims free space by now.
     Probe(Key),
-    /// Checks whether the silent disks of this resource work for others.
+    /// Checks whether this resource's unresponsive disks still complete other I/O, and so are only overloaded.
     Busy(Key),
     /// Other shards may have released memory that clients here wait for.
     Memory,
@@ -39,7 +42,7 @@ pub(crate) enum NbdTimer {
     Look(Key),
     /// A client to be passed on has waited long enough for earlier clients that have left.
     Forward(Key),
-    /// A client that a newcomer overtook may have acknowledged an answer by now.
+    /// Checks whether a TCP client that may have disconnected has acknowledged a reply, so that it can be read again.
     Passed(Key),
     /// A client's TLS handshake may continue after a pause; the oldest client comes first.
     Handshake { born: u64, client: Key },

@@ -1,4 +1,8 @@
-//! Packs the owner of an operation into its token, which its completion brings back.
+//! Encodes which component has submitted an I/O operation in the operation's 64-bit token (like `user_data` in
+//! `io_uring`), so that the event loop can route the completion.
+//!
+//! From the top: 8 bits for the kind of operation, 24 for the slab index of its resource, client or link, and 32 for
+//! that slot's generation. Disk operations keep only 16 bits of the generation, and leave the rest to the disk queue.
 
 use replicator::io::{DiskQueue, Token};
 use replicator::types::slab::Key;
@@ -6,8 +10,8 @@ use replicator::types::slab::Key;
 /// Bits for the index of a value in a token; each kind of value has a lower limit of its own.
 const INDEX_BITS: u32 = 24;
 
-/// A resource's key, shortened to fit beside the bits of a disk queue. That is enough to tell a resource from the
-/// next one in its place, which comes only after the last operation of the earlier one (R14).
+/// A resource's slab key with a shortened generation. That is enough to tell a resource from the next one in its slot,
+/// which is added only after the last disk operation of the earlier one has ended (R14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     pub index: u32,

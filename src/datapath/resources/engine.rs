@@ -1,4 +1,8 @@
-//! What the shard needs of an engine, so that it can be driven by a simpler one in tests.
+//! The interface through which a shard (a data path thread) drives the replication engine of a resource.
+//!
+//! The [`Engine`] is an I/O-free state machine: it takes inputs (guest requests, peer messages, disk completions) and
+//! returns actions. The trait exists so that the shard's tests can use a simpler engine, for which most methods have
+//! defaults. A *place* is a volume's position in the *row*, the address space of all volumes of the resource.
 
 use replicator::engine::{Engine, EngineConfig, HeldReason, Input, MarkRun, Outbox, Snapshot};
 use replicator::meta::evidence::Evidence;
@@ -18,15 +22,15 @@ pub(crate) trait ReplicationEngine {
     fn role(&self) -> Role {
         self.snapshot().role
     }
-    /// See [`Engine::held_reason`].
+    /// Why guests' requests are held; `None` if they are not.
     fn held(&self) -> Option<HeldReason> {
         self.snapshot().held
     }
-    /// See [`Engine::reads_are_local`].
+    /// Whether guests read from the local replica, so that it can be asked for holes.
     fn reads_are_local(&self) -> bool {
         false
     }
-    /// See [`Engine::peer_unmaps`].
+    /// Whether the peer's disk of the volume at `place` frees unmapped space, instead of writing zeroes out.
     fn peer_unmaps(&self, place: usize) -> bool {
         let _ = place;
         true
@@ -35,52 +39,54 @@ pub(crate) trait ReplicationEngine {
     fn doubts_disk(&self) -> bool {
         false
     }
-    /// See [`Engine::failed_without_loss`].
+    /// Whether the failed disk can serve again without a loss of acknowledged writes.
     fn failed_without_loss(&self) -> bool {
         false
     }
-    /// See [`Engine::note_device_busy`].
+    /// Tells the engine that the device of this volume (`None`: of the metadata) has just completed other I/O, so it is
+    /// slow rather than dead.
     fn note_device_busy(&mut self, _now: Instant, _place: Option<usize>) {}
-    /// See [`Engine::set_evidence`].
+    /// Passes on what was read from the disks of the next attach, by which the engine recognises them.
     fn set_evidence(&mut self, evidence: Evidence) {
         drop(evidence);
     }
-    /// See [`Engine::set_write_through`].
+    /// Says whether all data devices lack a volatile write cache.
     fn set_write_through(&mut self, write_through: bool) {
         let _ = write_through;
     }
-    /// See [`Engine::allow_durable_writes`]. An engine that passes this on must pass on `is_durable_write`, too.
+    /// Says whether disks with a volatile cache may get durable (FUA) writes. A wrapper that forwards this must forward
+    /// `is_durable_write`, too.
     fn allow_durable_writes(&mut self, is_allowed: bool) {
         let _ = is_allowed;
     }
-    /// See [`Engine::is_durable_write`].
+    /// Whether the pending write `op` must be durable when it completes, as with `RWF_DSYNC`.
     fn is_durable_write(&self, op: OpId) -> bool {
         let _ = op;
         false
     }
-    /// See [`Engine::suspended_bytes`].
+    /// Bytes of write payloads that `suspend-io` holds.
     fn suspended_bytes(&self) -> usize {
         0
     }
-    /// See [`Engine::may_take_row`].
+    /// Whether the resource's volumes may be changed to `row` now.
     fn may_take_row(&self, row: &VolumeRow) -> bool {
         let _ = row;
         true
     }
-    /// See [`Engine::offered_blocks`].
+    /// The size of all volumes together, as guests see it.
     fn offered_blocks(&self) -> BlockCount {
         BlockCount(self.snapshot().size_blocks.unwrap_or(0))
     }
-    /// See [`Engine::checks_integrity`].
+    /// Whether reads of the local replica are verified against checksums.
     fn checks_integrity(&self) -> bool {
         false
     }
-    /// See [`Engine::marks`].
+    /// Splits `range` into at most `count_max` runs of dirty and clean blocks. `None` without a local replica.
     fn marks(&self, range: BlockRange, count_max: usize) -> Option<Vec<MarkRun>> {
         let _ = (range, count_max);
         None
     }
-    /// See [`Engine::marked_blocks`].
+    /// Number of dirty blocks in `range`.
     fn marked_blocks(&self, range: BlockRange) -> BlockCount {
         let _ = range;
         BlockCount(0)

@@ -1,4 +1,8 @@
-//! Follows the lease that the controller thread stores for a resource.
+//! Passes a resource's lease from the controller (the quorum thread) to its replication engine.
+//!
+//! The *lease* is the time until which this Primary may answer requests, because no other node can take over before
+//! then. The controller stores it in an atomic, where zero means none, and the data path polls that. A lease from
+//! before a suspend of the machine is void, since the monotonic clock stood still while the other nodes' clocks ran on.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,6 +46,7 @@ impl Lease {
         self.is_void = self.seen != 0;
     }
 
+    /// Returns the stored lease, and notes that the engine has it.
     pub(super) fn take(&mut self) -> Instant {
         self.seen = self.stored.load(Ordering::Acquire);
         self.is_void = false;

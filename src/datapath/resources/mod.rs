@@ -1,10 +1,11 @@
-//! The resources of a shard with their engines, the inputs that wait for those, and which resources may have changed.
+//! The table of resources on a *shard* (a data path thread), with the queue of inputs for their replication engines.
 //!
-//! A turn handles only those and the ones with a deadline that has come, so its cost does not grow with the number
-//! of guests on the host. The other parts keep what they have for a resource in tables of their own, by its key.
+//! A *turn* of the event loop handles only the resources that may have changed or whose deadline has come, so its cost
+//! does not grow with the number of guests on the host. Other components keep their state for a resource in tables of
+//! their own, by its key. This file also feeds the engines their *leases*: the time until which a Primary may serve.
 //!
-//! Invariant: the next deadline of a resource may change whenever [`Resources::get_mut`] returns it, so it counts
-//! as stirred until [`Resources::settle`] has checked it.
+//! Invariant: the next deadline of a resource may change whenever [`Resources::get_mut`] returns it. So it counts as
+//! *stirred* (dirty) until [`Resources::settle`] has recomputed that deadline at the end of the turn.
 
 pub(super) mod engine;
 mod lease;
@@ -37,7 +38,7 @@ pub(super) struct Resources {
     inputs: VecDeque<(Key, Input)>,
     stirred: Vec<Key>,
     /// When each resource is checked next: never later than its next deadline.
-    looks: BTreeSet<(Instant, Key)>,
+    deadlines: BTreeSet<(Instant, Key)>,
     /// Value of [`ShardSetup::lease_changes`] when the leases were last checked; `None`: check them in any case,
     /// since a resource was added or activated.
     leases_seen: Option<u64>,
@@ -47,8 +48,8 @@ struct Entry {
     resource: Resource,
     /// It is in [`Resources::stirred`].
     is_stirred: bool,
-    /// Its time in [`Resources::looks`].
-    look_at: Option<Instant>,
+    /// Its time in [`Resources::deadlines`].
+    check_at: Option<Instant>,
 }
 
 impl Resources {
@@ -60,7 +61,7 @@ impl Resources {
             by_id: BTreeMap::new(),
             inputs: VecDeque::new(),
             stirred: Vec::new(),
-            looks: BTreeSet::new(),
+            deadlines: BTreeSet::new(),
             leases_seen: None,
         }
     }
@@ -71,7 +72,7 @@ impl Resources {
         let key = self.all.insert(Entry {
             resource: Resource::new(setup, engine, now),
             is_stirred: false,
-            look_at: None,
+            check_at: None,
         });
         self.by_id.insert(id, key);
         self.leases_seen = None;
@@ -81,8 +82,8 @@ impl Resources {
 
     pub(super) fn remove(&mut self, key: Key) -> Option<Resource> {
         let entry = self.all.remove(key)?;
-        if let Some(at) = entry.look_at {
-            self.looks.remove(&(at, key));
+        if let Some(at) = entry.check_at {
+            self.deadlines.remove(&(at, key));
         }
         self.by_id.remove(&entry.resource.setup().resource);
         Some(entry.resource)
@@ -161,7 +162,7 @@ impl Resources {
         }
     }
 
-    /// Has the lease of a resource that is being activated queued again: see [`Lease::repeat`].
+    /// Queues the lease again for a resource that is becoming Primary, since its engine forgets any earlier lease then.
     pub(super) fn repeat_lease(&mut self, key: Key) {
         if let Some(resource) = self.get_mut(key) {
             resource.lease_mut().repeat();
@@ -169,7 +170,7 @@ impl Resources {
         }
     }
 
-    /// Takes the leases from all engines: see [`Lease::void`].
+    /// Revokes the leases of all engines after a suspend of the machine, during which they may have expired.
     pub(super) fn void_leases(&mut self) {
         for key in self.all.keys() {
             if let Some(resource) = self.get_mut(key) {
@@ -207,11 +208,11 @@ impl Resources {
     /// A resource for which something may be due now; returns each only once until [`Self::settle`]. Its engine's tick
     /// is queued if that is due.
     pub(super) fn next_due(&mut self, now: Instant) -> Option<Key> {
-        let &(_, key) = self.looks.first().filter(|(at, _)| *at <= now)?;
-        self.looks.pop_first();
+        let &(_, key) = self.deadlines.first().filter(|(at, _)| *at <= now)?;
+        self.deadlines.pop_first();
         self.stir(key);
         if let Some(entry) = self.all.get_mut(key) {
-            entry.look_at = None;
+            entry.check_at = None;
         }
         let tick_at = self.live(key).and_then(|it| it.engine().next_deadline());
         if tick_at.is_some_and(|at| at <= now) {
@@ -242,35 +243,35 @@ impl Resources {
             );
             // A deadline that was put off, as all are while data flow, is corrected only when the old time comes.
             if let Some(next) = next
-                && entry.look_at.is_none_or(|noted| next < noted)
+                && entry.check_at.is_none_or(|noted| next < noted)
             {
-                if let Some(noted) = entry.look_at.replace(next) {
-                    self.looks.remove(&(noted, key));
+                if let Some(noted) = entry.check_at.replace(next) {
+                    self.deadlines.remove(&(noted, key));
                 }
-                self.looks.insert((next, key));
+                self.deadlines.insert((next, key));
             }
         }
-        self.looks.first().map(|&(at, _)| at)
+        self.deadlines.first().map(|&(at, _)| at)
     }
 
     /// `dial_at`: as for [`Self::settle`].
     pub(super) fn check_invariants(&self, dial_at: impl Fn(Key, &Resource) -> Option<Instant>) {
         assert_eq!(self.by_id.len(), self.all.len());
-        let watched = self.all.iter().filter(|(_, it)| it.look_at.is_some());
-        assert_eq!(watched.count(), self.looks.len());
+        let watched = self.all.iter().filter(|(_, it)| it.check_at.is_some());
+        assert_eq!(watched.count(), self.deadlines.len());
         for (key, entry) in self.all.iter() {
             assert_eq!(self.key_of(entry.resource.setup().resource), Some(key));
             assert_eq!(entry.is_stirred, self.stirred.contains(&key));
             assert!(
                 entry
-                    .look_at
-                    .is_none_or(|at| self.looks.contains(&(at, key)))
+                    .check_at
+                    .is_none_or(|at| self.deadlines.contains(&(at, key)))
             );
             let next = earliest(
                 entry.resource.next_deadline(),
                 dial_at(key, &entry.resource),
             );
-            let is_watched = earliest(entry.look_at, next) == entry.look_at;
+            let is_watched = earliest(entry.check_at, next) == entry.check_at;
             assert!(entry.is_stirred || is_watched, "a deadline would be missed");
         }
     }

@@ -1,4 +1,7 @@
-//! Decides when the snapshot of a resource is published.
+//! Decides when a resource's *snapshot*, the copy of its status that other threads read, is published.
+//!
+//! State changes are published at once. Counters are published at a fixed interval, and rarely while the resource is
+//! idle, since each publication wakes other threads.
 
 use core::time::Duration;
 
@@ -14,7 +17,7 @@ const IDLE_PUBLISH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What was handled since the last publication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Touched {
+enum Activity {
     No,
     /// Only pings and lease renewals: nothing in the snapshot changes but the time of the last ping.
     Idly,
@@ -26,7 +29,7 @@ pub(super) struct Publication {
     /// The engine's state at the last publication.
     state: Snapshot,
     state_changed: bool,
-    touched: Touched,
+    touched: Activity,
     published: Option<ShardSnapshot>,
     publish_next: Instant,
 }
@@ -36,7 +39,7 @@ impl Publication {
         Self {
             state,
             state_changed: true,
-            touched: Touched::Yes,
+            touched: Activity::Yes,
             published: None,
             publish_next: now,
         }
@@ -49,24 +52,24 @@ impl Publication {
 
     /// Notes a change that is published in this turn.
     pub(super) fn note_change(&mut self) {
-        self.touched = Touched::Yes;
+        self.touched = Activity::Yes;
         self.state_changed = true;
     }
 
     /// Notes something that is published with the next regular snapshot. `is_idle`: only a ping or a lease renewal.
     pub(super) fn note_activity(&mut self, is_idle: bool) {
         self.touched = match is_idle {
-            true => self.touched.max(Touched::Idly),
-            false => Touched::Yes,
+            true => self.touched.max(Activity::Idly),
+            false => Activity::Yes,
         };
     }
 
     /// When the snapshot will be published if nothing else changes.
     pub(super) fn publish_at(&self) -> Option<Instant> {
         match self.touched {
-            Touched::No => None,
-            Touched::Idly => Some(self.publish_next.rounded_up(IDLE_PUBLISH_INTERVAL)),
-            Touched::Yes => Some(self.publish_next),
+            Activity::No => None,
+            Activity::Idly => Some(self.publish_next.rounded_up(IDLE_PUBLISH_INTERVAL)),
+            Activity::Yes => Some(self.publish_next),
         }
     }
 
@@ -81,7 +84,7 @@ impl Publication {
 
     /// Begins a publication with this state of the engine.
     pub(super) fn begin(&mut self, state: Snapshot, now: Instant) {
-        self.touched = Touched::No;
+        self.touched = Activity::No;
         self.state_changed = false;
         // All busy resources publish at the same time, since each publication wakes the threads that wait for news.
         self.publish_next = Instant(now.0 + 1).rounded_up(PUBLISH_INTERVAL);

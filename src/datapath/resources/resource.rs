@@ -1,4 +1,9 @@
 //! One resource on the shard: its engine, its lease, and its published state.
+//!
+//! The *shard* is the data path thread, the *engine* the I/O-free replication state machine, and the *lease* the time
+//! until which this Primary may serve. A *snapshot* is a copy of the status, which is *published* for other threads.
+//! The *row* is the address space that holds all volumes of the resource, and a *place* a volume's position in it;
+//! removed volumes may leave gaps there.
 
 use std::sync::Arc;
 
@@ -153,8 +158,8 @@ impl Resource {
         place == 0 || row.size_of(place, self.engine.offered_blocks()).bytes().0 >= len.max(1)
     }
 
-    /// The clients as others know their volumes: by the index in the configuration, which lacks removed ones. The same
-    /// list gives the same allocation, since readers tell changes by that.
+    /// Renumbers the clients' volumes from places to the indexes of the configuration, which has no gaps. The result is
+    /// cached, since readers detect changes by comparing pointers.
     pub(crate) fn by_disk_index(&mut self, clients: Arc<[NbdClient]>) -> Arc<[NbdClient]> {
         let row = &self.setup.row;
         if row.disk_places().count() == row.count() {
@@ -273,7 +278,7 @@ impl Resource {
     }
 }
 
-/// Whether an idle pair gets such inputs all the time: they only renew what is known.
+/// Whether the input is a mere keep-alive: a ping, a pong or a lease renewal.
 fn is_beat(input: &Input) -> bool {
     match input {
         Input::Lease { until } => *until > Instant::ZERO,

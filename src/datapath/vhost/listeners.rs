@@ -1,9 +1,11 @@
-//! The vhost-user sockets: two for each volume, since the protocol can neither name one nor ask for small requests.
+//! The listening vhost-user sockets. The protocol cannot name a volume, so each volume has its own. It has a second,
+//! *short* one, whose device advertises smaller requests, for guests with a short virtqueue.
 //!
-//! Every resource has them, since a definition may name one at any time: after `virsh edit`, or a restore. One that cannot
-//! be created keeps no NBD client out; the readiness of a guest that needs it reports that.
+//! Every resource has these sockets, since a domain definition may name one at any time, after `virsh edit` or a
+//! restore. Failing to create one does not affect NBD clients; the readiness check of a guest that needs it reports the
+//! problem.
 //!
-//! They are not kept across a restart as those of NBD are: QEMU connects again until it succeeds.
+//! Unlike NBD sockets, they are not kept across a restart of the daemon: QEMU reconnects until it succeeds.
 
 use std::fs::{self, DirBuilder};
 use std::io;

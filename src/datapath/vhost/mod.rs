@@ -3,7 +3,11 @@
 //! A client that may not have its volume keeps its connection and waits, unless it asks for the size of the disk. So a
 //! running guest gets no error while this node does not serve, and a QEMU that starts then fails.
 //!
-//! Invariant: a guest sees an answer only in [`VhostServer::flush`], after the event loop has checked the gate again.
+//! Each shard (data path thread) has one server. In each iteration (*turn*) of its event loop, requests go from the
+//! virtqueues to the resources' replication engines, and replies come back.
+//!
+//! Invariant: a guest sees a reply only in [`VhostServer::flush`], after the event loop has checked again that this
+//! node is Primary and its lease is valid (the *gate*).
 
 mod listeners;
 mod session;
@@ -188,7 +192,7 @@ impl VhostServer {
         self.close_where(cx, |it| it.resource == resource && it.is_attached());
     }
 
-    /// See [`Clients::take_evicted`](super::frontend::Clients::take_evicted).
+    /// Cuts off the clients that admission has marked as stale, such as the connections of a guest that has ended.
     pub(super) fn disconnect_evicted(&mut self, cx: &mut Context<'_>) {
         for key in cx.clients.take_evicted(Frontend::Vhost) {
             self.close(cx, key);

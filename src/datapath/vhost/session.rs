@@ -1,4 +1,8 @@
 //! One vhost-user connection: its admission, and the translation between its device and the engine.
+//!
+//! The [`Device`] speaks the protocol and reads the virtqueues; the *engine* replicates the resource. A new connection
+//! waits until this node may serve it and no other guest has the volume, and is checked again periodically. A *turn* is
+//! one iteration of the event loop, and a *place* the volume's position in its resource.
 
 use std::sync::Arc;
 
@@ -35,7 +39,7 @@ enum Access {
 
 /// A request that an engine has.
 #[derive(Clone, Copy)]
-struct Open {
+struct OpenRequest {
     request: Key,
     /// Bytes that are reserved for its data.
     read_room: usize,
@@ -50,7 +54,7 @@ pub(super) struct Session {
     pub(super) device: Device,
     pub(super) account: Account,
     /// By tag.
-    open: Vec<Option<Open>>,
+    open: Vec<Option<OpenRequest>>,
     /// The wait for the device's next event.
     watch: OpKey,
     settles_at: Option<Instant>,
@@ -161,6 +165,7 @@ impl Session {
         Ok(())
     }
 
+    /// Called after [`SETTLE_TIME`] without messages: frees guest memory that the device no longer needs.
     pub(super) fn on_settled(&mut self) {
         self.settles_at = None;
         free_elsewhere(self.device.settle());
@@ -288,6 +293,7 @@ impl Session {
         (len > 0).then_some((place, len))
     }
 
+    /// Checks whether the client may attach now, and returns its volume or the reason why not.
     fn judge(&self, cx: &mut Context<'_>) -> Result<Selection, Denial> {
         let resource = self.resource;
         cx.admission.notice_removed_record(cx.clients, resource);
@@ -335,7 +341,7 @@ impl Session {
         });
         let tag = usize::from(tag);
         self.open.resize(self.open.len().max(tag + 1), None);
-        self.open[tag] = Some(Open { request, read_room });
+        self.open[tag] = Some(OpenRequest { request, read_room });
         cx.submit(request, volume, kind);
     }
 

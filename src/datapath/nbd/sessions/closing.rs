@@ -1,5 +1,11 @@
-//! How a session ends. In order: its last answers are still sent, and the client closes before this side does. Or it is
-//! cut off.
+//! Ends NBD sessions, in an orderly way or by force.
+//!
+//! After the disconnect command (DISC) a client is a *leaver*: its remaining replies are still sent. Then it *lingers*:
+//! this side discards what it sends and waits for it to close first, so that no reset destroys unread replies. A client
+//! that has closed its socket is *deaf*: replies are dropped, but its requests are still carried out.
+//!
+//! A client is *cut off*, without replies, when this node stops serving, when it holds buffer memory without progress,
+//! or when its unread writes could overwrite those of a later client (its *successor*).
 
 use core::time::Duration;
 
@@ -21,9 +27,9 @@ use twinblk_net::security::LogRateLimiter;
 const LAST_ANSWERS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for a client to close, too, once it has all its answers.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Most bytes that a client may send meanwhile. After a DISC, only the end of TLS should come.
+/// Most bytes that a lingering client may send. After a DISC, only TLS's `close_notify` should come.
 pub(super) const LEFTOVERS_MAX: usize = 256 << 10;
-/// Most clients that are waited for in this way, on all shards; further ones are closed at once.
+/// Most lingering clients of all shards (data path threads); further ones are closed at once.
 const LINGERING_MAX: usize = 256;
 /// A shard keeps this many clients whose sessions are over, or as many as a resource may have attached if that is more.
 pub(super) const LEAVERS_MIN: usize = 1024;

@@ -1,8 +1,11 @@
-//! From a client's connection to its first request: greeting, TLS, the choice of an export, the move to the shard that
-//! has it, and the wait for clients that left before.
+//! Takes an NBD client from its connection to its first request: greeting, TLS and the choice of an export.
 //!
-//! Unfinished handshakes are limited. An old one is dropped for a new one, so that idle connections cannot lock a guest
-//! out.
+//! Two things can delay the attach after that choice. A TCP client is handed over to the *shard* (data path thread)
+//! that runs its resource. And if other clients are attached, it waits until those that have disconnected have no
+//! unread writes left, which could otherwise overwrite its own. Meanwhile the outputs of its session are deferred.
+//!
+//! The number of unfinished handshakes is limited. An old one is dropped for a new one, so that idle connections cannot
+//! lock a guest out.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -152,7 +155,7 @@ impl Sessions {
         }
         let own =
             handshakes.filter_map(|key| Some((key, self.clients.get(key)?, cx.clients.get(key)?)));
-        if let Some(key) = least_missed(own) {
+        if let Some(key) = handshake_to_drop(own) {
             self.drop_client(cx, key);
         }
     }
@@ -341,7 +344,7 @@ impl Sessions {
         }
     }
 
-    /// Called at the end of each turn: serves waiting clients that have nobody before them any more.
+    /// Called in each iteration of the event loop: attaches the clients that no longer wait for disconnected ones.
     pub(crate) fn let_in(&mut self, cx: &mut Context<'_>) {
         for key in self.successors.take() {
             let Some(progress) = self.successors.poll(cx, &mut self.clients, key) else {
@@ -374,10 +377,10 @@ impl Sessions {
     }
 }
 
-/// Which of these handshakes, the oldest first, is dropped. One of the site with the most, so that a flood from one place
-/// locks out only that place; of their older half, so that a newcomer has time to speak; and of those the one that has
-/// come least far.
-fn least_missed<'a>(
+/// Chooses the handshake to drop; `handshakes` come oldest first. It is from the site (IPv4 address or IPv6 prefix)
+/// with the most handshakes, so that a flood locks out only its own source. It is in their older half, so that a new
+/// client has time to speak. Among those it is the one with the least progress.
+fn handshake_to_drop<'a>(
     handshakes: impl Iterator<Item = (Key, &'a Client, &'a ClientInfo)>,
 ) -> Option<Key> {
     let mut sites: BTreeMap<_, Vec<_>> = BTreeMap::new();

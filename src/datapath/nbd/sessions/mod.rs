@@ -2,6 +2,10 @@
 //!
 //! This file has their requests and answers. `handshake` brings a client to its first request, `receive` feeds its
 //! session, and `closing` ends it.
+//!
+//! A *shard* is a data path thread, and a *turn* one iteration of its event loop. Each client has an I/O-free protocol
+//! session, whose outputs are carried out here: requests go to the resource's replication *engine*, and replies are
+//! queued and sent once per turn. A *deaf* client has closed its socket, so its replies are dropped.
 
 mod closing;
 mod handshake;
@@ -41,6 +45,7 @@ pub(super) struct Sessions {
     tls: Option<TlsAcceptor>,
     statuses: StatusQueries,
     memory_waiters: MemoryWaiters,
+    /// New clients that wait until disconnected ones have no unread writes left.
     successors: Successors,
     /// Clients whose sessions are over, and since when.
     leavers: BTreeMap<Key, Instant>,

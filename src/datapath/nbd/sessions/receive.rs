@@ -1,4 +1,9 @@
 //! Receives from clients and feeds their sessions, in the clear or within TLS, as far as there is memory.
+//!
+//! To *pump* a client is to give the received bytes to its NBD protocol session and to start the next receive. The
+//! session pauses when the shared buffer budget has no room for a request; the client is then *starved*, and is pumped
+//! again later. Large write payloads without TLS are received directly into their buffer. With TLS, *inside* means the
+//! decrypted bytes.
 
 use nbd_frontend::{DirectReceive, Pause, Phase};
 use replicator::io::{Completion, Op};
@@ -142,7 +147,7 @@ impl Sessions {
             self.receive_from_client(cx, key);
         }
         self.take_outputs(cx, key);
-        // Only now: a request in front of the payload has just ended the arrival of its own.
+        // This must follow `take_outputs`: submitting an earlier request resets `arrival`.
         if let Some(client) = self.clients.get_mut(key) {
             let arrival = client.arrival.unwrap_or(Arrival::begin(cx.io.now()));
             client.arrival = client.account.holds_payload().then_some(arrival);
@@ -299,8 +304,8 @@ impl Sessions {
         !self.memory_waiters.is_empty()
     }
 
-    /// Retries clients that waited for buffers. Buffers return through this loop's own work, so no wake-up is needed;
-    /// for those of other shards see [`Buffers::ask_again`](crate::buffers::Buffers::ask_again).
+    /// Retries clients that waited for buffers. This event loop frees its own buffers, so it needs no wake-up for them;
+    /// a timer covers those that other threads free.
     pub(crate) fn retry_starved(&mut self, cx: &mut Context<'_>) {
         for key in self
             .memory_waiters
@@ -313,7 +318,8 @@ impl Sessions {
         }
     }
 
-    /// See [`NbdServer::poll_memory`](crate::nbd::NbdServer::poll_memory).
+    /// How badly the clients here need memory. If only clients of other threads do, starts to watch for stalled clients
+    /// here.
     pub(crate) fn poll_memory(&mut self, cx: &mut Context<'_>) -> Pressure {
         let now = cx.io.now();
         let pressure = self.memory_waiters.pressure(now, cx.buffers, &self.clients);
