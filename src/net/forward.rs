@@ -1,7 +1,12 @@
-//! Connects a Secondary with the Primary for an NBD client.
+//! Opens the connection over which a Secondary forwards a local NBD client to the Primary (the setting `forward`).
 //!
-//! The connection is made like that of a request passed on ([`crate::peer::relay`]): within TLS or, with `tls = "off"`,
-//! from the address that the peer knows, and from a privileged port if possible, since the Primary accepts no others
+//! For example, during a live migration the guest's QEMU opens its disk on the Secondary, which cannot serve it. The
+//! Secondary then calls the Primary with a [`Caller`], and passes the client's bytes on. The call begins with a
+//! *preamble*, a short fixed header that names cluster, nodes and protocol versions. A *form* is one version of this
+//! exchange. The *data link* is the separate connection that replicates the resource.
+//!
+//! The Primary must know that the caller is its peer's daemon. So the call is made within TLS or, with `tls = "off"`,
+//! from a configured address and from a privileged port if possible, since the Primary accepts no others
 //! ([`super::origin`]).
 
 use core::time::Duration;
@@ -62,7 +67,7 @@ pub struct Caller {
     pub own: Vec<SocketAddr>,
     /// The peer's addresses, in order of preference.
     pub peer: Vec<SocketAddr>,
-    /// How fit each of them is.
+    /// The measured quality of the path to each of the peer's addresses.
     pub grades: Arc<PathGrades>,
     /// Keys by which the peer is known; `None`: it is known by its address.
     pub security: Option<Arc<Security>>,
@@ -124,6 +129,7 @@ pub fn forget_at_the_end(stream: &TcpStream) -> io::Result<()> {
     Ok(setsockopt(stream, sockopt::Linger, &linger)?)
 }
 
+/// Explains, for an error message, why the peer has answered a call with `status`.
 fn refusal(status: PreambleStatus) -> &'static str {
     match status {
         PreambleStatus::Version => "the daemon there has another version",

@@ -1,11 +1,12 @@
-//! The spans of time for which a drill cuts this node off from the others.
+//! Records for which time a *drill*, a failover test that an operator starts, cuts this node off from the others.
 //!
-//! While an [`Isolation`] holds, the controller thread neither sends nor reads datagrams, the shard has no connection
-//! with the peer, and no request is passed on. It is nothing but a span of time on this process's clock, so it ends
-//! by itself, even if the command, its client or the thread that began it is gone.
+//! The threads that use the network consult the shared [`Isolation`]. While it holds, the node neither sends nor reads
+//! heartbeats and votes, has no replication connection with its peer, and passes no request on. An isolation is only a
+//! span of time on this process's clock, so it ends by itself, even if the command, its client or the thread that began
+//! it is gone.
 //!
-//! `qualify` runs beside guests that must not notice it. So a second span cuts off its scratch resource alone: that
-//! resource has no connection, and datagrams lose the parts that concern it.
+//! `twinadm qualify` tests failover on a temporary *scratch resource*, beside guests that must not notice the test. So
+//! a second span cuts off that resource alone: it has no connection, and datagrams lose the parts that concern it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,8 +19,10 @@ use twinblk_os::guarded::Guarded;
 /// From when until when this node is cut off from the others.
 #[derive(Debug, Default)]
 pub struct Isolation {
-    /// Both are read by several threads at every turn, and written only while `other` is locked.
+    /// When the whole node is cut off. Several threads read both spans in each iteration of their loops, so they are
+    /// atomic. They are written only while `other` is locked.
     node: Span,
+    /// When only the scratch resource is cut off.
     scratch: Span,
     /// Until when another node is cut off, as it announced. Two at once would leave no majority.
     other: Guarded<Instant>,
@@ -85,7 +88,8 @@ impl Isolation {
         Some(self.node.end()).filter(|until| *until > now)
     }
 
-    /// Lets it hold for `time` from `from` on. `false`: a drill goes on already, here or on another node.
+    /// Cuts the whole node off for `time`, beginning at `from`. Returns `false` if a drill is already in progress, here
+    /// or on another node.
     pub fn begin(&self, now: Instant, from: Instant, time: Duration) -> bool {
         self.if_free(now, |_| self.node.set(from, time))
     }
@@ -100,6 +104,7 @@ impl Isolation {
         self.if_free(now, |other| *other = until)
     }
 
+    /// Runs `begin` with `other` locked, unless a drill is in progress or scheduled. Returns whether `begin` ran.
     fn if_free(&self, now: Instant, begin: impl FnOnce(&mut Instant)) -> bool {
         let mut other = self.other.lock();
         let is_free = self.node.end().max(self.scratch.end()).max(*other) <= now;

@@ -1,8 +1,11 @@
-//! Finds out whether a path carries large packets.
+//! Finds out whether a network path to another node is an MTU black hole: it carries small packets, but drops large
+//! ones.
 //!
-//! If the hosts send jumbo frames and a switch between them drops those, beacons and handshakes pass, and replication
-//! hangs. A probe is a preamble that the other daemon refuses, alone or padded. It needs no TLS, whose own handshake
-//! may be too large for such a path, and every version answers it.
+//! If the hosts send jumbo frames and a switch between them drops those, heartbeats and handshakes pass, and
+//! replication hangs. So [`probe`] makes TCP connections to the other daemon and sends a *preamble*, the short header
+//! that opens every connection, once alone and once padded to [`PROBE_LEN`]. The preamble is one that the daemon
+//! refuses, and the refusal proves that the bytes have arrived. This needs no TLS, whose own handshake may be too large
+//! for such a path, and every version answers it.
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -33,7 +36,7 @@ const TRIES: usize = 3;
 
 /// An answered probe.
 #[derive(Clone, Copy)]
-struct Answered {
+struct AnsweredProbe {
     /// The time of the connect, which the other kernel answers.
     round_trip: Duration,
     mtu: Option<u32>,
@@ -49,7 +52,9 @@ pub fn probe(cluster: u64, target: NodeId, from: Option<SocketAddr>, to: SocketA
     })
 }
 
-/// A host takes no padding after the preamble of a relay, and an arbitrator answers none of a data link.
+/// A preamble that `target` answers with a refusal. A host gets that of a replication connection, since it accepts no
+/// padding after the preamble of a relayed request. The arbitrator gets that of a relayed request, since it does not
+/// answer replication connections.
 fn refused_preamble(cluster: u64, target: NodeId) -> [u8; PREAMBLE_LEN] {
     match target.is_data() {
         true => Preamble {
@@ -72,11 +77,12 @@ fn refused_preamble(cluster: u64, target: NodeId) -> [u8; PREAMBLE_LEN] {
     }
 }
 
-fn send(bytes: &[u8], from: Option<SocketAddr>, to: SocketAddr) -> io::Result<Answered> {
+/// Connects, sends `bytes`, and waits for the reply to the preamble.
+fn send(bytes: &[u8], from: Option<SocketAddr>, to: SocketAddr) -> io::Result<AnsweredProbe> {
     let begun = clock::now();
     let deadline = begun.plus(ANSWER_TIMEOUT);
     let stream = dial(from, to, false, deadline)?;
-    let answered = Answered {
+    let answered = AnsweredProbe {
         round_trip: clock::now().since(begun),
         mtu: (getsockopt(&stream, sockopt::IpMtu).ok()).and_then(|mtu| u32::try_from(mtu).ok()),
     };
@@ -90,7 +96,7 @@ fn send(bytes: &[u8], from: Option<SocketAddr>, to: SocketAddr) -> io::Result<An
 }
 
 /// Alternates small and large probes, which `send` makes of the given length.
-fn passage(mut send: impl FnMut(usize) -> io::Result<Answered>) -> Passage {
+fn passage(mut send: impl FnMut(usize) -> io::Result<AnsweredProbe>) -> Passage {
     let (mut lost, mut mtu, mut why) = (0, None, String::new());
     for _ in 0..TRIES {
         match send(PREAMBLE_LEN).map(|small| (small, send(PROBE_LEN))) {
@@ -118,7 +124,7 @@ mod tests {
     fn after(answers: &str) -> Passage {
         let mut answers = answers.chars();
         let found = passage(|len| match (answers.next().unwrap(), len) {
-            ('s', PREAMBLE_LEN) | ('L', PROBE_LEN) => Ok(Answered {
+            ('s', PREAMBLE_LEN) | ('L', PROBE_LEN) => Ok(AnsweredProbe {
                 round_trip: Duration::from_secs(1),
                 mtu: Some(9000),
             }),

@@ -1,6 +1,15 @@
-//! Sends and echoes the probes that measure each path (`src/quorum/paths/`), and looks after the ways to other nodes.
+//! Measures the quality of each network path to the other nodes with UDP *probes*, which the receiver echoes.
 //!
-//! It runs within the turns of the beacon thread and has no timer of its own. Hosts probe; the arbitrator only echoes.
+//! A *path* leads to one of another node's configured addresses. A [`Meter`] turns the echoes into a [`Grade`] for each
+//! path, which `status` shows and by which the replication threads (*shards*) choose their path. This file does the
+//! sending and receiving, over the node's UDP sockets ([`Carrier`]). The two hosts probe; the arbitrator, the third
+//! voter, only echoes.
+//!
+//! The prober also keeps the paths usable. It looks up their routes again every second, and it opens *spare ports* for
+//! a node that does not answer: sockets with a new source port, which get past a stale NAT entry.
+//!
+//! It has no timer of its own, and is polled by the thread that sends *beacons*, the nodes' heartbeats. With TLS
+//! configured, each datagram is *sealed*, that is, it carries an HMAC.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,7 +29,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const ECHOES_MAX: u8 = 200;
 /// A node that is not reached gets new spare ports this often.
 const SPARE_INTERVAL: Duration = Duration::from_secs(5);
-/// If the configured port still gets no echo this long after that, the probes measure the spare one.
+/// For this long after spare ports were opened, probes to a node that answers again leave only from the configured
+/// port. If they get no echo, later probes use the spare port, too.
 const SPARE_PROBED_AFTER: Duration = Duration::from_secs(15);
 /// The longest sealed vote. Larger packets need not reach the arbitrator.
 const VOTE_LEN_MAX: u16 = 1232;
@@ -30,7 +40,7 @@ const VOTE_LEN_MAX: u16 = 1232;
 pub struct PathGrades(AtomicU64);
 
 impl PathGrades {
-    /// Returns whether they have changed.
+    /// Publishes the grades of `paths`. Returns whether any grade has changed.
     pub fn store(&self, paths: &[Quality]) -> bool {
         let raw = u64::from_le_bytes(std::array::from_fn(|index| {
             paths.get(index).map_or(0, |path| path.grade as u8)
@@ -38,7 +48,7 @@ impl PathGrades {
         self.0.swap(raw, Ordering::AcqRel) != raw
     }
 
-    /// Each for [`Grade::from_raw`].
+    /// One byte for each address of the peer, to be decoded with [`Grade::from_raw`].
     pub fn load(&self) -> [u8; 8] {
         self.0.load(Ordering::Acquire).to_le_bytes()
     }
@@ -48,12 +58,16 @@ impl PathGrades {
 pub struct Prober {
     node: NodeId,
     cluster: u64,
+    /// Sent in each probe and echo. It changes with a restart or a failover drill, so that the other node does not
+    /// blame the path for the silence.
     epoch: u64,
-    /// Empty on the arbitrator.
+    /// The measurements for each other node. Empty on the arbitrator, which does not probe.
     meters: Vec<(NodeId, Meter)>,
     spares: [SpareTimer; 3],
+    /// Whether this host's own traffic can explain a late echo.
     traffic: Traffic,
     refresh_at: Instant,
+    /// How many more probes are echoed until `refresh_at`.
     echoes_left: u8,
 }
 
@@ -65,7 +79,7 @@ struct SpareTimer {
 }
 
 impl SpareTimer {
-    /// Returns whether to open new ones now.
+    /// Returns whether to open new spare ports now, which is due after each [`SPARE_INTERVAL`] without an answer.
     fn poll(&mut self, now: Instant, is_unreached: bool) -> bool {
         self.due = is_unreached.then(|| self.due.unwrap_or(now.plus(SPARE_INTERVAL)));
         let is_due = self.due.take_if(|due| *due <= now).is_some();
@@ -239,6 +253,7 @@ impl Prober {
     }
 }
 
+/// Seals `probe`, pads it to its stated length, and sends it on the path with this index.
 fn send(
     carrier: &Carrier,
     keys: Option<&Seals>,

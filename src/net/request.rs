@@ -1,4 +1,8 @@
-//! The client of a request: who it is, and how it is answered.
+//! Describes the client of an administrative request, such as a `twinadm` command, to the daemon's request handlers.
+//!
+//! A request arrives on the local control socket, or over TCP from another node that *relays* it for a client there.
+//! Handlers treat both alike: [`Asker`] says who the client is and whether it may change anything, [`Answers`] sends
+//! the replies as lines of JSON, and [`ClientStream`] abstracts the two kinds of socket.
 
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
@@ -16,8 +20,8 @@ use super::wire::Wire;
 pub struct Asker {
     /// Whether it may change anything: root or the daemon's own user.
     pub may_change: bool,
-    /// The node that passed the request on says that the client may change things, but that was not believed: the
-    /// caller need not be that node's daemon.
+    /// The relaying node says that the client may change things, but that is not believed, because the connection could
+    /// not be shown to come from that node's daemon.
     pub doubted: bool,
     /// Its user id, named in refusals.
     pub uid: u32,
@@ -64,8 +68,8 @@ pub trait Answers {
 
 /// A client's socket, from this machine or from another node; blocking.
 pub trait ClientStream: Read + Write + AsFd {
-    /// The events to poll for, and those that mean that the client is gone. A hang-up is reported without being asked
-    /// for.
+    /// The poll(2) events to ask for, and the returned events that mean that the client is gone. The kernel reports a
+    /// hang-up without being asked.
     fn gone(&self) -> (PollFlags, PollFlags);
     /// Whether the other end is gone. Does not wait.
     fn is_gone(&self) -> bool {
@@ -82,7 +86,7 @@ pub trait ClientStream: Read + Write + AsFd {
     fn limit_read(&self, timeout: Duration) -> io::Result<()>;
     /// Tells the client that nothing more will come. TLS needs this to tell an end from a cut connection.
     fn send_close_notify(&mut self) {}
-    /// See [`Answers::wire`].
+    /// The connection itself if another node made it, for data that is not sent in lines.
     fn wire(&mut self) -> Option<&mut Wire> {
         None
     }

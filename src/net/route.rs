@@ -1,7 +1,13 @@
-//! Chooses the source address for another node by the routing table.
+//! Chooses which of this node's configured addresses is the source for packets to an address of another node.
 //!
-//! A host has 10.9.0.1 on its direct link and 192.168.1.11 on the LAN. An arbitrator at 10.20.0.13 resembles the first,
-//! but lies behind the LAN's router, which drops packets from the direct link's network.
+//! Each node may have several addresses, such as one on a direct link and one on the LAN. The routing table decides,
+//! because similar addresses can mislead. For example, a host has 10.9.0.1 on its direct link and 192.168.1.11 on the
+//! LAN. An arbitrator at 10.20.0.13 resembles the first, but lies behind the LAN's router, which drops packets from the
+//! direct link's network.
+//!
+//! Throughout, `own` lists this node's configured addresses, `to` is an address of the other node, and `index` is the
+//! position of `to` in that node's list. A *path* is such a pair of addresses. The *data link* is the TCP connection
+//! that replicates a resource; node A listens for it, and node B connects.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -30,8 +36,9 @@ impl Route {
         })
     }
 
-    /// Which of `own` lies on this route to `to`, the other node's address number `index`. If the kernel prefers an
-    /// address that is not configured, such as the first of two on one interface, a neighbour of either end stands in.
+    /// The position in `own` of the address that lies on this route to `to`. The kernel may prefer a source that is not
+    /// configured, such as the first of two addresses on one interface. Then the result is the configured address that
+    /// shares the longest prefix with that source or with `to`, if the prefix is at least /16 (IPv4) or /64 (IPv6).
     pub(super) fn own_address(
         self,
         own: &[SocketAddr],

@@ -4,6 +4,11 @@
 //! Decides which connections are within TLS: with "required" all, with "control-only" all but the data links. A new
 //! connection asks for the keys in force and keeps them. While all keys of the cluster are replaced, both sets are in
 //! force (docs/dev/design.md#key-rotation, `key_rotation`).
+//!
+//! Heartbeats and votes travel as UDP datagrams, which are *sealed* with an HMAC instead. A *data link* is the TCP
+//! connection that replicates a resource, and the *authority* is the cluster's own certificate authority. [`Security`]
+//! holds the keys. [`Mismatch`] explains why a datagram was rejected, and [`Mismatches`] and [`LogRateLimiter`] keep
+//! strangers from flooding the log with such explanations.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -42,8 +47,9 @@ pub struct Security {
 struct InForce {
     datagrams: Arc<Seals>,
     peers: Arc<PeerTls>,
-    /// The same with this node's next certificate, while the keys are replaced.
+    /// Like `peers`, but with this node's next certificate. Set only while the keys are being replaced.
     next_peers: Option<Arc<PeerTls>>,
+    /// Identifies the key files that were read, so that a later change is noticed.
     stamp: KeysStamp,
 }
 
@@ -260,8 +266,10 @@ const MISMATCH_LOOKED_EVERY: Duration = Duration::from_millis(200);
 /// When rejected datagrams were last examined and logged.
 #[derive(Debug, Default)]
 pub struct Mismatches {
-    /// For each node: two that send at the same pace would otherwise hide each other for long.
+    /// One limit for each sender. With a shared limit, two nodes that send at the same pace could hide each other for
+    /// long.
     looked: [LogRateLimiter; 3],
+    /// One limit for each sender and each kind of [`Mismatch`].
     told: [[LogRateLimiter; 4]; 3],
 }
 

@@ -1,7 +1,10 @@
 //! Tells whether the traffic of this host and its guests can explain a delay on the network.
 //!
-//! A resync, a migration or a download fills the queue of a switch, and the probes of that path come late. Between hosts
-//! that send next to nothing, the same delay is a fault of the path.
+//! A resync, a migration or a download fills the queue of a switch, and the probes of that path come late. Between
+//! hosts that send next to nothing, the same delay is a fault of the path.
+//!
+//! The prober, which measures the paths to the other nodes, asks [`Traffic::is_quiet`]. The answer comes from the byte
+//! counters in `/proc/net/dev`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,11 +12,12 @@ use std::time::Duration;
 
 use replicator::types::Instant;
 
-/// Fewer bytes a second, in both directions together, fill no link of 5 Mbit/s.
+/// An interface is quiet below this many bytes a second, in both directions together. That is 5 Mbit/s.
 const QUIET_BYTES_MAX: u128 = 625_000;
 
-/// A rate is taken over at least the first time, and says nothing of the present beyond the second.
+/// Shortest time over which a rate is measured.
 const SPAN_MIN: Duration = Duration::from_secs(1);
+/// A rate that was measured over a longer time says nothing about the present, and counts as unknown.
 const SPAN_MAX: Duration = Duration::from_secs(3);
 
 /// The last reading of the kernel's counters.
@@ -26,7 +30,7 @@ pub(super) struct Traffic {
 }
 
 impl Traffic {
-    /// False as long as the rate is unknown.
+    /// Whether all interfaces except loopback are quiet. `false` as long as the rate is unknown.
     pub(super) fn is_quiet(&mut self, now: Instant) -> bool {
         if now.since(self.at) >= SPAN_MIN {
             // Unlike rtnetlink, this file waits for no lock.

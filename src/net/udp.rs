@@ -1,10 +1,12 @@
-//! Datagrams between the controllers of three nodes, over every configured path.
+//! The UDP sockets over which the three nodes (two hosts and an arbitrator) exchange heartbeats (*beacons*) and votes.
 //!
-//! Owns the UDP sockets of this node: one per address. Knows nothing of what the datagrams say. A
-//! datagram that cannot be sent is lost, like any other: the controller repeats what matters.
+//! [`Carrier`] owns one socket for each configured address of this node, and sends each datagram to every address of
+//! its destination, so that one failed network loses nothing. It does not interpret the datagrams. A datagram that
+//! cannot be sent counts as lost: the *controller*, the state machine that elects the Primary, repeats what matters.
 //!
 //! NAT translates a flow as it did its first packet, and beacons keep that entry alive for ever, even if it leads to a
-//! container that is gone. So datagrams to a node that is not reached also leave from a *spare port*, which is a new flow.
+//! container that is gone. So datagrams to a node that is not reached also leave from a *spare port*, which is a new
+//! flow.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -31,9 +33,10 @@ const MTU_MAX: usize = 9000;
 #[derive(Debug)]
 pub(super) struct Path {
     to: SocketAddr,
-    /// The socket that lies on the route, if any does.
+    /// Index of the socket whose address lies on the kernel's route to `to`, if any does.
     pub(super) routed: Option<u8>,
-    /// The socket to use otherwise; `None` if this node has no address of that family.
+    /// Index of the socket to use without `routed`: the one whose address is most like `to`. `None` if this node has no
+    /// address of that family.
     paired: Option<u8>,
     /// The longest datagram that fits into one packet.
     pub(super) len_max: u16,
@@ -51,7 +54,7 @@ pub(super) enum Port {
 /// The sockets of this node and the paths to the other voters, by node index.
 #[derive(Debug)]
 pub struct Carrier {
-    /// The clusters of an arbitrator share them.
+    /// One for each address of this node. An arbitrator that serves several clusters shares them between its carriers.
     sockets: Vec<Arc<UdpSocket>>,
     paths: [Vec<Path>; 3],
 }

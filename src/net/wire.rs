@@ -1,4 +1,8 @@
-//! A connection between two nodes, in clear text or within TLS, on which one thread waits.
+//! A blocking TCP connection between two nodes, in clear text or within TLS.
+//!
+//! [`Wire`] hides that difference from the threads that relay an administrative request to another node, or set up the
+//! forwarding of an NBD client. Its reads can have a deadline for the whole message, so that a peer that sends slowly
+//! cannot hold a thread for ever.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;

@@ -1,7 +1,8 @@
-//! Waits until a helper process, such as a guardian, says that it is ready.
+//! Waits until a helper process that the daemon has started reports, as its first line on stdout, that it is ready.
 //!
-//! On an overloaded host a helper may miss its time without any error of its own, so nothing is in the log. The
-//! administrator has to be told which of the two has happened.
+//! An example is a *guardian*, the process that kills a guest when this node may no longer run it. A helper that fails
+//! says why, or logs it. But on an overloaded host a helper may simply be too slow, and then nothing is in the log.
+//! [`NotReady`] tells these cases apart for the administrator.
 
 use std::io::{self, BufRead, BufReader};
 use std::process::Child;

@@ -1,12 +1,14 @@
-//! The block devices of mapped volumes. They outlive the daemon, so all that is known of them is in sysfs and in the run
-//! directory.
+//! Finds, creates and ends the block devices of *mapped* volumes: volumes that this host uses itself, as `/dev/nbdN`,
+//! through the kernel's NBD driver.
 //!
-//! A device's backend identifier is `twinblk RES/VOL MARKER`, which the udev rules read, too. The marker is the path of a
-//! file in the run directory, and the device is *live* while that exists. Some kernels let a disconnected device be
-//! connected again, so only that file says that it has failed for good.
+//! The devices outlive the daemon, so all that is known of them is in sysfs and in the daemon's run directory. A
+//! device's *backend identifier*, a string that the driver shows in sysfs, is `twinblk RES/VOL MARKER`; the udev rules
+//! read it, too. The marker is the path of a file in the run directory, and the device is *live* while that file
+//! exists. Some kernels let a disconnected device be connected again, so only the missing marker says that a device has
+//! failed for good.
 //!
-//! Invariant: nothing here opens a device. A thread of the daemon that waits for one would keep the daemon's sockets and
-//! disks open after SIGKILL, and no new daemon could start and end that wait.
+//! Invariant: nothing here opens a device. A thread of the daemon that waits for one would keep the daemon's sockets
+//! and disks open after SIGKILL, and no new daemon could start and end that wait.
 
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::symlink;
@@ -50,8 +52,8 @@ pub fn find(run_dir: &Path, resource: &str, volume: VolumeId) -> Option<Device> 
     devices.find(|it| it.is_of(resource, volume) && it.is_live())
 }
 
-/// Makes all I/O on the devices of a volume fail for good, even if they are mounted. Needs no daemon, but see
-/// [`Driver::disconnect`].
+/// Makes all I/O on the devices of a volume fail for good, even if they are mounted. Needs no daemon, but blocks while
+/// a hung daemon leaves the device's socket full.
 pub fn abort(run_dir: &Path, resource: &str, volume: VolumeId) -> io::Result<()> {
     let devices = all(run_dir);
     let mut own = devices.iter().filter(|it| it.is_of(resource, volume));
@@ -93,8 +95,8 @@ pub struct Device {
 }
 
 impl Device {
-    /// Creates a live device of size 0. The kernel shows the identifier only after it has announced the device, so with a
-    /// size, udev could activate what is inside before its rules can tell whose device this is.
+    /// Creates a live device of size 0. The kernel shows the identifier only after it has announced the device, so with
+    /// a size, udev could activate what is inside before its rules can tell whose device this is.
     ///
     /// Fails with [`io::ErrorKind::Unsupported`] if the kernel knows no identifiers.
     pub fn create(
@@ -182,7 +184,7 @@ impl Device {
         twinblk_host::files::rename(&fresh, &path)
     }
 
-    /// See [`abort`].
+    /// Removes the marker and the stable path, and disconnects the device, so that all its I/O fails for good.
     pub fn abort(&self) -> io::Result<()> {
         match fs::remove_file(&self.marker) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -1,4 +1,8 @@
 //! The generic netlink interface of the kernel's NBD driver, as `linux/nbd-netlink.h` defines it.
+//!
+//! The daemon uses it to attach a replicated volume to a `/dev/nbdN` of this host, to give that device a new socket
+//! after a restart, and to resize or disconnect it. `backend` is an identifier that the driver stores with the device
+//! and shows in sysfs.
 
 #![allow(clippy::host_endian_bytes, reason = "netlink has the host's order")]
 
@@ -15,10 +19,12 @@ use netlink_sys::protocols::NETLINK_GENERIC;
 
 use super::netlink;
 
+// Commands (`NBD_CMD_*`).
 const CONNECT: u8 = 1;
 const DISCONNECT: u8 = 2;
 const RECONFIGURE: u8 = 3;
 
+// Attributes (`NBD_ATTR_*`).
 const INDEX: u16 = 1;
 const SIZE_BYTES: u16 = 2;
 const BLOCK_SIZE_BYTES: u16 = 3;
@@ -26,6 +32,7 @@ const SERVER_FLAGS: u16 = 5;
 const SOCKETS: u16 = 7;
 const DEAD_CONN_TIMEOUT: u16 = 8;
 const BACKEND_IDENTIFIER: u16 = 10;
+// Nested within `SOCKETS`: one item for each socket, which holds its descriptor.
 const SOCK_ITEM: u16 = 1;
 const SOCK_FD: u16 = 1;
 

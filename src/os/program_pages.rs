@@ -1,7 +1,8 @@
-//! Loads this process's program and libraries into memory.
+//! Loads this process's program and libraries into memory in advance.
 //!
-//! Memory is locked only from its first use on, and the code of a takeover or a kill is first used in an emergency. By
-//! then the kernel may have dropped it from the page cache, and the disk that holds it may be busy or hang.
+//! The daemon locks its memory, but a page is locked only from its first use on. The code that takes over from a failed
+//! peer, or kills a guest, is first used in an emergency. By then the kernel may have dropped it from the page cache,
+//! and the disk that holds it may be busy or hang.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -9,7 +10,8 @@ use std::ops::Range;
 
 use super::threads::{STACK_LEN, spawn_named};
 
-/// Does [`load`] on a thread of its own: after a restart, guests wait for their leases.
+/// Runs [`load`] on a thread of its own, so that it does not delay a restarting daemon, for which running guests are
+/// waiting.
 pub fn load_in_background() {
     let warn = |error: io::Error| {
         tracing::warn!(%error, "the program is not loaded in advance: a takeover may wait for its disk");
@@ -44,6 +46,7 @@ pub fn load() -> io::Result<()> {
     Ok(())
 }
 
+/// The address ranges of this process that map its program and libraries.
 fn mapped() -> io::Result<Vec<Range<u64>>> {
     let maps = fs::read("/proc/self/maps")?;
     Ok(String::from_utf8_lossy(&maps)

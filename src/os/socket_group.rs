@@ -2,7 +2,8 @@
 //!
 //! NBD sockets are for QEMU, which libvirt runs as a user of its own. Anybody who may write to such a socket may
 //! write to a volume that no guest has. So its group is the one that an operator chose by the set-group-ID bit of the
-//! directory, or else that of QEMU's user and of nobody else. The control socket is for the users who may read the status.
+//! directory, or else that of QEMU's user and of nobody else. The control socket is for the users who may read the
+//! status.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -57,9 +58,9 @@ pub fn share_control(path: &Path) -> std::io::Result<()> {
     give(path, local(&[OF_READERS]))
 }
 
-/// Whether libvirt runs guests as this user by default. It has the name of its group.
+/// Whether libvirt runs guests as this user by default. That user has the same name as QEMU's group.
 pub fn is_qemu_user(uid: u32) -> bool {
-    // Kept once it exists, since a shard asks.
+    // Cached once the user exists, since a data path thread calls this and should not read files.
     static KNOWN: OnceLock<u32> = OnceLock::new();
     let look_up = || {
         let users = fs::read_to_string("/etc/passwd").ok()?;
@@ -69,6 +70,7 @@ pub fn is_qemu_user(uid: u32) -> bool {
     KNOWN.get().or_else(look_up) == Some(&uid)
 }
 
+/// Gives the socket to `group`, if there is one, and lets owner and group use it.
 fn give(path: &Path, group: Option<u32>) -> std::io::Result<()> {
     if let Some(group) = group
         && let Err(error) = chown(path, None, Some(group))
@@ -76,7 +78,7 @@ fn give(path: &Path, group: Option<u32>) -> std::io::Result<()> {
         // A daemon that runs as an ordinary user can choose only among the groups of that user.
         tracing::debug!(path = %path.display(), group, %error, "the socket keeps its group");
     }
-    // Last, or the daemon's own group could open a new one for a moment.
+    // The mode is set last. Otherwise the daemon's own group could open a new socket for a moment.
     fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE))
 }
 

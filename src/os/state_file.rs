@@ -1,7 +1,11 @@
-//! The small files in which the daemon keeps its records, each read and replaced as a whole.
+//! Reads and atomically replaces the small files in which the daemon keeps its records.
 //!
-//! A [`Kind`] declares the format of a file, and what happens if it is damaged or its disk is full. For example, a bad
-//! sector hits the results of verifies. Read as "no differences", they would let a repair overwrite the good copy.
+//! A [`Kind`] declares the format of a file, and what happens if it is damaged or its disk is full. That matters
+//! because a lost record is not the same as no record. For example, one file lists the differences that a verify has
+//! found between the replicas. If a bad sector made it read as "no differences", a repair could overwrite the good
+//! copy.
+//!
+//! The *state directory* is on disk and survives a reboot; the *run directory* does not.
 //!
 //! Invariants: after a crash at any moment a file has its old text or its new one. An unreadable file never reads as a
 //! missing one.
@@ -58,7 +62,8 @@ impl Format<String> {
 /// What becomes of a file that cannot be read or parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnDamage {
-    /// It is replaced only after it has got a second name. `status` reports that until an operator removes it.
+    /// It is replaced only after a hard link `unreadable.NAME` preserves it. `status` reports that link until an
+    /// operator removes it.
     SetAside,
     /// It is never replaced, and changes stay in memory.
     Preserve,
@@ -71,7 +76,8 @@ pub enum OnDamage {
 pub enum OnFull {
     /// It fails.
     Fail,
-    /// It goes into reserved blocks, and fails only if that does. For decisions that must stay revocable.
+    /// It is written into a spare file whose blocks were allocated in advance, and fails only if that fails. For
+    /// decisions that an operator must be able to revoke on a full disk.
     UseSpare,
     /// It takes effect in memory, and the write is repeated.
     Retry,
@@ -79,8 +85,11 @@ pub enum OnFull {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Storage {
+    /// In the state directory, and synced.
     Durable,
+    /// Like `Durable`, and readable only by its owner.
     Private,
+    /// In the run directory, and not synced.
     Volatile,
 }
 
@@ -162,7 +171,8 @@ impl<T> StateFile<T> {
         }
     }
 
-    /// For an owner that reads the file at each use. A damaged file gives way to `assume`. Other errors may pass.
+    /// Like [`Self::read`], for an owner that reads the file at each use. A damaged file yields the value of `assume`.
+    /// Other errors are returned, since they may be transient.
     pub fn read_or(&self, assume: impl FnOnce() -> T) -> io::Result<Option<T>> {
         match self.read() {
             Err(error) if is_damage(&error) => Ok(Some(assume())),
@@ -177,8 +187,8 @@ impl<T> StateFile<T> {
         let value = self.read().unwrap_or_else(|error| {
             tracing::error!(%error, "{} cannot be read, so its records are unknown", path.display());
             let assumed = assume();
-            // An error that may pass leaves the file in place for the next start, unless the value changes.
-            if self.give_up().is_ok() && is_damage(&error) {
+            // After a transient error the file stays in place for the next start, unless the value changes.
+            if self.prepare_replacement().is_ok() && is_damage(&error) {
                 self.write(&assumed).ok();
             }
             Some(assumed)
@@ -212,11 +222,11 @@ impl<T> StateFile<T> {
             match self.read() {
                 Ok(_) => {}
                 Err(error) if is_damage(&error) || self.is_set_aside() => {
-                    // While the whole disk fails, a healthy file is unreadable, too.
+                    // While the whole disk fails, a healthy file is unreadable, too. So test that the disk works.
                     let probe = files::with_suffix(&path, ".probe");
                     files::replace(&probe, "\n")?;
                     files::remove(&probe)?;
-                    self.give_up()?;
+                    self.prepare_replacement()?;
                 }
                 Err(error) => return Err(error),
             }
@@ -246,7 +256,7 @@ impl<T> StateFile<T> {
     }
 
     /// Does what [`OnDamage`] requires before an unreadable file is replaced.
-    fn give_up(&self) -> io::Result<()> {
+    fn prepare_replacement(&self) -> io::Result<()> {
         match self.kind.on_damage {
             OnDamage::Preserve => Err(io::Error::other("it is unreadable, and is not replaced")),
             // After a rename, a crash would leave no file, which means that there are no records.

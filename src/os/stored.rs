@@ -1,6 +1,7 @@
-//! A value that is kept in memory and in a [`StateFile`].
+//! A value that is cached in memory and persisted in a [`StateFile`], a small file that is replaced atomically.
 //!
-//! Readers never wait for the disk: the start of a guest must not hang because another thread records a move.
+//! Readers never wait for the disk: the start of a guest must not hang because another thread is writing a record. So
+//! the value and the file have separate locks, and only a change holds the file's lock during I/O.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,17 +11,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::state_file::{OnDamage, OnFull, StateFile};
 use crate::guarded::Guarded;
 
-/// The default has no file.
+/// A persisted value. `Stored::default()` has no file, and lives only in memory.
 #[derive(Debug, Default)]
 pub struct Stored<T> {
     value: Guarded<T>,
-    /// Locked during a change.
+    /// Locked during a change, which serialises writers. `None` if changes stay in memory, as for an unreadable file
+    /// that must be preserved.
     file: Guarded<Option<StateFile<T>>>,
     is_unsaved: AtomicBool,
 }
 
 impl<T: Clone + Default + PartialEq> Stored<T> {
-    /// Reads `file`. A missing one has the default; for `assume` see [`StateFile::load`].
+    /// Reads `file`. A missing file yields the default value. If the file is unreadable, `assume` supplies the value
+    /// that is safe.
     pub fn open(file: StateFile<T>, assume: impl FnOnce() -> T) -> Self {
         let mut is_preserved = false;
         let value = file.load(|| {

@@ -3,8 +3,8 @@
 //! They are started through the daemon's executable, which first resets four things that a child would inherit.
 //! SIGTERM and other signals are blocked in all threads of the daemon, so `timeout` in a hook could not end
 //! anything. The daemon's OOM score would make the kernel spare the hook and kill guests instead, and with its nice
-//! value the hook would compete with guests' I/O. And as an I/O flusher, a guest's QEMU could not free memory by writing
-//! pages out.
+//! value the hook would compete with guests' I/O. And as an I/O flusher, a guest's QEMU could not free memory by
+//! writing pages out.
 
 use std::ffi::{CStr, OsStr, OsString};
 use std::fs;
@@ -97,8 +97,8 @@ pub fn main_in(arguments: &[OsString]) -> ExitCode {
     let Some((entrance, arguments)) = arguments.split_first() else {
         return main(arguments);
     };
-    // A process group of the daemon's session is orphaned when the daemon ends. If the guest is stopped then, the kernel
-    // sends it SIGHUP, at which QEMU exits.
+    // A process group of the daemon's session is orphaned when the daemon ends. If the guest is stopped then, the
+    // kernel sends it SIGHUP, at which QEMU exits.
     nix::unistd::setsid().ok();
     // The program runs without its cgroup, too.
     fs::write(entrance, "0").ok();

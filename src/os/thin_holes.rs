@@ -1,4 +1,7 @@
-//! Finds the chunks of a thin volume that its pool has not mapped (docs/dev/design.md#trim-and-thin-volumes).
+//! Finds the *holes* of an LVM thin volume: the chunks that its thin pool has not mapped, and that read as zeroes.
+//!
+//! The data path asks for them when a client first wants to know which parts of a volume are allocated
+//! (docs/dev/design.md#trim-and-thin-volumes). The mappings come from `thin_dump`, run on the pool's metadata.
 
 use replicator::io::{Holes, ThinVolume};
 
@@ -15,8 +18,8 @@ pub enum HolesError {
     Dump(#[from] LvmError),
 }
 
-/// The holes among the first `len` bytes of the device with this number, at one moment during the call. May take
-/// seconds, and hangs with the pool.
+/// The holes among the first `len` bytes of the block device with this device number, at one moment during the call.
+/// May take seconds, and hangs if the thin pool hangs.
 pub fn find(number: u64, len: u64) -> Result<Holes, HolesError> {
     let volume = ThinVolume::with_number(number).ok_or(HolesError::Changed)?;
     let pool = ThinPool {

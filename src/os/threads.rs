@@ -29,8 +29,8 @@ pub fn spawn_named<T: Send + 'static>(
         .spawn(run)
 }
 
-/// Runs the `jobs` in their order, at most `count` at a time. Nobody joins the threads, so a job may hang. The channel of
-/// a job closes without a result if no thread is left to run it.
+/// Runs the `jobs` in their order, at most `count` at a time. Nobody joins the threads, so a job may hang. The channel
+/// of a job closes without a result if no thread is left to run it.
 pub fn in_pool<R: Send + 'static>(
     name: &str,
     count: usize,

@@ -1,7 +1,9 @@
-//! An event of the log: its sentence for people, and its fields for the journal.
+//! Collects the fields of a `tracing` event, and formats them as the sentence that people read on stderr or in the
+//! journal.
 //!
-//! `resource` begins the sentence. If there is a `message_id`, the sentence already says everything that the other
-//! fields say; otherwise they are appended to it.
+//! The field `resource` begins the sentence, as in "web: …". An event with a `message_id`, journald's identifier for a
+//! kind of message, is a complete sentence already, and its other fields are only for searching. Any other event gets
+//! its fields appended as `name=value`.
 
 use std::cell::RefCell;
 use std::fmt::{self, Debug};
@@ -30,7 +32,7 @@ pub fn about_cluster<T>(cluster: Option<&Arc<str>>, work: impl FnOnce() -> T) ->
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Event {
     message: String,
-    /// The cluster that it is about, if that is a further one of an arbitrator.
+    /// The cluster that the event is about. Set only on an arbitrator that serves several clusters.
     cluster: Option<Arc<str>>,
     /// The resource that it is about.
     pub(super) resource: Option<String>,

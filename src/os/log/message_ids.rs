@@ -2,6 +2,10 @@
 //!
 //! `tools/packaging/systemd/twinblk.catalog` explains them to `journalctl -x`. An event that has one is a complete
 //! sentence; its other fields are only for searching.
+//!
+//! The *voters* are the two hosts and the arbitrator, and a *view* is their agreed record of the Primary and the
+//! in-sync replicas. The *lease* is the peer's promise not to take over for a short time. The *voter store* keeps a
+//! node's votes on disk.
 
 /// The daemon has started.
 pub const RUNS: &str = "44f7a42d841546cdac3055d8ccef9b7c";
