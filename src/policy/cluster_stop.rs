@@ -8,8 +8,8 @@
 //!
 //! There is no coordinator. Each host merges the other's [`StopReport`], so the command may be given on both at once;
 //! an *epoch* number tells one stop from the next. Nothing is stored, so a daemon starts without a stop. It joins one
-//! that is under way on its peer. It ends one that is complete only if it has started since that began, as after a boot.
-//! Otherwise it was merely cut off, and joins late.
+//! that is under way on its peer. It ends one that is complete only if it has started since that began, as after a
+//! boot. Otherwise it was merely cut off, and joins late.
 
 use core::time::Duration;
 
@@ -108,8 +108,8 @@ impl ClusterStop {
         }
     }
 
-    /// Merges the peer's report: joins a stop that is under way there or that this daemon has missed, or ends this one if
-    /// the peer has ended it. This daemon has run for `uptime`.
+    /// Merges the peer's report: joins a stop that is under way there or that this daemon has missed, or ends this one
+    /// if the peer has ended it. This daemon has run for `uptime`.
     pub fn merge(&mut self, now: Instant, uptime: Duration, theirs: &StopReport) {
         let is_new = theirs.epoch > self.epoch;
         let missed = theirs.began.filter(|began| {

@@ -1,8 +1,9 @@
-//! Decides whether a host that shuts down waits for resyncs before it moves its guests.
+//! Decides whether a host that shuts down should wait for resyncs, so that it can move its guests to the peer.
 //!
-//! On patch day the peer has just rebooted, and still lacks some writes. A guest cannot move until it has them, and
-//! would stay down until this host is back. But systemd allows only so much time, and the guests need some of it to shut
-//! down.
+//! For example, on patch day the peer has just rebooted, and still lacks some writes. A guest cannot move until the
+//! resync of its disks has ended, and would otherwise stay down until this host is back. But systemd allows the
+//! shutdown only limited time, and guests that do not move need some of it to shut down. So the host waits only while
+//! [`may_end_within`] holds for the time that is left.
 
 use core::time::Duration;
 
@@ -17,7 +18,8 @@ pub struct Backlog {
     pub blocks_per_second: u64,
 }
 
-/// Whether the resync of any awaited resource may end within `time`. Without a rate that is not ruled out.
+/// Whether the resync of any awaited resource may end within `time`, at the combined rate of all resyncs. `true` if a
+/// resource is awaited and no rate is known yet.
 pub fn may_end_within(backlogs: &[Backlog], time: Duration) -> bool {
     let moving = || backlogs.iter().filter(|it| it.blocks_per_second > 0);
     let rate: u64 = moving().map(|it| it.blocks_per_second).sum();

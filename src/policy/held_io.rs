@@ -1,8 +1,13 @@
-//! Decides when a guest is paused because its requests get no answer.
+//! Decides when a guest (a virtual machine) is paused because its disk requests get no answer.
 //!
-//! A disk hangs for a minute, or an administrator forgets `resume-io`. After 30 s the virtio driver of Windows resets
-//! its disk, and older versions then free memory that the device still writes to. A guest that does not run meanwhile
-//! finds the answers instead. Only the wait counts, so no cause needs a rule of its own.
+//! For example, a disk hangs for a minute, or an administrator forgets `resume-io`. After 30 s the virtio driver of
+//! Windows resets its disk, and older versions then free memory that the device still writes to. A guest that is paused
+//! meanwhile does not time out, and finds the answers when it is resumed. Only the age of the oldest request counts, so
+//! no cause needs a rule of its own.
+//!
+//! The daemon calls [`next_step`] periodically for each guest. A node may serve requests only while it has a *lease*,
+//! its peer's promise not to take over. Without one, other code freezes or kills the guest, and this module does
+//! nothing.
 
 use core::time::Duration;
 
@@ -37,7 +42,7 @@ pub enum Step {
     Pause,
     /// Keep its process stopped: the hypervisor confirms no pause while requests are in flight.
     Stop,
-    /// Undo both.
+    /// Let the process continue, and have the hypervisor resume the guest.
     Resume,
 }
 

@@ -1,10 +1,16 @@
-//! Decides when a replica that is out of use is probed and attached again.
+//! Decides when this node's *replica*, its copy of a resource's volumes, is probed and attached again after its disk
+//! has failed or was missing.
 //!
 //! For example, a RAID controller resets itself, and its disk is given up after five seconds. Half a minute later the
-//! hung requests end, the disk answers probes for two seconds, and the replica is attached and resynced. Each relapse
-//! doubles that probation, and a disk that keeps relapsing is left out, since each relapse may stall its guest.
+//! hung requests end, the disk answers *probes* (test reads) for a *probation* of two seconds, and the replica is
+//! attached and resynced. Each relapse doubles the probation. A disk that keeps relapsing is *left out* until an
+//! operator attaches it, since each relapse may stall its guest.
 //!
-//! This only chooses the moment. What the replica is trusted with is decided as for any attach.
+//! The daemon calls [`Reattach::next`], carries out the [`Step`], and passes the result to [`Reattach::note`]. This
+//! module only chooses the moment. Whether the replica's data are trusted is decided as for any attach.
+//!
+//! The *view* is the voters' record of the Primary and the in-sync replicas. R14 in docs/dev/rules.md requires a disk's
+//! outstanding operations to end before it is used again.
 
 use core::time::Duration;
 
@@ -59,13 +65,15 @@ pub enum Replica {
 /// What depends on a failed replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stake {
-    /// Only redundancy.
+    /// Only redundancy: the resource is served without this replica.
     Spare,
-    /// The view counts on it.
+    /// The view lists this replica as in sync, and the resource depends on it.
     Needed,
-    /// The view counts on both replicas, but the peer does not serve for this Primary.
+    /// This node is Primary and the view lists both replicas as in sync, but the peer does not serve the I/O in place
+    /// of the failed disk.
     Stranded,
-    /// The same, and only the peer may have some unflushed writes: serving from this replica restarts the guest.
+    /// Like `Stranded`, and some unflushed writes may exist only on the peer. Serving from this replica restarts the
+    /// guest.
     StrandedWithLoss,
 }
 
@@ -102,11 +110,13 @@ pub enum Step {
 /// The recent failures of one replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reattach {
+    /// How often the replica was attached again after a failure, until it has been up to date for [`FORGET_AFTER`].
     returns: u32,
     up_to_date_since: Option<Instant>,
     outage: Option<Outage>,
 }
 
+/// One period in which the replica is out of use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Outage {
     /// When the probation began; `None` until a probe succeeds.
@@ -116,7 +126,9 @@ struct Outage {
     /// It began with a replica in use, and not at the start of the daemon.
     is_failure: bool,
     is_left_out: bool,
+    /// Attaches that have failed in this outage. Each doubles the pause before the next.
     attempts: u32,
+    /// How many attaches in a row were refused for what is on the disk.
     refusals: u32,
     retry_at: Instant,
 }
@@ -175,7 +187,8 @@ impl Reattach {
                 (!outage.is_left_out).then_some(Step::Announce)
             }
             Replica::Unsettled => {
-                // A time without a majority is no time in which the peer could have returned.
+                // The probation starts again. It gives the peer time to return, which the peer cannot do while the
+                // voters have no majority.
                 if let Some(outage) = &mut self.outage {
                     (outage.works_since, outage.probed) = (None, None);
                 }

@@ -1,7 +1,15 @@
-//! Decides whether the peer may receive a resource and its workload, for every kind of planned move.
+//! Decides whether the peer may receive a *resource* (a set of replicated disks) and its *workload* (a guest or
+//! service), for every kind of planned move.
 //!
-//! A host has lost its uplink, and its peer lacks a guest's bridge or does not say. Shutting that guest down would
-//! gain nothing. The controller decides separately whether the peer's replica can serve.
+//! For example, this host has lost its uplink and wants to move a guest, but the peer lacks the guest's bridge, or does
+//! not answer. Shutting that guest down would gain nothing, so it stays.
+//!
+//! The caller fills [`PeerFacts`] with yes, no or unknown for each [`Requirement`]. One table, in `rule`, says how
+//! strictly each requirement applies to each [`Reason`] for the move and each kind of [`Load`]. Whether the peer's
+//! replica is fit to serve is checked separately, by the controller that changes the Primary.
+//!
+//! A node in *standby* is being emptied of resources. *Failback* is the automatic move to a resource's preferred node,
+//! after that node has been healthy for the *hold-down* time.
 
 #[cfg(test)]
 mod tests;
@@ -57,9 +65,9 @@ pub enum Requirement {
     WantsFailback,
     /// It takes back a guest that does not start here.
     TakesBack,
-    /// It has reached as many addresses as this host for the hold-down.
+    /// For the whole hold-down time, it has reached as many of the `[quorum] ping` addresses as this host.
     ReachesAsMuch,
-    /// It reaches more addresses than this host.
+    /// It reaches more of the `[quorum] ping` addresses than this host.
     ReachesMore,
     /// Its configuration has the workload.
     Configured,
@@ -69,7 +77,8 @@ pub enum Requirement {
     CanStart,
     /// The workload's last start there has not failed.
     NoFailedStart,
-    /// Its hook `pre-promote` agrees, if it has one. From here on, its status does not tell.
+    /// Its hook `pre-promote` agrees, if it has one. This requirement and the following ones are not in the peer's
+    /// status, so the peer has to be asked.
     HookAgrees,
     /// It has the networks, files and devices that the workload needs.
     Ready,
@@ -117,12 +126,14 @@ pub enum Objection {
     Unknown(Requirement),
 }
 
+/// How strictly a requirement applies to one kind of move.
 #[derive(Clone, Copy)]
 enum Rule {
     /// Only a yes permits the move.
     Must,
-    /// Only a no prevents it: a failed attempt stops no guest that would otherwise run.
+    /// Only a no prevents the move. Used where a failed attempt stops no guest that would otherwise run.
     Veto,
+    /// The requirement does not apply.
     Skip,
 }
 

@@ -1,20 +1,29 @@
-//! Which workloads (guests and services) operators have stopped, and whether both hosts agree on that.
+//! Records which workloads (guests and services) are meant to stay off, and whether both hosts agree on that.
 //!
-//! For example, a guest is stopped, the peer's root disk fills up, and the guest is started again. If the peer kept to
-//! the stop in its file, a failover would leave the guest off. So a host follows the newest intent that it has heard of,
-//! whether or not it could store that, and an intent is agreed only once the peer reports it as stored.
+//! An *intent* is the latest `start` or `stop` of one workload, ordered so that the newer one wins. Each host stores
+//! its intents in a file, and sends them to its peer in a [`PowerReport`], so that a failover does not start a stopped
+//! guest. An intent is *unknown* if the file was unreadable; the workload then stays off until the peer or an operator
+//! supplies one.
+//!
+//! Storing can fail. For example, a guest is stopped, the peer's root disk fills up, and the guest is started again. If
+//! the peer kept to the stop in its file, a failover would leave the guest off. So a host follows the newest intent
+//! that it has heard of, whether or not it could store that, and an intent is agreed only once the peer reports it as
+//! stored.
 
 use std::collections::BTreeMap;
 
 use twinblk_api::{PowerReport, RunIntent};
 
-/// By resource. An entry outlasts the end of its stop, or the peer would bring the stop back.
+/// The intent for each resource, by name. An entry stays after a `start`, or the peer's older stop would win the next
+/// merge.
 pub type Intents = BTreeMap<String, RunIntent>;
 
 /// The intents of one host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunIntents {
+    /// The intents that this host follows.
     current: Intents,
+    /// The intents that its file has.
     stored: Intents,
 }
 

@@ -1,8 +1,10 @@
-//! Decides which processes of a host may open a resource's volumes, even to read them.
+//! Decides which processes of a host may open the volumes of a *resource* (a set of replicated disks), even to read
+//! them. The daemon asks when a local client connects to the resource's socket.
 //!
-//! All guests of libvirt run as one user, and that user can reach every socket. So a guest that has broken into its QEMU
-//! could read the disks of all others. Its process can take any name and command line, so neither is evidence for a
-//! [`LocalClient`] that is let in. Whether a client may also write is decided by [`super::ownership`].
+//! All guests of libvirt run as one user, and that user can reach every socket. So a guest that has broken into its
+//! QEMU could read the disks of all others. Such a process can take any name and command line, so the caller must not
+//! rely on either when it classifies a client as a [`LocalClient`] that is let in. Whether a client may also write is
+//! decided by [`super::ownership`].
 
 /// What is known about a client on this host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,15 @@
-//! Decides whether a disk is dead or slow, from one window of measurements after the other.
+//! Decides whether the local disk of a replica is dead or slow. The daemon passes in the measurements of each *window*
+//! of five seconds, and the results of *probes*, its own test reads.
+//!
+//! *Latency* is the time from the submission of a request to its completion. *Service time* is the latency divided by
+//! the work that the disk has completed meanwhile, so it does not depend on the queue depth. A disk's *twin* is the
+//! peer's disk, and its *past* is its own long-term mean.
 //!
 //! A hard disk that mirrors an SSD is slower than its twin, and both are slower under load than at night. Neither is a
-//! fault. So a disk is slow only if its service time is high in itself, against its own past, and against its twin.
+//! fault. So a disk is slow only if its service time is high in absolute terms, against its own past, and against its
+//! twin.
 //!
-//! The verdict only warns: no replica is given up because of it.
+//! The diagnosis only causes a warning: no replica is given up because of it.
 
 #[cfg(test)]
 mod tests;
@@ -20,7 +26,9 @@ pub const WINDOW: Duration = Duration::from_secs(5);
 const LATENCY_MIN: Duration = Duration::from_millis(100);
 /// A healthy hard disk serves a random request faster.
 const SERVICE_MIN: Duration = Duration::from_millis(20);
+/// A slow disk takes at least this many times its usual service time.
 const PAST_FACTOR: u32 = 10;
+/// A slow disk takes at least this many times the service time of its twin.
 const TWIN_FACTOR: u32 = 20;
 /// No higher service time counts as usual, so a disk cannot become slow unnoticed by small steps.
 const USUAL_MAX: Duration = Duration::from_millis(25);
@@ -29,8 +37,11 @@ const TWIN_UNKNOWN: Duration = Duration::from_millis(10);
 /// The past is a mean over about a day.
 const PAST_WINDOWS: u32 = 17_280;
 
+/// Number of slow windows, net of good ones, at which a disk is reported as slow.
 const SLOW_WINDOWS: u32 = 4;
+/// Number of failed probes, net of successful ones, at which a disk is reported as failing.
 const FAILED_PROBES: u32 = 3;
+/// Number of consecutive windows without any completion after which a disk is reported as hung.
 const SILENT_WINDOWS: u32 = 5;
 /// Figures, and a verdict that rests on them, are dropped after so many windows without such a request.
 const STALE_WINDOWS: u32 = 9;
@@ -67,7 +78,8 @@ pub struct Slowness {
 pub struct Past([(Duration, u32); 4]);
 
 impl Past {
-    /// At least the time of a probe: a hard disk's cache makes other requests fast only until it is full.
+    /// The usual service time of such requests, but at least that of a probe: a hard disk's cache makes other requests
+    /// fast only until it is full. `None` before the first measurement.
     pub fn usual(&self, kind: RequestKind) -> Option<Duration> {
         let means = [kind, RequestKind::Probe].map(|kind| self.0[kind as usize]);
         means
@@ -84,7 +96,8 @@ impl Past {
     }
 }
 
-/// Rises with bad results and falls with good ones. It is raised from its top until it is back at zero.
+/// A counter with hysteresis, which rises with bad results and falls with good ones. `is_raised` is set when it reaches
+/// `TOP`, and cleared when it is back at zero.
 #[derive(Clone, Copy, Debug, Default)]
 struct Score<const TOP: u32> {
     level: u32,
@@ -106,7 +119,7 @@ impl<const TOP: u32> Score<TOP> {
 /// The history of one disk.
 #[derive(Clone, Debug, Default)]
 pub struct DiskHealth {
-    /// It may be replaced by one from before a restart.
+    /// The usual service times. The daemon may replace them with those that it stored before a restart.
     pub past: Past,
     /// The last speed of each kind, with its age in windows.
     recent: [Option<(Speed, u32)>; 4],
@@ -186,6 +199,7 @@ impl DiskHealth {
             && speed.service * margin / PAST_FACTOR >= usual.unwrap_or(USUAL_MAX)
     }
 
+    /// Updates the slowness score with the slowest kind of request in a window; `None` if no kind was slow.
     fn score(&mut self, slowest: Option<Slowness>) {
         if let Some(found) = slowest {
             // A request that spans windows counts twice, but a single stall never suffices.

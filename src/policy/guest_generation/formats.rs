@@ -1,7 +1,9 @@
-//! Reads what the files of swtpm and of edk2 (OVMF) reveal about their identity and completeness.
+//! Parses as much of a guest's TPM state (swtpm) and UEFI variables (edk2, OVMF) as is needed to tell whether a file is
+//! complete, and whether it is a later version of another file or a different one.
 //!
-//! For example, a TPM that libvirt has just created has the path and about the size of the lost one, but other seeds.
-//! A format that is not recognised gives `None` or [`Fact::Unknown`].
+//! twinblk copies these files between the hosts, and must not replace a good file with a blank one unnoticed. For
+//! example, a TPM that libvirt has just created has the path and about the size of the lost one, but other seeds, and
+//! so other keys. A format that is not recognised gives `None` or [`Fact::Unknown`].
 
 use twinblk_api::StatePart;
 
@@ -42,6 +44,7 @@ pub(super) fn is_whole(part: StatePart, file: &[u8]) -> Fact {
     stated.map(|len| file.len() as u64 >= len).into()
 }
 
+/// Finds the seeds in a TPM 2.0 state file; `None` if the layout is not recognised.
 pub(super) fn seeds(tpm: &[u8]) -> Option<Seeds<'_>> {
     let magic = tpm.windows(4).position(|bytes| bytes == TPM_DATA_MAGIC)?;
     // The magic, a version, a flag and three algorithms precede the buffers.
@@ -63,7 +66,8 @@ pub(super) fn seeds(tpm: &[u8]) -> Option<Seeds<'_>> {
     })
 }
 
-/// Superseded values stay in the file until the firmware compacts it, so the highest one counts.
+/// The firmware's boot counter, or 0. Superseded values stay in the file until the firmware compacts it, so the highest
+/// one counts.
 fn boot_count(nvram: &[u8]) -> u32 {
     let values = nvram.windows(BOOT_COUNTER.len() + 4);
     let values = values.filter_map(|bytes| field(bytes.strip_prefix(BOOT_COUNTER)?, 0));

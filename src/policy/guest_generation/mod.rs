@@ -40,7 +40,7 @@ impl Unit {
         .as_deref()
     }
 
-    /// The same, unless the file is shorter than its header states.
+    /// Like [`Self::file`], but `None` if the file is shorter than its header states.
     pub fn whole_file(&self, part: StatePart) -> Option<&[u8]> {
         self.file(part)
             .filter(|file| is_whole(part, file) != Fact::No)
@@ -123,8 +123,9 @@ pub fn examine<'a>(
     }
 }
 
-/// Whether libvirt may create a blank file in place of an absent one. `is_first_use`: the guest has never had that file,
-/// as far as this host can tell. One witness is enough, so that a new guest starts while its peer is away.
+/// Whether libvirt may create a blank file in place of an absent one. `is_first_use` says that the guest has never had
+/// that file, as far as this host can tell, and `peer_lacks_file` that the peer has none either. One `Yes` is enough if
+/// the other fact is unknown, so that a new guest starts while the peer is away.
 pub fn may_start_blank(is_first_use: Fact, peer_lacks_file: Fact) -> bool {
     let facts = [is_first_use, peer_lacks_file];
     facts.contains(&Fact::Yes) && !facts.contains(&Fact::No)

@@ -3,8 +3,8 @@
 //!
 //! For example, after a failover the daemon passes in [`ResourceRole::Primary`]. The machine reports
 //! [`State::WaitingForFence`] while the old host may still run the guest, and then emits [`GuestAction::Create`],
-//! [`GuestAction::Guard`] and [`GuestAction::Resume`]. The daemon carries out each order, and reports the guest's state afterwards
-//! as [`Seen`].
+//! [`GuestAction::Guard`] and [`GuestAction::Resume`]. The daemon carries out each order, and reports the guest's state
+//! afterwards as [`Seen`].
 //!
 //! Terms:
 //!
@@ -264,8 +264,9 @@ pub enum StopStep {
     Destroy,
 }
 
-/// Whether and how a guest has to be stopped, usually because its resource is about to be handed to the peer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Whether and how a guest has to be stopped, usually because its resource is about to be handed to the peer. The
+/// variants are ordered from the weakest request to the strongest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stop {
     /// No stop is requested: the guest may run.
     #[default]
@@ -292,16 +293,7 @@ impl Stop {
     /// The stronger of two requests.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
-        let both = [self, other];
-        let order = [
-            Self::Forced,
-            Self::Asked,
-            Self::Graceful,
-            Self::KeptOff,
-            Self::Migrates,
-        ];
-        let strongest = order.into_iter().find(|stop| both.contains(stop));
-        strongest.unwrap_or(Self::No)
+        self.max(other)
     }
 }
 

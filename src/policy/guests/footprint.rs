@@ -3,6 +3,9 @@
 //! For example, ten guests with 8 GiB each share a host with 32 GiB, because none of them touches more than 2 GiB. By
 //! their definitions most could not fail over. By their use right after a boot any number could, until they have grown
 //! and the kernel kills one. So a guest counts with its last use on either host, until it has had time to reach that.
+//!
+//! The daemon stores each guest's last use and sends it to the peer. Before it starts a guest that arrives from the
+//! other host, it checks that the guest's [`Footprint`] fits into the available memory.
 
 use core::time::Duration;
 

@@ -45,7 +45,9 @@ pub enum GuardianAction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FreezeGuard {
     until: Instant,
+    /// Time from the end of the lease, `until`, to the kill of a guest whose freeze is not confirmed.
     kill_after: Duration,
+    /// How long after its lease the guest may stay frozen. Zero: it is killed instead of frozen.
     limit: Duration,
     /// The end of the lease for which the guest is frozen.
     frozen_since: Option<Instant>,
@@ -63,7 +65,8 @@ impl FreezeGuard {
         }
     }
 
-    /// Takes the newest lease. That thaws nothing: the peer may have served between two leases (G2).
+    /// Takes the end of the newest lease. That alone does not thaw the guest, since the peer may have served the disks
+    /// between two leases (G2). Only [`Self::permit`] does.
     pub fn renew(&mut self, until: Instant) {
         self.until = until;
     }
@@ -116,7 +119,8 @@ impl FreezeGuard {
         self.frozen_since.is_some()
     }
 
-    /// The freeze begins before the daemon's SIGSTOP, because a stopped thread has to be scheduled to be taken over.
+    /// When the guardian begins to freeze the guest. That is before the daemon sends its own SIGSTOP, because a thread
+    /// that is already stopped would have to be scheduled again before the guardian could seize it.
     fn freeze_at(&self) -> Option<Instant> {
         let may_begin = !self.limit.is_zero() && !self.is_freezing();
         may_begin.then(|| self.until.plus(self.kill_after / 4))

@@ -765,7 +765,8 @@ impl Guest {
         let may_create = may_run || self.conditions.is_service && self.authority.is_serving(now);
         let is_stopped = self.conditions.hold == Hold::Stopped && !self.conditions.is_service;
         match &self.process {
-            // A start that hung has outlasted `stop --force`. Only the hypervisor can confirm that the guest has never run.
+            // A start that hung has outlasted `stop --force`. Only the hypervisor can confirm that the guest has never
+            // run.
             Some(process) if is_stopped && process.is_unbooted() && process.is_guarded() => {
                 let has_never_run = self.probe.has_seen_domain();
                 if has_never_run {

@@ -1,7 +1,12 @@
-//! Decides which running guests need a pause or a warning.
+//! Decides which running guests (virtual machines) need a precaution or a warning: those that would get I/O errors when
+//! the daemon restarts, and those that would not fail over.
 //!
-//! For example, libvirt 9.0 gives no disk a reconnect delay. An unmanaged guest with the default error policy then gets
-//! I/O errors from every restart of the daemon.
+//! For example, libvirt 9.0 gives no NBD disk a reconnect delay. A guest with the default error policy then gets I/O
+//! errors from every restart of the daemon, unless it is paused meanwhile.
+//!
+//! A guest is *managed* if the `[guest]` table in the configuration of its *resource*, its set of replicated disks,
+//! names it. twinblk starts, resumes and fails over only managed guests. Automatic failover also needs an *arbitrator*,
+//! the third voter.
 
 /// What a guest's disk does when its connection ends, from the worst to the best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,8 +56,9 @@ pub enum Management {
     OtherGuest,
 }
 
-/// Whether twinblk gives a running guest's `disk` an unlimited reconnect delay. An unmanaged guest gets it only if its
-/// definition shows that errors are unwanted, since they stop with its next start.
+/// Whether twinblk gives a running guest's `disk` an unlimited reconnect delay. An unmanaged guest gets it only if
+/// `is_safe_after_restart`: its persistent definition avoids these I/O errors from its next start on, which shows that
+/// they are unwanted.
 pub fn needs_delay(
     disk: OnDisconnect,
     management: Management,

@@ -35,8 +35,10 @@ const FINAL_FEED_INTERVAL: Duration = Duration::from_millis(20);
 /// for latency. `None` if leases are too short for any watchdog.
 pub fn watchdog_timeout(timing: &Timing) -> Option<u32> {
     let start_delay = timing.lease * 2 / 5;
-    let most = (timing.lease + start_delay).saturating_sub(timing.beacon * 2);
-    u32::try_from(most.as_secs()).ok().filter(|secs| *secs > 0)
+    let timeout_max = (timing.lease + start_delay).saturating_sub(timing.beacon * 2);
+    u32::try_from(timeout_max.as_secs())
+        .ok()
+        .filter(|secs| *secs > 0)
 }
 
 /// The time limit of one guest: the end of its lease, and the deadlines that follow.

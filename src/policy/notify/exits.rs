@@ -22,7 +22,7 @@ pub struct ExitReport {
     pub resource: String,
     /// How many there were. The other fields describe the last one.
     pub count: u64,
-    /// See [`Exit::word`](crate::guests::exit::Exit::word).
+    /// How the guest ended, in one word, such as `crashed` or `killed`.
     pub cause: String,
     /// When it was noticed, in the form of RFC 3339.
     pub time: String,
@@ -32,12 +32,13 @@ pub struct ExitReport {
     pub why: Option<String>,
 }
 
-/// By resource.
+/// The exits that no message has named yet, by resource.
 pub(super) type Unreported = BTreeMap<String, ExitReport>;
 
 /// The recent exits of one guest.
 #[derive(Clone, Copy, Debug)]
 struct Series {
+    /// How many messages have named this guest. Each doubles the wait for the next one.
     messages: u32,
     last_exit_at: Instant,
     /// When the oldest unreported exit was noted.
@@ -58,6 +59,7 @@ impl ExitSchedule {
         schedule
     }
 
+    /// Adds `exit` to `unreported`, where it replaces an earlier exit of the same guest and inherits its count.
     pub(super) fn add(&mut self, now: Instant, unreported: &mut Unreported, mut exit: ExitReport) {
         self.note(now, &exit.resource);
         let earlier = unreported.get(&exit.resource).map_or(0, |it| it.count);

@@ -61,7 +61,7 @@ pub fn of_host(
         };
         findings.insert(Topic::Node(*other), urgency.into());
     }
-    // A resource shows only its worst problem, which may hide this one.
+    // A resource shows only its worst problem, which may hide that it is degraded.
     for resource in status
         .resources
         .iter()
@@ -134,7 +134,8 @@ fn topic_of(problem: &Problem) -> Topic {
     }
 }
 
-/// `task` is a running task that modifies the problem's resource.
+/// How soon `problem` is reported; `None` for never. `is_alone` says that the peer is silent, and `task` is a running
+/// administrative command that modifies the problem's resource.
 fn urgency_of(problem: &Problem, is_alone: bool, task: Option<&TaskKind>) -> Option<Urgency> {
     let has_task = task.is_some();
     let has_clients = !matches!(task, Some(TaskKind::Create | TaskKind::Remove));

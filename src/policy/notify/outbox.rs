@@ -97,8 +97,8 @@ pub struct Outbox<M> {
     error: Option<String>,
     #[serde(skip)]
     retry_at: Instant,
-    /// A single failure does not set this. If a relay delivered then, this node would have no message left with which
-    /// to end `error`.
+    /// Whether relays are asked, too. That takes a second failure of this node, or a slow one. If a relay delivered
+    /// after a single failure, this node would have no message left whose delivery could clear `error`.
     #[serde(skip)]
     needs_relay: bool,
     /// The relays that have failed just like this node. If one delivers, the receiver was down, and is back.
@@ -205,8 +205,8 @@ impl<M: Clone> Outbox<M> {
             entry.is_overtaken = true;
             entry.round.tried.clear();
         }
-        let works = relay.is_none_or(|relay| self.failed_alike.contains(&relay));
-        if works && self.queue.iter().all(|entry| entry.failing_since.is_none()) {
+        let is_error_over = relay.is_none_or(|relay| self.failed_alike.contains(&relay));
+        if is_error_over && self.queue.iter().all(|entry| entry.failing_since.is_none()) {
             self.clear_error();
         }
     }

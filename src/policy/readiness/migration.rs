@@ -5,6 +5,10 @@
 //! [`Migration::blockers`] does, from the definition of the running guest and the facts of both hosts.
 //!
 //! An unknown fact blocks nothing. The tests list each of libvirt's reasons to refuse a migration, with its decision.
+//!
+//! A [`Footprint`] lists what a guest's libvirt definition refers to on its host, and each [`Need`] in it is one
+//! requirement, such as a network or a file. A [`HostProfile`] describes a host's processor and libvirt. The daemon
+//! probes the target for the needs, and passes the results in as a [`Host`].
 
 #[cfg(test)]
 mod tests;
@@ -144,8 +148,9 @@ impl<'a> Migration<'a> {
         blockers
     }
 
-    /// Why live migration should not be turned on for a guest that is being protected. Both hosts get the same setting,
-    /// so the second list has what only blocks the way back.
+    /// Why live migration should not be turned on for a guest that is being put on replicated storage. Returns the
+    /// blockers of the migration to the target, and those that block only the way back. Both matter, since both hosts
+    /// get the same setting.
     pub fn objections(&self, defined: &Footprint, host: &Host) -> [Vec<Blocker>; 2] {
         let mut forth = self.blockers(defined, host);
         // A medium in the drive, for example, says nothing about later migrations.
@@ -165,6 +170,7 @@ impl<'a> Migration<'a> {
         [forth, back]
     }
 
+    /// The blockers that lie in the guest's own devices and state.
     fn of_guest(&self, host: &Host) -> Vec<Blocker> {
         let Self { guest, profile, .. } = self;
         let mut blockers: Vec<_> = profile
@@ -200,6 +206,7 @@ impl<'a> Migration<'a> {
         blockers
     }
 
+    /// The blockers that lie in the pair of hosts: their processors, identities and security drivers.
     fn of_hosts(&self) -> Vec<Blocker> {
         let Self {
             source,

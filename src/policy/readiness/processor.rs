@@ -1,10 +1,12 @@
-//! Compares the processors of two hosts, for a guest that sees its host's processor as it is.
+//! Finds the CPU features that a guest would lose in a live migration, if it sees its host's processor as it is
+//! (`host-passthrough`).
 //!
 //! For example, such a guest has found AVX-512 at its boot. libvirt migrates it to a host without AVX-512, where it
 //! crashes on the next such instruction. The opposite direction is safe.
 //!
-//! The facts are the flags of `/proc/cpuinfo`. Kernels add flags of their own in most releases, and hosts are upgraded
-//! one after the other, so not every flag counts.
+//! The inputs are the flags of `/proc/cpuinfo` on both hosts. Kernels add flags of their own in most releases, and
+//! hosts are upgraded one after the other, so not every difference counts. Between processors of one model only the
+//! [`SWITCHABLE`] flags count, and otherwise all but the [`HOST_ONLY`] ones.
 
 use twinblk_api::Processor;
 

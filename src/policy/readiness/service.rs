@@ -2,8 +2,8 @@
 //!
 //! A service is a set of systemd units, mounts of replicated volumes, and floating IP addresses that fail over
 //! together. For example, if its database unit is enabled on the standby host, systemd would start it at boot without
-//! its data. The daemon collects [`Facts`] about the host, [`judge`] turns them into [`ServiceFinding`]s, and each finding's
-//! [`Effect`] says how serious it is.
+//! its data. The daemon collects [`Facts`] about the host, [`judge`] turns them into [`ServiceFinding`]s, and each
+//! finding's [`Effect`] says how serious it is.
 
 pub mod network;
 

@@ -1,8 +1,14 @@
-//! Decides which host has the data of a guest's unreplicated disks and directories.
+//! Decides which host has the data of a guest's unreplicated disks and directories, so that a failover does not start
+//! the guest on the wrong data.
 //!
-//! A guest on host A writes to `/srv/data.img`. Its definition reaches host B, which has an unrelated file at that
-//! path. A path proves nothing, so each host records where it first saw a store: in its own guest, or in that of its
-//! peer. The guest starts only where all its stores are the host's own, shared, or allowed by the administrator.
+//! A *store* is storage that the guest writes to, and its *place* is its path. twinblk copies a guest's libvirt
+//! *definition* to the peer. For example, a guest on host A writes to `/srv/data.img`, and its definition reaches host
+//! B, which has an unrelated file at that path. A path proves nothing, so each host records an [`Owner`] for each
+//! place, by where it first saw the store: in its own guest, or in that of its peer. The guest starts only where all
+//! its stores are the host's own, shared, or allowed by the administrator.
+//!
+//! The record is updated after each transfer of the definition, and after each *probe*, in which the daemon checks what
+//! this host has at those places.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +47,7 @@ pub enum Residence {
     OnPeer,
     /// It runs on the peer, with the same definition. So this host's data become stale.
     RunsOnPeer,
-    /// No view is known.
+    /// This host does not know which node is Primary.
     Unknown,
 }
 
@@ -86,7 +92,7 @@ pub fn owners_after_transfer(
             .or(residence.first_owner())?;
         Some((store.place.clone(), owner))
     });
-    // The running guest may have further stores, and only the Primary's own definition knows.
+    // On the Primary the old entries stay, since the running guest may have stores that `defined` lacks.
     let kept = before
         .clone()
         .into_iter()

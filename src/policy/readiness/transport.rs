@@ -1,7 +1,9 @@
-//! Finds what cannot work because a guest uses vhost-user, whichever command has brought that about.
+//! Finds the [`Conflict`]s of a guest whose replicated disks use vhost-user instead of NBD: settings and circumstances
+//! under which it would hang, fail to start, or have no backup.
 //!
-//! For example, a guest on ext4 is switched with `virsh edit`, and backups are scheduled a month later. Neither command
-//! knows of the other, and the first backup would fail.
+//! The checks run on the guest's present state, because no single command sees every combination. For example, a guest
+//! whose replica is a file on ext4 is switched to vhost-user with `virsh edit`, and backups are scheduled a month
+//! later. ext4 has no snapshots, and QEMU cannot copy a disk whose requests bypass it, so the first backup would fail.
 
 use crate::guests::condition::Condition;
 use crate::guests::definition::VhostUse;
@@ -10,18 +12,20 @@ use crate::guests::definition::VhostUse;
 /// next connection for the old one, so it never shares its memory there, and it ignores every later end.
 pub const QEMU_RECONNECTS_SINCE: (u32, u32) = (9, 1);
 
-/// What is known to hold around a guest.
+/// The facts about the host that matter to a guest with vhost-user disks.
 #[derive(Clone, Debug, Default)]
 pub struct Surroundings {
     /// A socket of the definition that no group may open.
     pub private_socket: Option<String>,
     /// A disk of this host's replica cannot have snapshots.
     pub lacks_snapshots: bool,
-    /// See [`GuestQemu::oldest`]; `None` until libvirt has told a release.
+    /// The older of the installed QEMU and that of the running guest, as major and minor version. `None` until libvirt
+    /// has reported a version.
     pub qemu: Option<(u32, u32)>,
 }
 
-/// The QEMU that was installed when a guest's process was first seen. An upgrade does not change that process.
+/// The process id of a guest, and the QEMU version that was installed when that process was first seen. A package
+/// upgrade does not change a running process.
 #[derive(Debug, Default)]
 pub struct GuestQemu(Option<(i32, (u32, u32))>);
 

@@ -105,8 +105,8 @@ fn take_over(new: &mut TaskRecord, earlier: &mut TaskRecord) {
     }
 }
 
-/// Whether the operation is interrupted, and a look at the cluster could show that its goal holds. No look shows that of
-/// a copy of data.
+/// Whether the operation is interrupted, and the state of the cluster could show that it has in fact reached its goal.
+/// That is impossible for an operation that copies data, such as a backup.
 pub fn awaits_goal(record: &TaskRecord) -> bool {
     use TaskKind::{Backup, Cleanup, Clone, Other, Qualify, Restore, Rollback};
     record.is_interrupted()
@@ -120,8 +120,9 @@ pub fn awaits_goal(record: &TaskRecord) -> bool {
 /// Closes an interrupted operation whose goal holds.
 pub fn finish(record: &mut TaskRecord, unix_millis: Option<u64>) {
     use TaskKind::{Remove, ReplaceDisk, VolumeAdd};
-    // Whoever has not seen the end of `volume add --size` repeats it, and must get no second volume. The error of
-    // `--attach` advises a command that names the volume.
+    // An operator who has not seen `volume add --size` end repeats it, and must not get a second volume. So the record
+    // keeps its data for the repetition. A failed `--attach` is the exception: its error has already told the
+    // operator to continue with a command that names the volume.
     let was_told =
         record.error.take().is_some() && record.command.iter().any(|word| word == "--attach");
     if was_told || !matches!(record.kind, VolumeAdd | ReplaceDisk | Remove) {
@@ -163,8 +164,8 @@ pub(crate) fn complete(records: &mut [TaskRecord], resource: &str) {
     }
 }
 
-/// Turns the records of a removed resource into history, so that the next one with its name inherits nothing. The removal
-/// itself may have steps left.
+/// Turns the records of a removed resource into history, so that the next one with its name inherits nothing. The
+/// removal itself may have steps left.
 pub fn forget(records: &mut [TaskRecord], resource: &str) {
     complete(records, resource);
     for record in records.iter_mut().filter(|record| {

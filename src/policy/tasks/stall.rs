@@ -1,8 +1,9 @@
-//! Decides whether a running task still makes progress.
+//! Decides whether a running *task*, a long administrative command such as a backup or a restore, still makes progress.
 //!
-//! For example, a file server stops answering during a backup. The process lives, so its record says "running", with the
-//! rate of an hour ago. But a task that flushes a large file, or waits for an operator's answer, copies nothing either,
-//! and is healthy. So the daemon samples the task's [`Signs`] of life, and a [`StallTimer`] counts the time without any.
+//! For example, a file server stops answering during a backup. The process lives, so the task's status says "running",
+//! with the rate of an hour ago. But a task that flushes a large file, or waits for an operator's answer, copies
+//! nothing either, and is healthy. So the daemon samples the task's [`Signs`] of life, from its progress reports and
+//! from `/proc`, and a [`StallTimer`] counts the time without any.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -40,7 +41,8 @@ pub enum ThreadState {
     Stopped,
 }
 
-/// One sample of a task. A task that the daemon carries out itself has only those of its record.
+/// One sample of a task. A task that the daemon carries out itself has no process to sample, and only its reported
+/// progress counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Signs {
     /// The step that began last.

@@ -1,5 +1,10 @@
-//! Reads how a guest's disks are connected to their servers. That decides, for example, whether the guest waits, pauses
-//! or gets I/O errors while the daemon restarts.
+//! Reads from a guest's *definition*, its libvirt domain XML, how its disks are connected to their servers.
+//!
+//! twinblk serves each replicated disk (*volume*) to QEMU as an NBD export or over a vhost-user socket. The reconnect
+//! and error settings of that connection decide whether the guest waits, pauses or gets I/O errors while the daemon
+//! restarts. A *live* definition describes the running guest; the persistent one takes effect at its next start.
+//!
+//! Two further queries of a running guest are here, too: its UUID, and whether its guest agent is connected.
 
 use roxmltree::Node;
 
@@ -127,8 +132,8 @@ fn connection<'a>(source: Node<'a, 'a>) -> Option<Connection> {
     })
 }
 
-/// The `live` definition, with `error_policy='stop'` for each NBD disk that has no policy yet and gets that one from the
-/// definition for its next start. `None` if it has no such disk. `next` is called only if that definition matters.
+/// The `live` definition, with `error_policy='stop'` for each NBD disk that has no policy yet and gets that one from
+/// the definition for its next start. `None` if it has no such disk. `next` is called only if that definition matters.
 pub fn with_pending_stop(live: &str, next: impl FnOnce() -> Option<String>) -> Option<String> {
     edited(live, |tree| {
         let without_policy = tree.elements("disk").filter_map(|disk| {

@@ -1,5 +1,9 @@
-//! Finds the devices in a guest's libvirt domain XML that a freeze of its QEMU does not halt, or that the other host
-//! needs. For example, a network card that DPDK serves goes on sending from the guest's memory.
+//! Finds the devices in a guest's libvirt domain XML that forbid keeping it frozen instead of killing it.
+//!
+//! A host that loses its *lease*, the peer's promise not to take over, must halt its guest. Freezing the QEMU process
+//! saves a reboot if the lease comes back, but is safe only if that halts all the guest's effects and blocks nothing
+//! that the other host needs. For example, a network card that DPDK serves goes on sending from the guest's memory, and
+//! a frozen guest keeps its lock on shared storage.
 
 use roxmltree::Node;
 

@@ -1,7 +1,9 @@
-//! Compares definitions by what they mean.
+//! Compares two libvirt domain XML documents (*definitions*) by meaning, ignoring layout, comments and irrelevant
+//! order.
 //!
-//! `virsh attach-disk --config` appends the controller that a disk needs, and `virsh define` of that very text sorts it
-//! in. So two hosts print one definition in different orders.
+//! twinblk keeps a guest's definition equal on both hosts, but equal text is too much to ask. For example, `virsh
+//! attach-disk --config` appends the controller that a disk needs, and `virsh define` of that very text sorts it in. So
+//! two hosts print one definition in different orders.
 
 use std::collections::BTreeSet;
 
@@ -38,6 +40,7 @@ pub fn is_same_definition(one: &str, other: &str) -> bool {
     one == other || of(one).is_some_and(|one| Some(one) == of(other))
 }
 
+/// Normalises `element`. `boots` has the device classes that `<boot dev=…>` names, such as `hd`.
 fn meaning<'a>(element: Node<'a, 'a>, boots: &BTreeSet<&str>, depth: usize) -> Meaning {
     let named = |space: Option<&str>, name: &str| format!("{} {name}", space.unwrap_or_default());
     let attributes = element
@@ -70,7 +73,8 @@ fn meaning<'a>(element: Node<'a, 'a>, boots: &BTreeSet<&str>, depth: usize) -> M
     }
 }
 
-/// Whether its position says nothing, unlike that of a `<boot>` or of an argument for QEMU.
+/// Whether the element has a key or an address of its own, so that its position among its siblings is irrelevant. The
+/// position does matter for a `<boot>` or an argument for QEMU, for example.
 fn identifies_itself<'a>(element: Node<'a, 'a>, boots: &BTreeSet<&str>) -> bool {
     let keyed = ["controller", "disk", "input", "feature", "timer", "vcpupin"];
     // With `<os><boot dev='hd'/>`, the first disk boots.

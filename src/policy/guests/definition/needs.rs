@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use roxmltree::Node;
 
 use self::rules::{Kind, rules_of};
-use super::xml::{XmlError, child, is, read, target_of};
+use super::xml::{XmlError, child, is, read, target_of, value_in};
 use super::{Inventory, Source, VhostUse, build_of, place_in};
 
 mod arguments;
@@ -434,10 +434,6 @@ impl Footprint {
         });
         is_export && disk.attribute("type") == Some("network")
     }
-}
-
-fn value_in<'a>(node: Node<'a, 'a>, element: &str, attribute: &str) -> Option<&'a str> {
-    child(node, element)?.attribute(attribute)
 }
 
 /// The device of the host that a `<source>` passes through.

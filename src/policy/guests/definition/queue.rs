@@ -1,19 +1,23 @@
-//! Reads and sets the length of a disk's queue in a guest's definition.
+//! Reads and sets the queue depth of a disk in a guest's *definition*, its libvirt domain XML.
 //!
-//! Linux holds a flush behind the writeback that is already in its queue. With QEMU's defaults that is most of a second
-//! at 1 Gbit/s, before the daemon even sees the flush. So on a slow link the queue must hold fewer bytes.
+//! A Linux guest holds a flush behind the writeback that is already in its disk's queue. With QEMU's defaults,
+//! replicating that writeback takes most of a second at 1 Gbit/s, before the daemon even sees the flush. So on a slow
+//! replication link the queue must hold fewer bytes. A disk is identified by its `target`, its name in the guest, and a
+//! *volume* is a replicated disk.
 //!
-//! Invariant: the definition alone decides which device a guest sees. A vhost-user server is asked for its request limits
-//! before it learns the queue's size, so the small limits have a socket of their own.
+//! Invariant: the definition alone decides which device a guest sees. QEMU asks a vhost-user server for its request
+//! limits before it tells the server the queue's size. So the daemon cannot derive the limits from that size, and
+//! offers the small limits on a second socket.
 
 use roxmltree::Node;
 
 use super::edit::{edited, set_attribute};
-use super::xml::{Tree, child, read, target_of};
+use super::xml::{Tree, child, read, target_of, value_in};
 use super::{Source, VHOST_USER};
 
-/// Follows the path of a volume's vhost-user socket in that of its socket for a short queue. Whoever searches a command
-/// line for the first path thus finds both, as does a rule for `*.sock`. No resource has a `+` in its name.
+/// Appended to the path of a volume's usual vhost-user socket to name its socket for a short queue. A search for the
+/// usual path in a command line thus finds both sockets, as does a rule for `*.sock`. No resource has a `+` in its
+/// name.
 pub const SHORT_SOCKET_SUFFIX: &str = "+short.sock";
 
 /// The number of segments in a request, and the bytes in each, on that socket. OpenBSD needs 17 segments, and Windows
@@ -30,7 +34,7 @@ const OLD_MACHINES: &str = "-0. -1. -2. -3. -4. rhel6 rhel7 rhel8.0 rhel8.1. rhe
 /// Parts of libosinfo's ids of operating systems other than Linux.
 const OTHER_SYSTEMS: [&str; 4] = ["bsd", "microsoft.com/win", "solaris", "haiku"];
 
-/// The kernel's limit, in bytes.
+/// The longest path of a Unix socket that the kernel accepts, in bytes.
 const SOCKET_PATH_MAX: usize = 107;
 
 /// What a definition says about a disk's queue.
@@ -68,6 +72,7 @@ pub enum QueueObstacle {
     SocketPath,
 }
 
+/// The kind of virtual device whose settings bound a disk's queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Device {
     Virtio,
@@ -88,7 +93,7 @@ impl Device {
     /// The device that has the queue of the disk `target`, and its element.
     fn of<'a>(tree: &Tree<'a>, target: &str) -> Option<(Self, Node<'a, 'a>)> {
         let disk = tree.disk(target)?;
-        match value(disk, "target", "bus")? {
+        match value_in(disk, "target", "bus")? {
             _ if disk.attribute("type") == Some(VHOST_USER) => Some((Self::VhostUser, disk)),
             "virtio" => Some((Self::Virtio, disk)),
             "scsi" => Some((Self::ScsiController, controller_of(tree, disk)?)),
@@ -98,12 +103,12 @@ impl Device {
 
     fn queue<'a>(self, element: Node<'a, 'a>) -> Queue {
         let ([(name, short), (other, ours)], _) = self.settings();
-        let socket = value(element, "source", "path").unwrap_or_default();
-        match value(element, "driver", name) {
+        let socket = value_in(element, "source", "path").unwrap_or_default();
+        match value_in(element, "driver", name) {
             _ if socket.ends_with(SHORT_SOCKET_SUFFIX) => Queue::Short,
             Some(length) if length == short && self != Self::VhostUser => Queue::Short,
             Some(MEDIUM_LEN)
-                if self == Self::Virtio && value(element, "driver", other) == Some(ours) =>
+                if self == Self::Virtio && value_in(element, "driver", other) == Some(ours) =>
             {
                 Queue::Medium
             }
@@ -113,13 +118,9 @@ impl Device {
     }
 }
 
-fn value<'a>(parent: Node<'a, 'a>, element: &str, attribute: &str) -> Option<&'a str> {
-    child(parent, element)?.attribute(attribute)
-}
-
 /// The controller of a SCSI device, if that is virtio-scsi.
 fn controller_of<'a>(tree: &Tree<'a>, device: Node<'a, 'a>) -> Option<Node<'a, 'a>> {
-    let index = value(device, "address", "controller").unwrap_or("0");
+    let index = value_in(device, "address", "controller").unwrap_or("0");
     tree.elements("controller").find(|controller| {
         let text = |name| controller.attribute(name).unwrap_or_default();
         text("type") == "scsi" && text("index") == index && text("model").starts_with("virtio")
@@ -137,12 +138,13 @@ fn system_id<'a>(tree: &Tree<'a>) -> Option<&'a str> {
         .filter(|id| !id.contains("unknown"))
 }
 
-/// The queue that `target` gets on a slow link, unless it has a [`queue_obstacle`]. Disks without their domain get the
-/// short one, since the administrator tries them at once.
+/// The queue that `target` gets on a slow link, unless it has a [`queue_obstacle`]. That is the short one, except for a
+/// virtio disk over NBD in a guest whose operating system is unknown and that has no such short queue yet. A fragment
+/// of disks without a `<domain>` gets the short queue, since the administrator tries it at once.
 pub fn safe_queue(domain: &str, target: &str) -> Queue {
     let is_unproven = |tree: &Tree<'_>| {
         let is_short = |disk| {
-            Device::Virtio.queue(disk) == Queue::Short && value(disk, "source", "path").is_none()
+            Device::Virtio.queue(disk) == Queue::Short && value_in(disk, "source", "path").is_none()
         };
         matches!(Device::of(tree, target), Some((Device::Virtio, _)))
             && child(tree.top, "domain").is_some()
@@ -171,15 +173,15 @@ pub fn queue_of(domain: &str, target: &str) -> Option<Queue> {
 pub fn queue_obstacle(domain: &str, target: &str, volumes: &[String]) -> Option<QueueObstacle> {
     let find = |tree: &Tree<'_>| {
         let (device, element) = Device::of(tree, target)?;
-        let system = |name| value(tree.elements("os").next()?, "type", name);
+        let system = |name| value_in(tree.elements("os").next()?, "type", name);
         let is_old = |machine: &str| OLD_MACHINES.split(' ').any(|part| machine.contains(part));
         let is_other = |id: &str| OTHER_SYSTEMS.iter().any(|part| id.contains(part));
         let is_not_linux =
             system_id(tree).is_some_and(is_other) || tree.elements("hyperv").next().is_some();
-        let socket = value(element, "source", "path").unwrap_or_default();
+        let socket = value_in(element, "source", "path").unwrap_or_default();
         let disks = tree.elements("disk").filter(|disk| {
             let source = child(*disk, "source").and_then(Source::of);
-            value(*disk, "target", "bus") == Some("scsi")
+            value_in(*disk, "target", "bus") == Some("scsi")
                 && disk.attribute("device") != Some("cdrom")
                 && !matches!(source, Some(Source::Export { .. }))
                 && volumes.iter().all(|own| target_of(*disk) != Some(own))

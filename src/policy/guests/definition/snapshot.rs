@@ -1,7 +1,7 @@
-//! Reads libvirt's description of a snapshot.
+//! Finds the replicated disks (*volumes*) that a libvirt snapshot has left out, from the snapshot's XML.
 //!
-//! libvirt skips disks with `snapshot='no'` without a word. So `virsh snapshot-create-as --memspec` succeeds on a
-//! protected guest, and saves nothing but its memory.
+//! A guest that twinblk protects has `snapshot='no'` on its volumes, and libvirt skips such disks silently. So `virsh
+//! snapshot-create-as --memspec` succeeds, but saves only the guest's memory, which does not match the disks later.
 
 use super::Source;
 use super::xml::{Tree, child, read};

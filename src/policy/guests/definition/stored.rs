@@ -1,4 +1,9 @@
-//! Turns a file in which libvirt keeps a domain into the definition that libvirt would print.
+//! Extracts a guest's domain XML from libvirt's own files, in the form that `virsh dumpxml` prints, without asking
+//! libvirt.
+//!
+//! libvirt keeps the persistent definition in one file, and wraps the XML of a running domain in a `<domstatus>`
+//! element in another. Both contain parts that libvirt does not print: its private data and, unless they are requested,
+//! passwords and cookies.
 
 use super::edit::{edited, removal};
 use super::xml::{child, is, read};

@@ -85,6 +85,11 @@ pub(super) fn child<'a>(node: Node<'a, 'a>, name: &str) -> Option<Node<'a, 'a>> 
     node.children().find(|child| is(*child, name))
 }
 
+/// The value of `attribute` in the first child of `node` that is named `element`.
+pub(super) fn value_in<'a>(node: Node<'a, 'a>, element: &str, attribute: &str) -> Option<&'a str> {
+    child(node, element)?.attribute(attribute)
+}
+
 /// The disk's name in the guest.
 pub(super) fn target_of<'a>(disk: Node<'a, 'a>) -> Option<&'a str> {
     child(disk, "target")?.attribute("dev")

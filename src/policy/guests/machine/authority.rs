@@ -184,7 +184,7 @@ impl Authority {
     }
 
     pub(super) fn awaits_fence_agent(&self) -> bool {
-        matches!(self.fence, Fence::Owed { .. })
+        self.fence.is_owed()
     }
 
     /// The state to report for a guest that waits for the fence agent.

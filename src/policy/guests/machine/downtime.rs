@@ -5,8 +5,8 @@
 //! has served the volume.
 //!
 //! The difficult case is a *late shutdown*. A move to the peer asks the guest to shut down, and gives up after five
-//! minutes because the guest is installing updates. Ten minutes later the guest powers off. That looks like a deliberate
-//! shutdown, but nobody wanted the guest off, so it is restarted after a short delay.
+//! minutes because the guest is installing updates. Ten minutes later the guest powers off. That looks like a
+//! deliberate shutdown, but nobody wanted the guest off, so it is restarted after a short delay.
 //!
 //! An *activation* is one uninterrupted term of this node as Primary, the node that serves the volume. While an
 //! operator has *frozen automation*, a guest that ends by itself is not restarted. A node in *standby* is being emptied

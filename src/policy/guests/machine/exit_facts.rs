@@ -1,8 +1,15 @@
-//! Connects the state machine of a guest with its record of exits: it tells `exits.rs` what an end would mean just now,
-//! names the reason for each kill, and applies `restart = "always"`.
+//! The methods of [`Guest`], the state machine of a virtual machine or service, that concern how its process ends.
 //!
-//! For example, the same SIGKILL is the step `destroy` of `on-demote`, an operator's `--force`, or the deadline of a
-//! cluster stop. Only the requests that are in force tell which.
+//! The machine keeps a record of exits, for `twinadm history` and for notifications. This file has the daemon's inputs
+//! and queries for that record, and derives three things from the machine's state: what it would mean if the process
+//! ended now ([`alive`]), why a kill is made ([`kill_cause`]), and whether `restart = "always"` starts the guest again
+//! ([`must_restart`]).
+//!
+//! For example, the same SIGKILL may be the step `destroy` of the setting `on-demote`, an operator's `--force`, or the
+//! deadline of a *cluster stop*, the orderly shutdown of both hosts. Only the requests that are in force tell which.
+//!
+//! The *guardian* is a separate process that kills the guest if this node is cut off. A *hold* keeps a guest off on
+//! purpose, as after `twinadm stop`. A *foreign* process was started by somebody else while this node was not Primary.
 
 use super::Guest;
 use super::exits::{Alive, ExitMemo};
@@ -66,7 +73,7 @@ impl Guest {
 
     /// The unexpected exit after which the guest waits for an operator. A blocked guest has a report of its own.
     pub fn stays_off(&self) -> Option<Exit> {
-        // Not by `state`: a backup keeps the guest off for a while, which must not end the warning.
+        // `Self::state` is of no use here: a backup changes the state for a while, which must not end the warning.
         let frozen = self.conditions.automation_frozen;
         let waits = match (&self.process, self.downtime.manual_start_state(frozen)) {
             (Some(_), _) => self.is_preserved_after_crash(),
@@ -80,7 +87,8 @@ impl Guest {
     }
 }
 
-/// The process as `exits.rs` follows it; `None` unless it is this node's guest.
+/// Describes the current process for the record of exits, including how its end would be classified. `None` without a
+/// process, or for a foreign one.
 pub(super) fn alive(guest: &Guest) -> Option<Alive> {
     let process = guest.process.as_ref().filter(|it| !it.is_foreign())?;
     let (now, conditions) = (guest.now, &guest.conditions);
@@ -105,7 +113,8 @@ pub(super) fn alive(guest: &Guest) -> Option<Alive> {
     })
 }
 
-/// Names the reason for ending `process` by force. [`KillReason`] is released, and has one value for all commands.
+/// The exact reason for ending `process` by force. [`KillReason`] is coarser: it is part of a released interface, and
+/// has only `Forced` for all commands.
 pub(super) fn kill_cause(guest: &Guest, process: &Process, why: KillReason) -> Kill {
     let is_lossy = guest.authority.activation().is_some_and(|it| it.lossy);
     match (why, process.condition(guest.now)) {

@@ -38,7 +38,7 @@ struct Watched {
     start: u64,
     was_started: bool,
     expected: Option<Exit>,
-    /// The hypervisor still tells of a panic that was reported.
+    /// A kernel panic of the guest was already reported, and the hypervisor still shows it. It is not reported again.
     has_known_panic: bool,
 }
 
@@ -53,8 +53,10 @@ impl Watched {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitMemo {
     watched: Option<Watched>,
-    /// How the newest process has ended. With `watched`, it is still there, but has panicked or is being killed.
+    /// How the newest process has ended. If `watched` is set, too, the process still exists, but has panicked or is
+    /// being killed.
     last: Option<Exit>,
+    /// The last unexpected exit, until the guest runs again, an operator stops it, or the peer serves its disks.
     unacknowledged: Option<Exit>,
 }
 
@@ -129,7 +131,8 @@ impl Exits {
         self.report(Exit::Killed(kill));
     }
 
-    /// Notes that the guest has no process. `kill` is set if its guardian has ended it, or must have.
+    /// Notes that the guest has no process. `kill` is set if its guardian, the process that kills it once this node's
+    /// lease has expired, has ended it or must have.
     pub(super) fn note_gone(&mut self, now: Instant, kill: Option<Kill>) {
         let Some(watched) = self.memo.watched else {
             return;

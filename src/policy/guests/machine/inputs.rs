@@ -1,7 +1,14 @@
-//! Inputs of a guest's state machine that come from operators, the configuration and libvirt's hook.
+//! The inputs of [`Guest`], the state machine that runs a virtual machine on the node that serves its replicated disks,
+//! that come from operators, the configuration and libvirt's hook. The queries by which a command follows its request
+//! are here, too.
 //!
-//! For example, `twinadm stop` sets a [`Hold`], so that the machine does not start the guest again. Each input
-//! records a fact, and causes no action by itself.
+//! For example, `twinadm stop` sets a [`Hold`], so that the machine does not start the guest again. Each input only
+//! records a fact. The machine acts on it in the next *handler*, such as [`Guest::handle_role`], which the daemon calls
+//! afterwards.
+//!
+//! A *probe* is a query of the guest's state from the hypervisor. A *demand* is a command's pending request to resume
+//! or replace a process. The *lease* is the peer's promise not to take over for a short time. When it expires, the
+//! guest's *guardian*, a separate process, freezes or kills the guest. G3 cites docs/dev/rules.md.
 
 use core::time::Duration;
 
@@ -23,7 +30,8 @@ impl Guest {
     /// Sets whether the guest is kept off. This does not stop a running guest. Takes effect with the next
     /// [`Guest::handle_role`].
     pub fn set_hold(&mut self, hold: Hold) {
-        // The record of a shutdown ends a moment after somebody has started the guest again.
+        // The stored record that the guest was switched off is cleared only a moment after somebody has started it
+        // again, so a running guest overrides it.
         let is_overridden = self.process.is_some() || self.conditions.restart == Restart::Always;
         self.conditions.hold = match hold {
             Hold::SwitchedOff if is_overridden => Hold::None,
@@ -89,7 +97,7 @@ impl Guest {
     /// The guest's condition; `None` before the first probe, and while it is being started or paused by a migration.
     pub fn condition(&self) -> Option<Condition> {
         match &self.process {
-            // A command that gives up ends the guest's time.
+            // Once the command has given up, a guest that is still shutting down counts as ignoring the request.
             Some(process) => process
                 .condition(self.now)
                 .map(|condition| match condition {

@@ -1,10 +1,10 @@
 //! Tracks the process of a guest (a virtual machine): when it started, whether it runs, and which signals it was sent.
-//! From that it decides whether a paused guest is resumed, and avoids repeating signals. It does no I/O: an [`GuestAction`]
-//! is an action for the daemon to carry out.
+//! From that it decides whether a paused guest is resumed, and avoids repeating signals. It does no I/O: a
+//! [`GuestAction`] is an action for the daemon to carry out.
 //!
 //! The reason for a pause matters. A guest that twinblk created paused is resumed, and one that an operator paused is
-//! not, unless a command needs it to run. A guest that paused on an I/O error is resumed at once; if the error repeats, as with a bad sector, the retries
-//! back off to one a minute.
+//! not, unless a command needs it to run. A guest that paused on an I/O error is resumed at once; if the error repeats,
+//! as with a bad sector, the retries back off to one a minute.
 //!
 //! The *resource* is the guest's set of replicated disks. An *activation* is one numbered term of this node as Primary,
 //! the node that serves the resource. A *guardian* is a separate process that kills the guest if this node is cut off,
@@ -79,7 +79,7 @@ pub(super) struct Process {
     fresh: bool,
     origin: Origin,
     guard: Guard,
-    /// Whether it is frozen; `None`: the previous daemon process may have frozen it.
+    /// Whether the daemon has frozen the process; `None`: the previous daemon process may have frozen it.
     frozen: Option<bool>,
     killed: Option<(KillReason, Instant)>,
     /// Back-off: the hypervisor gets no order for it before this time.
@@ -338,7 +338,8 @@ impl Process {
         }
     }
 
-    /// Notes that the order to resume it has ended. One that `was_lost` on a silent hypervisor says nothing of the disk.
+    /// Notes that the order to resume it has ended. One that `was_lost` on a silent hypervisor says nothing of the
+    /// disk.
     pub(super) fn note_resume(&mut self, now: Instant, was_lost: bool) {
         self.io_tries.0 = self.io_tries.0.saturating_sub(was_lost.into());
         self.demand.take_if(|demand| *demand == Demand::Resume);

@@ -218,8 +218,8 @@ impl Stopping {
         }
     }
 
-    /// Lets the steps pass for a frozen guest, which may still be thawed in time to shut down. Returns whether they have
-    /// come to force.
+    /// Lets the steps pass for a frozen guest, which may still be thawed in time to shut down. Returns whether they
+    /// have come to force.
     pub(super) fn must_kill_frozen(&mut self, now: Instant, steps: &[StopStep]) -> bool {
         self.failed |= self.stop == Stop::KeptOff;
         self.awaits_end()

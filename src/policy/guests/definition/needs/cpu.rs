@@ -2,9 +2,13 @@
 //!
 //! That command knows only the features that QEMU enables unasked. Under KVM, a start also accepts those of the host's
 //! processor. For example, a guest that requires `topoext` starts on an AMD host, although the command rejects it.
+//!
+//! twinblk uses the command to check in advance that the other host could start a guest after a failover. This file
+//! removes from the element the features that would cause such a false alarm.
 
 use std::collections::BTreeSet;
 
+use super::super::edit::edited;
 use super::super::xml::{child, escaped, is, read};
 
 /// The features that a `<cpu>` element requires by name.
@@ -25,10 +29,10 @@ pub fn without_available(
     reported: &BTreeSet<String>,
     on_request: &BTreeSet<String>,
 ) -> Option<String> {
-    let rest = read(element, |tree| {
+    edited(element, |tree| {
         let cpu = child(tree.top, "cpu")?;
         let model_end = tree.locate(child(cpu, "model")?.range()).end;
-        // The model may imply any of them.
+        // The model may imply a feature that the command does not know the host to have, so disable those.
         let mut disabled: BTreeSet<&str> = on_request
             .difference(reported)
             .map(String::as_str)
@@ -47,14 +51,8 @@ pub fn without_available(
             model_end..model_end,
             disabled.into_iter().map(disable).collect(),
         ));
-        edits.sort_by_key(|(range, _)| (range.start, range.end));
-        let mut rest = element.to_owned();
-        for (range, text) in edits.into_iter().rev() {
-            rest.replace_range(range, &text);
-        }
-        Some(rest)
-    });
-    rest.ok()?
+        Some(edits)
+    })
 }
 
 fn is_required(feature: roxmltree::Node<'_, '_>) -> bool {

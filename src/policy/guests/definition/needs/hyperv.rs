@@ -1,11 +1,14 @@
-//! The Hyper-V features of a Windows guest. KVM offers some only on certain processors, such as `evmcs` on Intel's with
-//! nested virtualisation, and QEMU does not start without one that the definition names.
+//! Finds the Hyper-V features that a Windows guest's libvirt XML turns on, and those of them that a host lacks.
+//!
+//! KVM offers some only on certain processors, such as `evmcs` on Intel's with nested virtualisation. QEMU does not
+//! start without a feature that the XML names, so twinblk checks both hosts before a failover depends on it.
 
 use std::collections::BTreeSet;
 
 use super::super::xml::{child, read};
 
-/// Those that depend on the host, and that every libvirt since 9.0 reports if the host has them.
+/// The features that depend on the host, and that every libvirt since 9.0 lists in its domain capabilities if the host
+/// has them.
 const REPORTED: [&str; 12] = [
     "relaxed",
     "vapic",

@@ -2,6 +2,10 @@
 //!
 //! For example, a host has 8 GiB of huge pages free, half on each of its two nodes. A guest of 6 GiB that is bound to
 //! node 0 does not start there. Nor does a guest with pages of 1 GiB, unless a hugetlbfs of that size is mounted.
+//!
+//! The input is the guest's libvirt domain XML, in which a *cell* is one of the guest's own NUMA nodes. The output is a
+//! list of [`Need`]s, requirements that twinblk checks on both hosts so that a failover does not fail for lack of
+//! pages.
 
 use std::collections::BTreeSet;
 
@@ -65,6 +69,8 @@ pub(super) fn of_module(element: Node<'_, '_>) -> Option<Vec<Need>> {
     Some(needs(domain, Some(kib(element.text()?)?), bytes, nodes))
 }
 
+/// The needs for `bytes` of memory in pages of `page_bytes` (`None`: the default huge page size): the pages, and a
+/// hugetlbfs mount unless the memory is a memfd. Empty for ordinary pages.
 fn needs(
     domain: Node<'_, '_>,
     page_bytes: Option<u64>,
