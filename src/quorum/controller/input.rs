@@ -3,8 +3,8 @@
 //! disk fails, the resource's *engine* (its data path) reports [`EngineReport::PeerDiskFailed`], and the controller
 //! asks the voters to remove the peer from the in-sync set.
 //!
-//! An [`Command`] is an operator's command. A *view* is the three voters' numbered record of the Primary (the *Primary of
-//! record*) and the in-sync replicas (`in_sync`). An Add puts a replica into `in_sync`, and a Leave takes out the
+//! A [`Command`] is an operator's command. A *view* is the three voters' numbered record of the Primary (the *Primary
+//! of record*) and the in-sync replicas (`in_sync`). An Add puts a replica into `in_sync`, and a Leave takes out the
 //! Primary's own. A *hold* is a view in which no node promotes itself. A *session* is one replication connection. R19
 //! and the like cite docs/dev/rules.md.
 

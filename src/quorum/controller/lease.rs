@@ -84,8 +84,8 @@ impl Timing {
     }
 
     /// Longest time after its last answered beacon in which a node with this timing, or a guest on it, may still
-    /// act. Guests outlive the lease by up to two fifths of it (`src/policy/guests/timing.rs`); the rest is margin for two
-    /// clocks.
+    /// act. Guests outlive the lease by up to two fifths of it (`src/policy/guests/timing.rs`); the rest is margin for
+    /// two clocks.
     pub fn relied_on(&self) -> Duration {
         self.grant + self.lease / 2
     }

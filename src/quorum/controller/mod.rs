@@ -6,7 +6,7 @@
 //! Each node has one controller, a pure state machine without I/O. It owns the views and leases of all resources of its
 //! node, as voter and as proposer; the arbitrator runs the same code without resources of its own. It knows nothing of
 //! blocks, sessions or guests: each resource's replication *engine* reports facts ([`EngineReport`]) and gets commands
-//! ([`EngineCommand`]). An operator's command is an [`Command`]. R7, R8 and the like cite docs/dev/rules.md.
+//! ([`EngineCommand`]). An operator's command is a [`Command`]. R7, R8 and the like cite docs/dev/rules.md.
 //!
 //! | folder | subject |
 //! |---|---|

@@ -20,8 +20,8 @@ pub struct Done {
     pub view: ViewNumber,
 }
 
-/// Why a command has not succeeded. Unless it is [`Self::Undecided`], it has no effect: any steps that it had begun were
-/// undone.
+/// Why a command has not succeeded. Unless it is [`Self::Undecided`], it has no effect: any steps that it had begun
+/// were undone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OrderRefusal {
     /// The resource is not configured on this node.

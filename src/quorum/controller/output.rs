@@ -65,7 +65,8 @@ pub enum Action {
     Event(ControllerEvent),
 }
 
-/// A command to an engine. `src/quorum/engine_adapter.rs` turns it into an input of the engine, which the controller does not know.
+/// A command to an engine. `src/quorum/engine_adapter.rs` turns it into an input of the engine, which the controller
+/// does not know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EngineCommand {
     /// Serve (R8). Always followed by a `Lease` once the peer granted one.

@@ -7,6 +7,11 @@
 //!
 //! This adds no behaviour to Paxos: the round acts as if one promise had been lost. One other voter is never enough,
 //! since the third one may have accepted the view, which is then chosen.
+//!
+//! A *view* is the numbered record of the Primary and the in-sync replicas. Three voters, the two hosts and an
+//! arbitrator, keep it in a Paxos *register*. A *round* first collects their *promises*, each of which reports the view
+//! that the voter accepted last. A view is *chosen* once a majority has accepted it. To *finish* a view is to propose
+//! it again unchanged, which Paxos requires of a round that reads a view that may be chosen.
 
 use replicator::types::{NodeId, View, VoterSet};
 

@@ -266,7 +266,7 @@ impl Stay {
 struct History {
     /// When failbacks began, in seconds since 1970, oldest first; at most [`FAILBACKS_MAX`].
     went: Vec<u64>,
-    /// The configured wish, and since when this process knows it.
+    /// The configured placement policy, and since when this process knows it.
     policy: Option<(PlacementPolicy, Instant)>,
     /// Failed failbacks in a row.
     failures: u32,
@@ -406,12 +406,12 @@ impl Placement {
     ) -> bool {
         let history = self.histories.get(&id);
         let failed = history.and_then(History::retry_at);
-        let is_well = |since: Instant| now.since(since) >= DOUBT;
+        let has_been_ready = |since: Instant| now.since(since) >= DOUBT;
         // Missing writes and differing copies are left to an operator. Repeatable work may be interrupted: a verify,
         // and a resync from the peer to a new disk here. While the peer is stale, there is a `blocker`.
         facts.serves
             && !(policy.manual || facts.lossy || facts.maintenance || facts.guest_idle)
-            && facts.peer_well_since.is_some_and(is_well)
+            && facts.peer_well_since.is_some_and(has_been_ready)
             && facts.blocker.is_none()
             && facts.busy.is_none_or(Busy::may_be_interrupted)
             && failed.is_none_or(|until| now >= until)
@@ -430,7 +430,7 @@ impl Placement {
         });
     }
 
-    /// Notes the configured wish. If it has changed, the whole hold-down begins again.
+    /// Notes the configured placement policy. If it has changed, the whole hold-down begins again.
     pub fn set_policy(&mut self, id: ResourceId, policy: &PlacementPolicy, now: Instant) {
         let history = self.histories.entry(id).or_default();
         if history.policy.is_none_or(|(known, _)| known != *policy) {
@@ -592,8 +592,8 @@ fn stay(
     if let Some(left) = history.and_then(|history| history.flap_limit(unix_seconds)) {
         return Some(Stay::FlapLimit { left });
     }
-    let wished = history.and_then(|history| history.policy);
-    let since = wished.map_or(since, |(_, wished)| since.max(wished));
+    let policy_since = history.and_then(|history| history.policy);
+    let since = policy_since.map_or(since, |(_, policy_since)| since.max(policy_since));
     let left = since.plus(policy.hold_down).since(now);
     if !left.is_zero() {
         return Some(Stay::HoldDown { left });

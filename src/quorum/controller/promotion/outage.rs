@@ -1,8 +1,13 @@
-//! Gives the Primary a head start after an outage of the network.
+//! Delays this node's automatic takeover after an outage of the network, which gives the Primary a *head start* to come
+//! back.
 //!
 //! The silence of a peer suggests its death only if this node can reach somebody else. For example, the only switch
-//! reboots, and the ports of the Secondary and the arbitrator return five seconds before the Primary's. A takeover at
-//! that moment would be safe, but would reboot guests that only wait for their lease.
+//! reboots, and the ports of the Secondary and the arbitrator (the third voter) return five seconds before the
+//! Primary's. A takeover at that moment would be safe, but would reboot guests that are only waiting for the Primary to
+//! renew its *lease*, its time-limited right to serve.
+//!
+//! An *outage* is a time in which no other node answers this node's heartbeats (*beacons*). The *takeover delay*,
+//! `timing.grant`, is how long a node normally waits after the Primary's last beacon.
 //!
 //! The head start only delays a takeover, so no safety rule depends on it, and no other node needs to know of it.
 
@@ -50,7 +55,8 @@ impl Outages {
         let timeout = (timing.suspicion * 3 / 4).max(OUTAGE_MIN) + round_trip.min(ROUND_TRIP_MAX);
         let unanswered = self.unanswered_since.take();
         if let Some(began) = unanswered.filter(|since| now.since(*since) >= timeout) {
-            // A further outage only suspends the head start, or a flapping link would keep a dead peer's guests down.
+            // A further outage pauses the head start, but does not restart it. Otherwise a flapping link would keep a
+            // dead peer's guests down for ever.
             let left = match core::mem::replace(&mut self.awaits_peer, true) {
                 true => before.since(began),
                 false => timing.grant * HEAD_START_GRANTS,

@@ -1,8 +1,17 @@
-//! One resource during a planned restart of this node's daemon or of its peer's. `controller/restart.rs` describes the
-//! exchange; P1 and the like cite docs/dev/rules.md.
+//! The state of one resource during a planned restart of a daemon, this node's or its peer's, which guests survive
+//! without a failover.
+//!
+//! Normally the Primary asks for a *grant*, the peer's promise not to take over, with each heartbeat (*beacon*). The
+//! grant gives it a *lease* of a few seconds, after which its *guardians*, separate processes, freeze or kill its
+//! guests. A restart takes longer than that. So the Primary first sends an *announcement*, a beacon that asks for a
+//! long grant. The peer records that durably, and then answers with a *receipt*.
 //!
 //! For example, A restarts for 20 s. Its old process is *leaving*, and gets a long lease for its guest. Its new process
 //! is *returning*, and asks for ordinary leases before it can serve. B *awaits* the restart meanwhile.
+//!
+//! A *view* is the voters' numbered record of the Primary and the in-sync replicas, and an *incarnation* numbers the
+//! processes of one node's daemon. `controller/restart.rs` has the part that concerns the whole node. P1 and the like
+//! cite docs/dev/rules.md.
 
 use replicator::types::{InSync, Instant, View, VoterId};
 
@@ -35,6 +44,7 @@ impl OwnRestart {
         matches!(self.phase, Phase::Leaving { .. }) || self.lease.is_none()
     }
 
+    /// Extends the guests' lease, since the peer has granted the beacon that was sent at `sent`.
     fn note_grant(&mut self, now: Instant, sent: Instant, with_receipt: bool, timing: &Timing) {
         let until = match &mut self.phase {
             Phase::Leaving { since, has_receipt } if with_receipt && sent > *since => {
@@ -72,8 +82,9 @@ pub(super) struct PeerRestart {
 }
 
 impl PeerRestart {
-    /// Whether a datagram that counts was sent after every announcement that this process has heard. Datagrams overtake
-    /// each other, but those of an earlier incarnation do not count.
+    /// Whether every announcement that this process has heard precedes the datagram with `header`. Datagrams may be
+    /// reordered, so sequence numbers decide. Datagrams of an earlier incarnation are dropped before they get here, so
+    /// any other incarnation is a later one.
     fn precedes(&self, header: &Header) -> bool {
         self.announced
             .is_none_or(|(incarnation, seq)| header.incarnation != incarnation || header.seq > seq)
@@ -81,6 +92,7 @@ impl PeerRestart {
 }
 
 impl Resource {
+    /// Begins to announce this node's restart, if it serves the resource or is still returning from an earlier restart.
     pub(crate) fn announce_restart(&mut self, now: Instant) {
         if self.role.is_active() || self.own_restart.is_some() {
             self.own_restart = Some(OwnRestart {
@@ -93,6 +105,7 @@ impl Resource {
         }
     }
 
+    /// In the new process: asks for leases until `ends`, if this node is to serve the resource again.
     pub(crate) fn resume_after_restart(&mut self, ends: Instant, me: &Me) {
         self.own_restart = self.view_to_resume(me).map(|_| OwnRestart {
             phase: Phase::Returning { ends },
@@ -168,6 +181,7 @@ impl Resource {
         }
     }
 
+    /// Gives the peer the long grant from `now` on, and notes that its restart is awaited.
     pub(crate) fn recall_peer_restart(&mut self, now: Instant, me: &Me) {
         self.peer_restart.get_or_insert_default();
         (self.grant).expect_beacon(now, &me.timing.granting_to(RESTART_GRANT));

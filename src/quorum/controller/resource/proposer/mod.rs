@@ -85,8 +85,8 @@ struct Attempt {
     /// This is a forced promotion without a quorum: the ballot is higher than any round that this node may not have
     /// heard of.
     alone: bool,
-    /// The verdict on the proposed view when its Accept was first sent. It is worse than [`ProposalAssessment::Wanted`] only if the
-    /// view could not be bypassed.
+    /// The verdict on the proposed view when its Accept was first sent. It is worse than [`ProposalAssessment::Wanted`]
+    /// only if the view could not be bypassed.
     verdict: ProposalAssessment,
 }
 
@@ -106,11 +106,13 @@ enum Phase {
     Accepting { change: Option<Change> },
 }
 
+/// A view that waits to be proposed until the seal of the old view is durable and the engine has drained.
 #[derive(Clone, Copy, Debug)]
 struct Drain {
     view: View,
     change: Change,
     seal: ViewNumber,
+    /// The version of the voter record that holds the seal.
     seal_version: u64,
     drained: bool,
 }

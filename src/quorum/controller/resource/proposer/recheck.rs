@@ -14,6 +14,10 @@
 //! 3. That round commits the previous view once more. Only then can the withdrawn view never be chosen.
 //!
 //! If there is no such majority, the view is finished after all. Until either is done it stays undecided.
+//!
+//! A Paxos *round* sends an Accept to propose a view, and *finishes* a view by proposing it again unchanged. A Remove
+//! takes the peer out of the in-sync set, an Add puts a replica back, and a Leave takes out the Primary's own. A
+//! *claim* is the peer's report on its own state in its last heartbeat (*beacon*).
 
 use replicator::types::{InSync, View};
 
@@ -84,7 +88,8 @@ impl Resource {
                 let voters = self.role.view().map(|view| view.voters);
                 voters.and_then(|voters| self.voter_proposal(cx, &voters)) == Some(change)
             }
-            // Only the state of the replicas speaks against it. A peer that is back is added again within moments.
+            // Only the state of the replicas can make a Remove unwanted (`judge_replicas`). The peer's return does
+            // not, since the peer is added again within moments.
             Change::Remove { .. } => true,
             // Guests need the peer until a newer view is committed (R4), and a Remove follows if it is lost.
             Change::Add { .. } => true,
