@@ -67,9 +67,6 @@ impl ContentQuery {
             _ => Storage.get(),
         }
     }
-}
-
-impl ContentQuery {
     /// Most offsets of one query.
     pub const DIGESTS_MAX: usize = 64;
 }

@@ -41,17 +41,3 @@ pub struct LibvirtAction {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stores: Vec<String>,
 }
-
-impl LibvirtAction {
-    /// A call with these fields.
-    pub fn new(operation: LibvirtOperation, domain: String, sockets: Vec<String>) -> Self {
-        Self {
-            operation,
-            domain,
-            sockets,
-            run_id: None,
-            state: None,
-            stores: Vec::new(),
-        }
-    }
-}

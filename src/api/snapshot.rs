@@ -105,10 +105,7 @@ impl SnapshotStep {
             _ => (Storage + Storage + Guest) * 2,
         }
     }
-}
-
-impl SnapshotStep {
-    /// The step for the history of its resource, if that records it.
+    /// The step as the resource's history shows it; `None` if it is not recorded there.
     pub(super) fn words(&self) -> Option<String> {
         Some(match self {
             Self::Create(new) => format!("snapshot create {}", new.name),

@@ -63,8 +63,11 @@ impl Shared {
         stack_len: usize,
         run: impl FnOnce(&Arc<Self>) + Send + 'static,
     ) -> io::Result<()> {
-        let essential = PanicGuard(Arc::clone(self));
-        let thread = spawn_named(name, stack_len, move || essential.run(run))?;
+        let shared = Arc::clone(self);
+        let thread = spawn_named(name, stack_len, move || {
+            let guard = PanicGuard(shared);
+            run(&guard.0);
+        })?;
         lock(&self.threads).push(thread);
         Ok(())
     }
@@ -126,12 +129,6 @@ impl Shared {
 
 /// Ends the process if its thread panics: hosts must not count on an arbitrator that answers but cannot vote.
 struct PanicGuard(Arc<Shared>);
-
-impl PanicGuard {
-    fn run(self, run: impl FnOnce(&Arc<Shared>)) {
-        run(&self.0);
-    }
-}
 
 impl Drop for PanicGuard {
     fn drop(&mut self) {

@@ -66,7 +66,7 @@ pub(crate) fn note_versions(daemon: &Daemon) {
     let Some(Ok(texts)) = daemon.node().is_data().then(|| read(daemon)) else {
         return;
     };
-    let noted = daemon.ledger().update(|nodes| {
+    update_ledger(daemon, |nodes| {
         for other in others(daemon) {
             let files = &mut nodes[other.index()];
             let names = texts.keys();
@@ -78,7 +78,11 @@ pub(crate) fn note_versions(daemon: &Daemon) {
             }
         }
     });
-    if let Err(error) = noted {
+}
+
+/// Changes the ledger. A failure to store it is only logged, since the change still counts in this process.
+pub(super) fn update_ledger(daemon: &Daemon, change: impl FnOnce(&mut [FileStates; 3])) {
+    if let Err(error) = daemon.ledger().update(change) {
         tracing::warn!(%error, "the versions of the configuration files cannot be recorded");
     }
 }

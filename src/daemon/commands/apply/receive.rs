@@ -183,7 +183,7 @@ fn note_taken(
     texts: &Texts,
     writes: &[(FileChange, bool)],
 ) {
-    let noted = daemon.ledger().update(|nodes| {
+    files::update_ledger(daemon, |nodes| {
         for (name, file) in theirs {
             let text = texts.get(name);
             let applied = file.offer.as_ref().map(|it| it.text.as_ref());
@@ -203,9 +203,6 @@ fn note_taken(
             own.or_default().offer = theirs.get(CLUSTER_FILE).and_then(|it| it.offer.clone());
         }
     });
-    if let Err(error) = noted {
-        tracing::warn!(%error, "the versions of the configuration files cannot be recorded");
-    }
 }
 
 fn write(

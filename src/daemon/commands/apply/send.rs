@@ -297,7 +297,7 @@ fn settle(
     let texts = files::read(daemon)?;
     let shown = daemon.read(|board| board.file_conflicts.clone());
     let mut conflicts = Vec::new();
-    let recorded = daemon.ledger().update(|nodes| {
+    files::update_ledger(daemon, |nodes| {
         for (name, file) in &mut nodes[other.index()] {
             let there = theirs.get(name).cloned().unwrap_or_default();
             let text = texts.get(name).map(String::as_str);
@@ -319,9 +319,6 @@ fn settle(
             }
         }
     });
-    if let Err(error) = recorded {
-        tracing::warn!(%error, "the versions of the configuration files cannot be recorded");
-    }
     if other.is_data() {
         daemon.files().note_conflicts(conflicts);
     }

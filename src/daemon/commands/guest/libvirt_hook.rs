@@ -1,7 +1,13 @@
-//! Answers libvirt's qemu hook, by [`twinblk_policy::libvirt_hook`].
+//! Answers libvirt's qemu hook, which asks before a domain is started, restored from saved memory, or migrated to this
+//! host.
 //!
-//! libvirt has the domain locked until the hook ends. So nothing here asks libvirt, and only the repair of a lost
-//! state file waits for a thread that may.
+//! The hook keeps `virsh` from endangering a managed guest: by starting it on a host that is not Primary, by loading
+//! saved memory that is older than its disks, or by migrating it without its resource. This file gathers the [`Facts`]
+//! from the configuration and the *board*, the daemon's shared state. The pure function [`decide`] judges them. If the
+//! daemon does not answer, the hook's own process uses [`refusal_without_daemon`].
+//!
+//! libvirt has the domain locked until the hook ends, so a call to libvirt from here would deadlock. Only the repair of
+//! a lost UEFI or TPM state file waits for a thread that may call it.
 
 use std::path::{Path, PathBuf};
 
@@ -180,11 +186,14 @@ pub(crate) fn action_of(
     domain: String,
     definition: &str,
 ) -> LibvirtAction {
-    let mut action = LibvirtAction::new(operation, domain, disk_sockets(definition));
-    action.stores = unreplicated_places(definition);
-    action.state = state_layout(definition).ok();
-    action.run_id = run_id::find(definition);
-    action
+    LibvirtAction {
+        operation,
+        domain,
+        sockets: disk_sockets(definition),
+        run_id: run_id::find(definition),
+        state: state_layout(definition).ok(),
+        stores: unreplicated_places(definition),
+    }
 }
 
 /// The Unix sockets through which a domain with this definition can write to its disks.
@@ -223,6 +232,7 @@ pub(crate) fn libvirt_domain(resource: &ResourceConfig) -> Option<&str> {
     (guest.qemu.is_none() && guest.service.is_none()).then_some(&guest.domain)
 }
 
+/// The facts that follow from the configuration alone. `None` if the resource has no libvirt guest.
 fn configured(
     config: &Config,
     run_dir: &Path,
@@ -239,6 +249,7 @@ fn configured(
     })
 }
 
+/// Where the resource is served, according to this node's engine and the newest agreed view. `me` is this node.
 pub(super) fn served(board: &BoardState, resource: ResourceId, me: NodeId) -> Served {
     let known = board.resources.get(&resource);
     let Some(known) = known.filter(|it| it.presence == Presence::Running) else {

@@ -6,6 +6,11 @@
 //!                            └── fails: the guest goes on here, and the target kills what it has of it
 //! ```
 //!
+//! The target first *awaits* the guest: it lets the incoming QEMU open the volume, and keeps it paused. When libvirt
+//! has moved the memory, this node *hands over* the Primary role, and then *releases* the guest, so that the target
+//! resumes it. State is read from the *board*, the daemon's shared status. An *activation* is one period in which a
+//! node serves the resource.
+//!
 //! Nothing waits until the kernel has freed the guest's memory here, which takes minutes for a large guest.
 //!
 //! Invariant: the guest is released only if libvirt has confirmed that all of it has arrived, its process here can run
@@ -16,7 +21,6 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::ViewNumber;
-use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, Reply};
 
 use super::release::{Target, Unreleased};
@@ -74,9 +78,10 @@ struct Departure<'a> {
     guest: &'a GuestConfig,
     /// The guest's process.
     pid: i32,
-    /// [`ActivationBoard::taken`](crate::state::board::ActivationBoard::taken) when it began.
+    /// The result of [`taken`] when the migration began. If it changes, the volume is no longer as the guest left it.
     taken: Option<u64>,
     vhost_disks: VhostDisks,
+    /// What the migration was decided on.
     before: Circumstances,
     /// Under protocols A and B the memory competes with the writes for the link. What the peer lacks in the end is
     /// sent while the guest is paused.
@@ -112,7 +117,8 @@ impl Drop for Departure<'_> {
     }
 }
 
-/// Migrates the guest, and moves its volume in the moment in which it is paused. `still` may refuse before that.
+/// Migrates the guest, and moves its volume in the moment in which it is paused. `still` is the caller's last check,
+/// after the wait for readiness and before the migration begins.
 pub(crate) fn migrate(
     mover: &Mover,
     resource: &ResourceConfig,
@@ -141,9 +147,6 @@ pub(crate) fn migrate(
     let is_paused = condition == Condition::Paused;
     let departure = begin_departure(mover, resource, guest, pid, is_paused, before);
     let mut departure = departure.map_err(stays)?;
-    if is_paused && !departure.target.leaves_paused() {
-        return Err(would_be_resumed(local, guest));
-    }
     let sent = departure.send(how, progress_out);
     let confirmed = sent.map_err(|why| match departure.is_here() {
         true => stays(why),
@@ -157,10 +160,9 @@ pub(crate) fn migrate(
         Unreleased::Lost(why) => departure.lost(&why),
         Unreleased::Unknown(why) => departure.unknown(&why),
     })?;
-    let there = match (departure.target.leaves_paused(), confirmed.is_paused) {
-        (true, _) => "stays paused there",
-        (false, true) => "runs there although it was paused: the daemon there is older",
-        (false, false) => "runs there",
+    let there = match confirmed.is_paused {
+        true => "stays paused there",
+        false => "runs there",
     };
     confirmed.finish(Timeout::Brief.get());
     let mut outcome = see_successor_serve(local, &handed);
@@ -287,6 +289,8 @@ fn memory_of(local: Local<'_>) -> Option<u64> {
     local.guest_shown()?.build.memory_bytes
 }
 
+/// Tells the data path which side of a migration this node is, so that it admits only the right QEMU process. `None`
+/// ends that.
 pub(crate) fn tell_of_migration(
     shards: &Shards,
     resource: &ResourceConfig,
@@ -359,20 +363,6 @@ fn circumstances(local: Local<'_>) -> Circumstances {
         automation,
         failback: (moves == Some(local.id())).then(|| lost_addresses(&local.daemon.board)),
     }
-}
-
-fn would_be_resumed(local: Local<'_>, guest: &GuestConfig) -> ErrorReport {
-    let (name, domain) = (local.name(), &guest.domain);
-    let (here, there) = (local.node_name(), local.peer_name());
-    let what = format!("{name} stays on {here}: its guest {domain} is paused");
-    let why = format!("the daemon of {there} is older, and would resume it");
-    Code::GuestNotMigrated
-        .error(what, why)
-        .next(format!(
-            "resume it, on {here}: virsh resume {}; then run the command again",
-            quoted(domain)
-        ))
-        .next(format!("or upgrade twinblk on {there} first"))
 }
 
 fn not_migrated(local: Local<'_>, guest: &GuestConfig, why: &MigrationError) -> ErrorReport {
@@ -585,7 +575,7 @@ impl Departure<'_> {
         let (board, resource, before) = (&self.local.daemon.board, self.local.resource, self.taken);
         let is_taken = || board.read(|board| taken(board, resource)) != before;
         if is_taken() {
-            // The guest would take them for durable (R17).
+            // Acknowledged writes may be missing from the volume, and the guest would take them for durable (R17).
             return Err(Unreleased::Lost(MigrationError::WritesLost));
         }
         if self.local.read(|known| known.guest.stop == Stop::Forced)
@@ -643,7 +633,8 @@ impl Departure<'_> {
     }
 }
 
-/// Number of the newest activation before which guests must have ended.
+/// Number of this node's newest activation that followed the peer's, or may have lost writes. No guest from before it
+/// may continue.
 fn taken(board: &BoardState, resource: &ResourceConfig) -> Option<u64> {
     Some(board.known(resource.id()).guest.activation?.taken)
 }

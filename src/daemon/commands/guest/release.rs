@@ -1,8 +1,11 @@
-//! The target of a live migration as its source ([`super::migrate`]) sees it: has it await the guest, releases the
-//! guest there, and finds out whether it continues.
+//! The source's client for the target host of a live migration.
+//!
+//! Before the migration, the source asks the target to *await* the guest: to admit its QEMU and keep it paused. After
+//! the memory and the Primary role have moved, the source *releases* the guest, which lets the target resume it. A
+//! *ticket* identifies the migration in these requests.
 //!
 //! A timeout is no outcome. If the target's libvirt takes a minute to resume the guest, the guest still has its memory.
-//! So the release is repeated, which the target answers by what has become of the process.
+//! So the release is repeated, and the target answers each time by what has become of the process.
 
 use replicator::io::clock;
 use replicator::types::ViewNumber;
@@ -24,8 +27,8 @@ pub(super) struct Target<'a> {
     ticket: u64,
     /// It awaits the guest for as long as this is open.
     awaited: Wire,
-    /// Whether it would leave the guest paused; `None` if its daemon is older, and resumes every guest.
-    leaves_paused: Option<bool>,
+    /// Whether it was last told to leave the guest paused after the release.
+    leaves_paused: bool,
 }
 
 /// Why the guest is not known to continue.
@@ -65,7 +68,7 @@ impl<'a> Target<'a> {
             resource,
             ticket,
             awaited,
-            leaves_paused: None,
+            leaves_paused: false,
         };
         target.set_paused(is_paused)?;
         Ok(target)
@@ -73,11 +76,6 @@ impl<'a> Target<'a> {
 
     pub(super) fn ticket(&self) -> u64 {
         self.ticket
-    }
-
-    /// Whether it leaves the guest paused, as things stand.
-    pub(super) fn leaves_paused(&self) -> bool {
-        self.leaves_paused == Some(true)
     }
 
     /// Fails if it has killed what it had of the guest. It may be about to be switched off.
@@ -118,22 +116,21 @@ impl<'a> Target<'a> {
     }
 
     fn release_once(&mut self, view: ViewNumber, is_paused: bool) -> Answer {
-        if self.leaves_paused == Some(!is_paused)
+        if self.leaves_paused != is_paused
             && let Err(error) = self.set_paused(is_paused)
         {
-            return judge(Err(error), true);
+            return judge(Err(error));
         }
         let verb = Verb::ReleaseGuest {
             resource: self.resource.to_owned(),
             ticket: self.ticket,
             view: view.0,
         };
-        let response = self.peers.ask(rpc::verb(verb));
-        // An older daemon also refuses when its libvirt is slow, but then it still awaits the guest.
-        judge(
-            response,
-            self.leaves_paused.is_some() || self.awaited.is_gone(),
-        )
+        debug_assert_eq!(
+            self.leaves_paused, is_paused,
+            "the target knows whether to resume the guest"
+        );
+        judge(self.peers.ask(rpc::verb(verb)))
     }
 
     fn set_paused(&mut self, paused: bool) -> Result<(), RpcError> {
@@ -143,18 +140,15 @@ impl<'a> Target<'a> {
             paused,
         };
         self.peers.ask(rpc::verb(command))?;
-        self.leaves_paused = Some(paused);
+        self.leaves_paused = paused;
         Ok(())
     }
 }
 
-fn judge(response: Result<Done, RpcError>, is_refusal_final: bool) -> Answer {
+fn judge(response: Result<Done, RpcError>) -> Answer {
     match response {
         Ok(_) => Answer::Continues,
-        Err(error) if error.is(Code::GuestNotMigrated) => match is_refusal_final {
-            true => Answer::Lost(error),
-            false => Answer::Pending,
-        },
+        Err(error) if error.is(Code::GuestNotMigrated) => Answer::Lost(error),
         Err(error) if error.is(Code::TimedOut) => Answer::Pending,
         Err(_) => Answer::Silent,
     }
@@ -165,13 +159,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_final_refusal_says_that_the_guest_is_lost() {
+    fn only_a_refusal_says_that_the_guest_is_lost() {
         let error = |id: Code| Err(id.error("what", "why").into());
         let refusal = || error(Code::GuestNotMigrated);
-        assert_eq!(judge(refusal(), true), Answer::Lost(refusal().unwrap_err()));
-        assert_eq!(judge(refusal(), false), Answer::Pending);
-        assert_eq!(judge(error(Code::TimedOut), true), Answer::Pending);
-        assert_eq!(judge(error(Code::NodeUnreachable), true), Answer::Silent);
-        assert_eq!(judge(Err(RpcError::garbled("")), true), Answer::Silent);
+        assert_eq!(judge(refusal()), Answer::Lost(refusal().unwrap_err()));
+        assert_eq!(judge(error(Code::TimedOut)), Answer::Pending);
+        assert_eq!(judge(error(Code::NodeUnreachable)), Answer::Silent);
+        assert_eq!(judge(Err(RpcError::garbled(""))), Answer::Silent);
     }
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use replicator::io::clock;
-use replicator::types::{Histogram, Instant};
+use replicator::types::{Histogram, Instant, SplitMix64};
 
 /// Length of an answer in bytes: the header of a frame, which is all of an acknowledgement.
 pub(crate) const ANSWER_LEN: usize = 64;
@@ -118,14 +118,10 @@ fn fill(stream: &mut impl Read, bytes: &mut [u8], deadline: Instant) -> io::Resu
 
 /// Pseudorandom bytes, which nothing on the way can compress.
 fn noise(len: usize) -> Vec<u8> {
-    let mut state = 1_u64;
-    let mut next = || {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        state.to_be_bytes()[0]
-    };
-    (0..len).map(|_| next()).collect()
+    let mut random = SplitMix64::new(1);
+    (0..len)
+        .map(|_| random.next_u64().to_be_bytes()[0])
+        .collect()
 }
 
 #[cfg(test)]

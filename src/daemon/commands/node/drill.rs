@@ -1,5 +1,8 @@
-//! `drill isolate NODE --for 5s`: a node cuts itself off from the others, on purpose, for a while. For `qualify` it
-//! can cut off the scratch resource alone.
+//! `drill isolate NODE --for 5s`: a failover exercise, in which a node drops all traffic to and from the others for a
+//! while.
+//!
+//! The node first asks a surviving host what would happen, and refuses if a resource or guest would be lost. For
+//! `twinadm qualify`, the acceptance test of a cluster, it can instead cut off only that test's scratch resource.
 
 use std::time::Duration;
 
@@ -54,11 +57,8 @@ pub(crate) fn drill_isolate(
         .into_iter()
         .filter(|node| *node != daemon.node())
         .collect();
-    // The first one would have to serve, so it is asked what would happen.
-    let Some(&left) = others.first() else {
-        return Err(refused("there is no other node".to_owned()));
-    };
-    if let Some(why) = harm(&peers.ask_as(asker, left, rpc::what_if(name))?) {
+    // At least one host remains. The first would have to serve, so it is asked what would happen.
+    if let Some(why) = harm(&peers.ask_as(asker, others[0], rpc::what_if(name))?) {
         return Err(refused(why));
     }
     for other in others {
