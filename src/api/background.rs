@@ -22,7 +22,7 @@ pub enum BackgroundRequest {
     Query { words: Vec<String>, json: bool },
     /// The [`CommandOutput`] of a task so far.
     Log { id: String },
-    /// End a task or an operation, and wait for that. A daemon before version 0.4.0 only interrupts a background task.
+    /// End a task or an operation, and wait for that.
     Cancel { id: String },
 }
 

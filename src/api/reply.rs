@@ -165,12 +165,12 @@ pub enum ChangeEffect {
     /// It applies to metadata created from now on; an existing volume is resized by order.
     ForNewMetadata,
     /// It applies to metadata created from now on. Existing replicas cannot change: where each of their volumes
-    /// Starts is fixed.
+    /// starts is fixed.
     OnlyForNewMetadata,
     /// A further volume of a resource: it is known from now on, and `volume add` makes it part of the resource.
     Waits,
     /// A volume that waited, before `volume add` or after `volume del`, and is not in the files any more: its disk is
-    /// Released.
+    /// released.
     WaitsNoMore,
 }
 

@@ -78,8 +78,8 @@ pub fn probe(first: &PageBytes, second: &PageBytes) -> Result<Superblock, Choose
     choose(first, second).map(|(superblock, _)| superblock)
 }
 
-/// Like [`choose`], but allows for a damaged or unreadable copy having been the newer one. It withdraws each statement of
-/// the surviving copy that a later write may have revoked.
+/// Like [`choose`], but allows for a damaged or unreadable copy having been the newer one. It withdraws each statement
+/// of the surviving copy that a later write may have revoked.
 ///
 /// # Errors
 /// Like [`choose`].

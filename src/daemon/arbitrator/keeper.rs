@@ -1,6 +1,7 @@
-//! Opens and closes the clusters in which an arbitrator votes, as their configuration directories appear and vanish. The
-//! *first* cluster is in the main configuration directory, and the *further* ones are in `clusters.d`. It also runs each
-//! cluster's periodic checks and notifications. It has its own thread, since the files may be on a disk that hangs.
+//! Opens and closes the clusters in which an arbitrator votes, as their configuration directories appear and vanish.
+//! The *first* cluster is in the main configuration directory, and the *further* ones are in `clusters.d`. It also runs
+//! each cluster's periodic checks and notifications. It has its own thread, since the files may be on a disk that
+//! hangs.
 //!
 //! A cluster that cannot be opened, or has failed, is opened again a little later. For that cluster this is a restart
 //! of the process: its store is read again and counts a new incarnation, so a failed flush is never simply repeated.

@@ -216,8 +216,8 @@ impl Voter {
                 }
             })
         });
-        // Votes that still wait for a store thread count as a write in progress. Otherwise nothing would notice that all
-        // store threads hang in the files of other clusters.
+        // Votes that still wait for a store thread count as a write in progress. Otherwise nothing would notice that
+        // all store threads hang in the files of other clusters.
         let are_queued = || !cluster.node.quorum.store().is_empty();
         if are_queued() {
             cluster.node.store_status.note_queued(are_queued);

@@ -1,7 +1,11 @@
-//! One resource as this node sees it: its configuration, and what the board says about it.
+//! [`Local`], the handle by which a command asks about one resource on this node, for example whether it is Primary
+//! here.
 //!
-//! Nearly every step of a command asks such questions, as in whether this node is Primary. A step that commands the
-//! data path, the controller or the peer takes that handle beside it.
+//! The answers come from the *board*, the daemon's shared status behind one lock, to which the other threads publish:
+//! the replication *engine* its [`Snapshot`] (a copy of its state, not a disk snapshot), the quorum *controller* the
+//! *view* (the agreed record of the Primary and the in-sync replicas), and the guest supervisor the state of the guest.
+//!
+//! `Local` cannot command the data path, the controller or the peer. A step that does so takes that handle beside it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,7 +24,8 @@ use twinblk_datapath::snapshot::NbdClient;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::wait::Timeout;
 
-/// Each method reads the board anew, so none may be called while that is locked, except those for names and ids.
+/// A resource's configuration, with the daemon that has it. Each method locks the board anew, so only those for names
+/// and ids may be called while it is locked.
 #[derive(Clone, Copy)]
 pub(crate) struct Local<'a> {
     pub(crate) daemon: &'a Daemon,
@@ -70,6 +75,7 @@ impl<'a> Local<'a> {
         self.daemon.read(|board| look(board.known(self.id())))
     }
 
+    /// Whether the resource is down, runs, or is still being taken down.
     pub(crate) fn presence(self) -> Presence {
         self.daemon.board.presence(self.resource)
     }
@@ -128,6 +134,7 @@ impl<'a> Local<'a> {
         clients.unwrap_or_default()
     }
 
+    /// The guest's latest published state.
     pub(crate) fn guest_shown(self) -> Option<GuestShown> {
         self.read(|known| known.guest.shown.clone())
     }

@@ -18,9 +18,9 @@
 //! An *elastic* log ([`SLOTS_ELASTIC`]) uses most of its slots only while guests write all over that many extents:
 //! see `ageing.rs`. Spare room in a transaction goes to the extents that are likely next: see `prefetch.rs`.
 //!
-//! An *epoch* is the group of writes between two barriers, at which the peer flushes. The engine *retires* an epoch once
-//! its writes are durable on both replicas, or marked in the bitmap on disk. Only then may its extents be evicted. The
-//! activity log itself knows nothing of requests, connections or the peer.
+//! An *epoch* is the group of writes between two barriers, at which the peer flushes. The engine *retires* an epoch
+//! once its writes are durable on both replicas, or marked in the bitmap on disk. Only then may its extents be evicted.
+//! The activity log itself knows nothing of requests, connections or the peer.
 
 mod ageing;
 mod page;
@@ -196,14 +196,14 @@ impl ActivityLog {
         self.begin_ageing(waiting, Ageing::NEVER, None)
     }
 
-    /// Whether the log prefetches, and outlasts short idleness. One that is configured shorter than the default is meant
-    /// to keep the comparison after a crash short, and does neither.
+    /// Whether the log prefetches, and outlasts short idleness. One that is configured shorter than the default is
+    /// meant to keep the comparison after a crash short, and does neither.
     pub(crate) fn is_kept_warm(&self) -> bool {
         self.slots() >= SLOTS_DEFAULT
     }
 
-    /// Like [`Self::begin_transaction`], but likely extents arrive, too, and old ones also leave a table that has room. A
-    /// transaction may begin for the latter alone.
+    /// Like [`Self::begin_transaction`], but likely extents arrive, too, and old ones also leave a table that has room.
+    /// A transaction may begin for the latter alone.
     pub(crate) fn begin_prefetching(
         &mut self,
         now: Instant,

@@ -1,7 +1,10 @@
-//! Reports to an order that moved a resource whether its guest runs on the other node.
+//! After `move` or `node drain` has handed a resource to the peer, waits until its guest runs there, and reports to the
+//! operator if it does not.
 //!
-//! This only watches. The other node starts the guest, and gives the resource back if it cannot
-//! (`monitors/placement/failed_start.rs`).
+//! This only observes. The peer starts the guest by itself, and gives the resource back if it cannot. So each poll
+//! reads both the peer's status and the *board*, this daemon's shared state. An *activation* is one period in which
+//! this node serves the resource. They are numbered, so a higher number shows that the resource has come back. An
+//! *order* is an operator's command.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +27,7 @@ use twinblk_policy::workloads::START_TIME_MAX;
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// A guest counts as running once it was seen so this many times in a row: one that dies at once is seen only once.
-const LOOKS: u32 = 2;
+const RUNNING_POLLS_MIN: u32 = 2;
 
 /// While a guest is waited for, the client hears something at least this often.
 const SPEAKS_AFTER: Duration = Duration::from_secs(5);
@@ -38,7 +41,7 @@ pub(crate) struct Awaited<'a> {
     /// Number of this node's newest activation before the move.
     activation: u64,
     /// How many times in a row the guest was seen running.
-    looks: u32,
+    running_polls: u32,
     /// The obstacle that was last reported to the client.
     told: Option<String>,
     /// Why the guest did not start on the other node, as that node said last.
@@ -46,7 +49,7 @@ pub(crate) struct Awaited<'a> {
 }
 
 /// A resource that was moved and whose guest does not run on the other node.
-pub(crate) struct Astray {
+pub(crate) struct FailedArrival {
     pub(crate) resource: Arc<ResourceConfig>,
     /// The resource is served here again.
     pub(crate) is_back: bool,
@@ -55,8 +58,8 @@ pub(crate) struct Astray {
 
 /// The awaited guests that do not run on the other node.
 #[derive(Default)]
-pub(crate) struct Absent {
-    pub(crate) astray: Vec<Astray>,
+pub(crate) struct AbsentGuests {
+    pub(crate) astray: Vec<FailedArrival>,
     /// How many are off because a `stop` or `cluster stop` came meanwhile. Their moves have not failed.
     pub(crate) stopped: usize,
 }
@@ -64,13 +67,13 @@ pub(crate) struct Absent {
 /// How far a guest has come on the other node.
 enum Arrival {
     /// It does not run yet; why, if that is known.
-    Open(Option<String>),
+    Pending(Option<String>),
     /// It runs on the other node.
     Runs,
     /// An operator no longer wants it to run.
     Stopped,
     /// It will not run on the other node without help.
-    Astray(Fate),
+    Failed(Fate),
 }
 
 /// What became of a guest that does not run on the other node.
@@ -113,7 +116,7 @@ impl Awaited<'_> {
     /// Judges by what both nodes say; `there` is the other node's status of the resource.
     fn look(&mut self, there: Option<&ResourceStatus>) -> Arrival {
         if there.is_some_and(|it| it.held) {
-            return Arrival::Astray(Fate::Held);
+            return Arrival::Failed(Fate::Held);
         }
         let there = there.and_then(|it| it.guest.as_ref());
         if let Some(why) = there.and_then(|it| it.failed.clone()) {
@@ -127,26 +130,28 @@ impl Awaited<'_> {
         match (here, there) {
             (Some(arrival), _) => arrival,
             (None, Some(guest)) if guest.phase().is_running() => {
-                self.looks += 1;
-                match self.looks >= LOOKS {
+                self.running_polls += 1;
+                match self.running_polls >= RUNNING_POLLS_MIN {
                     true => Arrival::Runs,
-                    false => Arrival::Open(None),
+                    false => Arrival::Pending(None),
                 }
             }
             (None, _) if is_stopped => Arrival::Stopped,
             (None, Some(guest)) => {
-                self.looks = 0;
+                self.running_polls = 0;
                 let why = guest.why.clone();
                 match guest.goes_back {
                     Some(false) => {
                         let why = why.unwrap_or_else(|| guest.state.clone());
-                        Arrival::Astray(Fate::Stays(why))
+                        Arrival::Failed(Fate::Stays(why))
                     }
                     // In other states it only waits for its turn.
-                    _ => Arrival::Open(why.filter(|_| guest.phase() == GuestPhase::WaitingToRetry)),
+                    _ => Arrival::Pending(
+                        why.filter(|_| guest.phase() == GuestPhase::WaitingToRetry),
+                    ),
                 }
             }
-            (None, None) => Arrival::Open(None),
+            (None, None) => Arrival::Pending(None),
         }
     }
 
@@ -200,7 +205,8 @@ impl Awaited<'_> {
     }
 }
 
-/// How the guest is, if this node serves the resource again since the activation number `before`.
+/// The guest's fate if the resource has come back: this node serves it in a later activation than `before`. Otherwise
+/// `None`.
 fn here(board: &BoardState, resource: ResourceId, before: u64) -> Option<Arrival> {
     // Another order may have sent it there again.
     board.controller_state(resource).filter(|it| it.activated)?;
@@ -210,9 +216,9 @@ fn here(board: &BoardState, resource: ResourceId, before: u64) -> Option<Arrival
     let shown = shown.filter(|it| it.activation == activation.number);
     let given_up = shown.and_then(|it| it.given_up.clone());
     Some(match (shown.is_some_and(|it| it.runs), given_up) {
-        (true, _) => Arrival::Astray(Fate::Back),
-        (false, Some(why)) => Arrival::Astray(Fate::Nowhere(why)),
-        (false, None) => Arrival::Open(None),
+        (true, _) => Arrival::Failed(Fate::Back),
+        (false, Some(why)) => Arrival::Failed(Fate::Nowhere(why)),
+        (false, None) => Arrival::Pending(None),
     })
 }
 
@@ -239,7 +245,7 @@ pub(crate) fn await_guest<'a>(
         moves,
         resource: current,
         activation,
-        looks: 0,
+        running_polls: 0,
         told: None,
         failed: None,
     })
@@ -250,11 +256,11 @@ pub(crate) fn see_guests_start(
     mover: &Mover,
     mut awaited: Vec<Awaited<'_>>,
     progress: &mut Progress<'_>,
-) -> Absent {
+) -> AbsentGuests {
     let peer = mover.daemon.peer_name();
     // If the other node cannot start a guest, it gives the resource back, and the guest starts here.
     let (began, mut timeout) = (clock::now(), Timeout::Change + Timeout::Change);
-    let mut absent = Absent::default();
+    let mut absent = AbsentGuests::default();
     while !awaited.is_empty() {
         let said = mover.peers.view(None);
         let phases = awaited
@@ -271,14 +277,14 @@ pub(crate) fn see_guests_start(
                     absent.stopped += 1;
                     return false;
                 }
-                Arrival::Open(why) if !is_over => {
+                Arrival::Pending(why) if !is_over => {
                     it.tell(why, peer, progress);
                     return true;
                 }
-                Arrival::Open(why) => Fate::Unseen(why),
-                Arrival::Astray(fate) => fate,
+                Arrival::Pending(why) => Fate::Unseen(why),
+                Arrival::Failed(fate) => fate,
             };
-            absent.astray.push(Astray {
+            absent.astray.push(FailedArrival {
                 resource: Arc::clone(&it.resource),
                 is_back: matches!(fate, Fate::Back | Fate::Nowhere(_)),
                 report: it.report(&fate),

@@ -1,4 +1,5 @@
-//! Answers `guest protect`: could this host run a guest, and could it migrate one?
+//! Answers the checks of `twinadm guest protect`, which puts a libvirt guest under twinblk's control: whether this host
+//! has what the guest needs, and whether guests can migrate live from here to the peer.
 
 use twinblk_api::{GuestCheckReport, HostRequirement, Reply, UnmetRequirement};
 
@@ -15,6 +16,8 @@ use twinblk_host::libvirt::{Libvirt, SYSTEM_URI};
 use twinblk_policy::guests::definition::needs::Need;
 use twinblk_policy::readiness::guest::{Guest, GuestFinding, assess};
 
+/// Checks the `requirements` against this host's libvirt, as the needs of an otherwise empty guest. The answer lists
+/// those that would prevent a start.
 pub(crate) fn check_guest(daemon: &Daemon, requirements: Vec<HostRequirement>) -> Outcome {
     if !daemon.node().is_data() {
         return Err(holds_no_data(daemon));
@@ -48,6 +51,8 @@ pub(crate) fn check_guest(daemon: &Daemon, requirements: Vec<HostRequirement>) -
     })))
 }
 
+/// The values of `migrate-to` that this host offers: the tunnel through the daemons' own TLS connection, if that can
+/// work.
 fn migration_uris(daemon: &Daemon) -> Vec<String> {
     let config = daemon.config();
     let libvirt = Libvirt::of(config.node(daemon.node()));

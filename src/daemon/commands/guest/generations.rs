@@ -1,4 +1,10 @@
-//! The command `guest state`: lists and restores the kept states of a guest, or begins a new generation on purpose.
+//! The command `guest state`, which manages a guest's *state* outside its volumes: its libvirt definition, UEFI
+//! variables and TPM state.
+//!
+//! Each host has a *record*, the last state that it knows to be good, and keeps named *copies* of the states that were
+//! replaced. The command lists the copies, restores one or the record, or begins a new *generation*: it accepts the
+//! present files as the record, or resets some to blank. A [`Transfer`] is the handle for one guest's state on both
+//! hosts.
 //!
 //! For example, an administrator resets a TPM, finds that the guest asks for its recovery key, and takes that back.
 //! Each change keeps the state that it replaces, so none needs a confirmation.
@@ -192,6 +198,8 @@ pub(super) fn restore(guest: &Transfer<'_>, history: &History, copy: Option<&str
     done(true, message)
 }
 
+/// Begins a new generation: accepts the present state, or if `reset` names files, lets the next start create blank
+/// ones.
 fn begin(guest: &Transfer<'_>, history: &History, reset: &[StatePart]) -> Outcome {
     let (domain, local) = (guest.domain, guest.local());
     let change = || {

@@ -10,7 +10,8 @@ use crate::state::board::BoardState;
 use crate::state::guest_disks::{Halt, halt_of};
 use twinblk_host::wait::Timeout;
 
-/// `what` says what has not been done.
+/// Refuses while the resource's guest is frozen for lack of a lease, or paused because its I/O is held. `what` begins
+/// the refusal: it says what has not been done.
 pub(crate) fn check_not_halted(
     local: Local<'_>,
     what: impl FnOnce() -> String,

@@ -1,7 +1,8 @@
 //! Tells the administrator when a command has killed a guest instead of shutting it down.
 //!
 //! `twinadm move` succeeds either way, but a killed guest recovers as after a crash, and may have lost what it had not
-//! written yet. Only the guest's state machine knows how it ended, so commands ask the board instead of guessing.
+//! written yet. Only the guest's state machine knows how it ended, so commands read its last exit from the *board*, the
+//! daemon's shared state.
 
 use std::sync::Arc;
 

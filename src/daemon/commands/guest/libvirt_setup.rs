@@ -1,4 +1,8 @@
-//! What `doctor` finds in the setup of this host's libvirt: a missing hook, and disks that allow its snapshots.
+//! Checks this host's libvirt for `twinadm doctor`. It finds two gaps through which `virsh` could damage a managed
+//! guest:
+//!
+//! - twinblk's qemu hook is not installed, so nothing refuses the restore of outdated saved memory.
+//! - A replicated disk lacks `snapshot='no'`, so libvirt could redirect its writes into a local overlay file.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -77,7 +81,7 @@ fn missing_hook(daemon: &Daemon, file: &Path) -> Option<ErrorReport> {
     let reload =
         format!("then, on {node}: systemctl reload 'libvirtd*.service' 'virtqemud*.service'");
     let mut report = Code::LibvirtUnguarded.error(what, why);
-    // Only a note, since nothing has installed it.
+    // Only the package installs the hook. For a daemon from elsewhere, its absence is a note and not a fault.
     if daemon.program_path() != Path::new(PACKAGED_PROGRAM) {
         report.exit = exit::OK;
     }

@@ -9,7 +9,8 @@ use crate::state::daemon::Daemon;
 use twinblk_host::config::ResourceConfig;
 use twinblk_policy::guests::definition::omitted_volumes;
 
-/// Does not ask libvirt.
+/// The problem for `status` if a libvirt snapshot of the resource's guest omits a replicated disk. It reads libvirt's
+/// files, and does not call libvirt.
 pub(crate) fn without_volumes(daemon: &Daemon, resource: &ResourceConfig) -> Option<Problem> {
     let (name, domain, node) = (&resource.name, libvirt_domain(resource)?, daemon.name());
     let all = GuestState::new(daemon, name, domain).stored_snapshots();

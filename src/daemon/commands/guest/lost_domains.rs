@@ -1,5 +1,9 @@
-//! Finds managed guests that were renamed or undefined in libvirt, which calls no hook for either. Also finds those
-//! whose UEFI variables or TPM state would not follow them.
+//! A periodic check for managed guests that were renamed or undefined in libvirt. libvirt calls no hook for either, and
+//! twinblk would otherwise notice only when a start or failover fails. It also finds guests whose UEFI variables or TPM
+//! state are shared with another domain, or are not replicated to the peer.
+//!
+//! To be cheap, it first looks at libvirt's definition files, and compares their [`Stamp`]s, which change when a file
+//! does. It calls libvirt only if a guest's file is missing.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +33,7 @@ pub(crate) struct LostDomains {
     /// The disk sockets of each defined domain. Kept while a guest is lost, so that libvirt is asked only once.
     sockets: BTreeMap<String, Vec<String>>,
     /// For each guest without a [`mix_up`], the stamp of this host's definitions when that was checked.
-    unmixed: BTreeMap<String, Stamp>,
+    checked_stamps: BTreeMap<String, Stamp>,
 }
 
 impl LostDomains {
@@ -40,20 +44,23 @@ impl LostDomains {
             .iter()
             .filter_map(|it| Some((it, libvirt_domain(it)?)));
         let mut lost: Vec<_> = guests.collect();
-        let (mut found, unmixed) = (unreplicated(daemon), std::mem::take(&mut self.unmixed));
+        let (mut found, checked_stamps) = (
+            unreplicated(daemon),
+            std::mem::take(&mut self.checked_stamps),
+        );
         lost.retain(|(resource, domain)| {
             let state = GuestState::new(daemon, &resource.name, domain);
             let stamp = state
                 .naming()
                 .stamp()
                 .filter(|stamp| stamp.is_settled(clock::unix_millis()));
-            if (stamp.is_none() || stamp.as_ref() != unmixed.get(*domain))
+            if (stamp.is_none() || stamp.as_ref() != checked_stamps.get(*domain))
                 && let Some(problem) = mix_up(daemon, resource, domain)
             {
                 found.push(problem.about(&resource.name));
                 return false;
             }
-            self.unmixed
+            self.checked_stamps
                 .extend(stamp.map(|stamp| ((*domain).to_owned(), stamp)));
             state.definition_stamp().is_none()
         });
@@ -94,7 +101,8 @@ impl LostDomains {
     }
 }
 
-/// Whether the guest has another name here, or shares its UEFI variables, as with a new guest that has its old name.
+/// The problem if the guest has another name in this host's libvirt, or if another domain uses its UEFI variables. The
+/// latter happens when a new guest is given the old name of a renamed one.
 fn mix_up(daemon: &Daemon, resource: &ResourceConfig, domain: &str) -> Option<Problem> {
     let node = daemon.name();
     if let Some(renamed) = Renamed::find(daemon, resource) {

@@ -9,7 +9,8 @@ use twinblk_host::rpc::RpcError;
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::condition::Condition;
 
-/// The first string of a variant is the name of the peer, and a second one that of the resource.
+/// Each text is the reason in an error about the guest, so "it" is the guest. A first `String` is the name of the peer,
+/// and a second one that of the resource.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum MigrationError {
     #[error("another command for it is under way")]

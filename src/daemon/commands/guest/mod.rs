@@ -1,4 +1,5 @@
-//! The steps of a move that concern the guest, and the guards against libvirt's own tools.
+//! The daemon's commands about a resource's guest: stopping or live-migrating it for a move, replicating its libvirt
+//! definition, UEFI variables and TPM state, and guarding it against unsafe uses of `virsh`.
 
 pub(crate) mod arrival;
 pub(crate) mod check;

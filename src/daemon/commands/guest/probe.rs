@@ -1,7 +1,11 @@
-//! Brings the board up to date about a guest that it shows as off.
+//! Refreshes the daemon's knowledge of a guest that seems to be off, before a command relies on that.
 //!
-//! A script runs `virsh start`, and `twinadm move` right after it. The last probe is seconds old, so the move would
-//! neither migrate the guest nor check its destination, and a snapshot would not freeze it.
+//! Commands read a guest's state from the *board*, the daemon's shared status, which is updated by periodic *probes* of
+//! the hypervisor. If a script runs `virsh start`, and `twinadm move` right after it, the last probe is seconds old.
+//! The move would neither migrate the guest nor check its destination, and a snapshot would not freeze it.
+//!
+//! A guest that was started or shut down past twinblk also changes its *intent*: the record on both hosts of whether it
+//! should run or stay off.
 
 use std::time::Duration;
 
@@ -39,7 +43,8 @@ pub(crate) fn probe(local: Local<'_>, progress: &mut Progress<'_>) {
     else {
         return;
     };
-    // A command that has the turn requests a probe itself.
+    // Only one command at a time has the turn to start or probe a guest. If another one has it, that one requests the
+    // probe, and this one only waits for the result.
     let has_turn = workloads.begin_turn(id, Duration::ZERO);
     if has_turn {
         workloads.send(id, WorkloadRequest::Probe);

@@ -1,4 +1,9 @@
-//! The commands that ask whether a host could run a guest: the check before a `move`, and the steps of `guest protect`.
+//! The commands that ask whether a host could run a guest: the check before a `move`, and the steps of `twinadm guest
+//! protect`, which puts a guest under twinblk's control.
+//!
+//! A guest may have *ties* to its host: writable disks or directories that twinblk does not replicate. A move is
+//! refused if it would leave these behind. [`answer_readiness`] dispatches the requests by which the hosts describe a
+//! guest to each other, assess it, and copy the files that it needs.
 
 use twinblk_api::{Code, ErrorReport, Problem, ReadinessReport, ReadinessStep, Reply};
 
@@ -27,7 +32,8 @@ pub(crate) fn check_nothing_stays_behind(
     let (Some(guest), Some(shown)) = (&local.resource.guest, local.guest_shown()) else {
         return Ok(());
     };
-    // A guest that fails to start here goes back to the host that has its data.
+    // Only a libvirt guest that has run here can have local data: it is here, has just shut down for an earlier move,
+    // or was switched off by hand. One that fails to start here must be able to go back to the host with its data.
     if guest.qemu.is_some()
         || guest.service.is_some()
         || !(shown.here || shown.went_late || shown.off_by_hand)
@@ -76,7 +82,7 @@ pub(crate) fn refusal_for(id: Code, what: String, problems: &[Problem]) -> Error
     report.steps(steps)
 }
 
-/// Answers [`Command::Readiness`].
+/// Carries out one step of the request `readiness`.
 pub(crate) fn answer_readiness(
     daemon: &Daemon,
     peers: &PeerClient,

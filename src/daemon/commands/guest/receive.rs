@@ -1,9 +1,15 @@
 //! Receives a guest that the other node migrates live: the target's side (docs/dev/design.md#live-migration). The
 //! source's side is [`super::migrate`].
 //!
-//! Until its release, a guest is awaited for as long as the source keeps one connection open, so nothing is left behind
-//! whatever happens to the source. What becomes of the guest's process is decided by its state machine
-//! ([`twinblk_policy::guests`]).
+//! The source first asks this node to *await* the guest: to admit its incoming QEMU, and keep it paused. A *ticket*
+//! identifies that migration. Once the memory and the Primary role have moved, the source *releases* the guest, and it
+//! is resumed here. Until then it is awaited only while the source keeps one connection open, so nothing is left behind
+//! whatever happens to the source.
+//!
+//! The guest's state machine ([`twinblk_policy::guests`]) resumes or kills the process. This file tells it what is
+//! expected, and follows the result on the *board*, the daemon's shared state, where `shown` is the guest's latest
+//! state. An *activation* is one period in which this node serves the volume. It begins with a new *view*, the
+//! numbered, agreed record of who is Primary.
 //!
 //! Invariant: a guest is released only if this node is the first to serve its volume after the source.
 
@@ -33,7 +39,7 @@ use twinblk_policy::guests::{Arrival, Stop};
 use twinblk_quorum::controller::Automation;
 
 /// How often to check that the source is still there.
-const SOURCE_LOOK: Duration = Duration::from_millis(100);
+const SOURCE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const NOT_AWAITED: &str = "it no longer awaits the guest";
 
@@ -65,7 +71,8 @@ struct Reception<'a> {
 
 impl Drop for Reception<'_> {
     fn drop(&mut self) {
-        // The shard first: a process that it has let in is then there when the guest is checked.
+        // The data path stops admitting the incoming QEMU first. So any process that it has admitted exists already
+        // when the state machine checks the guest.
         tell_of_migration(self.shards, self.resource, None);
         self.workloads.end_incoming(self.resource.id());
     }
@@ -100,7 +107,7 @@ pub(crate) fn receive_guest(
     }
     let message = format!("{} awaits the guest of {name}", daemon.name());
     answers.send(&Reply::Progress { message })?;
-    let mut watch = Watch {
+    let mut watch = MigrationWatch {
         source: daemon.peer(),
         automation,
         serves_since: None,
@@ -108,7 +115,7 @@ pub(crate) fn receive_guest(
     let id = resource.id();
     while !answers.is_gone() || daemon.read(|board| is_released(board, id)) {
         let is_over = |board: &BoardState| watch.is_over(board, id).then_some(());
-        if daemon.wait(SOURCE_LOOK, is_over).is_some() {
+        if daemon.wait(SOURCE_POLL_INTERVAL, is_over).is_some() {
             break;
         }
         if let Some(pid) = daemon.read(|board| new_process(board, id)) {
@@ -298,7 +305,8 @@ fn activation_for(
         return Some(Err(NOT_AWAITED));
     };
     let activation = guest.activation.filter(|it| it.number > incoming.after)?;
-    // The request may be late. If the source has served again meanwhile, that took one view, and its end another.
+    // The request may be late. Had the source served again meanwhile, that would have taken one view, and its end
+    // another. So at most one further view proves that it has not.
     Some(match activation.view.0 <= handed.0.saturating_add(1) {
         true => Ok(activation.number),
         false => Err("the volume may have been used since the guest left"),
@@ -306,7 +314,7 @@ fn activation_for(
 }
 
 /// Judges whether a migration to this node is over: it has succeeded, or no longer can.
-struct Watch {
+struct MigrationWatch {
     source: NodeId,
     /// What operators had switched off here when it began.
     automation: Automation,
@@ -314,7 +322,7 @@ struct Watch {
     serves_since: Option<Instant>,
 }
 
-impl Watch {
+impl MigrationWatch {
     fn is_over(&mut self, board: &BoardState, resource: ResourceId) -> bool {
         let known = board.resources.get(&resource);
         let known = known.filter(|it| it.presence == Presence::Running && !board.stopping);

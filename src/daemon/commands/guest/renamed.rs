@@ -1,7 +1,8 @@
-//! What happens between `virsh domrename` and the `guest protect` that follows it.
+//! Handles a managed guest that was renamed with `virsh domrename`, until `twinadm guest protect` records the new name.
 //!
-//! Processes are fenced by the name in the guest's table, so a guest never starts under another one. An administrator
-//! who asks for a start is told what to do. A failover has nobody to ask, and gives the domain the table's name.
+//! twinblk finds and fences a guest's process by the name in the resource's `[guest]` table of the configuration. So
+//! the guest must never start under another name. An administrator who asks for a start is told what to do. A failover
+//! has nobody to ask, and renames the domain back to the name in the table.
 
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport};

@@ -15,7 +15,9 @@ use crate::state::guest_disks::await_connections;
 use twinblk_host::wait::{Wait, scaled};
 use twinblk_policy::guests::condition::{Action, END_TIMEOUT, Treatment, treatment};
 
-/// Returns when `action` can go on, or has waited in vain. Nothing that follows needs the wait for its safety.
+/// Waits until the guest has finished a shutdown that is in the way of `action`, and until its disks are connected. It
+/// also returns `Ok` after a timeout, since no later step needs this wait for its safety. It refuses a guest that
+/// twinblk has frozen or paused.
 pub(crate) fn settle(
     local: Local<'_>,
     action: Action,

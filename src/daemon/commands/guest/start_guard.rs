@@ -1,7 +1,13 @@
-//! Completes a guest's state before each start, or refuses the start.
+//! Before each start of a guest, makes sure that its *state* files, the UEFI variables and the TPM state, are complete,
+//! or refuses the start.
 //!
-//! For example, libvirt would give a guest whose TPM state was deleted a blank TPM. A lost file is taken from this
-//! host's record, or else from the peer. A start with complete state takes no lock, writes nothing and asks no peer.
+//! libvirt would silently give a guest whose TPM state was deleted a blank TPM, and its disk keys would be gone. So a
+//! lost file is restored from this host's *record*, its saved copy of the last good state, or else from the peer. A
+//! blank file is allowed only at its first use, or after an operator's reset. A start with complete state takes no
+//! lock, writes nothing and asks no peer.
+//!
+//! Both libvirt's hook and the daemon's own starts call this. A [`Transfer`] is the handle for one guest's state on
+//! both hosts.
 
 use std::sync::Arc;
 
@@ -81,7 +87,8 @@ pub(crate) fn start_guard(
     })
 }
 
-/// Does not ask libvirt.
+/// Restores the state files of `layout` that are lost, or refuses the start. It does not call libvirt, so libvirt's
+/// hook may use it.
 pub(super) fn prepare_start(
     guest: &Transfer<'_>,
     history: &History,
@@ -149,6 +156,8 @@ fn complete(
     Ok(())
 }
 
+/// Whether this node has served the resource after its peer did, or after a loss of writes. The guest may then have run
+/// before, so a missing file does not prove a first use.
 fn has_taken_over(guest: &Transfer<'_>) -> bool {
     let id = guest.resource.id();
     let activation = guest.daemon.read(|board| board.known(id).guest.activation);

@@ -1,10 +1,18 @@
-//! Transfers a guest's definition, UEFI variables and TPM state from the Primary to its peer.
+//! Replicates a guest's *state* from the Primary to its peer: its libvirt definition, UEFI variables and TPM state.
+//! These files are outside the mirrored volumes, but the peer needs them to start the guest after a failover.
+//!
+//! The Primary keeps a *record*, a saved copy of the last good state, and sends that. A request is too short to carry
+//! it, so the Primary asks the peer to fetch it:
 //!
 //! ```text
 //! Primary ── pull ──▶ peer
 //!         ◀── fetch ──          the answer is the state
 //!         ◀── done ───          it is installed, durably
 //! ```
+//!
+//! Each host has a [`Transfer`] for the guest. The receiver installs nothing if the Primary may have changed meanwhile,
+//! which it tells from the *view*, the numbered, agreed record of who is Primary. The same steps serve backups,
+//! restores, and the release of a guest.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -344,7 +352,8 @@ impl<'a> Transfer<'a> {
                 .update_record(Some(&lock), uuid)
                 .map_err(failure)?;
         }
-        // Only this definition knows of a file with data that the volume lacks.
+        // If this host's definition writes to an overlay file, it is the only pointer to data that the volume lacks. So
+        // it must not be replaced.
         if let Some(Err(fault @ Fault::PastMirror { .. })) =
             own.as_ref().map(|it| self.check_disk(it))
         {
@@ -364,6 +373,7 @@ impl<'a> Transfer<'a> {
         Ok(self.announce(history, copies, installed.map_err(failure)?))
     }
 
+    /// Logs and publishes the result of an installation, and makes the answer for the Primary.
     fn announce(
         &self,
         history: &History,
@@ -423,6 +433,7 @@ impl<'a> Transfer<'a> {
         done(true, format!("{domain} is defined on {node}"))
     }
 
+    /// On a node that is not Primary: keeps a copy of the state, and undefines the domain.
     fn forget(&self) -> Outcome {
         let (domain, node) = (self.domain, self.daemon.name());
         let refusal = |why: String| {
@@ -476,6 +487,7 @@ impl<'a> Transfer<'a> {
         })
     }
 
+    /// Refuses to send or take the state over a connection in clear text, since it contains secrets.
     pub(super) fn check_private(&self) -> Result<(), ErrorReport> {
         match self.daemon.config().is_insecure() {
             true => Err(self.refusal("they contain secrets, and [net] tls is \"off\"")),
@@ -491,6 +503,7 @@ impl<'a> Transfer<'a> {
         [nbd, vhost_path(self.resource, run_dir)].map(|it| absolute(it).display().to_string())
     }
 
+    /// Fails unless the domain with this definition writes directly to this resource, by its NBD or vhost-user socket.
     pub(super) fn check_disk(&self, definition: &str) -> Result<(), Fault> {
         let [nbd, vhost] = self.sockets();
         match check_disk(definition, &nbd) {

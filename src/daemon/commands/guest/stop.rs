@@ -1,4 +1,13 @@
-//! Stops a resource's guest before an order gives the resource away.
+//! Stops a resource's guest before a command (an *order*) gives the resource away, as `move`, `secondary` and `down`
+//! do.
+//!
+//! The guest's state machine, on another thread, carries out the steps of the setting `on-demote`: shut down, wait,
+//! perhaps destroy. This file sends it a numbered stop request, follows the result on the *board*, the daemon's shared
+//! state, and explains a failure. There `shown` is the guest's latest state. The returned [`GuestStopped`] keeps the
+//! guest off until it is dropped.
+//!
+//! [`Stop`] says how far a request may go: `Forced` kills at once, `Asked` follows `on-demote`, `Graceful` never kills,
+//! and `KeptOff` only keeps a guest that is off from starting.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,7 +91,7 @@ struct StopRequest<'a> {
     domain: &'a str,
     stop: Stop,
     /// How long the guest may take to shut down.
-    given: Duration,
+    shutdown_timeout: Duration,
     /// Number of the request on the board.
     stop_request_id: u64,
 }
@@ -116,7 +125,7 @@ pub(crate) fn stop_guest(
         local,
         domain: &guest.domain,
         stop,
-        given: match stop {
+        shutdown_timeout: match stop {
             Stop::KeptOff | Stop::Forced => Duration::ZERO,
             _ => time_to_shut_down(&guest.on_demote),
         },
@@ -152,7 +161,7 @@ pub(crate) fn ask_guest(local: Local<'_>, stop: Stop) -> GuestStopped {
 fn await_stop(request: &StopRequest<'_>, progress: &mut Progress<'_>) -> StopEnd {
     let (id, domain) = (request.local.id(), request.domain);
     let begun = clock::now();
-    let asked_until = begun.plus(request.given);
+    let asked_until = begun.plus(request.shutdown_timeout);
     let until = asked_until.plus(stop_grace());
     loop {
         let exit_time = request.local.daemon.read(|board| time_to_exit(board, id));
@@ -183,7 +192,7 @@ fn await_stop(request: &StopRequest<'_>, progress: &mut Progress<'_>) -> StopEnd
 fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
     let local = request.local;
     let (resource, domain) = (local.resource, request.domain);
-    let (stop, given) = (request.stop, request.given);
+    let (stop, shutdown_timeout) = (request.stop, request.shutdown_timeout);
     let (name, node) = (&resource.name, local.node_name());
     if service_of(resource).is_some() {
         let what = format!("{name} stays on {node}: its service has not stopped");
@@ -196,10 +205,11 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
             .next("or kill it: the same command with --force");
     }
     let what = format!("{name} stays on {node}: its guest {domain} runs there");
-    let astray = local
+    // The guest may write to a file outside its volume, which a move would leave behind.
+    let disk_fault = local
         .guest_shown()
         .and_then(|shown| shown.astray.as_ref().map(guest_fault));
-    if let (StopEnd::Stays, Some(why)) = (end, astray) {
+    if let (StopEnd::Stays, Some(why)) = (end, disk_fault) {
         let domain = quoted(domain);
         return Code::GuestStays.error( what, why)
             .next(format!(
@@ -213,11 +223,14 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
     if let (StopEnd::Stays, Some(report)) = (end, not_asked_report(local, domain, &what)) {
         return report;
     }
-    let too_slow = format!("it has not shut down within {}", duration(given.as_secs()));
+    let too_slow = format!(
+        "it has not shut down within {}",
+        duration(shutdown_timeout.as_secs())
+    );
     let why = match (end, stop) {
         (StopEnd::TimedOut, _) => "it could not be stopped in time",
         (_, Stop::KeptOff) => "it runs again, and no command asked to stop it",
-        (_, Stop::Graceful) if given.is_zero() => {
+        (_, Stop::Graceful) if shutdown_timeout.is_zero() => {
             "`on-demote` has no `shutdown`, and no command asked to end it"
         }
         (_, Stop::Graceful) => {
@@ -238,7 +251,7 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
         ))
         .next(format!(
             "or give it more time: twinadm set {name}.guest.on-demote shutdown:{}m",
-            (given.as_secs() / 30).max(10)
+            (shutdown_timeout.as_secs() / 30).max(10)
         ))
         .next("or kill it: the same command with --force")
 }
@@ -275,7 +288,7 @@ pub(crate) fn has_guest(board: &BoardState, resource: ResourceId) -> bool {
 /// What became of the request `stop_request_id`; `None`: the guest may still stop.
 fn stop_end(guest: &GuestBoard, stop_request_id: u64) -> Option<StopEnd> {
     let shown = guest.shown.as_ref()?;
-    // Only what was seen after this wish counts: somebody may have started the guest since.
+    // Only what was seen after this request counts: somebody may have started the guest since.
     match shown.stopped >= Some(stop_request_id) {
         true => Some(StopEnd::Off),
         false => {

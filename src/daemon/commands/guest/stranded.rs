@@ -1,4 +1,7 @@
 //! Protects an unmanaged guest from a move of its resource, which takes its disk away and leaves the guest here.
+//!
+//! An unmanaged guest is a libvirt domain that uses a twinblk volume, but that twinblk neither stops nor migrates,
+//! because no `[guest]` table names it. It is found by the process id of the volume's client.
 
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport};

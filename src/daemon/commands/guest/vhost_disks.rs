@@ -1,8 +1,11 @@
 //! Keeps a guest from being migrated while one of its vhost-user disks has no connection.
 //!
-//! Only the daemon knows which requests of a queue are left, and QEMU does not migrate the record of them. If it stops
-//! the guest without a connection, it guesses; on the other host the guest would then wait for some requests for ever,
-//! and have others carried out twice.
+//! Only the daemon knows which requests of a virtqueue are still in flight, and QEMU does not migrate the record of
+//! them. If QEMU stops the guest without a connection, it guesses the queue's position. On the other host the guest
+//! would then wait for some requests for ever, and have others carried out twice.
+//!
+//! The source of a migration checks at its beginning that all such disks are connected, and from then on that the data
+//! path has counted no interruption.
 
 use std::path::Path;
 
@@ -18,8 +21,8 @@ use twinblk_policy::guests::definition::queue::usual_socket;
 
 /// The vhost-user connections of a guest, as they were when its migration began.
 pub(super) struct VhostDisks {
-    /// See [`ShardSnapshot::vhost_interruptions`](twinblk_datapath::snapshot::ShardSnapshot); `None` if the
-    /// guest has no such disk.
+    /// The data path's count of interrupted vhost-user connections for this resource; `None` if the guest has no such
+    /// disk.
     interruptions: Option<u64>,
 }
 

@@ -4,6 +4,11 @@
 //! may change while it runs, and the paths of another disk if none is attached. Each other change is reported with
 //! what it waits for, such as `down` of the resource or a restart of the daemon. A file of `resources.d` that is wrong
 //! changes nothing, and does not hold up the others.
+//!
+//! The configuration *in force* is the one that the daemon runs with. A [`Plan`] mixes it with the files' new one,
+//! resource by resource. It holds the [`Claim`] of each changed resource, the lock that keeps other commands from
+//! bringing it up or down meanwhile. The result goes to the quorum *controller* and to the *shards*, the I/O threads
+//! with the replication engines. The *board* is the daemon's shared status.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -291,6 +296,10 @@ fn plan<'a>(
             }
         }
     }
+    debug_assert!(
+        plan.diskless.iter().all(|name| plan.busy.contains(name)),
+        "only a running resource is listed as diskless"
+    );
     plan
 }
 
@@ -610,10 +619,10 @@ fn change_of(difference: &Difference, plan: &Plan<'_>, daemon: &Daemon) -> Confi
                             .iter()
                             .any(|it| key.starts_with(&format!("{name}.{it}."))) =>
                     {
-                        of_guest(plan, name, key)
+                        effect_of_guest_key(plan, name, key)
                     }
                     Some(old) if old.is_live(key) => ChangeEffect::Live,
-                    Some(old) => of_device(old, plan, key, daemon),
+                    Some(old) => effect_of_device_key(old, plan, key, daemon),
                     None => ChangeEffect::WaitsForDown,
                 },
             },
@@ -622,7 +631,7 @@ fn change_of(difference: &Difference, plan: &Plan<'_>, daemon: &Daemon) -> Confi
 }
 
 /// What happens to a changed key of the guest of `name`, which is up.
-fn of_guest(plan: &Plan<'_>, name: &str, key: &str) -> ChangeEffect {
+fn effect_of_guest_key(plan: &Plan<'_>, name: &str, key: &str) -> ChangeEffect {
     let taken = plan.list.iter().find(|it| it.name == name);
     let guests = [taken, plan.new.resource(name)].map(|it| it?.guest.as_ref());
     let [taken, new] = guests.map(|it| it.and_then(|it| it.service.as_ref()));
@@ -641,7 +650,12 @@ fn of_guest(plan: &Plan<'_>, name: &str, key: &str) -> ChangeEffect {
 }
 
 /// What happens to a changed key that cannot be applied while its resource is up.
-fn of_device(old: &ResourceConfig, plan: &Plan<'_>, key: &str, daemon: &Daemon) -> ChangeEffect {
+fn effect_of_device_key(
+    old: &ResourceConfig,
+    plan: &Plan<'_>,
+    key: &str,
+    daemon: &Daemon,
+) -> ChangeEffect {
     let Some(new) = plan.new.resource(&old.name) else {
         return ChangeEffect::WaitsForDown;
     };

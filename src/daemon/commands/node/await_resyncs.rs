@@ -1,4 +1,7 @@
-//! Lets a host that shuts down wait for the resyncs that keep its guests from moving.
+//! Lets a host that shuts down wait for running resyncs, because a guest can move only to a peer that is in sync.
+//!
+//! `node evacuate` calls this with the deadline that systemd leaves it. The wait ends early if the resyncs stall or are
+//! too slow to finish in time. Their progress is read from the *board*, the daemon's shared status.
 
 use std::sync::Arc;
 
@@ -30,10 +33,10 @@ pub(super) fn await_resync(
     progress: &mut Progress<'_>,
     is_wanted: impl Fn() -> bool,
 ) -> bool {
-    // So long may resyncs stand still, or seem too slow. A peer that has just booted attaches its disks and may take
+    // Resyncs may stall, or seem too slow, for this long. A peer that has just booted attaches its disks and may take
     // snapshots first, and a resync begins slowly.
     let mut wait = Wait::new(Timeout::Cluster).slow();
-    let mut most = 0;
+    let mut backlog_max = 0;
     loop {
         let (backlogs, can_resync) = daemon.read(|board| {
             let can_resync = is_peer_seen(daemon, board) && !board.power.stop.is_on();
@@ -51,9 +54,10 @@ pub(super) fn await_resync(
         if rate > 0 && may_end_within(&backlogs, time_left) {
             wait.progress(left);
         }
-        most = left.max(most);
+        backlog_max = left.max(backlog_max);
         progress.remind(|| {
-            let [done, total, rate] = [most - left, most, rate].map(|it| it * BLOCK_LEN);
+            let [done, total, rate] =
+                [backlog_max - left, backlog_max, rate].map(|it| it * BLOCK_LEN);
             let status = ResyncStatus::new(done, total, Some(rate), None);
             let peer = daemon.peer_name();
             format!("waiting for {peer} to catch up: {}", resync_line(&status))
@@ -64,7 +68,8 @@ pub(super) fn await_resync(
     }
 }
 
-/// Those of all resources, since their resyncs take turns.
+/// The remaining blocks and the rate of every resource's resync. Those that are not awaited count too, since resyncs
+/// take turns.
 fn backlogs(board: &BoardState, awaited: &[Arc<ResourceConfig>]) -> Vec<Backlog> {
     let all = board.resources.iter().filter_map(|(id, known)| {
         let engine = &known.shard.as_ref()?.engine;

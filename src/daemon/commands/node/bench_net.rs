@@ -71,9 +71,9 @@ const TIME_MAX: Duration = Duration::from_secs(60);
 /// `TC_PRIO_BULK` (linux/pkt_sched.h): a kernel queue with priorities sends beacons and replicated writes first.
 const PRIORITY: i32 = 2;
 
-/// What is measured.
+/// The route to measure: the target node, which of its addresses, and who has asked.
 #[derive(Clone, Copy)]
-struct Way<'a> {
+struct Route<'a> {
     daemon: &'a Daemon,
     peers: &'a PeerClient,
     asker: Asker,
@@ -93,7 +93,7 @@ pub(crate) fn bench_net(
     asker: Asker,
     answers: &mut dyn Answers,
 ) -> Outcome {
-    let way = Way {
+    let route = Route {
         daemon,
         peers,
         asker,
@@ -101,7 +101,7 @@ pub(crate) fn bench_net(
         path: None,
         queue_max: None,
     };
-    measure_way(way, time_ms, answers).map(|report| Reply::Net(Box::new(report)))
+    measure_route(route, time_ms, answers).map(|report| Reply::Net(Box::new(report)))
 }
 
 /// Measures one path to the other host. Beacons share its queues, so these are kept far below the suspicion time.
@@ -113,7 +113,7 @@ pub(super) fn bench_path(
     asker: Asker,
     answers: &mut dyn Answers,
 ) -> Result<NetReport, ErrorReport> {
-    let way = Way {
+    let route = Route {
         daemon,
         peers,
         asker,
@@ -121,7 +121,7 @@ pub(super) fn bench_path(
         path: Some(path),
         queue_max: Some(timing(daemon.config().quorum.timing).suspicion / 10),
     };
-    measure_way(way, time_ms, answers)
+    measure_route(route, time_ms, answers)
 }
 
 fn other_node(daemon: &Daemon, name: &str) -> Result<NodeId, ErrorReport> {
@@ -143,58 +143,59 @@ fn other_node(daemon: &Daemon, name: &str) -> Result<NodeId, ErrorReport> {
     }
 }
 
-fn measure_way(
-    way: Way<'_>,
+fn measure_route(
+    route: Route<'_>,
     time_ms: u64,
     answers: &mut dyn Answers,
 ) -> Result<NetReport, ErrorReport> {
     let time = Duration::from_millis(time_ms).clamp(TIME_MIN, TIME_MAX);
-    let (target, name) = (way.target, way.daemon.node_name(way.target));
+    let (target, name) = (route.target, route.daemon.node_name(route.target));
     let echo_time = time / 4;
     let flood_time = time - echo_time;
-    let wire = open_way(way, ECHO)?;
+    let wire = open_route(route, ECHO)?;
     let ends = [wire.socket().local_addr(), wire.socket().peer_addr()];
     let [from, to] = ends.map(|it| it.map_or("?".to_owned(), |it| it.ip().to_string()));
     let mtu = getsockopt(wire.socket(), sockopt::IpMtu).ok();
     Progress::new(answers).tell(format!("{name}: sending one small message at a time"));
-    let echo = run(way, vec![wire], ECHO, echo_time, answers)?;
-    let flood = way.queue_max.map_or(FLOOD, |queue| Load {
+    let echo = run(route, vec![wire], ECHO, echo_time, answers)?;
+    let flood = route.queue_max.map_or(FLOOD, |queue| Load {
         latency_max: Some(queue + Duration::from_secs_f64(echo.p50_microseconds / 1e6)),
         ..PACED
     });
-    let wires: Result<Vec<_>, _> = (0..STREAMS).map(|_| open_way(way, flood)).collect();
+    let wires: Result<Vec<_>, _> = (0..STREAMS).map(|_| open_route(route, flood)).collect();
     let seconds = flood_time.as_secs_f64();
     let message = format!(
         "{name}: sending as much as possible for {seconds:.0} s; replicated writes and resyncs use the same link and \
          may be slower"
     );
     Progress::new(answers).tell(message);
-    let throughput = run(way, wires?, flood, flood_time, answers)?;
+    let throughput = run(route, wires?, flood, flood_time, answers)?;
     let end = |node: &str, address| NetEnd {
         node: node.to_owned(),
         address,
     };
     Ok(NetReport {
-        from: end(way.daemon.name(), from),
+        from: end(route.daemon.name(), from),
         to: end(name, to),
         mtu: mtu.and_then(|mtu| u32::try_from(mtu).ok()),
-        tls: way.peers.security().is_some_and(|it| it.covers_links()),
-        replicates: way.daemon.node().is_data() && target.is_data(),
+        tls: route.peers.security().is_some_and(|it| it.covers_links()),
+        replicates: route.daemon.node().is_data() && target.is_data(),
         echo,
         throughput,
     })
 }
 
 /// Opens a connection on which `target` answers messages of this load.
-fn open_way(way: Way<'_>, load: Load) -> Result<Wire, ErrorReport> {
-    let clear = way.peers.security().is_some_and(|it| !it.covers_links());
+fn open_route(route: Route<'_>, load: Load) -> Result<Wire, ErrorReport> {
+    let clear = route.peers.security().is_some_and(|it| !it.covers_links());
     let verb = Verb::AnswerNet {
         message_bytes: load.message_len as u64,
         clear,
     };
-    let mut wire = way
-        .peers
-        .call_by(way.target, way.path, &Request::from(verb), way.asker)?;
+    let mut wire =
+        route
+            .peers
+            .call_by(route.target, route.path, &Request::from(verb), route.asker)?;
     let greeted = wire
         .first_answer(Timeout::Thread.get())
         .and_then(|greeting| {
@@ -208,12 +209,12 @@ fn open_way(way: Way<'_>, load: Load) -> Result<Wire, ErrorReport> {
         Ok(Reply::Progress { .. }) => Ok(wire),
         Ok(Reply::Error(report)) => Err(report),
         Ok(_) => Err(RpcError::garbled("it has not confirmed the measurement").into()),
-        Err(error) => Err(cut(way, &error)),
+        Err(error) => Err(disconnected(route, &error)),
     }
 }
 
-fn cut(way: Way<'_>, error: &io::Error) -> ErrorReport {
-    let name = way.daemon.node_name(way.target);
+fn disconnected(route: Route<'_>, error: &io::Error) -> ErrorReport {
+    let name = route.daemon.node_name(route.target);
     let what = format!("{name} disconnected during the measurement");
     Code::DaemonGone
         .error(what, words(error))
@@ -225,7 +226,7 @@ fn cut(way: Way<'_>, error: &io::Error) -> ErrorReport {
 
 /// Sends `load` on all connections for `time`. The first tenth does not count, since TCP is still speeding up.
 fn run(
-    way: Way<'_>,
+    route: Route<'_>,
     wires: Vec<Wire>,
     load: Load,
     time: Duration,
@@ -262,7 +263,7 @@ fn run(
         }
     });
     if let Some(error) = failed {
-        return Err(cut(way, &error));
+        return Err(disconnected(route, &error));
     }
     let seconds = span.until.since(span.from).as_secs_f64();
     Ok(case(&latencies, load, streams, seconds))

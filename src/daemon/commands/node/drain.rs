@@ -1,5 +1,9 @@
 //! `node drain`: moves everything that a node serves to its peer, and nothing comes back until `node resume`.
 //!
+//! The node first goes into *standby*, a stored mode in which it takes nothing over automatically. Then the [`Mover`]
+//! moves one resource after the other, with its guest migrated live or restarted. A resource that cannot move does not
+//! hold up the others, and the answer lists all that went wrong.
+//!
 //! Invariant: if both nodes are drained at the same time, at least one goes on serving. Each sets its own standby
 //! before it asks the other, so they cannot both find the other one ready to serve.
 
@@ -84,9 +88,9 @@ impl Drain<'_> {
             }
             return Err(nobody_left(self.daemon));
         }
-        let each = timeout.unwrap_or(FOREVER).min(Timeout::Commit.get());
+        let move_timeout = timeout.unwrap_or(FOREVER).min(Timeout::Commit.get());
         let drained = match view.status() {
-            Ok(_) => self.move_all(unmigratable, each, &mut Progress::new(answers)),
+            Ok(_) => self.move_all(unmigratable, move_timeout, &mut Progress::new(answers)),
             Err(silence) => self.keep_all(silence),
         };
         changed |= drained.moved > 0;
@@ -160,7 +164,7 @@ impl Drain<'_> {
     fn move_all(
         &self,
         unmigratable: Unmigratable,
-        each: Duration,
+        move_timeout: Duration,
         progress: &mut Progress<'_>,
     ) -> Drained {
         let peer = self.daemon.peer_name();
@@ -194,7 +198,7 @@ impl Drain<'_> {
                         Reason::Drain,
                         stop,
                         resource,
-                        Some(each),
+                        Some(move_timeout),
                         progress,
                         drains,
                     )?;
@@ -247,10 +251,10 @@ impl Drain<'_> {
             }
         }
         let absent = see_guests_start(self.mover, awaited, progress);
-        for astray in absent.astray {
-            let (name, report) = (astray.resource.name.clone(), astray.report);
+        for failure in absent.astray {
+            let (name, report) = (failure.resource.name.clone(), failure.report);
             progress.tell(format!("{}: {}", report.what, report.why));
-            match astray.is_back {
+            match failure.is_back {
                 true => {
                     drained.moved -= 1;
                     drained.stay.push((name, report));

@@ -1,6 +1,11 @@
 //! `node evacuate`: moves the running guests away from a host that shuts down, and asks for them back afterwards.
 //!
-//! Its standby ends with the process, so a boot has nothing to undo, and the standby of `node drain` is untouched.
+//! systemd runs it during a shutdown, with a time limit. The node goes into *standby*, in which it takes nothing over.
+//! Each guest is migrated live, or else shut down and started on the peer. If the peer is not in sync, its resync is
+//! awaited first. During a *cluster stop*, which shuts down the guests of both hosts, nothing is moved.
+//!
+//! This standby ends with the process, so a boot has nothing to undo, and the stored standby of `node drain` is
+//! untouched.
 //!
 //! Invariant: if both hosts shut down at once, no guest goes to and fro. Each is in standby before it asks the other,
 //! and moves nothing to a host in standby.

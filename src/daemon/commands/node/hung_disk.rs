@@ -1,7 +1,11 @@
-//! How a process ends whose disk hangs, and why no program can be started in its place then.
+//! Finds a disk on which this daemon's I/O hangs, so that `reexec` can refuse to restart the program.
 //!
-//! The kernel ends a thread only when the operations of its ring are over. `exec` waits for all threads, and so does
-//! joining them. An orderly stop does not: it releases what the next process needs, and ends.
+//! The kernel ends a thread only when the operations of its io_uring have completed, and `exec` waits for all threads.
+//! With a hung disk the new program would never begin, and no resource would be served. An orderly stop does not wait:
+//! it releases what the next process needs, and exits.
+//!
+//! The facts come from the *board*, the daemon's shared status, to which each *shard* (I/O thread) publishes the state
+//! of its resources.
 
 use replicator::engine::HeldReason;
 use replicator::types::DiskState;
@@ -10,7 +14,8 @@ use crate::state::board::{Presence, ResourceBoard};
 use crate::state::daemon::Daemon;
 use twinblk_datapath::snapshot::ShardSnapshot;
 
-/// Whether the resource has operations on a disk that may never end.
+/// Whether the resource has disk operations that may never end: it is stuck in `down` or `detach`, a probe of its disk
+/// hangs, or the engine waits for the disk.
 fn is_held(known: &ResourceBoard) -> bool {
     let hangs = |it: &ShardSnapshot| {
         it.unfinished
@@ -27,13 +32,13 @@ pub(crate) fn hanging_disk(daemon: &Daemon) -> Option<String> {
     daemon.resources().all().into_iter().find_map(|resource| {
         let failed = daemon.read(|board| {
             let known = board.resources.get(&resource.id())?;
-            let place = || known.shard.as_ref().and_then(|it| it.failed_place);
-            is_held(known).then(place)
+            let index = || known.shard.as_ref().and_then(|it| it.failed_place);
+            is_held(known).then(index)
         })?;
         // Until one of several disks counts as failed, it may be any of them.
         let volumes = resource.volumes.iter().enumerate();
         let disks: Vec<_> = volumes
-            .filter(|(place, _)| failed.is_none_or(|failed| failed == *place))
+            .filter(|(index, _)| failed.is_none_or(|failed| failed == *index))
             .map(|(_, volume)| volume.replica(daemon.node()).disk.display().to_string())
             .collect();
         Some(format!("{} ({})", disks.join(" or "), resource.name))

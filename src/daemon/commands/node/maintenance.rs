@@ -1,4 +1,11 @@
-//! Orders about a node: `node resume`, `maintenance`, `confirm-fenced`. `node drain` is in `drain.rs`.
+//! The commands that switch a node's automatic failover on and off, and `confirm-fenced`.
+//!
+//! There are three stored switches, and with each the node takes nothing over automatically. *Standby* is set by `node
+//! drain` and ended by `node resume`. With `maintenance`, it also hands nothing over when it stops. `freeze-automation`
+//! also keeps it from restarting guests. Each change is stored, and told to the quorum controller.
+//!
+//! With `confirm-fenced` an operator declares the peer dead. This node then need not wait for the end of the *lease*,
+//! the time for which the peer might still serve. That is no substitute for a quorum.
 
 use std::sync::Arc;
 
@@ -27,6 +34,7 @@ pub(crate) struct Switches<'a> {
 }
 
 impl Switches<'_> {
+    /// Changes the switches durably, and tells the controller. Returns whether they have changed.
     pub(crate) fn change(&self, change: impl FnOnce(&mut Automation)) -> Result<bool, ErrorReport> {
         if !self.daemon.node().is_data() {
             let what = format!("{} has nothing to hand over", self.daemon.name());

@@ -1,4 +1,6 @@
-//! Measures for `qualify` what only a daemon can: its paths to the other nodes, and its voter store.
+//! The measurements of `twinadm qualify`, the acceptance test of a cluster, that only a daemon can make: whether each
+//! network *path*, one for each address of another node, carries packets and how fast, and how long the *voter store*
+//! takes to make a quorum vote durable. A failover waits for that fsync, so it must fit the timing profile.
 
 use std::sync::mpsc::sync_channel;
 use std::thread;

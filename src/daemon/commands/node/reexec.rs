@@ -1,6 +1,11 @@
 //! `reexec`: the daemon replaces itself with its own program, which may be a newer version by now. NBD clients are
 //! disconnected once everything acknowledged is durable, and wait in the listening sockets, which stay open.
 //!
+//! Most of this file refuses a restart that would harm guests. In the *rehearsal*, the program on the disk is run with
+//! [`REHEARSAL`], and says whether it would start. Then the guests that could not survive the gap are paused, including
+//! *forwarded* ones, which run on the peer and reach their volume through this node. The facts come from the *board*,
+//! the daemon's shared status.
+//!
 //! Invariant: before anything is released, the program on the disk has confirmed that it would start with the
 //! current files, and these give no running resource another disk. From then on writes cannot be suspended here,
 //! since the next run would let them go on.
@@ -147,6 +152,8 @@ fn not_again(daemon: &Daemon) -> String {
     format!("{} is not restarted on {}", daemon.program(), daemon.name())
 }
 
+/// Runs all checks and the rehearsal. The returned guards, one for each resource, keep `suspend-io` from beginning
+/// until they are dropped.
 fn check_reexec<'a>(
     daemon: &'a Daemon,
     claims: &'a Claims,
@@ -384,6 +391,7 @@ fn check_own_disk_serves(local: Local<'_>) -> Result<(), ErrorReport> {
     })
 }
 
+/// Waits for the test write to the voter store, the file with this node's quorum votes.
 fn await_votes(written: &Receiver<io::Result<()>>, limit: Duration) -> Result<(), RehearsalError> {
     match Wait::new(limit).recv(written).result() {
         Ok(result) => result.map_err(RehearsalError::Store),
@@ -391,8 +399,8 @@ fn await_votes(written: &Receiver<io::Result<()>>, limit: Duration) -> Result<()
     }
 }
 
-/// Waits, on a thread each, for the guardians that an earlier run has started: they are still children of this
-/// process and must be collected when they end. Call it before anything else is started.
+/// Reaps the *guardians*, the processes that fence guests, which the program has started before a `reexec`: they are
+/// still children of this process. Each gets a thread that waits for it. Call this before any other child is started.
 pub(crate) fn collect_children() {
     let me = std::process::id();
     let children = std::fs::read_to_string(format!("/proc/{me}/task/{me}/children"));
